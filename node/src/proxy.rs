@@ -50,6 +50,7 @@
 
 mod absent;
 mod accept;
+mod access_log;
 mod administer;
 mod admission;
 mod agent_changes;
@@ -92,6 +93,7 @@ mod spread;
 mod start;
 mod stream;
 mod streams;
+mod traffic;
 mod trusted;
 pub mod tunnels;
 mod users;
@@ -128,7 +130,7 @@ pub(crate) use self::mesh::Start;
 pub(crate) use self::reload::ProxyReload;
 #[deprecated(note = "use `InvalidQuery`")]
 pub use self::report::InvalidQuery as BadAsk;
-pub(crate) use self::report::{AccessQuery, ExplainQuery, Observer, SitesReport};
+pub(crate) use self::report::{AccessQuery, ExplainQuery, Observer, SitesReport, UsageReport};
 pub use self::report::{InvalidQuery, Reports};
 use self::router::Router;
 pub(crate) use self::settings::ProxySettings;

@@ -24,6 +24,8 @@ const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
     ("get", "/api/v1/user-ingresses", "", None, 200),
     ("get", "/api/v1/streams", "?sort=oldest", None, 200),
     ("get", "/api/v1/streams", "?sort=largest", None, 400),
+    ("get", "/api/v1/traffic", "?by=ingress", None, 200),
+    ("get", "/api/v1/traffic", "?by=colour", None, 400),
     ("get", "/api/v1/routes/{agent}", "", None, 200),
     (
         "post",

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mesh_core::observe::metrics::{StreamMeter, StreamTotals};
 use mesh_io::clock::whole_ms;
-use mesh_proto::name::NodeName;
+use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Dial, Refused};
 use tokio::time::Instant;
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub(super) struct AccessEntry<'a> {
     pub(super) agent: &'a NodeName,
+    pub(super) cluster: &'a Cluster,
     /// The proxy from which the dial arrived.
     pub(super) proxy: &'a NodeName,
     pub(super) dial: &'a Dial,
@@ -56,6 +57,7 @@ impl AccessEntry<'_> {
             resumptions,
             // Proxies of earlier versions send no trace.
             trace = self.dial.trace.as_ref().map(|trace| tracing::field::display(trace.id())),
+            agent_fqdn = %format_args!("{}.{}", self.agent, self.cluster),
             "served"
         );
     }
@@ -64,6 +66,7 @@ impl AccessEntry<'_> {
 /// Logs the answer to a request to resume the stream of the dial `first`.
 pub(super) fn log_resumption(
     agent: &NodeName,
+    cluster: &Cluster,
     proxy: &NodeName,
     dial: &Dial,
     first: Option<&Dial>,
@@ -81,6 +84,7 @@ pub(super) fn log_resumption(
         why = refused.map(|refused| &refused.message),
         trace = trace(dial),
         first_trace = first.and_then(trace),
+        agent_fqdn = %format_args!("{agent}.{cluster}"),
         "resume"
     );
 }

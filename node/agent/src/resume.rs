@@ -85,7 +85,14 @@ pub(super) async fn serve(
     };
     let report = |first: Option<&Dial>, refused: Option<&Refused>| {
         context.metrics.resumed(refused);
-        access::log_resumption(&context.name, &connection.proxy, dial, first, refused);
+        access::log_resumption(
+            &context.name,
+            &context.cluster,
+            &connection.proxy,
+            dial,
+            first,
+            refused,
+        );
     };
     let entry = match admitted {
         Ok(entry) => entry,

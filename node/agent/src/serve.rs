@@ -77,6 +77,7 @@ pub(super) async fn stream(
     let (dial, protocol) = (&served.dial, served.kind.protocol());
     let mut access = AccessEntry {
         agent: &context.name,
+        cluster: &context.cluster,
         proxy: &connection.proxy,
         dial,
         protocol,

@@ -98,7 +98,7 @@ pub use sections::clients::ClientNetworks;
 pub use sections::header_edits::HeaderEdits;
 pub use sections::health::HealthCheck;
 pub use sections::ingress_gateway::GatewayProtocol;
-pub use sections::ingress_port::UdpSpec;
+pub use sections::ingress_port::{PortSpec, UdpSpec};
 pub use sections::ingress_spec::{IngressProtocol, IngressSpec};
 pub use sections::ingress_tls::IngressCertificate;
 pub use sections::kubernetes_access::AccessRule;

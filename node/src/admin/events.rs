@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::ErrorResponse;
 use super::state::Node;
-use crate::proxy::SitesReport;
+use crate::proxy::{SitesReport, UsageReport};
 
 /// The time between two events for a viewer.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -73,6 +73,8 @@ struct Summary {
     /// Only for a proxy, as are the following fields.
     peers: Vec<Peer>,
     sites: SitesReport,
+    ports: SitesReport,
+    usage: Option<UsageReport>,
     tunnels: Option<Tunnels>,
     refusals: Vec<RefusedDials>,
     /// Whether there are more agents than a snapshot can have.
@@ -134,6 +136,8 @@ impl Summary {
             },
             peers: Vec::new(),
             sites: SitesReport::default(),
+            ports: SitesReport::default(),
+            usage: None,
             tunnels: None,
             refusals: Vec::new(),
             agents_cut: false,
@@ -142,6 +146,8 @@ impl Summary {
         if let Node::Proxy(proxy) = node {
             summary.peers = proxy.peers();
             summary.sites = proxy.sites();
+            summary.ports = proxy.ports();
+            summary.usage = Some(proxy.usage());
             summary.tunnels = proxy.tunnels().map(|tunnels| tunnels.report());
             summary.refusals = proxy.refusals();
             let fleet = proxy.fleet();

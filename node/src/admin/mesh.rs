@@ -1,4 +1,4 @@
-//! The handlers for the path of dials: `/api/v1/peers`, `routes`, `streams`, `explain`, `access` and `user-ingresses`.
+//! The handlers for the path of dials: `/api/v1/peers`, `routes`, `streams`, `traffic`, `explain`, `access` and `user-ingresses`.
 
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{Path, Query};
@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use mesh_core::api::admin_api::{
     AccessDecision, AccessRequest, ExplainRequest, Explanation, Peer, Route, StreamList,
-    StreamsQuery, UserIngress,
+    StreamsQuery, TrafficQuery, TrafficTable, UserIngress,
 };
 use mesh_proto::grant::Permission;
 use mesh_proto::principal::Principal;
@@ -21,6 +21,7 @@ pub(super) fn endpoints() -> Endpoints {
         (Permission::Read, routes!(peers)),
         (Permission::Read, routes!(route)),
         (Permission::Read, routes!(streams)),
+        (Permission::Read, routes!(traffic)),
         (Permission::Read, routes!(explain)),
         (Permission::Read, routes!(access)),
         (Permission::Read, routes!(user_ingresses)),
@@ -67,6 +68,19 @@ async fn streams(
     query: Result<Query<StreamsQuery>, QueryRejection>,
 ) -> ApiResult<Json<StreamList>> {
     Ok(Json(api.proxy()?.streams(&query?.0).map_err(bad_request)?))
+}
+
+/// Adds up the traffic of this proxy since its start, by agent, site, ingress or principal.
+#[utoipa::path(
+    get, path = "/api/v1/traffic", tag = "streams", operation_id = "traffic",
+    params(TrafficQuery),
+    responses((status = 200, description = "The totals, the busiest first", body = TrafficTable))
+)]
+async fn traffic(
+    api: Api,
+    query: Result<Query<TrafficQuery>, QueryRejection>,
+) -> ApiResult<Json<TrafficTable>> {
+    Ok(Json(api.proxy()?.traffic_table(&query?.0)))
 }
 
 /// Dials a target, and reports the result of each step.

@@ -1,12 +1,14 @@
-//! `mesh streams`: lists the open dials.
+//! `mesh streams`: lists the open dials, or adds up the traffic.
 
 use clap::Args;
-use mesh_core::api::admin_api::{StreamList, StreamOrder, StreamsQuery};
+use mesh_core::api::admin_api::{
+    StreamList, StreamOrder, StreamsQuery, TrafficGroup, TrafficQuery, TrafficTable,
+};
 
 use super::CliError;
 use super::client::{AdminArgs, with_query};
 use super::status::{OutputArgs, show};
-use super::table::{bytes, span, table};
+use super::table::{bytes, or_dash, span, table};
 
 /// Arguments of `mesh streams`.
 #[derive(Debug, Args)]
@@ -23,7 +25,10 @@ pub struct StreamsArgs {
     /// The sort order.
     #[arg(long, value_enum, default_value_t)]
     sort: StreamOrder,
-    /// The maximum number of dials to show, up to 10,000.
+    /// Instead of open dials: the totals since the proxy started, the busiest first.
+    #[arg(long, value_enum, value_name = "GROUP", conflicts_with_all = ["agent", "principal", "target", "sort"])]
+    by: Option<TrafficGroup>,
+    /// The maximum number of rows to show; up to 10,000 dials.
     #[arg(long, value_name = "N", default_value_t = 100)]
     limit: usize,
     #[command(flatten)]
@@ -37,6 +42,11 @@ pub struct StreamsArgs {
 /// # Errors
 /// If the node does not answer, or is an agent.
 pub fn run(args: &StreamsArgs) -> Result<(), CliError> {
+    if let Some(by) = args.by {
+        let limit = Some(args.limit);
+        let path = with_query("/api/v1/traffic", &TrafficQuery { by, limit });
+        return show(&args.admin, &args.output, &path, |it| totals_text(by, it));
+    }
     let query = StreamsQuery {
         agent: args.agent.clone(),
         principal: args.principal.clone(),
@@ -46,6 +56,39 @@ pub fn run(args: &StreamsArgs) -> Result<(), CliError> {
     };
     let path = with_query("/api/v1/streams", &query);
     show(&args.admin, &args.output, &path, text)
+}
+
+fn totals_text(by: TrafficGroup, totals: &TrafficTable) -> String {
+    let name = match by {
+        TrafficGroup::Agent => "AGENT",
+        TrafficGroup::Site => "SITE",
+        TrafficGroup::Ingress => "INGRESS",
+        TrafficGroup::User => "PRINCIPAL",
+    };
+    let header = [
+        name,
+        "SENT/S",
+        "RECEIVED/S",
+        "SENT",
+        "RECEIVED",
+        "OPEN",
+        "DIALS",
+        "FAILURES",
+    ];
+    let rows = totals.rows.iter().map(|row| {
+        [
+            row.name.clone(),
+            bytes(row.sent_bytes_per_second),
+            bytes(row.received_bytes_per_second),
+            bytes(row.sent_bytes),
+            bytes(row.received_bytes),
+            row.open.to_string(),
+            row.dials.to_string(),
+            row.failures.to_string(),
+        ]
+    });
+    let (table, shown, count) = (table(header, rows), totals.rows.len(), totals.count);
+    format!("{table}\n{shown} of {count} shown, since the start of this proxy\n")
 }
 
 fn text(streams: &StreamList) -> String {
@@ -63,6 +106,9 @@ fn text(streams: &StreamList) -> String {
                 bytes(stream.sent_bytes),
                 bytes(stream.received_bytes),
                 listed.resumption.as_deref().unwrap_or("plain").to_owned(),
+                or_dash(listed.sent_bytes_per_second.map(bytes)),
+                or_dash(listed.received_bytes_per_second.map(bytes)),
+                or_dash(listed.client.as_ref()),
             ]
         });
         text += &table(
@@ -76,6 +122,9 @@ fn text(streams: &StreamList) -> String {
                 "SENT",
                 "RECEIVED",
                 "RESUMPTION",
+                "SENT/S",
+                "RECEIVED/S",
+                "CLIENT",
             ],
             rows,
         );
@@ -106,10 +155,10 @@ mod tests {
         let answer = json!({"open": 2, "fitting": 2, "streams": [older, newer]});
         let list: StreamList = serde_json::from_str(&answer.to_string()).unwrap();
         let shown = text(&list);
-        let last_column: Vec<_> = (shown.lines().skip(1).take(2))
-            .filter_map(|line| line.split_whitespace().next_back())
+        let column: Vec<_> = (shown.lines().skip(1).take(2))
+            .filter_map(|line| line.split_whitespace().nth(8))
             .collect();
-        assert_eq!(last_column, ["plain", "resumed"]);
+        assert_eq!(column, ["plain", "resumed"]);
         assert_eq!(serde_json::to_value(&list).unwrap(), answer);
         let released: Streams = serde_json::from_value(answer).unwrap();
         assert_eq!(released.streams[1], list.streams[1].report);

@@ -9,6 +9,7 @@ mod bandwidth;
 mod capacity;
 mod certificates;
 mod client_hello;
+mod counting;
 mod gateway;
 mod http;
 mod open_files;
@@ -41,7 +42,7 @@ use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio_util::sync::CancellationToken;
 
-pub(super) use self::acme::Acme;
+pub(super) use self::acme::{Acme, CertificateState};
 pub(super) use self::http::target_tls;
 use self::ports::{BoundPorts, Listeners};
 pub(super) use self::running::Ingresses;
@@ -53,6 +54,7 @@ use super::environment::Environment;
 use super::lifecycle::Lifecycle;
 use super::router::Router;
 use super::settings::ProxySettings;
+use super::site_health::OutcomeCounters;
 use super::websocket::WebSocketServer;
 use super::{Phase, Stream};
 
@@ -155,6 +157,8 @@ struct Ingress {
     header_warnings: Mutex<Throttle>,
     bandwidth: bandwidth::BandwidthLimit,
     capacity: capacity::Capacity,
+    /// Only the kinds `tcp` and `udp` record any.
+    outcomes: Arc<OutcomeCounters>,
 }
 
 impl Ingress {

@@ -1,10 +1,12 @@
 //! The metrics of a proxy.
 
+mod health;
 mod mesh;
 mod sites;
 mod versions;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::config::{ListenRange, QuicConfig};
@@ -16,11 +18,13 @@ use prometheus::{
     IntGaugeVec, Opts, Registry,
 };
 
+use self::health::HealthMetrics;
 use self::mesh::MeshMetrics;
 pub(super) use self::sites::ProxyHeaderResult;
 use self::sites::SiteMetrics;
 use self::versions::VersionMetrics;
 use super::disconnect::DisconnectReason;
+use super::traffic::TrafficLedger;
 
 /// The status codes with their own label values. Others are counted by class.
 const CODES: [&str; 21] = [
@@ -65,6 +69,9 @@ pub struct ProxyMetrics {
     /// Such connections that have one now.
     pub(super) cloned: IntGauge,
     sites: SiteMetrics,
+    pub(super) site_health: HealthMetrics,
+    pub(super) port_health: HealthMetrics,
+    pub(super) traffic: Arc<TrafficLedger>,
     pub(super) mesh: MeshMetrics,
     /// Rejected gossip packets.
     pub gossip_refused: IntCounter,
@@ -268,6 +275,9 @@ impl ProxyMetrics {
         .set(quic.connections_max.into());
         Ok(Self {
             sites: SiteMetrics::new(registry)?,
+            site_health: HealthMetrics::new(registry, "site", "site")?,
+            port_health: HealthMetrics::new(registry, "port", "listen")?,
+            traffic: Arc::new(TrafficLedger::new(registry)?),
             mesh: MeshMetrics::new(registry)?,
             connections: metrics::gauge(
                 registry,

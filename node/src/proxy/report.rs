@@ -11,6 +11,7 @@ mod services;
 mod sites;
 mod steps;
 mod streams;
+mod traffic;
 mod user_ingresses;
 
 use std::collections::BTreeSet;
@@ -32,6 +33,7 @@ pub(crate) use self::explain::ExplainQuery;
 pub(crate) use self::explain_access::AccessQuery;
 pub use self::handle::Reports;
 pub(crate) use self::sites::SitesReport;
+pub(crate) use self::traffic::UsageReport;
 use super::Phase;
 use super::agent_connection::AgentConnection;
 use super::deny_comparison::DenyComparison;
@@ -86,6 +88,8 @@ pub(crate) struct Observer {
     pub(super) imbalance: Arc<Live<Option<Problem>>>,
     /// The latest sample of the sites.
     pub(super) sites: Arc<Live<Vec<SiteHealth>>>,
+    /// The same of the `tcp` and `udp` ingresses.
+    pub(super) ports: Arc<Live<Vec<SiteHealth>>>,
 }
 
 impl Observer {
@@ -135,7 +139,7 @@ impl Observer {
                     .iter()
                     .filter(|known| is_active(known.state))
                     .count(),
-                streams: self.env.node_metrics.streams_open(),
+                streams: self.env.metrics.traffic.open_streams(),
                 ingresses: ingresses.iter().map(ToString::to_string).collect(),
                 store: tunnels.map(Resources::store_report),
                 tunnels: tunnels.map(Resources::by_state).unwrap_or_default(),
@@ -190,6 +194,7 @@ impl Observer {
     pub(crate) fn traffic(&self) -> Traffic {
         Traffic {
             dials: self.env.metrics.dials(),
+            streams: self.env.metrics.traffic.open_streams(),
             ..self.env.node_metrics.traffic()
         }
     }

@@ -17,6 +17,7 @@
 //! | `signer.rs` | dials for the renewal of certificates |
 //! | `direct.rs` | targets to which this proxy connects itself |
 //! | `flow.rs` | dials of UDP flows |
+//! | `verdict.rs` | whether the target of a flow runs |
 //! | `search.rs` | tries one hop after the other; the error if all fail |
 //! | `hop.rs` | one hop: an agent's connection, or a peer |
 //! | `failover.rs` | when an open stream leaves a silent hop |
@@ -48,6 +49,7 @@ mod stream_waits;
 mod successor;
 mod trace;
 mod usage;
+mod verdict;
 
 use std::sync::Arc;
 
@@ -69,13 +71,14 @@ pub(super) use self::hop::NextHop;
 pub(super) use self::inbound::InboundStream;
 pub(super) use self::journal::{Journal, JournalEntry};
 use self::notice::NoticeLimits;
+pub(super) use self::request::{DialEntry, DialScope, Refusal};
 pub use self::request::{DialError, DialRequest};
-pub(super) use self::request::{DialScope, Refusal};
 use self::search::Search;
 pub(super) use self::stream_waits::StreamWaits;
 use self::trace::Traces;
 use self::usage::AgentUsage;
 pub(super) use self::usage::LoadGuard;
+pub(super) use self::verdict::{FlowVerdict, on_verdict};
 use super::Phase;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
@@ -141,7 +144,7 @@ impl Router {
             site_requests: Slots::default(),
             traces: Traces::new(&env.random),
             refusals: Refusals::default(),
-            streams: Arc::default(),
+            streams: Streams::new(env.metrics.traffic.clone(), settings.cluster.clone()),
             env,
             settings,
             lifecycle,

@@ -1,4 +1,6 @@
 //! Samples the agents and the requests of each site. Problems, metrics and the page show the latest sample.
+//!
+//! A `tcp` or `udp` ingress is sampled as a site whose requests are its connections.
 
 mod outcomes;
 
@@ -6,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{AgentSelector, Site};
+use mesh_core::config::{AgentSelector, PortSpec, Site};
 use mesh_io::live::Live;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::target::Target;
@@ -15,8 +17,9 @@ use tokio::time::Instant;
 use self::outcomes::History;
 pub(super) use self::outcomes::{Outcome, OutcomeCounters, Tally};
 use super::directory::AgentDirectory;
+use super::environment::Environment;
+use super::ingress::{Acme, CertificateState};
 use super::lifecycle::{Lifecycle, Phase};
-use super::metrics::ProxyMetrics;
 use super::router::{Condition, Destination, Router};
 use super::settings::ProxySettings;
 
@@ -50,6 +53,15 @@ pub(super) struct SiteHealth {
     pub(super) recent: Tally,
     /// The time from the first to the latest failure, while most requests fail.
     pub(super) failing_for: Option<Duration>,
+    pub(super) certificate: CertificateState,
+}
+
+/// A `tcp` or `udp` ingress.
+#[derive(Debug)]
+pub(super) struct RunningPort {
+    pub(super) label: String,
+    pub(super) spec: PortSpec,
+    pub(super) outcomes: Arc<OutcomeCounters>,
 }
 
 /// What earlier samples have shown about a site.
@@ -57,6 +69,39 @@ pub(super) struct SiteHealth {
 struct SiteRecord {
     history: History,
     unavailable_since: Option<Instant>,
+}
+
+impl SiteRecord {
+    /// Adds a sample, and returns the state after it.
+    fn add(
+        &mut self,
+        (label, destination): (String, String),
+        agents: Option<SiteAgents>,
+        tally: Tally,
+        is_monitored: bool,
+        now: Instant,
+    ) -> SiteHealth {
+        let agents = agents.filter(|_| is_monitored);
+        self.history.add(tally, now);
+        // The site is reported as unavailable, and these failures must not outlast that.
+        if agents == Some(SiteAgents::default()) {
+            self.history = History::default();
+        }
+        self.unavailable_since = agents
+            .filter(|agents| agents.healthy + agents.remote == 0)
+            .map(|_| self.unavailable_since.unwrap_or(now));
+        SiteHealth {
+            label,
+            destination,
+            agents,
+            is_unavailable: self
+                .unavailable_since
+                .is_some_and(|since| now - since >= INTERVAL),
+            recent: self.history.recent(),
+            failing_for: self.history.failing_for().filter(|_| is_monitored),
+            certificate: CertificateState::Ok,
+        }
+    }
 }
 
 /// By label and destination, so that a site with a new destination starts without failures.
@@ -69,28 +114,39 @@ pub(super) struct SiteMonitor {
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) directory: Arc<AgentDirectory>,
     pub(super) router: Arc<Router>,
-    pub(super) metrics: Arc<ProxyMetrics>,
+    pub(super) env: Arc<Environment>,
+    pub(super) acme: Arc<Acme>,
+    pub(super) running_ports: Arc<Live<Vec<RunningPort>>>,
     /// The latest sample, ordered by label.
     pub(super) sites: Arc<Live<Vec<SiteHealth>>>,
+    /// The same of the ports, in the order of the config.
+    pub(super) ports: Arc<Live<Vec<SiteHealth>>>,
 }
 
 impl SiteMonitor {
     /// Pauses while the proxy joins, because it does not know the agents of its peers yet. Never completes.
     pub(super) async fn run(self) {
-        let mut changes = self.settings.changes();
-        let mut records = SiteRecords::new();
+        let (mut changes, mut port_changes) =
+            (self.settings.changes(), self.running_ports.changes());
+        let (mut records, mut port_records) = (SiteRecords::new(), SiteRecords::new());
         loop {
             let joined = self.lifecycle.wait_for(|phase| phase != Phase::Joining);
             joined.await;
             let started = Instant::now();
+            changes.mark_unchanged();
+            port_changes.mark_unchanged();
             let sites = self.sample(&mut records, started).await;
-            self.metrics.set_site_health(&self.sites.now(), &sites);
+            self.env.metrics.site_health.set(&self.sites.now(), &sites);
             self.sites.replace(sites);
+            let ports = self.sample_ports(&mut port_records, started).await;
+            self.env.metrics.port_health.set(&self.ports.now(), &ports);
+            self.ports.replace(ports);
             let pause = INTERVAL.max(started.elapsed() * PAUSE_FACTOR);
             tokio::select! {
                 biased;
                 () = changes.changed() => {}
-                () = tokio::time::sleep(pause), if !records.is_empty() => {}
+                () = port_changes.changed() => {}
+                () = tokio::time::sleep(pause), if !records.is_empty() || !port_records.is_empty() => {}
             }
         }
     }
@@ -103,34 +159,23 @@ impl SiteMonitor {
         let mut by_destination = HashMap::new();
         let mut sites = Vec::with_capacity(configured.len());
         for site in configured {
-            let (label, destination) = (site.label.clone(), site.destination());
-            let agents = by_destination
-                .entry(destination.clone())
-                .or_insert_with(|| self.count_agents(site));
-            let agents = agents.filter(|_| site.is_monitored);
-            let key = (label.clone(), destination.clone());
+            let key = (site.label.clone(), site.destination());
+            let agents = *by_destination.entry(key.1.clone()).or_insert_with(|| {
+                let (selector, target) = site.fixed_parts();
+                self.count_agents(selector?, target)
+            });
             let mut record = earlier.remove(&key).unwrap_or_default();
-            let tally = self
-                .metrics
-                .site_outcomes(&label)
-                .map(|outcomes| outcomes.take(site.is_templated(), site.target_http2));
-            record.history.add(tally.unwrap_or_default(), now);
-            // The site is reported as unavailable, and these failures must not outlast that.
-            if agents == Some(SiteAgents::default()) {
-                record.history = History::default();
-            }
-            record.unavailable_since = agents
-                .filter(|agents| agents.healthy + agents.remote == 0)
-                .map(|_| record.unavailable_since.unwrap_or(now));
+            let outcomes = self.env.metrics.site_outcomes(&site.label);
+            let tally = outcomes.map(|it| it.take(site.is_templated(), site.target_http2));
             sites.push(SiteHealth {
-                label,
-                destination,
-                agents,
-                is_unavailable: record
-                    .unavailable_since
-                    .is_some_and(|since| now - since >= INTERVAL),
-                recent: record.history.recent(),
-                failing_for: record.history.failing_for().filter(|_| site.is_monitored),
+                certificate: self.acme.state_of(&site.name, self.env.clock.unix_time()),
+                ..record.add(
+                    key.clone(),
+                    agents,
+                    tally.unwrap_or_default(),
+                    site.is_monitored,
+                    now,
+                )
             });
             records.insert(key, record);
             tokio::task::yield_now().await;
@@ -138,11 +183,41 @@ impl SiteMonitor {
         sites
     }
 
-    /// Returns `None` if the site needs no agent, or clients choose it.
-    fn count_agents(&self, site: &Site) -> Option<SiteAgents> {
-        let (selector, target) = site.fixed_parts();
+    async fn sample_ports(&self, records: &mut SiteRecords, now: Instant) -> Vec<SiteHealth> {
+        let (mut earlier, mut ports) = (std::mem::take(records), Vec::new());
+        let running = self.running_ports.now();
+        for RunningPort {
+            label,
+            spec,
+            outcomes,
+        } in running.iter()
+        {
+            let key = (
+                label.clone(),
+                format!("{} of {}", spec.targets, spec.agents),
+            );
+            let agents = self.count_agents(&spec.agents, Some(&spec.targets.first().target));
+            let mut record = earlier.remove(&key).unwrap_or_default();
+            // One connection can last for days, so a recovery cannot wait for several.
+            if outcomes.is_last_served() && record.history.recent().mostly_fails() {
+                record.history = History::default();
+            }
+            let tally = outcomes.take(false, true);
+            ports.push(record.add(key.clone(), agents, tally, spec.is_monitored, now));
+            records.insert(key, record);
+            tokio::task::yield_now().await;
+        }
+        ports
+    }
+
+    /// Returns `None` if the proxy dials the target itself.
+    fn count_agents(
+        &self,
+        selector: &AgentSelector,
+        target: Option<&Target>,
+    ) -> Option<SiteAgents> {
         let mut agents = SiteAgents::default();
-        match selector? {
+        match selector {
             AgentSelector::Pattern(pattern) => {
                 for name in self.router.connected_agents(pattern) {
                     self.count_agent(&mut agents, &name, target);

@@ -250,6 +250,7 @@ impl Proxy {
                 deny_comparison: Arc::default(),
                 imbalance: Arc::new(Live::new(None)),
                 sites: Arc::new(Live::new(Vec::new())),
+                ports: Arc::new(Live::new(Vec::new())),
                 tunnels: resources,
                 acme,
                 system_tls: ingresses.system_tls.clone(),

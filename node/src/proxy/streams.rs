@@ -1,4 +1,4 @@
-//! The open streams of dials at this proxy, for the reports of the admin API.
+//! The open streams of dials at this proxy, for the reports of the admin API and the samples of their traffic.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,13 +8,18 @@ use std::sync::{Arc, Weak};
 
 use mesh_core::link::quic::stall::StreamClient;
 use mesh_core::observe::metrics::{StreamMeter, StreamTotals};
-use mesh_proto::name::NodeName;
+use mesh_proto::name::{AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::router::DialRequest;
+use super::access_log::{FullName, OpenLine, OpenLines};
+use super::router::{DialEntry, DialRequest};
 use super::source::source_of;
+use super::traffic::{self, SampledCounts, TrafficLedger};
+
+/// The maximum number of streams that are read under one lock, which delays dials.
+const PAGE_SIZE: usize = 256;
 
 /// The connection that carries a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +39,11 @@ pub(super) struct OpenStream {
     pub(super) path: StreamPath,
     pub(super) since: Instant,
     meter: Weak<StreamMeter>,
+    /// The agent's name in the ledger.
+    agent: AgentRef,
+    /// The bytes that the ledger has.
+    settled: Mutex<SampledCounts>,
+    lines: OpenLines,
 }
 
 impl OpenStream {
@@ -59,13 +69,24 @@ pub(super) fn client_name(principal: &Principal, address: Option<IpAddr>) -> Str
 }
 
 /// All open streams, by an increasing id.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Streams {
     open: Mutex<BTreeMap<u64, Arc<OpenStream>>>,
     last: AtomicU64,
+    ledger: Arc<TrafficLedger>,
+    cluster: Cluster,
 }
 
 impl Streams {
+    pub(super) fn new(ledger: Arc<TrafficLedger>, cluster: Cluster) -> Arc<Self> {
+        Arc::new(Self {
+            open: Mutex::default(),
+            last: AtomicU64::new(0),
+            ledger,
+            cluster,
+        })
+    }
+
     fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<OpenStream>>> {
         self.open.lock()
     }
@@ -83,7 +104,11 @@ impl Streams {
             path,
             since: Instant::now(),
             meter: Arc::downgrade(meter),
+            agent: self.short_name(&request.agent),
+            settled: Mutex::default(),
+            lines: OpenLines::default(),
         });
+        self.ledger.open(&stream.agent, request);
         meter.set_client(&stream);
         self.open().insert(id, stream.clone());
         StreamGuard {
@@ -93,19 +118,91 @@ impl Streams {
         }
     }
 
-    /// The id of the newest stream.
-    pub(super) fn last(&self) -> u64 {
-        self.last.load(Ordering::Relaxed)
+    /// Counts a refused dial. `was_found`: its agent is connected.
+    pub(super) fn refused(&self, request: &DialRequest, was_found: bool) {
+        let agent = self.short_name(&request.agent);
+        self.ledger.refused(&agent, &request.principal, was_found);
     }
 
-    /// The next streams after the id `after`, oldest first. The lock delays dials, so that `streams_max` should be
-    /// small.
-    pub(super) fn page(&self, after: u64, streams_max: usize) -> Vec<(u64, Arc<OpenStream>)> {
-        self.open()
-            .range((Bound::Excluded(after), Bound::Unbounded))
-            .take(streams_max)
-            .map(|(id, stream)| (*id, stream.clone()))
-            .collect()
+    /// The name as `mesh agents` shows it.
+    fn short_name(&self, agent: &AgentRef) -> AgentRef {
+        agent
+            .name_in(&self.cluster)
+            .map_or_else(|| agent.clone(), Into::into)
+    }
+
+    /// The streams with their ids, oldest first. Those that open meanwhile are left out, so that the pages end.
+    pub(super) fn pages(&self) -> impl Iterator<Item = Vec<(u64, Arc<OpenStream>)>> {
+        let (mut after, until) = (0, self.last.load(Ordering::Relaxed));
+        std::iter::from_fn(move || {
+            let page: Vec<_> = self
+                .open()
+                .range((Bound::Excluded(after), Bound::Included(until)))
+                .take(PAGE_SIZE)
+                .map(|(id, stream)| (*id, stream.clone()))
+                .collect();
+            after = page.last()?.0;
+            Some(page)
+        })
+    }
+
+    /// The bytes per second to and from the target.
+    pub(super) fn rates(&self, stream: &OpenStream) -> [u64; 2] {
+        self.ledger.rates(&stream.settled.lock())
+    }
+
+    /// Counts the bytes of open streams as they flow, and logs the long ones. Never completes.
+    pub(super) async fn sample(self: Arc<Self>) {
+        loop {
+            self.ledger.active().await;
+            tokio::time::sleep(traffic::INTERVAL).await;
+            for page in self.pages() {
+                let now = Instant::now();
+                for (_, stream) in page {
+                    if let Some(totals) = stream.totals() {
+                        self.settle(&stream, &totals, false);
+                        self.log_open(&stream, now);
+                    }
+                }
+                tokio::task::yield_now().await;
+            }
+            self.ledger.end_sample();
+        }
+    }
+
+    fn settle(&self, stream: &OpenStream, totals: &StreamTotals, is_closed: bool) {
+        let dial = (&stream.agent, &stream.request);
+        self.ledger
+            .settle(dial, &mut stream.settled.lock(), totals, is_closed);
+    }
+
+    fn log_open(&self, stream: &OpenStream, now: Instant) {
+        let (request, age) = (&stream.request, now - stream.since);
+        let is_logged_elsewhere = matches!(
+            request.entry,
+            DialEntry::Peer
+                | DialEntry::Ingress {
+                    is_pooled: true,
+                    ..
+                }
+        );
+        if is_logged_elsewhere || !stream.lines.take_due(age) {
+            return;
+        }
+        let (listen, site) = request.ingress_and_site();
+        let line = OpenLine {
+            agent: FullName(&request.agent, &self.cluster),
+            target: &request.dial_target(),
+            principal: &request.principal,
+            claimed: request.claimed.as_ref(),
+            client: request.client_address(),
+            listen,
+            site,
+            is_resumed: request.resume().is_some(),
+            age,
+            trace: request.trace,
+        };
+        line.write();
     }
 }
 
@@ -115,6 +212,17 @@ pub(super) struct StreamGuard {
     streams: Arc<Streams>,
     id: u64,
     stream: Arc<OpenStream>,
+}
+
+impl StreamGuard {
+    /// Counts the last bytes and the end of the stream. Call it once.
+    pub(super) fn close(&self, totals: &StreamTotals) {
+        self.streams.settle(&self.stream, totals, true);
+    }
+
+    pub(super) fn cluster(&self) -> &Cluster {
+        &self.streams.cluster
+    }
 }
 
 impl Deref for StreamGuard {

@@ -258,6 +258,7 @@ impl Drop for ServedStream {
         self.context.resumable.remove(&self.entry);
         let access = AccessEntry {
             agent: &self.context.name,
+            cluster: &self.context.cluster,
             proxy: &self.first_proxy,
             dial: &self.entry.dial.dial,
             protocol: IpProtocol::Tcp,

@@ -13,6 +13,7 @@ mod fleet;
 mod intercepts;
 mod problem;
 mod streams;
+mod traffic;
 mod user_ingresses;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ pub use self::fleet::*;
 pub use self::intercepts::*;
 pub use self::problem::*;
 pub use self::streams::*;
+pub use self::traffic::*;
 pub use self::user_ingresses::*;
 
 built_from! {

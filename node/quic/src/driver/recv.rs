@@ -264,6 +264,13 @@ impl RecvStream {
         polled
     }
 
+    /// Returns the peer's current address.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn remote_address(&self) -> std::net::SocketAddr {
+        self.connection.remote_address()
+    }
+
     /// Asks the peer to stop sending, with a reason. Received data is dropped.
     ///
     /// # Errors

@@ -34,6 +34,8 @@ pub(in crate::proxy) struct Acme {
     /// The challenges of open orders, by name. The authority may validate one while its order waits for a retry.
     challenges: Live<BTreeMap<String, Challenge>>,
     problems: Live<Vec<Problem>>,
+    /// The names whose last order has failed, each with the end of the certificate that it still has.
+    failed: Live<BTreeMap<String, Option<i64>>>,
     /// Cancelled when the stored certificates were read after the start.
     loaded: CancellationToken,
 }
@@ -44,6 +46,17 @@ struct WantedCertificates {
     names: BTreeSet<String>,
 }
 
+/// Whether ACME keeps a site from working.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::proxy) enum CertificateState {
+    /// Also for a site without ACME.
+    #[default]
+    Ok,
+    NotRenewed,
+    /// There is none yet, or it has expired.
+    Missing,
+}
+
 impl Acme {
     pub(in crate::proxy) fn new() -> Self {
         Self {
@@ -51,6 +64,7 @@ impl Acme {
             certificates: Live::new(BTreeMap::new()),
             challenges: Live::new(BTreeMap::new()),
             problems: Live::new(Vec::new()),
+            failed: Live::new(BTreeMap::new()),
             loaded: CancellationToken::new(),
         }
     }
@@ -58,6 +72,16 @@ impl Acme {
     /// Returns the problems with orders and with their files.
     pub(in crate::proxy) fn problems(&self) -> Vec<Problem> {
         self.problems.now().to_vec()
+    }
+
+    /// `now` is in Unix seconds.
+    pub(in crate::proxy) fn state_of(&self, name: &str, now: i64) -> CertificateState {
+        match self.failed.now().get(name) {
+            _ if !self.wanted.now().names.contains(name) => CertificateState::Ok,
+            Some(Some(not_after)) if now <= *not_after => CertificateState::NotRenewed,
+            None if self.certificate(name).is_some() => CertificateState::Ok,
+            Some(_) | None => CertificateState::Missing,
+        }
     }
 
     /// Sets the names for which certificates are ordered.

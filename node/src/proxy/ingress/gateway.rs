@@ -93,8 +93,7 @@ impl ServeConnection for Server {
 
 impl Server {
     fn report(&self, peer: Option<SocketAddr>, error: &GatewayError) {
-        let metrics = &self.ingress.context.env.metrics;
-        metrics.ingress_dial(self.kind, Some(error.reason()));
+        self.ingress.count(self.kind, None, Some(error.reason()));
         let due = self
             .refusals
             .lock()
@@ -287,11 +286,12 @@ impl Gateway for GatewayClient {
                 application,
                 principal,
                 client,
+                ingress.entry(None),
                 EarlyBytes::default(),
             )
             .await;
         let refused = dialled.as_ref().err().map(|error| error.reason);
-        context.env.metrics.ingress_dial(self.server.kind, refused);
+        ingress.count(self.server.kind, None, refused);
         let (stream, _) = dialled.map_err(|error| {
             let trace = error.trace.id();
             tracing::info!(listen = %ingress.address, ?peer, %trace, %error, "refused a connection");

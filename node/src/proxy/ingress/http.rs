@@ -33,6 +33,7 @@ mod limits;
 mod login;
 mod login_client;
 mod notice;
+mod open_requests;
 mod path;
 mod pool;
 mod preflight;
@@ -63,6 +64,7 @@ use mesh_io::tasks::when_woken;
 use self::exchange::UserConnection;
 use self::login_client::LoginClient;
 use self::notice::LastRequest;
+use self::open_requests::OpenRequests;
 use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
 use super::tls::ClientTls;
@@ -76,6 +78,7 @@ pub(super) struct Server {
     http: HttpServer,
     login: LoginClient,
     upstream: Upstream,
+    open_requests: OpenRequests,
     half_closed: HalfClosedClients,
     executor: TrackedExecutor,
 }
@@ -227,6 +230,7 @@ impl ServeConnection for Server {
             http: HttpServer::new(executor.clone()),
             login: LoginClient::new(ingress.clone()),
             upstream: Upstream::new(ingress.clone(), executor.clone()),
+            open_requests: OpenRequests::new(context.shards.clone()),
             half_closed: HalfClosedClients::default(),
             executor,
             ingress,
@@ -246,11 +250,14 @@ impl ServeConnection for Server {
     }
 
     async fn background(self: Arc<Self>) {
+        let mut logging = std::pin::pin!(self.open_requests.log());
         tokio::select! {
             () = self.ingress.leaving() => {}
             () = self.upstream.sweep() => {}
+            never = &mut logging => match never {},
         }
         self.upstream.close();
+        match logging.await {}
     }
 
     async fn finish(self: Arc<Self>) {

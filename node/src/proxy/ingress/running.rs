@@ -24,6 +24,7 @@ use super::{
     Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, open_files,
     proxy_protocol, serve, tls, udp,
 };
+use crate::proxy::site_health::RunningPort;
 
 /// The number of ingresses that report the expiry of their certificate even if an earlier one has the same. Each
 /// series becomes a problem and an alert.
@@ -42,6 +43,8 @@ pub(in crate::proxy) struct Ingresses {
     pub(in crate::proxy) system_tls: Arc<OnceLock<Arc<ClientConfig>>>,
     /// The bound addresses of `running`.
     pub(in crate::proxy) addresses: Arc<Live<Vec<ListenRange>>>,
+    /// Those of the kinds `tcp` and `udp`.
+    pub(in crate::proxy) ports: Arc<Live<Vec<RunningPort>>>,
 }
 
 impl Ingresses {
@@ -50,6 +53,7 @@ impl Ingresses {
         Self {
             context: Arc::new(context),
             addresses: Arc::new(Live::new(Vec::new())),
+            ports: Arc::new(Live::new(Vec::new())),
             runtime,
             tasks: Tasks::new("ingress"),
             running: Vec::new(),
@@ -141,6 +145,10 @@ impl Ingresses {
                 .forget_certificate(&certificate(ingress.name));
         }
         env.metrics.set_sites(config.sites.iter());
+        env.metrics.traffic.configure(
+            config.sites.iter().map(|site| site.label.clone()),
+            prepared.iter().map(|new| new.ingress.name),
+        );
         self.running.clear();
         let mut reported = BTreeSet::new();
         for PreparedIngress { ingress, action } in prepared {
@@ -183,6 +191,8 @@ impl Ingresses {
         self.context.acme.configure(configs, &config.sites);
         let addresses = self.running.iter().map(|ingress| ingress.name).collect();
         self.addresses.replace(addresses);
+        let ports = self.running.iter().filter_map(|ingress| ingress.as_port());
+        self.ports.replace(ports.collect());
     }
 }
 
@@ -286,6 +296,7 @@ impl ConfigEntry<'_> {
             removed: CancellationToken::new(),
             bandwidth: BandwidthLimit::default(),
             capacity: Capacity::default(),
+            outcomes: Arc::default(),
             header_warnings: Mutex::new(Throttle::every(proxy_protocol::WARNING_INTERVAL)),
         });
         ingress.bandwidth.set(self.config.bytes_per_second);

@@ -82,11 +82,7 @@ pub(super) fn admits(
     let is_admitted = networks.admits(peer.map(|peer| peer.ip()));
     if !is_admitted {
         socket.set_reset_on_close(true);
-        ingress
-            .context
-            .env
-            .metrics
-            .ingress_dial(kind, Some(Reason::NotAllowed));
+        ingress.count(kind, None, Some(Reason::NotAllowed));
         tracing::info!(listen = %ingress.name, ?peer, error = "the address is not in allow_from", "refused a connection");
     }
     is_admitted
@@ -168,11 +164,13 @@ pub(super) async fn forward_to(
     let started = Instant::now();
     let count = |refused: Option<Reason>| {
         let metrics = &context.env.metrics;
-        metrics.ingress_dial(site.map_or("tcp", |_| "sites"), refused);
+        ingress.count(site.map_or("tcp", |_| "sites"), site, refused);
         if let Some(site) = site {
             let status = refused.map_or(200, Reason::http_status);
             let outcome = Outcome::of(status, refused, true, identity.is_none());
             metrics.site_request(site, status, outcome, started.elapsed());
+        } else {
+            ingress.record_outcome(refused, identity.is_none(), started.elapsed());
         }
     };
     let application = backend.application(site);
@@ -186,7 +184,14 @@ pub(super) async fn forward_to(
     };
     let dialled = context
         .router
-        .dial_backend(backend, application, principal, client, early)
+        .dial_backend(
+            backend,
+            application,
+            principal,
+            client,
+            ingress.entry(site),
+            early,
+        )
         .await;
     count(dialled.as_ref().err().map(|error| error.reason));
     match dialled {

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::ports::UdpPort;
 use super::{Ingress, IngressSettings};
 use crate::proxy::Phase;
-use crate::proxy::router::DialRequest;
+use crate::proxy::router::{DialRequest, FlowVerdict, on_verdict};
 
 /// The label of this kind in the metrics.
 const KIND: &str = "udp";
@@ -109,7 +109,7 @@ impl Origin {
     /// Counts a refusal, and logs it unless a similar one was logged recently.
     fn report(&self, step: Step, path: UdpPath, reason: Reason, error: &dyn Display) {
         let ingress = &self.ingress;
-        ingress.context.env.metrics.ingress_dial(KIND, Some(reason));
+        ingress.count(KIND, None, Some(reason));
         let due = self
             .logs
             .lock()
@@ -145,18 +145,42 @@ impl FlowOrigin for Origin {
             .ports
             .backend(self.offset);
         let (context, client) = (&self.ingress.context, path.remote.ip().to_canonical());
+        let started = Instant::now();
         let dialled = context
             .router
-            .dial_backend_flow(&backend, &self.ingress.anonymous, client, first)
+            .dial_backend_flow(
+                &backend,
+                &self.ingress.anonymous,
+                client,
+                self.ingress.entry(None),
+                first,
+            )
             .await;
         match &dialled {
-            Ok(_) => context.env.metrics.ingress_dial(KIND, None),
-            Err(error) => self.report(Step::Dial, path, error.reason, &error.message),
+            Ok(_) => self.ingress.count(KIND, None, None),
+            Err(error) => {
+                self.report(Step::Dial, path, error.reason, &error.message);
+                self.ingress
+                    .record_outcome(Some(error.reason), true, Duration::ZERO);
+            }
         }
         let (dialled, request) = dialled.map_err(|error| error.reason)?;
         let (origin, [config, trust]) = (self.clone(), context.router.access_changes());
         let changes = [config, trust, self.ingress.settings.changes()];
-        Ok(flow::while_valid(dialled.end, changes, move || {
+        let (ingress, took) = (self.ingress.clone(), started.elapsed());
+        let end = on_verdict(dialled.end, move |verdict| {
+            let refused = (verdict == FlowVerdict::Refused).then_some(Reason::Refused);
+            ingress.record_outcome(refused, true, took);
+            if refused.is_some() {
+                ingress
+                    .context
+                    .env
+                    .metrics
+                    .traffic
+                    .failed(ingress.name, None);
+            }
+        });
+        Ok(flow::while_valid(end, changes, move || {
             let router = &origin.ingress.context.router;
             origin.still_serves(path, &request)
                 && router.permits_flow(&request, dialled.direct.as_ref())

@@ -1,24 +1,22 @@
 //! The metrics of sites, of failover between agents, and of the PROXY protocol.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::config::{Site, SiteScheme};
-use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
+use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS};
 use mesh_io::live::Live;
 use mesh_proto::refusal::Reason;
 use prometheus::{
-    Counter, CounterVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec,
-    IntGaugeVec, Opts, Registry,
+    Counter, CounterVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts,
+    Registry,
 };
 
 use super::ProxyMetrics;
-use crate::proxy::site_health::{Outcome, OutcomeCounters, SiteHealth};
+use crate::proxy::site_health::{Outcome, OutcomeCounters};
 
 const CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
-
-const AGENT_STATES: [&str; 3] = ["healthy", "unhealthy", "remote"];
 
 /// The maximum number of sites with a histogram, which has 17 series. They are the first by name, so that proxies with
 /// the same sites select the same ones.
@@ -31,8 +29,6 @@ pub(super) struct SiteMetrics {
     durations: HistogramVec,
     /// The series of the configured sites. A request that outlives its site must not create them again.
     by_site: Arc<Live<BTreeMap<String, SiteSeries>>>,
-    agents: IntGaugeVec,
-    failing: IntGaugeVec,
     failovers: IntCounterVec,
     proxy_headers: IntCounterVec,
 }
@@ -74,18 +70,6 @@ impl SiteMetrics {
             seconds: metrics::registered(registry, CounterVec::new(seconds, &["site"])?)?,
             durations: metrics::registered(registry, HistogramVec::new(durations, &["site"])?)?,
             by_site: Arc::new(Live::new(BTreeMap::new())),
-            agents: metrics::gauge_vec(
-                registry,
-                "mesh_site_agents",
-                "Agents of a site: healthy or unhealthy ones at this proxy, and remote ones, whose health it does not know.",
-                &["site", "state"],
-            )?,
-            failing: metrics::gauge_vec(
-                registry,
-                "mesh_site_failing_seconds",
-                "Time from the first to the latest failure of a site, while most of its recent requests have failed.",
-                &["site"],
-            )?,
             failovers: metrics::counter_vec(
                 registry,
                 "mesh_ingress_failovers_total",
@@ -196,34 +180,6 @@ impl ProxyMetrics {
     /// Returns the counters of a configured site.
     pub(in crate::proxy) fn site_outcomes(&self, label: &str) -> Option<Arc<OutcomeCounters>> {
         Some(self.sites.by_site.now().get(label)?.outcomes.clone())
-    }
-
-    /// Exports a sample of the sites in place of the `previous` one.
-    pub(in crate::proxy) fn set_site_health(&self, previous: &[SiteHealth], sites: &[SiteHealth]) {
-        let gauge = &self.sites.agents;
-        let mut counted = BTreeSet::new();
-        for site in sites {
-            let Some(agents) = site.agents else {
-                continue;
-            };
-            counted.insert(&site.label);
-            let counts = [agents.healthy, agents.unhealthy, agents.remote];
-            for (state, count) in AGENT_STATES.into_iter().zip(counts) {
-                let series = gauge.with_label_values(&[site.label.as_str(), state]);
-                series.set(gauge_value(count));
-            }
-        }
-        for removed in previous.iter().filter(|it| !counted.contains(&it.label)) {
-            for state in AGENT_STATES {
-                // Fails only if the series does not exist.
-                let _ = gauge.remove_label_values(&[removed.label.as_str(), state]);
-            }
-        }
-        let failing = sites.iter().filter_map(|site| {
-            let seconds = gauge_value(site.failing_for?.as_secs());
-            Some((site.label.as_str(), seconds))
-        });
-        metrics::set_series(&self.sites.failing, &failing.collect());
     }
 
     /// Counts a dial that moves on to another agent.

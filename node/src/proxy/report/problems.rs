@@ -13,7 +13,7 @@ use mesh_proto::wire::MemberState;
 
 use super::Observer;
 use super::agents::EXPIRED_REMEDY;
-use super::sites::site_problems;
+use super::sites::{port_problems, site_problems};
 use crate::proxy::Phase;
 use crate::proxy::mesh::{highest_generations, is_active, state_name};
 
@@ -65,6 +65,7 @@ impl Observer {
         }
         problems.extend(missing_agents_problem(missing));
         problems.extend(site_problems(&self.sites.now()));
+        problems.extend(port_problems(&self.ports.now()));
         problems.extend(self.health_checks_problem());
         problems.extend(slow_readers(&self.router.budget));
         problems.extend(self.acme.problems());

@@ -1,16 +1,19 @@
-//! The problems of sites, and their list for the page.
+//! The problems of sites and ports, and their lists for the page.
 
-use mesh_core::api::admin_api::{Problem, SITES_FAILING, SITES_UNAVAILABLE};
+use mesh_core::api::admin_api::{
+    PORTS_FAILING, PORTS_UNAVAILABLE, Problem, SITES_FAILING, SITES_UNAVAILABLE,
+};
 use mesh_core::observe::problems::listed;
 use serde::Serialize;
 
 use super::Observer;
+use crate::proxy::ingress::CertificateState;
 use crate::proxy::site_health::{SiteAgents, SiteHealth};
 
 /// The maximum number of sites in a report, which the page receives every other second.
 const SITES_MAX: usize = 200;
 
-/// The sites of a proxy: those with a problem first, and then by name.
+/// The sites or the ports of a proxy: those with a problem first, and then by name.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct SitesReport {
     /// Includes the sites that are not listed.
@@ -37,7 +40,8 @@ struct SiteReport {
 enum SiteState {
     Unavailable,
     Failing,
-    /// Some of its agents are unhealthy, or most requests fail without a problem being reported.
+    NoCertificate,
+    /// Some of its agents are unhealthy, its certificate was not renewed, or most requests fail without a problem being reported.
     Degraded,
     Ok,
 }
@@ -48,7 +52,10 @@ impl SiteState {
             Self::Unavailable
         } else if site.failing_for.is_some() {
             Self::Failing
+        } else if site.certificate == CertificateState::Missing {
+            Self::NoCertificate
         } else if site.agents.is_some_and(|agents| agents.unhealthy > 0)
+            || site.certificate == CertificateState::NotRenewed
             || site.recent.mostly_fails()
         {
             Self::Degraded
@@ -62,6 +69,11 @@ impl Observer {
     /// The sites, as of the latest sample.
     pub(crate) fn sites(&self) -> SitesReport {
         report(&self.sites.now())
+    }
+
+    /// The `tcp` and `udp` ingresses, as of the latest sample.
+    pub(crate) fn ports(&self) -> SitesReport {
+        report(&self.ports.now())
     }
 }
 
@@ -87,8 +99,59 @@ fn report(sites: &[SiteHealth]) -> SitesReport {
     }
 }
 
-/// Returns at most one problem of each kind. A site without an agent is not also reported as failing.
+/// The words in which the problems of sites and of ports differ.
+struct Wording {
+    noun: &'static str,
+    uses: &'static str,
+    /// The arguments of `mesh explain`.
+    explain: &'static str,
+    logged: &'static str,
+    unavailable: &'static str,
+    failing: &'static str,
+}
+
 pub(super) fn site_problems(sites: &[SiteHealth]) -> impl Iterator<Item = Problem> + use<> {
+    let wording = Wording {
+        noun: "site",
+        uses: "requests",
+        explain: "URL",
+        logged: "the status and reason of each request",
+        unavailable: SITES_UNAVAILABLE,
+        failing: SITES_FAILING,
+    };
+    problems(sites, &wording, |site| {
+        format!("{} of {}", site.recent.failed, site.recent.requests())
+    })
+}
+
+pub(super) fn port_problems(ports: &[SiteHealth]) -> impl Iterator<Item = Problem> + use<> {
+    let wording = Wording {
+        noun: "port",
+        uses: "connections",
+        explain: "AGENT TARGET",
+        logged: "the result of each dial",
+        unavailable: PORTS_UNAVAILABLE,
+        failing: PORTS_FAILING,
+    };
+    problems(ports, &wording, |port| {
+        let (failed, all) = (port.recent.failed, port.recent.requests());
+        format!("{failed} of {all}, to {}", port.destination)
+    })
+}
+
+/// Returns at most one problem of each kind. A site without an agent is not also reported as failing.
+fn problems(
+    sites: &[SiteHealth],
+    wording: &Wording,
+    failures: fn(&SiteHealth) -> String,
+) -> impl Iterator<Item = Problem> + use<> {
+    let Wording {
+        noun,
+        uses,
+        explain,
+        logged,
+        ..
+    } = wording;
     let describe = |state, detail: fn(&SiteHealth) -> String| {
         let matching = sites.iter().filter(|site| SiteState::of(site) == state);
         let texts: Vec<String> = matching
@@ -99,22 +162,20 @@ pub(super) fn site_problems(sites: &[SiteHealth]) -> impl Iterator<Item = Proble
     let unavailable = describe(SiteState::Unavailable, |site| site.destination.clone());
     let unavailable = unavailable.map(|(count, names)| {
         let what = match count {
-            1 => format!("a site has no healthy agent: {names}"),
-            _ => format!("{count} sites have no healthy agent: {names}"),
+            1 => format!("a {noun} has no healthy agent: {names}"),
+            _ => format!("{count} {noun}s have no healthy agent: {names}"),
         };
-        let remedy = "check that the agents run, offer the service and pass its health check; `mesh explain URL` shows which step fails";
-        Problem::named(SITES_UNAVAILABLE, what, remedy.into())
+        let remedy = format!("check that the agents run, offer the service and pass its health check; `mesh explain {explain}` shows which step fails");
+        Problem::named(wording.unavailable, what, remedy)
     });
-    let failing = describe(SiteState::Failing, |site| {
-        format!("{} of {}", site.recent.failed, site.recent.requests())
-    });
+    let failing = describe(SiteState::Failing, failures);
     let failing = failing.map(|(count, names)| {
         let what = match count {
-            1 => format!("a site fails most of its requests: {names}"),
-            _ => format!("{count} sites fail most of their requests: {names}"),
+            1 => format!("a {noun} fails most of its {uses}: {names}"),
+            _ => format!("{count} {noun}s fail most of their {uses}: {names}"),
         };
-        let remedy = "run `mesh explain URL`; if it reaches the target, read the target's log; the access log has the status and reason of each request";
-        Problem::named(SITES_FAILING, what, remedy.into())
+        let remedy = format!("run `mesh explain {explain}`; if it reaches the target, read the target's log; the access log has {logged}");
+        Problem::named(wording.failing, what, remedy)
     });
     unavailable.into_iter().chain(failing)
 }

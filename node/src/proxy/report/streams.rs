@@ -17,9 +17,6 @@ const STREAMS_DEFAULT: usize = 100;
 /// The maximum number of streams in one answer.
 const STREAMS_MAX: usize = 10_000;
 
-/// The maximum number of streams that are read under one lock, which delays dials.
-const PAGE_SIZE: usize = 1_000;
-
 impl Observer {
     /// The open streams that match the request, in the requested order.
     pub(crate) fn streams(&self, query: &StreamsQuery) -> Result<StreamList, InvalidQuery> {
@@ -44,15 +41,8 @@ impl Observer {
         let limit = query.limit.unwrap_or(STREAMS_DEFAULT).clamp(1, STREAMS_MAX);
         let order = query.sort.unwrap_or_default();
         let mut found = Vec::new();
-        let (mut open, mut fitting, mut after) = (0, 0, 0);
-        // Streams that open during the report are left out, because it might never end otherwise.
-        let until = self.router.streams.last();
-        while after < until {
-            let page = self.router.streams.page(after, PAGE_SIZE);
-            let Some((last, _)) = page.last() else {
-                break;
-            };
-            after = *last;
+        let (mut open, mut fitting) = (0, 0);
+        for page in self.router.streams.pages() {
             open += page.len();
             for (id, stream) in page {
                 if !matches(&stream) {
@@ -85,12 +75,21 @@ impl Observer {
             fitting,
             streams: found
                 .iter()
-                .map(|(_, id, stream)| ListedStream {
-                    report: report(*id, stream),
-                    resumption: Some(resumption(stream).into()),
-                })
+                .map(|(_, id, stream)| self.listed(*id, stream))
                 .collect(),
         })
+    }
+
+    fn listed(&self, id: u64, stream: &OpenStream) -> ListedStream {
+        let (request, [sent, received]) = (&stream.request, self.router.streams.rates(stream));
+        ListedStream {
+            report: report(id, stream),
+            resumption: Some(resumption(stream).into()),
+            client: request.client_address().map(|it| it.to_string()),
+            site: request.ingress_and_site().1.map(str::to_owned),
+            sent_bytes_per_second: Some(sent),
+            received_bytes_per_second: Some(received),
+        }
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::flow::DialledFlow;
 use super::usage::LoadGuard;
-use super::{DialError, DialRequest, DialScope, Refusal, Router};
+use super::{DialEntry, DialError, DialRequest, DialScope, Refusal, Router};
 use crate::proxy::Phase;
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
@@ -38,6 +38,7 @@ pub(in crate::proxy) struct Attempts<'a> {
     principal: &'a Principal,
     sticky: Option<IpAddr>,
     client: Option<IpAddr>,
+    entry: DialEntry,
     application: Option<ApplicationId>,
     trace: Option<TraceContext>,
     is_probe: bool,
@@ -75,6 +76,7 @@ impl Router {
             protocol: IpProtocol::Tcp,
             sticky,
             client: None,
+            entry: DialEntry::Process,
             application: None,
             trace: None,
             is_probe: false,
@@ -91,13 +93,14 @@ impl Router {
         application: ApplicationId,
         principal: Principal,
         client: Option<IpAddr>,
+        entry: DialEntry,
         mut early: EarlyBytes<'_>,
     ) -> Result<(Stream, TraceContext), DialError> {
         let sticky = client.filter(|_| backend.sticky);
         let mut attempts = self
             .candidates(&backend.agents, &backend.target, &principal, sticky)
             .with_application(application)
-            .with_client(client);
+            .with_client(client, entry);
         loop {
             let mut attempt = attempts.next()?;
             // The stream keeps a copy of its request, and so counts as load until it ends.
@@ -125,12 +128,13 @@ impl Router {
         backend: &Backend,
         principal: &Principal,
         client: IpAddr,
+        entry: DialEntry,
         first: Option<&[u8]>,
     ) -> Result<(DialledFlow, DialRequest), DialError> {
         let sticky = backend.sticky.then_some(client);
         let mut attempts = self
             .candidates(&backend.agents, &backend.target, principal, sticky)
-            .with_client(Some(client))
+            .with_client(Some(client), entry)
             .with_protocol(IpProtocol::Udp);
         loop {
             let mut attempt = attempts.next()?;
@@ -163,9 +167,13 @@ impl Attempts<'_> {
         self
     }
 
-    /// Sets the address of the client for all attempts.
-    pub(in crate::proxy) fn with_client(mut self, client: Option<IpAddr>) -> Self {
-        self.client = client;
+    /// Sets the address of the client, and where it has arrived, for all attempts.
+    pub(in crate::proxy) fn with_client(
+        mut self,
+        client: Option<IpAddr>,
+        entry: DialEntry,
+    ) -> Self {
+        (self.client, self.entry) = (client, entry);
         self
     }
 
@@ -266,6 +274,7 @@ impl Attempts<'_> {
                 protocol: self.protocol,
                 is_probe: self.is_probe,
                 client: self.client,
+                entry: self.entry.clone(),
                 application: self.application,
                 ..DialRequest::new(agent, target, principal, self.time_left, trace)
             },

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::failover::StreamRoute;
 use super::flow::DialledFlow;
-use super::record::log_dial;
+use super::record::record_end;
 use super::{DialRequest, Refusal, Router};
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::{DirectStream, Stream};
@@ -86,7 +86,7 @@ impl Router {
     fn add_direct(&self, request: &DialRequest, meter: &Arc<StreamMeter>) {
         let open = self.streams.add(request, StreamPath::Direct, meter);
         meter.on_end(Box::new(move |totals| {
-            log_dial(&open.request, Path::Local, None, open.since, totals);
+            record_end(&open, Path::Local, totals);
         }));
     }
 

@@ -1,9 +1,7 @@
 //! Dials of UDP flows. They take the same path as streams.
 
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use mesh_core::config::AgentSelector;
 use mesh_core::link::flow::{self, FlowAddresses, FlowEnd, FlowError};
 use mesh_core::observe::metrics::StreamMeter;
@@ -13,7 +11,9 @@ use mesh_proto::target::DialTarget;
 use tokio::time::Instant;
 
 use super::failover::StreamRoute;
-use super::{Destination, DialError, DialRequest, DialScope, LoadGuard, Router};
+use super::{
+    Destination, DialError, DialRequest, DialScope, FlowVerdict, LoadGuard, Router, on_verdict,
+};
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;
 
@@ -46,56 +46,18 @@ impl DialledFlow {
     /// With the `load` of an agent that a pattern has chosen, a closed port pauses that agent.
     pub(super) fn balanced(mut self, load: Option<LoadGuard>, target: DialTarget) -> Self {
         if let Some(load) = load {
-            self.end = Box::new(BalancedFlow {
-                end: self.end,
-                load,
-                target,
-                is_answered: false,
+            self.end = on_verdict(self.end, move |verdict| {
+                let (usage, agent, error) = (load.usage(), load.agent(), FlowError::Refused);
+                if verdict == FlowVerdict::Answered {
+                    usage.resume(agent, &target);
+                } else if verdict == FlowVerdict::Refused
+                    && let Some(pause) = usage.pause(agent, &target)
+                {
+                    tracing::info!(%agent, %target, %error, ?pause, "pausing an agent that failed");
+                }
             });
         }
         self
-    }
-}
-
-/// The dial of a flow succeeds whether or not its target runs. Only an answer or a refusal shows it.
-struct BalancedFlow {
-    end: Box<dyn FlowEnd>,
-    load: LoadGuard,
-    target: DialTarget,
-    is_answered: bool,
-}
-
-impl FlowEnd for BalancedFlow {
-    fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, FlowError>> {
-        let received = ready!(self.end.poll_recv(cx));
-        let (usage, agent) = (self.load.usage(), self.load.agent());
-        if let Ok(Some(_)) = received
-            && !std::mem::replace(&mut self.is_answered, true)
-        {
-            usage.resume(agent, &self.target);
-        }
-        if let Err(error @ FlowError::Refused) = &received
-            && let Some(pause) = usage.pause(agent, &self.target)
-        {
-            tracing::info!(%agent, target = %self.target, %error, ?pause, "pausing an agent that failed");
-        }
-        Poll::Ready(received)
-    }
-
-    fn send(&mut self, packet: &[u8]) -> u64 {
-        self.end.send(packet)
-    }
-
-    fn flush(&mut self, cx: &mut Context<'_>) {
-        self.end.flush(cx);
-    }
-
-    fn take_dropped(&mut self) -> u64 {
-        self.end.take_dropped()
-    }
-
-    fn close(&mut self, error: Option<&FlowError>) {
-        self.end.close(error);
     }
 }
 

@@ -14,7 +14,7 @@ use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 
-use super::record::log_dial;
+use super::record::record_end;
 use super::{DialRequest, Refusal, Router};
 use crate::proxy::agent_connection::AgentConnection;
 use crate::proxy::links::PeerLink;
@@ -150,7 +150,7 @@ impl NextHop {
         let path = self.path();
         meter.on_end(Box::new(move |totals| {
             drop((in_use, slot));
-            log_dial(&open.request, path, None, open.since, totals);
+            record_end(&open, path, totals);
         }));
         Ok(Stream::Tunnel(stream))
     }

@@ -20,7 +20,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Answer, Dial, DialKind, Open, Opened, Opening, Refused, Resume, WireError};
 
-use super::{DialError, DialRequest, DialScope, Router};
+use super::{DialEntry, DialError, DialRequest, DialScope, Router};
 use crate::proxy::Phase;
 use crate::proxy::stream::Stream;
 
@@ -198,7 +198,13 @@ impl InboundStream<'_> {
         };
         let resumption = kind.resume_request(&dial).map(Resumption::new);
         let claimed = matches!(principal, Principal::Cluster(_)).then_some(dial.principal);
+        let entry = if scope == DialScope::Here {
+            DialEntry::Peer
+        } else {
+            DialEntry::Node(recv.remote_address().ip().to_canonical())
+        };
         let request = DialRequest {
+            entry,
             claimed,
             protocol: kind.protocol(),
             resumption: resumption.map(Arc::new),

@@ -2,11 +2,15 @@
 
 use mesh_core::observe::metrics::StreamTotals;
 use mesh_io::clock::whole_ms;
+use mesh_proto::name::Cluster;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
+use tracing::field::display;
 
 use super::{DialError, DialRequest, Refusal, Router};
+use crate::proxy::access_log::FullName;
 use crate::proxy::metrics::Path;
+use crate::proxy::streams::StreamGuard;
 
 impl Router {
     /// Counts a dial unless it is a probe, and logs it if it was refused.
@@ -28,6 +32,12 @@ impl Router {
             self.env.metrics.resumed(refused);
         } else if !request.is_probe {
             self.env.metrics.dialled(path, started.elapsed(), refused);
+            if refused.is_some() {
+                self.streams.refused(
+                    request,
+                    path != Path::None && refused != Some(Reason::NoAgent),
+                );
+            }
         }
     }
 
@@ -49,7 +59,14 @@ impl Router {
             self.refusals.record(request, reason, &message);
         }
         let totals = StreamTotals::default();
-        log_dial(request, path, Some(reason), started, &totals);
+        log_dial(
+            request,
+            self.cluster(),
+            path,
+            Some(reason),
+            started,
+            &totals,
+        );
         DialError {
             by_other_cluster: refusal.by_other_cluster,
             ..request.error(reason, message)
@@ -57,13 +74,28 @@ impl Router {
     }
 }
 
-pub(super) fn log_dial(
+/// Counts and logs the end of a stream.
+pub(super) fn record_end(open: &StreamGuard, path: Path, totals: &StreamTotals) {
+    open.close(totals);
+    log_dial(
+        &open.request,
+        open.cluster(),
+        path,
+        None,
+        open.since,
+        totals,
+    );
+}
+
+fn log_dial(
     request: &DialRequest,
+    own: &Cluster,
     path: Path,
     refused: Option<Reason>,
     started: Instant,
     totals: &StreamTotals,
 ) {
+    let (listen, site) = request.ingress_and_site();
     tracing::info!(
         target: "access",
         kind = "dial",
@@ -79,6 +111,10 @@ pub(super) fn log_dial(
         received_bytes = totals.received_bytes,
         cut = totals.cut,
         trace = %request.trace.id(),
+        agent_fqdn = %FullName(&request.agent, own),
+        client = request.client_address().map(display),
+        listen = listen.map(display),
+        site,
         "dial"
     );
 }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::config::ListenRange;
 use mesh_core::link::dial::Resumption;
 use mesh_io::slots::ApplicationId;
 use mesh_proto::name::AgentRef;
@@ -21,6 +22,23 @@ pub(in crate::proxy) enum DialScope {
     Mesh,
     /// Connections of agents here only, because a peer has forwarded the dial.
     Here,
+}
+
+/// Where a dial has entered this cluster.
+#[derive(Debug, Clone)]
+pub(in crate::proxy) enum DialEntry {
+    /// At this proxy, which dials for itself or for an embedding program.
+    Process,
+    /// At a peer, which knows more.
+    Peer,
+    /// Over the connection of a user, an agent or another cluster at this address.
+    Node(IpAddr),
+    Ingress {
+        listen: ListenRange,
+        site: Option<String>,
+        /// The stream carries the HTTP requests of several clients, which have their own lines in the log.
+        is_pooled: bool,
+    },
 }
 
 /// A request to dial a target through this proxy.
@@ -42,6 +60,7 @@ pub struct DialRequest {
     pub(in crate::proxy) protocol: IpProtocol,
     /// The address of the ingress's client, which distinguishes clients of one principal.
     pub(in crate::proxy) client: Option<IpAddr>,
+    pub(in crate::proxy) entry: DialEntry,
     /// The site or target whose streams are limited together, so that it cannot fill a connection.
     pub(super) application: Option<ApplicationId>,
     /// A probe: its result is logged, but it is not counted, and a refusal is not remembered.
@@ -75,6 +94,7 @@ impl DialRequest {
             claimed: None,
             protocol: IpProtocol::Tcp,
             client: None,
+            entry: DialEntry::Process,
             application: None,
             is_probe: false,
             journal: None,
@@ -86,6 +106,22 @@ impl DialRequest {
 
     pub(in crate::proxy) const fn has_alternatives(&self) -> bool {
         self.has_alternatives
+    }
+
+    /// The address of the client that caused the dial.
+    pub(in crate::proxy) fn client_address(&self) -> Option<IpAddr> {
+        match self.entry {
+            DialEntry::Node(address) => Some(address),
+            DialEntry::Process | DialEntry::Peer | DialEntry::Ingress { .. } => self.client,
+        }
+    }
+
+    /// The ingress and the site at which the client has arrived.
+    pub(in crate::proxy) fn ingress_and_site(&self) -> (Option<ListenRange>, Option<&str>) {
+        match &self.entry {
+            DialEntry::Ingress { listen, site, .. } => (Some(*listen), site.as_deref()),
+            DialEntry::Process | DialEntry::Peer | DialEntry::Node(_) => (None, None),
+        }
     }
 
     /// The target with its protocol, as users write it.

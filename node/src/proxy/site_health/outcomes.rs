@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::iter::Sum;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use mesh_proto::refusal::Reason;
@@ -63,15 +63,22 @@ pub(in crate::proxy) struct OutcomeCounters {
     /// Indexed by [`Outcome`].
     counts: [AtomicU64; 4],
     served_micros: AtomicU64,
+    is_last_served: AtomicBool,
 }
 
 impl OutcomeCounters {
     pub(in crate::proxy) fn record(&self, outcome: Outcome, duration: Duration) {
         self.counts[outcome as usize].fetch_add(1, Ordering::Relaxed);
+        self.is_last_served
+            .store(outcome == Outcome::Served, Ordering::Relaxed);
         if outcome == Outcome::Served {
             let micros = u64::try_from(duration.as_micros()).unwrap_or(0);
             self.served_micros.fetch_add(micros, Ordering::Relaxed);
         }
+    }
+
+    pub(super) fn is_last_served(&self) -> bool {
+        self.is_last_served.load(Ordering::Relaxed)
     }
 
     /// Returns the requests since the last call. `is_templated`: clients choose the agent or the target.

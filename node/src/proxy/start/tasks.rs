@@ -90,10 +90,14 @@ impl Proxy {
             lifecycle: self.lifecycle.clone(),
             directory: self.directory.clone(),
             router: self.router.clone(),
-            metrics: self.env.metrics.clone(),
+            env: self.env.clone(),
             sites: self.observer.sites.clone(),
+            ports: self.observer.ports.clone(),
+            running_ports: self.ingresses.lock().ports.clone(),
+            acme: self.observer.acme.clone(),
         };
         tasks.spawn_until(cut, sites.run());
+        tasks.spawn_until(cut, self.router.streams.clone().sample());
         tasks.spawn_until(cut, enforce_denials(settings, connections, links));
         tasks.spawn_until(cut, isolation.run());
         let imbalance = ImbalanceMonitor {

@@ -45,6 +45,12 @@ pub const SITES_UNAVAILABLE: &str = "sites_unavailable";
 /// The kind for sites most of whose requests fail.
 pub const SITES_FAILING: &str = "sites_failing";
 
+/// The kind for `tcp` and `udp` ingresses without a healthy agent.
+pub const PORTS_UNAVAILABLE: &str = "ports_unavailable";
+
+/// The kind for `tcp` and `udp` ingresses most of whose connections fail.
+pub const PORTS_FAILING: &str = "ports_failing";
+
 /// The kind for services that fail their health checks.
 pub(crate) const HEALTH_CHECKS: &str = "health_checks";
 
@@ -88,6 +94,7 @@ impl Problem {
                 DEFAULT_ACCESS,
             ])
             .chain([SITES_UNAVAILABLE, SITES_FAILING, HEALTH_CHECKS])
+            .chain([PORTS_UNAVAILABLE, PORTS_FAILING])
     }
 
     /// Returns the kind as JSON and metrics name it, also for [`ProblemKind::Other`].

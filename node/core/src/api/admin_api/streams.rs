@@ -74,6 +74,18 @@ pub struct ListedStream {
     /// later path. Proxies of version 0.1.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resumption: Option<String>,
+    /// The IP address of the client that caused the dial, if this proxy knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
+    /// The site that the stream serves, if the client arrived at this proxy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// The rate to the target in the last sample, of 2 s. Proxies of version 0.2.0 omit the rates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sent_bytes_per_second: Option<u64>,
+    /// The rate from the target in the last sample.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received_bytes_per_second: Option<u64>,
 }
 
 /// An open stream of a dial.

@@ -21,7 +21,7 @@ use crate::config::declare::section;
 use crate::config::key::full_key;
 use crate::config::setting::Setting;
 use crate::config::values::{
-    alternatives, duration, find_word, flag, parsed, path, peer_networks, string,
+    alternatives, boolean, duration, find_word, flag, parsed, path, peer_networks, string,
 };
 
 /// The protocol of an ingress.
@@ -80,7 +80,14 @@ const KINDS: &[KindSpec] = &[
         name: "tcp",
         carries_tokens: false,
         has_sites: false,
-        keys: &["agent", "target", "sticky", "accept_proxy", "send_proxy"],
+        keys: &[
+            "agent",
+            "target",
+            "sticky",
+            "monitor",
+            "accept_proxy",
+            "send_proxy",
+        ],
         other_key_remedy: "remove it: the proxy does not inspect the bytes",
         read: ingress_port::read_tcp,
     },
@@ -88,7 +95,7 @@ const KINDS: &[KindSpec] = &[
         name: "udp",
         carries_tokens: false,
         has_sites: false,
-        keys: &["agent", "target", "sticky", "idle_timeout"],
+        keys: &["agent", "target", "sticky", "monitor", "idle_timeout"],
         other_key_remedy: "remove it: the proxy passes packets unchanged",
         read: ingress_port::read_udp,
     },
@@ -139,6 +146,10 @@ section! {
         ///
         /// Only for the kinds with `agent`.
         sticky: bool => flag().live_for_new_connections(),
+        /// Whether an outage of the port appears in `mesh status`, and causes alerts.
+        ///
+        /// Only for `tcp` and `udp`.
+        monitor: bool => boolean().or(true).live(),
         /// The PROXY header that the target receives first.
         ///
         /// Only for `tcp`.

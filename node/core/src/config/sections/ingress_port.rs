@@ -41,6 +41,7 @@ pub struct PortSpec {
     pub agents: AgentSelector,
     /// One target, or one for each port.
     pub targets: TargetRange,
+    pub is_monitored: bool,
     pub(crate) sticky: bool,
     pub(crate) send_proxy: Option<ProxyVersion>,
 }
@@ -60,6 +61,7 @@ impl PortSpec {
         let agents = KindSection::agent().read(check, table);
         let targets = read_targets(check, table, protocol);
         let sticky = KindSection::sticky().read(check, table);
+        let is_monitored = KindSection::monitor().read(check, table);
         let send_proxy = match protocol {
             IpProtocol::Tcp => KindSection::send_proxy().read(check, table),
             IpProtocol::Udp => Some(None),
@@ -67,6 +69,7 @@ impl PortSpec {
         Some(Self {
             agents: agents?,
             targets: targets?,
+            is_monitored: is_monitored?,
             sticky: sticky?,
             send_proxy: send_proxy?,
         })
@@ -75,6 +78,7 @@ impl PortSpec {
     pub(super) fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
         KindSection::agent().reload(&self.agents, &mut new.agents, table, report);
         KindSection::target().reload(&self.targets, &mut new.targets, table, report);
+        KindSection::monitor().reload(&self.is_monitored, &mut new.is_monitored, table, report);
         KindSection::sticky().reload(&self.sticky, &mut new.sticky, table, report);
         KindSection::send_proxy().reload(&self.send_proxy, &mut new.send_proxy, table, report);
     }

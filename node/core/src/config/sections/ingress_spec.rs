@@ -75,6 +75,7 @@ impl From<IngressConfig> for IngressSpec {
                 let ports = PortSpec {
                     agents: AgentSelector::One(agent),
                     targets: IpProtocol::Tcp.to(&target).into(),
+                    is_monitored: true,
                     sticky: false,
                     send_proxy: None,
                 };

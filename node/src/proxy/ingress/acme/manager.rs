@@ -350,6 +350,14 @@ impl OrderManager {
         });
         self.context.acme.certificates.replace(certificates);
         self.context.acme.problems.replace(problems);
+        let failed = self.names.iter().filter(|(_, known)| known.wait.is_some());
+        let failed = failed.map(|(name, known)| {
+            (
+                name.clone(),
+                known.certificate.as_ref().map(|it| it.not_after),
+            )
+        });
+        self.context.acme.failed.replace(failed.collect());
     }
 
     /// `name` is a valid host name, so it cannot leave the directory.

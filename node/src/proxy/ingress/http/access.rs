@@ -1,4 +1,4 @@
-//! The access log: one line for each request, after its end.
+//! The access log: one line for each request, after its end, and others while a long one is open.
 
 use std::convert::Infallible;
 use std::fmt::{Display, Write as _};
@@ -22,7 +22,10 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::TraceContext;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tracing::field::display;
 
+use crate::proxy::access_log::{FullName, OpenLine, OpenLines};
+use crate::proxy::ingress::Ingress;
 use crate::proxy::metrics::ProxyMetrics;
 use crate::proxy::router::LoadGuard;
 use crate::proxy::site_health::Outcome;
@@ -38,7 +41,7 @@ const UNANSWERED_AFTER: Duration = Duration::from_secs(60);
 /// exactly once. The bodies of request and response hold a reference, and so does an upgraded connection.
 #[derive(Debug)]
 pub(super) struct AccessLogEntry {
-    metrics: Arc<ProxyMetrics>,
+    ingress: Arc<Ingress>,
     connection: Arc<ConnectionState>,
     started: Instant,
     pub(super) trace: TraceContext,
@@ -71,13 +74,14 @@ pub(super) struct AccessLogEntry {
     /// Whether a missing response would still be a failure of the site. A request with a body may itself be slow.
     may_hang: AtomicBool,
     cut: OnceLock<&'static str>,
+    open_lines: OpenLines,
     abort: Option<AbortHandle>,
 }
 
 impl AccessLogEntry {
     /// Begins the entry of a request. `bodyless` is true for a request without a body.
     pub(super) fn begin(
-        metrics: Arc<ProxyMetrics>,
+        ingress: Arc<Ingress>,
         connection: Arc<ConnectionState>,
         method: Method,
         path: &str,
@@ -89,7 +93,7 @@ impl AccessLogEntry {
         connection.set_body_unread(true);
         let started = Instant::now();
         Self {
-            metrics,
+            ingress,
             connection,
             started,
             trace,
@@ -113,7 +117,40 @@ impl AccessLogEntry {
             complete: AtomicBool::new(false),
             may_hang: AtomicBool::new(bodyless),
             cut: OnceLock::new(),
+            open_lines: OpenLines::default(),
             abort: executor::abort_handle(),
+        }
+    }
+
+    fn metrics(&self) -> &ProxyMetrics {
+        &self.ingress.context.env.metrics
+    }
+
+    fn client_address(&self) -> Option<IpAddr> {
+        let peer = self.peer.map(|peer| peer.ip().to_canonical());
+        self.client.get().copied().or(peer)
+    }
+
+    /// Logs that the request is still open, if it has an agent and a line is due.
+    pub(super) fn log_open(&self) {
+        let age = self.started.elapsed();
+        if let Some((agent, target)) = &*self.destination.lock()
+            && let Some(principal) = self.principal.get()
+            && self.open_lines.take_due(age)
+        {
+            let line = OpenLine {
+                agent: FullName(agent, &self.ingress.context.settings.cluster),
+                target,
+                principal,
+                claimed: None,
+                client: self.client_address(),
+                listen: Some(self.ingress.name),
+                site: self.site.get().map(String::as_str),
+                is_resumed: false,
+                age,
+                trace: self.trace,
+            };
+            line.write();
         }
     }
 
@@ -173,16 +210,18 @@ impl AccessLogEntry {
         self.status.store(status, Ordering::Relaxed);
         if let Some(reason) = reason {
             let _ = self.reason.set(reason);
+            let site = self.site.get().map(String::as_str);
+            self.metrics().traffic.failed(self.ingress.name, site);
         }
-        self.metrics.http_request(kind, status);
+        self.metrics().http_request(kind, status);
         let duration = self.started.elapsed();
         if let Some(site) = self.site.get() {
             let is_dialled = self.destination.lock().is_some();
             let is_anonymous = matches!(self.principal.get(), Some(Principal::Ingress(_)));
             let outcome = Outcome::of(status, reason, is_dialled, is_anonymous);
-            self.metrics.site_request(site, status, outcome, duration);
+            self.metrics().site_request(site, status, outcome, duration);
         }
-        self.metrics
+        self.metrics()
             .request_duration
             .observe(duration.as_secs_f64());
     }
@@ -202,7 +241,7 @@ impl AccessLogEntry {
             && let Some(outcomes) = self
                 .site
                 .get()
-                .and_then(|site| self.metrics.site_outcomes(site))
+                .and_then(|site| self.metrics().site_outcomes(site))
         {
             outcomes.record(Outcome::Failed, Duration::ZERO);
         }
@@ -247,9 +286,7 @@ impl AccessLogEntry {
 
 impl StreamClient for AccessLogEntry {
     fn name(&self) -> String {
-        let address = self.client.get().copied();
-        let address = address.or(self.peer.map(|peer| peer.ip()));
-        let name = |principal| client_name(principal, address);
+        let name = |principal| client_name(principal, self.client_address());
         self.principal.get().map(name).unwrap_or_default()
     }
 
@@ -285,6 +322,10 @@ impl Drop for AccessLogEntry {
         if status == 0 && (is_abandoned || self.started.elapsed() >= ABANDONED_AFTER) {
             self.count_as_unanswered();
         }
+        let (address, own) = (
+            self.client_address(),
+            &self.ingress.context.settings.cluster,
+        );
         let destination = self.destination.get_mut().as_ref();
         let client = || self.client.get().map(text);
         tracing::info!(
@@ -307,7 +348,9 @@ impl Drop for AccessLogEntry {
             complete = self.complete.load(Ordering::Relaxed),
             cut = self.cut.get(),
             trace = %self.trace.id(),
-            dial_trace = self.dialled_by.get().map(|trace| tracing::field::display(trace.id())),
+            dial_trace = self.dialled_by.get().map(|trace| display(trace.id())),
+            agent_fqdn = destination.map(|(agent, _)| display(FullName(agent, own))),
+            client = address.map(display),
             "request"
         );
     }

@@ -138,7 +138,7 @@ impl Server {
         let context = &self.ingress.context;
         let trace = context.router.traces.continue_trace(user_trace);
         let access = Arc::new(AccessLogEntry::begin(
-            context.env.metrics.clone(),
+            self.ingress.clone(),
             connection.state.clone(),
             method.clone(),
             request.uri().path(),
@@ -146,6 +146,7 @@ impl Server {
             request.body().is_end_stream(),
             trace,
         ));
+        self.open_requests.add(&access);
         let is_grpc = hop_by_hop::is_grpc(request.headers(), request.version());
         let is_http2 = request.version() == Version::HTTP_2;
         let mut cookies = Vec::new();

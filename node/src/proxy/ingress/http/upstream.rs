@@ -41,7 +41,9 @@ use super::target_tls::{self, HandshakeFailure};
 use crate::proxy::Stream;
 use crate::proxy::ingress::Ingress;
 use crate::proxy::ingress::shards::{self, PerShard, Shards};
-use crate::proxy::router::{DialError, DialRequest, DialScope, Router, StreamRoute, StreamWaits};
+use crate::proxy::router::{
+    DialEntry, DialError, DialRequest, DialScope, Router, StreamRoute, StreamWaits,
+};
 
 /// The interval at which idle connections are checked, if there are any.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -163,11 +165,16 @@ impl Upstream {
             .map(AgentSelector::One);
         let agents = bound.as_ref().unwrap_or(&backend.agents);
         let sticky = route.client.address.filter(|_| backend.sticky);
+        let entry = DialEntry::Ingress {
+            listen: self.ingress.name,
+            site: route.site.clone(),
+            is_pooled: true,
+        };
         let mut attempts = self
             .router
             .candidates(agents, &backend.target, &route.principal, sticky)
             .with_application(route.application)
-            .with_client(route.client.address)
+            .with_client(route.client.address, entry)
             .with_trace(access.trace);
         loop {
             let mut attempt = attempts.next()?;
