@@ -76,6 +76,12 @@ const SILENCE: u16 = 4;
 /// The tag in a [`PeerChanged`] of an agent's name, followed by its services that fail their health checks.
 const FAILING: u16 = 5;
 
+/// The tag in a [`PeerHello`] or [`PeerChanged`] of the digest of the sender's grants.
+const GRANTS: u16 = 6;
+
+/// The tag in a [`PeerHello`] or [`PeerChanged`] of the digest of the sender's sites.
+const SITES: u16 = 7;
+
 impl PeerHello {
     /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
     #[must_use]
@@ -101,6 +107,25 @@ impl PeerHello {
     #[must_use]
     pub fn deny_list(&self) -> Option<[u8; 32]> {
         ext::get_array(&self.ext, DENY_LIST)
+    }
+
+    /// Adds the digests of the sender's grants and sites.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_config_digests(mut self, [grants, sites]: [[u8; 32]; 2]) -> Self {
+        ext::set(&mut self.ext, GRANTS, &grants);
+        ext::set(&mut self.ext, SITES, &sites);
+        self
+    }
+
+    /// The digests of the sender's grants and sites, if the frame reports both.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn config_digests(&self) -> Option<[[u8; 32]; 2]> {
+        Some([
+            ext::get_array(&self.ext, GRANTS)?,
+            ext::get_array(&self.ext, SITES)?,
+        ])
     }
 }
 
@@ -168,6 +193,25 @@ impl PeerChanged {
     #[must_use]
     pub fn deny_list(&self) -> Option<[u8; 32]> {
         ext::get_array(&self.ext, DENY_LIST)
+    }
+
+    /// Adds the digests of the sender's grants and sites.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_config_digests(mut self, [grants, sites]: [[u8; 32]; 2]) -> Self {
+        ext::set(&mut self.ext, GRANTS, &grants);
+        ext::set(&mut self.ext, SITES, &sites);
+        self
+    }
+
+    /// The digests of the sender's grants and sites, if the frame reports both.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn config_digests(&self) -> Option<[[u8; 32]; 2]> {
+        Some([
+            ext::get_array(&self.ext, GRANTS)?,
+            ext::get_array(&self.ext, SITES)?,
+        ])
     }
 
     /// Reports that the config of agents connected to the sender has changed, and thus possibly their answers to

@@ -94,6 +94,29 @@ fn certificate_of_a_peer() {
 }
 
 #[test]
+fn grants_and_sites_of_a_peer() {
+    let digests = [[8; 32], [9; 32]];
+    let tags = format!("02 06 20 {} 07 20 {}", "08".repeat(32), "09".repeat(32));
+    let (profile, ext) = (leaving_profile(), Ext::new());
+    let hello = PeerHello { profile, ext };
+    assert_eq!(hello.config_digests(), None);
+    let hello = hello.with_config_digests(digests);
+    assert_eq!(hello.config_digests(), Some(digests));
+    pinned(
+        &PeerFrame::Hello(hello),
+        &["00000066 0401", LEAVING_PROFILE, &tags],
+    );
+
+    let (profile, ext) = (leaving_profile(), Ext::new());
+    let changed = PeerChanged { profile, ext }.with_config_digests(digests);
+    assert_eq!(changed.config_digests(), Some(digests));
+    pinned(
+        &PeerFrame::Changed(changed),
+        &["00000066 0402", LEAVING_PROFILE, &tags],
+    );
+}
+
+#[test]
 fn deny_list_of_a_peer() {
     let (profile, ext) = (leaving_profile(), Ext::new());
     let hello = PeerHello { profile, ext };

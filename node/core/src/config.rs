@@ -20,6 +20,7 @@
 //! | `schema` | the keys as JSON Schema |
 //! | `show`, `annotate` | the effective configuration, with the origin of each value |
 //! | `reload` | the keys that a reload has changed |
+//! | `plan`, `digests`, `rights` | the effects of a staged config; the digests that peers compare; the form of grants for both |
 //! | `auth_files` | removals from files of tokens and authorities, which need no valid config |
 //! | [`join`] | the file that `mesh certs bundle` writes |
 //! | [`secret`] | tables of tokens |
@@ -34,6 +35,7 @@ mod checker;
 mod cores;
 mod declare;
 mod deny_list;
+mod digests;
 mod environment;
 mod errors;
 mod files;
@@ -50,7 +52,9 @@ mod lookalikes;
 pub mod model;
 mod origins;
 mod parse;
+mod plan;
 mod reload;
+mod rights;
 mod role;
 mod schema;
 pub mod secret;
@@ -85,6 +89,7 @@ pub use load::{Resolved, load_expired, load_from, resolve};
 pub use loaded::{Loaded, load};
 pub use model::*;
 pub use origins::Origin;
+pub use plan::ReloadPlan;
 pub use reload::Reloaded;
 pub use role::Role;
 pub use schema::schema;

@@ -5,7 +5,10 @@ mod init;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use mesh_core::config::{self, ConfigFiles, ReplacedCertificates, Resolved, Role, Sources};
+use mesh_core::config::{
+    self, ConfigFiles, ReloadPlan, ReplacedCertificates, Resolved, Role, Sources,
+};
+use serde_json::json;
 
 use super::CliError;
 use super::print::{print, remark};
@@ -32,12 +35,16 @@ enum Verb {
 
 #[derive(Debug, Args)]
 struct CheckArgs {
-    /// A new config file that is not installed yet: check it in place of the file of --config, which need not exist.
+    /// A new config file that is not installed yet: check it in place of the file of --config, which need not exist,
+    /// and print what it would change.
     #[arg(long, value_name = "FILE", requires = "config")]
     staged: Option<PathBuf>,
     /// The final place of the staged file, if the file of --config includes it; it need not exist.
     #[arg(long = "as", value_name = "FILE", requires = "staged")]
     place: Option<PathBuf>,
+    /// Print the result for a valid configuration as a JSON object.
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     source: SourceArgs,
 }
@@ -116,7 +123,7 @@ pub(super) fn variables() -> Vec<(String, String)> {
 pub fn run(args: ConfigArgs) -> Result<(), CliError> {
     let text = match args.verb {
         Verb::Init(args) => init::run(&args)?,
-        Verb::Check(args) => summary(&check(&args)?),
+        Verb::Check(args) => summary(&args, check(&args)?),
         Verb::Show(ShowArgs { json, source }) => {
             let loaded = loaded(&source, &ConfigFiles::Disk)?;
             let shown = if json {
@@ -182,11 +189,43 @@ fn loaded(source: &SourceArgs, files: &ConfigFiles) -> Result<Resolved, CliError
 }
 
 /// The output of `check` for a valid configuration.
-fn summary(loaded: &Resolved) -> String {
-    format!(
-        "the configuration is good: {}\n",
-        loaded.settings.credentials().identity()
-    )
+fn summary(args: &CheckArgs, loaded: Resolved) -> String {
+    let identity = loaded.settings.credentials().identity().to_string();
+    let mut text = format!("the configuration is good: {identity}\n");
+    let mut object = json!({ "identity": identity, "warnings": loaded.warnings });
+    if args.staged.is_some() {
+        let sources = args.source.sources();
+        let is_absent = sources
+            .file
+            .as_ref()
+            .is_some_and(|file| matches!(file.try_exists(), Ok(false)));
+        let installed = config::load_from(
+            &sources,
+            &ConfigFiles::Disk,
+            ReplacedCertificates::default(),
+        );
+        let plan = installed
+            .ok()
+            .map(|installed| ReloadPlan::new(installed.settings, loaded.settings));
+        let state = match &plan {
+            Some(_) => "valid",
+            None if is_absent => "absent",
+            None => "invalid",
+        };
+        text += &match &plan {
+            Some(plan) => plan.to_string(),
+            None => {
+                format!("the changes are unknown, because the installed configuration is {state}\n")
+            }
+        };
+        object["installed"] = json!(state);
+        object["plan"] = json!(plan);
+    }
+    if args.json {
+        format!("{object:#}\n")
+    } else {
+        text
+    }
 }
 
 fn key_and_value(text: &str) -> Result<(String, String), String> {

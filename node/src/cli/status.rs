@@ -365,6 +365,13 @@ fn peers_text(peers: &[Peer]) -> String {
         if transport == Some(PacketTransport::WebSocket.as_str()) {
             let _ = writeln!(text, "connected to {} over WebSocket", peer.name);
         }
+        if !peer.config_differs.is_empty() {
+            let (name, parts) = (&peer.name, peer.config_differs.join(" and "));
+            let _ = writeln!(
+                text,
+                "the {parts} of {name} differ from this proxy's: compare `mesh config show` on both"
+            );
+        }
     }
     text
 }

@@ -41,6 +41,8 @@ pub(super) struct PeerLink {
     pub(super) dialled: Option<HandshakeCertificates>,
     /// The digest of the peer's deny list. Earlier versions report none.
     deny_digest: Mutex<Option<Digest>>,
+    /// The digests of the peer's grants and sites. Earlier versions report none.
+    config_digests: Mutex<Option<[Digest; 2]>>,
     /// Whether the proxy with the lower name has dialled it. Of two connections of one transport and the same two starts, both
     /// sides keep that one without further messages.
     by_lower_name: bool,
@@ -58,6 +60,23 @@ impl PeerLink {
 
     pub(super) fn deny_digest(&self) -> Option<Digest> {
         *self.deny_digest.lock()
+    }
+
+    /// Records the digests of the peer's grants and sites. A frame without them reports no change.
+    pub(super) fn record_config_digests(&self, digests: Option<[Digest; 2]>) {
+        if digests.is_some() {
+            *self.config_digests.lock() = digests;
+        }
+    }
+
+    /// Returns the parts of the config for which the peer reports other digests than `own`.
+    pub(super) fn config_differences(&self, own: [Digest; 2]) -> Vec<String> {
+        let [grants, sites] = self.config_digests.lock().unwrap_or(own);
+        [("grants", grants != own[0]), ("sites", sites != own[1])]
+            .into_iter()
+            .filter(|(_, differs)| *differs)
+            .map(|(part, _)| part.to_owned())
+            .collect()
     }
 
     /// Whether the peer is silent, or reports that `agent` is.
@@ -119,6 +138,7 @@ impl PeerLinks {
             by_lower_name: dialled.is_some() == (self.own < name),
             dialled,
             deny_digest: Mutex::new(deny_digest),
+            config_digests: Mutex::default(),
             name,
             epoch,
             connection: TrackedConnection::new(connection),

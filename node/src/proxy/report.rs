@@ -167,6 +167,12 @@ impl Observer {
             .map(|known| {
                 let profile = known.profile;
                 PeerFields {
+                    config_differs: self
+                        .links
+                        .best(&profile.name)
+                        .filter(|_| profile.group == self.settings.config().group)
+                        .map(|link| link.config_differences(self.settings.config_digests()))
+                        .unwrap_or_default(),
                     connection: self
                         .links
                         .best(&profile.name)

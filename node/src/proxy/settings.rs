@@ -38,6 +38,8 @@ pub(crate) struct ProxySettings {
     policy: Live<Policy>,
     /// Replaced before `config`, so that the watchers of `config` read the new value.
     deny_digest: Live<Digest>,
+    /// Those of the grants and the sites. Also replaced before `config`.
+    config_digests: Live<[Digest; 2]>,
     clock: WallClock,
     node_metrics: NodeMetrics,
 }
@@ -54,8 +56,9 @@ impl ProxySettings {
             default_access: DefaultAccess::default(),
             renewals: RenewalHistory::default(),
             allow_changes: Changes::default(),
-            policy: Live::new(policy(&config)),
+            policy: Live::new(config.policy()),
             deny_digest: Live::new(config.deny.digest()),
+            config_digests: Live::new(config.config_digests()),
             config: Arc::new(Live::new(config)),
             clock,
             node_metrics,
@@ -75,6 +78,11 @@ impl ProxySettings {
     /// The digest of the current deny list.
     pub(super) fn deny_digest(&self) -> Digest {
         *self.deny_digest.now()
+    }
+
+    /// The digests of the current grants and sites.
+    pub(super) fn config_digests(&self) -> [Digest; 2] {
+        *self.config_digests.now()
     }
 
     pub(super) fn handshake_timeout(&self) -> Duration {
@@ -97,11 +105,12 @@ impl ProxySettings {
         let running = self.config();
         if (&running.grants, running.dial_needs_grant) != (&config.grants, config.dial_needs_grant)
         {
-            let before = self.policy.replace(policy(&config));
+            let before = self.policy.replace(config.policy());
             self.default_access.record(&before, &self.policy());
         }
         self.set_trust(config.trust.clone());
         self.deny_digest.replace(config.deny.digest());
+        self.config_digests.replace(config.config_digests());
         let before = self.config.replace(config);
         if before.allow != self.config().allow {
             self.allow_changes.notify();
@@ -181,11 +190,6 @@ impl ProxySettings {
             }
         }
     }
-}
-
-fn policy(config: &ProxySpec) -> Policy {
-    Policy::new(config.common.cluster.clone(), config.grants.clone())
-        .with_default_dial(!config.dial_needs_grant)
 }
 
 /// Reports the expiry of other clusters' authorities in the metrics, like that of the node's own certificate.

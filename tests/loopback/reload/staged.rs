@@ -7,6 +7,7 @@ use anyhow::ensure;
 use certs::Kind;
 use mesh_harness::pki::Pki;
 use mesh_harness::{Result, binary};
+use serde_json::{Value, json};
 
 const MAIN: &str = "role = \"agent\"\n[tls]\nca = \"ca.pem\"\ncert = \"a1.pem\"\nkey = \"a1.key\"\n\
                     [agent]\nproxies = [\"127.0.0.1:7443\"]\n";
@@ -59,4 +60,40 @@ fn a_staged_file_is_checked_at_its_final_place() -> Result {
 
     fs::write(at("etc/a1.toml"), format!("include = \"new.conf\"\n{MAIN}"))?;
     check(SERVICE, &["--as", "etc/new.conf"], 0, "")
+}
+
+#[test]
+fn a_staged_check_prints_a_plan() -> Result {
+    let dir = tempfile::tempdir()?;
+    let at = |file: &str| dir.path().join(file);
+    Pki::new("test.example.com")?.write(dir.path(), Kind::Agent, "a1")?;
+    let added = "allow = ['127.0.0.1:22']\n[metrics]\nlisten = '127.0.0.1:9'";
+    fs::write(at("new"), format!("{MAIN}{added}"))?;
+    let check = |installed: &str, plan: &Value| -> Result {
+        let args = [
+            "config",
+            "check",
+            "--config=a1.toml",
+            "--staged=new",
+            "--json",
+        ];
+        let output = binary::run(dir.path(), &args)?;
+        ensure!(output.status.success(), "{output:?}");
+        let result: Value = serde_json::from_slice(&output.stdout)?;
+        assert_eq!(result["installed"], installed);
+        assert_eq!(result["plan"], *plan);
+        Ok(())
+    };
+    check("absent", &Value::Null)?;
+    fs::write(at("a1.toml"), "nmae = 1")?;
+    check("invalid", &Value::Null)?;
+    fs::write(at("a1.toml"), MAIN)?;
+    let plan = json!({
+        "at_once": {
+            "changes": [{ "action": "changed", "key": "agent.allow" }],
+            "access": [{ "effect": "gains", "who": "authorized clients", "what": "dial 127.0.0.1:22 (agent.allow)" }],
+        },
+        "needs_restart": { "changes": [{ "action": "changed", "key": "metrics.listen" }], "access": [] },
+    });
+    check("valid", &plan)
 }

@@ -1,4 +1,4 @@
-//! Proxies compare their deny lists.
+//! Proxies compare their deny lists and grants.
 
 use std::sync::Arc;
 
@@ -109,6 +109,34 @@ fn a_peer_without_a_digest_is_not_compared() -> Result {
         world.run_for(300 * SECOND).await;
         ensure!(is_meshed(world, &proxies));
         assert_eq!(all_differing(world)?, ["", "proxy-1"]);
+        Ok(())
+    })
+}
+
+#[test]
+fn peers_with_other_grants_are_marked() -> Result {
+    run("peers_with_other_grants_are_marked", 1, async |world| {
+        let proxies = world.start_proxies_with(3, |index, plan| {
+            if index == 2 {
+                plan.hooks.on_frame = Some(Arc::new(without_digests));
+            }
+            Ok(())
+        });
+        let proxies = proxies.await?;
+        world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
+        for (proxy, expected) in [(proxies[0], "proxy-2 grants"), (proxies[1], "")] {
+            world.settings(proxy).set_dial_needs_grant(true);
+            world.reload(proxy)?;
+            world.run_for(SECOND).await;
+            let mut marked = Vec::new();
+            for peer in world.proxy(proxies[0])?.reports().peers() {
+                if !peer.config_differs.is_empty() {
+                    marked.push(peer.name);
+                    marked.extend(peer.config_differs);
+                }
+            }
+            assert_eq!(marked.join(" "), expected);
+        }
         Ok(())
     })
 }

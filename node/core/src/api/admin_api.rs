@@ -227,6 +227,10 @@ built_from! {
         pub routes: Option<u64>,
         /// The last connection attempt that failed.
         pub last_error: Option<PeerFailure>,
+        /// The parts of the config in which a connected peer of the same group differs from this proxy: `grants`,
+        /// `sites`. Peers of version 0.2.0 and earlier are not compared.
+        #[serde(skip_serializing_if = "Vec::is_empty", default)]
+        pub config_differs: Vec<String>,
     }
 }
 

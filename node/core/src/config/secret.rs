@@ -154,6 +154,17 @@ impl TokenTable {
         }
     }
 
+    /// Returns the names of the tokens that `other` lacks, or has with another secret.
+    pub(in crate::config) fn names_beyond<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = &'a str> {
+        self.by_digest
+            .iter()
+            .filter(move |(digest, name)| other.by_digest.get(*digest) != Some(*name))
+            .map(|(_, name)| name.as_str())
+    }
+
     /// Returns those of the loaded tokens that a valid line of `text` has under the same name.
     pub(in crate::config) fn limited_to(&self, text: &str) -> Self {
         let entries = text.lines().filter_map(|line| entry(line.trim()).ok());

@@ -7,6 +7,7 @@ mod documents;
 mod health;
 mod ingresses;
 mod kube_access;
+mod plans;
 mod ports;
 mod sets;
 mod settings;

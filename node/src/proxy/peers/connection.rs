@@ -75,6 +75,7 @@ impl Peers {
             reported.deny_list,
         );
         guard.link.check_reported(reported.certificate);
+        guard.link.record_config_digests(reported.config);
         tracing::info!(target: LOG_TARGET, peer = %name, epoch, remote = %connection.remote_address(), "connected to a peer");
         // The list of denied identities may have changed since the hello. Later changes find this connection among the
         // links.
@@ -158,7 +159,7 @@ impl Peers {
         }
     }
 
-    /// Sends the peer the changes of this proxy's profile, certificate and deny list. Ends with the connection.
+    /// Sends the peer the changes of this proxy's profile and digests. Ends with the connection.
     async fn send_changes(
         self: Arc<Self>,
         link: Arc<PeerLink>,
@@ -209,7 +210,8 @@ impl Peers {
                     ext: Vec::new(),
                 };
                 let changed = changed.with_certificate(digests.certificate);
-                let changed = PeerFrame::Changed(changed.with_deny_list(digests.deny_list));
+                let changed = changed.with_deny_list(digests.deny_list);
+                let changed = PeerFrame::Changed(changed.with_config_digests(digests.config));
                 bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
             }
             if dead.has_changed().unwrap_or(false)
@@ -331,6 +333,7 @@ impl Peers {
         dead: &watch::Sender<DeadReport>,
     ) -> Result<(), PeerError> {
         link.check_reported(changed.certificate());
+        link.record_config_digests(changed.config_digests());
         if let Some(digest) = changed.deny_list() {
             self.links.set_deny_digest(link, digest);
         }

@@ -166,6 +166,8 @@ pub(super) struct PeerHandshake {
 pub(super) struct OwnDigests {
     pub(super) certificate: Fingerprint,
     pub(super) deny_list: Digest,
+    /// Those of the grants and the sites.
+    pub(super) config: [Digest; 2],
 }
 
 /// The digests of a peer. Earlier versions report none.
@@ -173,6 +175,7 @@ pub(super) struct PeerDigests {
     /// The certificate may be newer than that of the handshake.
     pub(super) certificate: Option<Fingerprint>,
     pub(super) deny_list: Option<Digest>,
+    pub(super) config: Option<[Digest; 2]>,
 }
 
 impl Peers {
@@ -180,6 +183,7 @@ impl Peers {
         OwnDigests {
             certificate: self.settings.fingerprint(),
             deny_list: self.settings.deny_digest(),
+            config: self.settings.config_digests(),
         }
     }
 
@@ -263,6 +267,7 @@ impl Peers {
         let digests = PeerDigests {
             certificate: hello.certificate(),
             deny_list: hello.deny_list(),
+            config: hello.config_digests(),
         };
         let profile = hello.profile;
         control.reader.skip_without_limit();
@@ -296,5 +301,6 @@ fn hello(profile: Profile, digests: OwnDigests) -> PeerFrame {
         ext: Vec::new(),
     };
     let hello = hello.with_certificate(digests.certificate);
-    PeerFrame::Hello(hello.with_deny_list(digests.deny_list))
+    let hello = hello.with_deny_list(digests.deny_list);
+    PeerFrame::Hello(hello.with_config_digests(digests.config))
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
+use crate::config::rights::listed;
 use crate::config::setting::Setting;
 use crate::config::values::network;
 
@@ -39,6 +40,30 @@ impl ClientNetworks {
         let own = own.iter().filter(|network| other.covers(network));
         let others = others.iter().filter(|network| self.covers(network));
         Self::only(&own.chain(others).copied().collect())
+    }
+
+    pub(super) fn networks(&self) -> Option<&[IpNet]> {
+        self.0.as_deref()
+    }
+
+    /// Describes the clients that this list admits and `other` does not, if there are any.
+    pub(in crate::config) fn describe_beyond(&self, other: &Self) -> Option<String> {
+        let others = other.networks()?;
+        let beyond = Self(
+            self.networks()
+                .map(|own| own.iter().copied().filter(|it| !other.covers(it)).collect()),
+        );
+        let clients = match beyond.networks() {
+            Some([]) => return None,
+            Some(networks) => format!("clients in {}", listed(networks)),
+            None => "clients".to_owned(),
+        };
+        let excepted = listed(others.iter().filter(|network| beyond.covers(network)));
+        Some(if excepted.is_empty() {
+            clients
+        } else {
+            format!("{clients} outside {excepted}")
+        })
     }
 
     fn covers(&self, inner: &IpNet) -> bool {

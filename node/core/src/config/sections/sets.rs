@@ -1,6 +1,6 @@
 //! `[sets]`, and the entries of lists that can name a set.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use mesh_proto::grant::{AgentPattern, InvalidPattern, PrincipalPattern};
@@ -10,6 +10,7 @@ use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::errors::{nearest, quoted};
 use crate::config::key::full_key;
+use crate::config::rights::texts;
 use crate::config::setting::Setting;
 use crate::config::values::string;
 
@@ -44,6 +45,8 @@ pub struct Sets(BTreeMap<String, Option<Set>>);
 /// A set in the form of each use. An error is the remedy for that use.
 #[derive(Debug, PartialEq, Eq)]
 struct Set {
+    /// Each with its kind, as in `user:alice`.
+    members: BTreeSet<String>,
     principals: Result<PrincipalPattern, String>,
     agents: Result<AgentPattern, String>,
     exact_agents: Result<Vec<NodeName>, String>,
@@ -86,6 +89,7 @@ impl Set {
     fn of_principals(kind: &'static str, name: &str, members: &[PrincipalPattern]) -> Self {
         let remedy = format!("it is in [sets.{kind}]; name a set of [sets.agent]");
         Self {
+            members: texts(members),
             principals: Ok(PrincipalPattern::set(kind, name, members)),
             agents: Err(remedy.clone()),
             exact_agents: Err(remedy),
@@ -107,6 +111,7 @@ impl Set {
             })
         });
         Self {
+            members: texts(members.iter().map(|member| format!("agent:{member}"))),
             principals: principals.map(|members| PrincipalPattern::set("agent", name, &members)),
             agents: Ok(AgentPattern::set(name, members)),
             exact_agents: exact_agents.collect(),
@@ -115,6 +120,13 @@ impl Set {
 }
 
 impl Sets {
+    /// Returns the members of each set, by `@name`.
+    pub(in crate::config) fn members(&self) -> BTreeMap<String, &BTreeSet<String>> {
+        let sets = self.0.iter();
+        sets.filter_map(|(name, set)| Some((format!("@{name}"), &set.as_ref()?.members)))
+            .collect()
+    }
+
     /// Returns the members of a set that lists agents of this cluster by name. An error is the remedy.
     pub(super) fn exact_agents(&self, name: &str) -> Result<&[NodeName], String> {
         match self.0.get(name) {

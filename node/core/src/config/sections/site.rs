@@ -1,5 +1,6 @@
 //! `[[site]]`: the keys of one site.
 
+mod canonical;
 mod http_target;
 mod ingresses;
 mod parse;

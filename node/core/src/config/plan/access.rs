@@ -1,0 +1,127 @@
+//! The clients that gain or lose access. Each kind of rule is compared by itself, so another rule may still admit or
+//! reject a client.
+
+use std::fmt;
+
+use certs::format_utc;
+use data_encoding::HEXLOWER;
+use mesh_proto::allow::AllowList;
+use serde::Serialize;
+
+use super::{entrances, grants};
+use crate::config::rights::texts;
+use crate::config::{AgentSpec, DenyEntry, NodeSpec, ProxySpec, RoleConfig};
+
+/// The starts of the keys that can change access in ways that a plan does not work out.
+const UNEXAMINED_KEYS: [&str; 5] = ["tls.ca", "trust", "service", "workload", "kubernetes"];
+
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum AccessEffect {
+    Loses,
+    Gains,
+    MayChange,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct AccessChange {
+    effect: AccessEffect,
+    who: String,
+    what: String,
+}
+
+impl AccessEffect {
+    pub(super) fn of(self, who: impl Into<String>, what: impl Into<String>) -> AccessChange {
+        AccessChange {
+            effect: self,
+            who: who.into(),
+            what: what.into(),
+        }
+    }
+}
+
+impl AccessChange {
+    pub(super) fn unknown(key: &str) -> Self {
+        AccessEffect::MayChange.of("clients", format!("access that depends on {key}"))
+    }
+}
+
+impl fmt::Display for AccessChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let effect = match self.effect {
+            AccessEffect::Loses => "lost by",
+            AccessEffect::Gains => "gained by",
+            AccessEffect::MayChange => "may change for",
+        };
+        write!(f, "{effect} {}: {}", self.who, self.what)
+    }
+}
+
+/// Returns each effect with two sides: it applies to the permissions that the first has and the second lacks.
+pub(super) fn directions<T: Copy>(old: T, new: T) -> [(AccessEffect, T, T); 2] {
+    [
+        (AccessEffect::Loses, old, new),
+        (AccessEffect::Gains, new, old),
+    ]
+}
+
+pub(super) fn of_proxy(keys: &[String], old: &ProxySpec, new: &ProxySpec) -> Vec<AccessChange> {
+    let mut changes = grants::compare(old, new);
+    changes.extend(of_allow_list("proxy.allow", &old.allow, &new.allow));
+    changes.extend(of_node(keys, old, new));
+    changes
+}
+
+pub(super) fn of_agent(keys: &[String], old: &AgentSpec, new: &AgentSpec) -> Vec<AccessChange> {
+    let mut changes = of_allow_list("agent.allow", &old.allow, &new.allow);
+    changes.extend(of_node(keys, old, new));
+    changes
+}
+
+fn of_allow_list(key: &str, old: &AllowList, new: &AllowList) -> Vec<AccessChange> {
+    let mut changes = Vec::new();
+    for (effect, with, without) in directions(old, new) {
+        for rule in texts(&with.0).difference(&texts(&without.0)) {
+            changes.push(effect.of("authorized clients", format!("dial {rule} ({key})")));
+        }
+    }
+    changes
+}
+
+fn of_node<C: RoleConfig>(
+    keys: &[String],
+    old: &NodeSpec<C>,
+    new: &NodeSpec<C>,
+) -> Vec<AccessChange> {
+    let mut changes = Vec::new();
+    for (effect, with, without) in directions(old, new) {
+        let others = without.sets.members();
+        for (set, members) in with.sets.members() {
+            let other = others.get(&set);
+            for member in members {
+                if other.is_none_or(|other| !other.contains(member)) {
+                    changes.push(effect.of(member, format!("membership of {set}")));
+                }
+            }
+        }
+        for entry in without.deny.entries.difference(&with.deny.entries) {
+            changes.push(effect.of(denied(entry), "connections to this node (tls.deny)"));
+        }
+    }
+    changes.extend(entrances::compare(old, new));
+    for key in keys {
+        if UNEXAMINED_KEYS.iter().any(|start| key.starts_with(*start)) {
+            changes.push(AccessChange::unknown(key));
+        }
+    }
+    changes
+}
+
+fn denied(entry: &DenyEntry) -> String {
+    match entry {
+        DenyEntry::Identity(who) => who.to_string(),
+        DenyEntry::IssuedBefore(who, time) => format!("{who} issued-before {}", format_utc(*time)),
+        DenyEntry::Serial(number) => format!("serial {}", HEXLOWER.encode(number)),
+        DenyEntry::EnrolledBy(number) => format!("enrolled-by {}", HEXLOWER.encode(number)),
+    }
+}

@@ -1,0 +1,135 @@
+//! Adds the names of sites, ingresses and other entries to the keys that a reload reports.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::Serialize;
+
+use super::differences;
+use crate::config::{AgentSpec, IngressSpec, ProxySpec, Site};
+
+/// A key, or an entry of a repeated section, that differs.
+#[derive(Debug, Serialize)]
+pub(super) struct KeyChange {
+    /// `added`, `removed` or `changed`.
+    action: &'static str,
+    key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    /// The keys of the entry that differ.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    fields: Vec<String>,
+}
+
+impl KeyChange {
+    pub(super) fn of(key: &str) -> Self {
+        Self {
+            action: "changed",
+            key: key.to_owned(),
+            name: None,
+            fields: Vec::new(),
+        }
+    }
+
+    fn of_entry(action: &'static str, key: &str, name: &str, fields: &[&str]) -> Self {
+        Self {
+            action,
+            key: key.to_owned(),
+            name: Some(name.to_owned()),
+            fields: fields.iter().copied().map(str::to_owned).collect(),
+        }
+    }
+}
+
+impl fmt::Display for KeyChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.action, self.key)?;
+        if let Some(name) = &self.name {
+            write!(f, " {name}")?;
+        }
+        if !self.fields.is_empty() {
+            write!(f, ": {}", self.fields.join(", "))?;
+        }
+        Ok(())
+    }
+}
+
+/// The indexes in `keys` refer to `written`.
+pub(super) fn of_proxy(
+    keys: &[String],
+    old: &ProxySpec,
+    new: &ProxySpec,
+    written: &[IngressSpec],
+) -> Vec<KeyChange> {
+    expand(keys, |key| match key {
+        "site" => entries(key, &[old, new].map(served_sites), |old, new| {
+            old.changed_keys(new)
+        }),
+        "grant" => {
+            let grants = [old, new]
+                .map(|spec| BTreeMap::from_iter(spec.grants.iter().map(|it| (it.to_string(), ()))));
+            entries(key, &grants, no_fields)
+        }
+        "sets" => entries(key, &[old.sets.members(), new.sets.members()], no_fields),
+        _ => Vec::from_iter(of_ingress(key, written)),
+    })
+}
+
+pub(super) fn of_agent(keys: &[String], old: &AgentSpec, new: &AgentSpec) -> Vec<KeyChange> {
+    expand(keys, |key| match key {
+        "sets" => entries(key, &[old.sets.members(), new.sets.members()], no_fields),
+        _ => Vec::new(),
+    })
+}
+
+/// Replaces each key with its details, if it has any.
+fn expand(keys: &[String], details: impl Fn(&str) -> Vec<KeyChange>) -> Vec<KeyChange> {
+    let mut changes = Vec::new();
+    for key in keys {
+        let found = details(key);
+        if found.is_empty() {
+            changes.push(KeyChange::of(key));
+        }
+        changes.extend(found);
+    }
+    changes
+}
+
+fn served_sites(spec: &ProxySpec) -> BTreeMap<String, &Site> {
+    let served = spec.sites.iter().filter(|site| !site.is_suspended());
+    served.map(|site| (site.label.clone(), site)).collect()
+}
+
+fn entries<T: PartialEq>(
+    key: &str,
+    [old, new]: &[BTreeMap<String, T>; 2],
+    fields: impl Fn(&T, &T) -> Vec<&'static str>,
+) -> Vec<KeyChange> {
+    let changes = differences(old, new).map(|(name, old, new)| match (old, new) {
+        (Some(old), Some(new)) => KeyChange::of_entry("changed", key, name, &fields(old, new)),
+        (Some(_), None) => KeyChange::of_entry("removed", key, name, &[]),
+        (None, _) => KeyChange::of_entry("added", key, name, &[]),
+    });
+    changes.collect()
+}
+
+fn no_fields<T>(_: &T, _: &T) -> Vec<&'static str> {
+    Vec::new()
+}
+
+/// Converts `ingress[0]`, `ingress[0].auth` and `ingress (without 127.0.0.1:80)`.
+fn of_ingress(key: &str, written: &[IngressSpec]) -> Option<KeyChange> {
+    if let Some(rest) = key.strip_prefix("ingress (without ") {
+        let name = rest.strip_suffix(')')?;
+        return Some(KeyChange::of_entry("removed", "ingress", name, &[]));
+    }
+    let (index, rest) = key.strip_prefix("ingress[")?.split_once(']')?;
+    let name = written
+        .get(index.parse::<usize>().ok()?)?
+        .range()
+        .to_string();
+    Some(match rest.strip_prefix('.') {
+        Some(field) => KeyChange::of_entry("changed", "ingress", &name, &[field]),
+        None => KeyChange::of_entry("added", "ingress", &name, &[]),
+    })
+}

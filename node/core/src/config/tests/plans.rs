@@ -1,0 +1,98 @@
+//! Plans of reloads, and the digests that peers compare.
+
+use super::sites::{Files, TOKENS, ingress, site};
+use crate::config::ReloadPlan;
+use crate::config::secret::digest_of;
+
+fn plan(files: &Files, role: &str, old: &str, new: &str) -> String {
+    let [old, new] = [old, new].map(|text| files.load(role, text, &[]).unwrap().settings);
+    ReloadPlan::new(old, new).to_string()
+}
+
+fn access(plan: &str) -> Vec<&str> {
+    let lines = plan.lines().skip_while(|line| *line != "access:").skip(1);
+    lines.map_while(|line| line.strip_prefix("  ")).collect()
+}
+
+fn grant(who: &str, agents: &str) -> String {
+    format!("[[grant]]\nwho = ['{who}']\nmay = ['dial']\nagents = [{agents}]\n")
+}
+
+#[test]
+fn a_plan_names_gained_and_lost_rights() {
+    let files = Files::new();
+    let check = |old: &str, new: &str, expected: &[&str]| {
+        assert_eq!(access(&plan(&files, "proxy", old, new)), expected);
+    };
+    let (bob, eve) = (grant("user:bob", "'a1', 'a2'"), grant("user:eve", "'a1'"));
+    let default = "user:*: dial every target of every agent without a grant";
+    check("", &bob, &[&format!("lost by {default}")]);
+    check(&bob, "", &[&format!("gained by {default}")]);
+    check(&format!("{bob}{eve}"), &format!("{eve}{bob}"), &[]);
+    check(
+        &bob,
+        &grant("user:bob", "'a2', 'a3'"),
+        &[
+            "lost by user:bob: dial every target of a1",
+            "gained by user:bob: dial every target of a3",
+        ],
+    );
+    let set = |members: &str| format!("sets.user.ops = [{members}]\n{}", grant("@ops", "'a1'"));
+    check(
+        &set("'bob', 'eve'"),
+        &set("'bob'"),
+        &["lost by user:eve: membership of @ops"],
+    );
+}
+
+#[test]
+fn a_plan_names_sites_and_tokens_without_secrets() {
+    let files = Files::new();
+    files.write("new.txt", "deploy:secret-secret-secret");
+    let config = |keys: &str| ingress("sites", "127.0.0.1:1", TOKENS) + &site("a.test", keys);
+    let keys = "auth.tokens_file = 'new.txt'\nrequest_headers.X-Key = 'secret'";
+    assert_eq!(
+        plan(&files, "proxy", &config(""), &config(keys)),
+        "applies at once:\n  changed site a.test/: request_headers, auth\naccess:\n  \
+         lost by token:ci: site a.test/ at 127.0.0.1:1\n  \
+         gained by token:deploy: site a.test/ at 127.0.0.1:1\n"
+    );
+    assert_eq!(
+        access(&plan(&files, "proxy", &config(""), &config("open = true"))),
+        ["gained by clients without authentication: site a.test/ at 127.0.0.1:1"]
+    );
+}
+
+#[test]
+fn access_that_waits_for_a_restart_is_listed_apart() {
+    let old = ingress("http", "0.0.0.0:1", TOKENS);
+    let new = ingress("http", "127.0.0.1:1", TOKENS);
+    assert_eq!(
+        plan(&Files::new(), "proxy", &old, &new),
+        "needs a restart:\n  changed ingress 127.0.0.1:1: listen\naccess after the restart:\n  \
+         lost by clients with a token: ingress 0.0.0.0:1\n  \
+         gained by clients with a token: ingress 127.0.0.1:1\n"
+    );
+}
+
+#[test]
+fn config_digests_are_pinned_and_ignore_order_hosts_and_secrets() {
+    let files = Files::new();
+    let grants = "@ops\tuser:bob\ndefault\ttoken\ndial\t@ops, ingress:*:1\ta1, a2\t\n";
+    let sites = "a.test/\tagent\ta1\na.test/\tingresses\ttrue\na.test/\tmonitor\ttrue\n\
+                 a.test/\trequest_headers\tx-key\na.test/\tscheme\thttp\na.test/\ttarget\tservice:web\n";
+    for (listen, agents) in [("127.0.0.1:1", "'a1', 'a2'"), ("127.0.0.2:1", "'a2', 'a1'")] {
+        let keys = format!("ingresses = ['{listen}']\nrequest_headers.X-Key = '{listen}'");
+        let proxy = files.proxy(&[
+            "sets.user = { ops = ['bob'], unused = ['eve'] }\n".to_owned(),
+            grant(&format!("ingress:{listen}"), agents),
+            grant("@ops", agents),
+            ingress("sites", listen, TOKENS),
+            site("a.test", &keys),
+        ]);
+        assert_eq!(
+            proxy.config.config_digests(),
+            [grants, sites].map(|lines| digest_of(lines.as_bytes()))
+        );
+    }
+}
