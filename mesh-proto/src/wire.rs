@@ -16,6 +16,7 @@
 //! | `opening.rs` | later first frames of a stream: [`Opening`] |
 //! | `flow.rs` | the packets of UDP flows |
 //! | `resume.rs`, `record.rs` | resumable streams: how they start and continue; the frames within them |
+//! | `measured.rs` | times, loss and rates in the `ext` of other frames |
 //! | `members.rs` | lists of proxies, sent to agents |
 //! | `peer.rs` | the control stream between proxies: [`PeerFrame`] |
 //! | `routes.rs` | routes between proxies: [`RoutesFrame`] and [`RoutesReaderFrame`] |
@@ -32,6 +33,8 @@ pub mod frame;
 pub mod gossip;
 pub mod limits;
 mod list;
+#[doc(hidden)]
+pub mod measured;
 pub mod members;
 mod opening;
 pub mod peer;

@@ -2,6 +2,7 @@
 //! value. Extensions are new frames or `ext` entries, each with a test here.
 
 mod kinds;
+mod measured;
 mod resume;
 mod routes;
 mod sites;

@@ -83,6 +83,7 @@ mod refusals;
 mod reload;
 mod renewal;
 mod report;
+mod request_times;
 pub mod router;
 mod routing;
 mod settings;

@@ -1,4 +1,5 @@
-//! The choice among the agents of a site, and limits of bandwidth.
+//! The choice among the agents of a site, limits of bandwidth, and the times of requests.
 
 mod balance;
 mod bandwidth;
+mod timing;

@@ -1,5 +1,7 @@
 //! An open connection to a proxy: its control stream, and the streams that the proxy opens.
 
+mod reporter;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,10 +19,11 @@ use mesh_io::changes::Watcher;
 use mesh_io::tasks::{Tasks, or_pending, sleep_until};
 use mesh_proto::close::{CloseCode, EXITED};
 use mesh_proto::pool::ReleaseReason;
-use mesh_proto::wire::{AgentFrame, Connections, Draining, Members, ProxyFrame, Service, Services};
+use mesh_proto::wire::{AgentFrame, Draining, Members, ProxyFrame, Service, Services};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use self::reporter::ConnectionReporter;
 use super::connect::{NewProxyConnection, announced_services};
 use super::connections::ProxyConnectionHandle;
 use super::disconnect::DisconnectReason;
@@ -35,9 +38,6 @@ const LOG_TARGET: &str = "node::agent::session";
 
 /// The age at which a connection resets the earlier failures of its proxy.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
-
-/// How long changes of the agent's connections are collected before they are reported to a proxy.
-const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a replaced connection stays open at least, for dials whose first packet was lost.
 const REPLACED_GRACE: Duration = Duration::from_secs(1);
@@ -200,7 +200,7 @@ impl ProxyConnection<'_> {
                     stream_limit.in_use(quic, streams.len() + quic.streams.len());
                 }
                 () = streams.reap() => {}
-                report = or_pending(reporter.as_mut().map(|reporter| reporter.next(context))) => {
+                report = or_pending(reporter.as_mut().map(|reporter| reporter.next(context, quic))) => {
                     self.send(&report).await?;
                 }
                 () = sleep_until(settled_at) => {
@@ -441,48 +441,6 @@ impl Drop for ProxyConnection<'_> {
     fn drop(&mut self) {
         self.context.connections.remove(&self.handle);
         self.context.metrics.disconnect(self.disconnect);
-    }
-}
-
-/// Reports the number of the agent's connections to a proxy of its own cluster.
-struct ConnectionReporter {
-    steps: Watcher,
-    last_sent: Option<(u32, u32)>,
-    due_at: Option<Instant>,
-}
-
-impl ConnectionReporter {
-    fn new(context: &AgentContext) -> Self {
-        Self {
-            steps: context.pool.steps(),
-            last_sent: None,
-            due_at: Some(Instant::now() + REPORT_DELAY),
-        }
-    }
-
-    /// Returns the next report, when the counts have changed and the delay has passed. Cancel-safe.
-    async fn next(&mut self, context: &AgentContext) -> AgentFrame {
-        loop {
-            let Some(at) = self.due_at else {
-                self.steps.changed().await;
-                self.due_at = Some(Instant::now() + REPORT_DELAY);
-                continue;
-            };
-            tokio::time::sleep_until(at).await;
-            self.due_at = None;
-            self.steps.mark_unchanged();
-            let counts = context.pool.counts();
-            let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-            let counts = (number(counts.desired), number(counts.connected));
-            if self.last_sent.replace(counts) != Some(counts) {
-                let (desired, connected) = counts;
-                return AgentFrame::Connections(Connections {
-                    desired,
-                    connected,
-                    ext: Vec::new(),
-                });
-            }
-        }
     }
 }
 

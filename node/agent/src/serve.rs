@@ -18,6 +18,7 @@ use mesh_io::forward;
 use mesh_io::net::Socket;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
+use mesh_proto::wire::measured::DialReport;
 use mesh_proto::wire::{
     Answer, Dial, DialKind, Open, Opened, Opening, Refused, ResumeOffer, WireError,
 };
@@ -116,7 +117,10 @@ pub(super) async fn stream(
         Err(destination) => destination,
     };
     let opened = match protocol {
-        IpProtocol::Tcp => Opened::default(),
+        IpProtocol::Tcp => Opened::default().with_report(DialReport {
+            connect_time: access.started.elapsed(),
+            onward: None,
+        }),
         IpProtocol::Udp => flow::opened(&mut send),
     };
     if !answer(&mut send, &Answer::Opened(opened)).await {

@@ -6,6 +6,7 @@
 //! - The close of a connection and probes of a silent peer are sent immediately, even if the window is full.
 
 mod bbr;
+mod quality;
 mod rate;
 
 use std::any::Any;
@@ -13,10 +14,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use mesh_proto::wire::measured::LinkQuality;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
 use self::bbr::BbrFactory;
+use self::quality::QualityMeter;
 use self::rate::DeliveryRate;
 
 /// Minimum window in packets, for packets larger than those of Ethernet. RFC 9002, section 7.2 recommends two, but
@@ -126,6 +129,12 @@ pub(super) fn acknowledgements(controller: &dyn Controller) -> Option<u64> {
     signals(controller).map(|signals| signals.acknowledgements.load(Ordering::Relaxed))
 }
 
+/// Returns the recent loss and rate. [`Unlimited`] knows neither.
+pub(super) fn link_quality(controller: &dyn Controller, now: Instant) -> LinkQuality {
+    let governor = controller.clone_box().into_any().downcast::<Governor>();
+    governor.map(|it| it.quality.read(now)).unwrap_or_default()
+}
+
 /// What the driver and a controller report to each other. quinn-proto gives access only to clones, which share this.
 #[derive(Default)]
 struct Signals {
@@ -192,6 +201,7 @@ impl ControllerFactory for GovernorConfig {
             min_rtt: None,
             is_cubic: self.is_cubic,
             rate: DeliveryRate::new(now),
+            quality: QualityMeter::new(now),
             signals: Arc::default(),
         })
     }
@@ -207,6 +217,7 @@ struct Governor {
     min_rtt: Option<Duration>,
     is_cubic: bool,
     rate: DeliveryRate,
+    quality: QualityMeter,
     signals: Arc<Signals>,
 }
 
@@ -246,6 +257,7 @@ impl Controller for Governor {
     ) {
         self.min_rtt = Some(rtt.min());
         self.rate.acknowledged(now, bytes);
+        self.quality.acknowledged(bytes);
         // CUBIC's window must not grow while it is not used, because it would then take many losses to reduce the
         // rate. BBR's window follows its measurements, which must continue at the maximum.
         let is_unused = self.is_cubic && self.inner.window() >= self.window_max();
@@ -263,6 +275,7 @@ impl Controller for Governor {
         self.signals
             .acknowledgements
             .fetch_add(1, Ordering::Relaxed);
+        self.quality.end_acks(now, in_flight, app_limited);
         self.inner
             .on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
     }
@@ -274,6 +287,7 @@ impl Controller for Governor {
         is_persistent_congestion: bool,
         lost_bytes: u64,
     ) {
+        self.quality.lost(lost_bytes);
         self.inner
             .on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
     }
@@ -361,6 +375,7 @@ mod tests {
             min_rtt: None,
             is_cubic: true,
             rate: DeliveryRate::new(now),
+            quality: QualityMeter::new(now),
             signals: Arc::default(),
         }
     }

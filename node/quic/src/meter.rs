@@ -4,8 +4,10 @@ mod blocked;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
 
 use mesh_proto::close::ResetCode;
+use mesh_proto::wire::measured::DialReport;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 use tokio::sync::Notify;
 
@@ -120,6 +122,8 @@ pub struct StreamMeter {
     blocked: AtomicBool,
     cut: OnceLock<&'static str>,
     on_end: OnceLock<OnEnd>,
+    /// Boxed, because only the dialling end has it.
+    dial: OnceLock<Box<(Duration, DialReport)>>,
     client: Mutex<Option<Weak<dyn StreamClient>>>,
 }
 
@@ -143,6 +147,7 @@ impl StreamMeter {
             blocked: AtomicBool::new(false),
             cut: OnceLock::new(),
             on_end: OnceLock::new(),
+            dial: OnceLock::new(),
             client: Mutex::default(),
         })
     }
@@ -150,6 +155,19 @@ impl StreamMeter {
     /// Sets the callback for the end of the stream. Only the first call has an effect.
     pub fn on_end(&self, on_end: OnEnd) {
         let _ = self.on_end.set(on_end);
+    }
+
+    /// Stores the time from the request of the stream's dial to its answer, and the measurements in that answer.
+    #[doc(hidden)]
+    pub fn set_dial(&self, took: Duration, report: DialReport) {
+        let _ = self.dial.set(Box::new((took, report)));
+    }
+
+    /// Returns the arguments of [`Self::set_dial`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dial(&self) -> (Duration, DialReport) {
+        self.dial.get().map(|dial| **dial).unwrap_or_default()
     }
 
     /// Sets the client that the stream serves from now on. The meter does not keep it alive.

@@ -9,7 +9,7 @@ use super::CliError;
 use super::client::{self, AdminArgs, AdminClient, ClientError, json, with_query};
 use super::print::print;
 use super::status::{OutputArgs, show_with};
-use super::table::{Tone, millis, or_dash, span, toned_table};
+use super::table::{Tone, millis, or_dash, span, table, toned_table};
 
 /// Arguments of `mesh agents`.
 #[derive(Debug, Args)]
@@ -113,7 +113,11 @@ fn for_each_agent(
 
 fn list(args: &ListArgs) -> Result<(), CliError> {
     let fetch = async |client: &AdminClient| all_pages(client, args).await;
-    show_with(&args.admin, &args.output, fetch, text)
+    let render: fn(&Agents) -> String = match args.name {
+        Some(_) => |agents| text(agents) + &links_text(agents),
+        None => text,
+    };
+    show_with(&args.admin, &args.output, fetch, render)
 }
 
 /// Requests all pages of the agents that match.
@@ -242,6 +246,42 @@ fn connected_text(agents: &[&Agent]) -> String {
             },
         ],
         rows,
+    )
+}
+
+/// Shows both directions of each connection to the queried proxy.
+fn links_text(Agents { agents, .. }: &Agents) -> String {
+    let mut rows = Vec::new();
+    for agent in agents {
+        for holder in &agent.holders {
+            let (agent, proxy) = (&agent.name, &holder.proxy);
+            for link in &holder.sessions {
+                for (from, to, loss, rate) in [
+                    (
+                        agent,
+                        proxy,
+                        link.agent_loss_ratio,
+                        link.agent_rate_bytes_per_second,
+                    ),
+                    (proxy, agent, link.loss_ratio, link.rate_bytes_per_second),
+                ] {
+                    rows.push([
+                        from.clone(),
+                        to.clone(),
+                        millis(link.rtt_seconds),
+                        or_dash(loss.map(|ratio| format!("{:.1}%", ratio * 100.0))),
+                        or_dash(rate.map(|rate| format!("{:.2} Mbit/s", rate as f64 * 8e-6))),
+                    ]);
+                }
+            }
+        }
+    }
+    if rows.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\n{}loss is known after recent traffic over UDP, and the rate after a transfer has filled the link\n",
+        table(["FROM", "TO", "RTT", "LOSS", "RATE"], rows)
     )
 }
 

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use mesh_core::api::expiry::Lifetime;
 use mesh_core::link::connections::{ConnectionMap, TrackedConnection};
@@ -12,6 +13,7 @@ use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName, ServiceName};
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Service;
+use mesh_proto::wire::measured::{AgentLink, LinkQuality};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prometheus::IntGauge;
 use tokio::sync::watch;
@@ -19,6 +21,9 @@ use tokio::time::Instant;
 
 use super::disconnect::DisconnectReason;
 use super::metrics::ProxyMetrics;
+
+/// How long an agent's report of its link is shown.
+const QUALITY_AGE_MAX: Duration = Duration::from_secs(120);
 
 /// One connection of an agent.
 #[derive(Debug)]
@@ -47,6 +52,7 @@ pub struct AgentConnection {
     failing: Mutex<Vec<(ServiceName, GaugeGuard)>>,
     /// The desired and the open connections of the agent, as it reported last.
     connections: Mutex<Option<(u32, u32)>>,
+    reported_quality: Mutex<Option<(Instant, LinkQuality)>>,
     certificate_lifetime: Mutex<Option<Lifetime>>,
     leaving: AtomicBool,
     /// The agent leaves and accepts no more dials.
@@ -119,6 +125,21 @@ impl AgentConnection {
 
     pub(super) fn set_connections(&self, desired: u32, connected: u32) {
         *self.connections.lock() = Some((desired, connected));
+    }
+
+    pub(super) fn set_reported_quality(&self, quality: LinkQuality) {
+        *self.reported_quality.lock() = Some((Instant::now(), quality));
+    }
+
+    /// The recent measurements of both ends.
+    pub(super) fn link(&self) -> AgentLink {
+        let reported = *self.reported_quality.lock();
+        let recent = reported.filter(|(at, _)| at.elapsed() < QUALITY_AGE_MAX);
+        AgentLink {
+            rtt: self.quic.rtt(),
+            to_agent: self.quic.quality(),
+            from_agent: recent.map(|(_, quality)| quality).unwrap_or_default(),
+        }
     }
 
     /// The lifetime of the agent's certificate: that of the connection, or a newer one that the agent has loaded
@@ -249,6 +270,7 @@ impl AgentConnections {
             services: Mutex::new(new.services),
             failing: Mutex::default(),
             connections: Mutex::default(),
+            reported_quality: Mutex::default(),
             leaving: AtomicBool::new(false),
             released: AtomicBool::new(false),
             replaced: AtomicBool::new(false),

@@ -286,6 +286,7 @@ fn peer_connection(link: &PeerLink) -> PeerConnection {
 
 /// `now` is in Unix seconds.
 fn report(connection: &AgentConnection, now: i64) -> SessionReport {
+    let link = connection.link();
     SessionReportFields {
         id: connection.id,
         remote: connection.quic.remote_address().to_string(),
@@ -293,7 +294,11 @@ fn report(connection: &AgentConnection, now: i64) -> SessionReport {
         version: connection.version.clone(),
         proxy: connection.proxy.as_ref().map(ToString::to_string),
         age_seconds: connection.since.elapsed().as_secs_f64(),
-        rtt_seconds: connection.quic.rtt().as_secs_f64(),
+        rtt_seconds: link.rtt.as_secs_f64(),
+        loss_ratio: link.to_agent.loss_ratio(),
+        rate_bytes_per_second: link.to_agent.bytes_per_second.map(u64::from),
+        agent_loss_ratio: link.from_agent.loss_ratio(),
+        agent_rate_bytes_per_second: link.from_agent.bytes_per_second.map(u64::from),
         instance: hex(&connection.instance),
         streams: connection.streams(),
         leaving: connection.is_leaving(),

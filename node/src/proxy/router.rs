@@ -27,6 +27,7 @@
 //! | `find.rs` | queries all peers whether they hold an agent |
 //! | `record.rs` | the metrics and the access log of dials |
 //! | `journal.rs` | records the hops that a dial tried, for `mesh explain` |
+//! | `tunnel_path.rs` | how long data takes between this proxy and the agent of a stream |
 //! | `stream_waits.rs` | the dials that wait for a stream |
 //! | `trace.rs` | trace ids, which all nodes on the path of a dial log |
 
@@ -48,6 +49,7 @@ mod signer;
 mod stream_waits;
 mod successor;
 mod trace;
+mod tunnel_path;
 mod usage;
 mod verdict;
 
@@ -76,6 +78,7 @@ pub use self::request::{DialError, DialRequest};
 use self::search::Search;
 pub(super) use self::stream_waits::StreamWaits;
 use self::trace::Traces;
+pub(super) use self::tunnel_path::TunnelPath;
 use self::usage::AgentUsage;
 pub(super) use self::usage::LoadGuard;
 pub(super) use self::verdict::{FlowVerdict, on_verdict};

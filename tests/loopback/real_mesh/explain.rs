@@ -95,11 +95,19 @@ async fn explain_reports_each_step_and_the_remedy() -> Result {
     let found = explain(&site, by, &["a1", &target], true)?;
     let steps: Vec<&str> = found.steps.iter().map(|step| step.step.as_str()).collect();
     ensure!(
-        steps == ["proxy", "name", "grant", "peers", "route", "peer", "target"],
+        steps
+            == [
+                "proxy", "name", "grant", "peers", "route", "peer", "link", "target"
+            ],
         "{found:?}"
     );
-    ensure!(found.steps.iter().all(|step| step.state == StepState::Ok));
-    ensure!(found.steps[5].found.contains("proxy-1") && found.steps[6].seconds.is_some());
+    ensure!(
+        found
+            .steps
+            .iter()
+            .all(|step| step.state == StepState::Ok || step.step == "link")
+    );
+    ensure!(found.steps[5].found.contains("proxy-1") && found.steps[7].seconds.is_some());
     ensure!(found.principal == format!("ingress:{}", site.proxies[1].http));
     // The command made a real dial, through both proxies and the agent.
     probe::until("the target accepts a connection", || {

@@ -342,6 +342,18 @@ built_from! {
         pub age_seconds: f64,
         /// The round-trip time.
         pub rtt_seconds: f64,
+        /// The part of the recent bytes to the agent that was lost. Absent with too little traffic, and over a WebSocket.
+        #[serde(skip_serializing_if = "Option::is_none", default)]
+        pub loss_ratio: Option<f64>,
+        /// The estimated rate of the link to the agent. Absent unless a recent transfer over UDP has filled it.
+        #[serde(skip_serializing_if = "Option::is_none", default)]
+        pub rate_bytes_per_second: Option<u64>,
+        /// Like `loss_ratio`, but from the agent, which reports it.
+        #[serde(skip_serializing_if = "Option::is_none", default)]
+        pub agent_loss_ratio: Option<f64>,
+        /// Like `rate_bytes_per_second`, but from the agent, which reports it. Downloads take this direction.
+        #[serde(skip_serializing_if = "Option::is_none", default)]
+        pub agent_rate_bytes_per_second: Option<u64>,
         /// The random id of the agent's process.
         #[serde(default)]
         pub instance: String,

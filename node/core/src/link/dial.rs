@@ -185,6 +185,7 @@ impl<'a, 's> PendingDial<'a, 's> {
         open: &[u8],
         silence: impl Future<Output = ()>,
     ) -> Result<(), DialFailure> {
+        let began = Instant::now();
         let mut silence = pin!(silence.fuse());
         tokio::select! {
             biased;
@@ -206,6 +207,7 @@ impl<'a, 's> PendingDial<'a, 's> {
         };
         let request = self.resumption.map(|resumption| &resumption.request);
         let opened = opened(answer, self.protocol, request)?;
+        self.send.meter().set_dial(began.elapsed(), opened.report());
         if self.flow.is_some() && opened.flow() == self.flow {
             self.send.set_flow(Datagrams::Permitted);
         }

@@ -76,6 +76,9 @@ pub(super) struct State {
     stream_window_bytes: usize,
     /// Number of writes on all streams.
     pub(super) writes: u64,
+    /// Whether a tunnel stream has written since [`Connection::sent_traffic`] last completed, and the task that waits there.
+    pub(super) has_sent_traffic: bool,
+    pub(super) traffic_watcher: Option<Waker>,
     /// Notified at the end of a stream on which this side sends.
     pub(super) stopped: PerStream<Arc<Notify>>,
     /// Limits for unacknowledged data. Until they are set, quinn's own limit applies.
@@ -118,6 +121,8 @@ impl ConnectionInner {
                 streams_max: 0,
                 stream_window_bytes: 0,
                 writes: 0,
+                has_sent_traffic: false,
+                traffic_watcher: None,
                 stopped: HashMap::default(),
                 room: None,
                 schedule: SendSchedule::new(runtime.now()),

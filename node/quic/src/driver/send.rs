@@ -190,6 +190,12 @@ impl SendStream {
                     lanes.outgoing.withdraw(self.id);
                 }
                 state.writes += 1;
+                if super::silence::carries_traffic(self.id) {
+                    state.has_sent_traffic = true;
+                    if let Some(watcher) = state.traffic_watcher.take() {
+                        watcher.wake();
+                    }
+                }
                 self.recent.add(bytes, state.writes);
                 if self.recent.is_chatty(state.proto.min_rtt()) {
                     state.schedule.collect(now);

@@ -145,6 +145,9 @@ impl AgentServer {
             }
             Ok(AgentFrame::Connections(connections)) => {
                 connection.set_connections(connections.desired, connections.connected);
+                if let Some(quality) = connections.quality() {
+                    connection.set_reported_quality(quality);
+                }
             }
             Ok(AgentFrame::Leaving(leaving)) => {
                 return Ok(self.receive_leaving(connection, control, &leaving));

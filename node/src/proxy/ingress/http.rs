@@ -22,6 +22,7 @@
 //! | `upgrade` | forwarding after `101 Switching Protocols` |
 //! | `notice` | moves clients off their connections during the notice of a drain |
 //! | `access` | the access log |
+//! | `timing` | divides the time of a request into waiting, tunnel and application |
 
 mod access;
 mod body;
@@ -43,6 +44,7 @@ mod site_path;
 pub(in crate::proxy) mod target_tls;
 #[cfg(test)]
 mod tests;
+mod timing;
 mod upgrade;
 mod upstream;
 mod webdav;

@@ -2,6 +2,7 @@
 
 mod dial;
 mod query;
+mod speed;
 mod suggestions;
 mod tls;
 
@@ -43,11 +44,12 @@ impl Observer {
             .clone()
             .unwrap_or_else(|| self.default_principal());
         self.explain_phase(&mut steps);
-        let mut https = None;
+        let (mut site, mut https) = (None, None);
         let (agents, target) = match query.subject {
             Subject::Agents(agents) => (Some(agents), query.target),
             Subject::Url(url) => match self.explain_site(&mut steps, &url, query.principal) {
-                Some((backend, of_site, https_target)) => {
+                Some((found, backend, of_site, https_target)) => {
+                    site = Some(Box::new(found));
                     https = https_target;
                     principal = of_site;
                     (
@@ -87,6 +89,9 @@ impl Observer {
                 https.as_ref(),
             )
             .await;
+        }
+        if let Some(site) = site.filter(|_| explanation.reachable) {
+            self.explain_time(&mut steps, &site);
         }
         explanation.steps = steps.0;
         explanation

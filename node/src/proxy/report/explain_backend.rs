@@ -58,13 +58,13 @@ pub(super) struct HttpsTarget {
 }
 
 impl Observer {
-    /// Finds the site of a URL. Returns its backend, and `principal` or else that of the ingress.
+    /// Finds the site of a URL. Returns it, its backend, and `principal` or else that of the ingress.
     pub(super) fn explain_site(
         &self,
         steps: &mut Steps,
         url: &SiteUrl,
         principal: Option<Principal>,
-    ) -> Option<(Backend, Principal, Option<HttpsTarget>)> {
+    ) -> Option<(Site, Backend, Principal, Option<HttpsTarget>)> {
         let config = self.settings.config();
         let found = config.sites.lookup(&url.host).and_then(|name| {
             let site = name.for_path(&url.path)?;
@@ -90,10 +90,10 @@ impl Observer {
         }
         let principal = principal.unwrap_or_else(|| Principal::Ingress(address.to_string()));
         let https = (site.scheme == SiteScheme::Https).then_some(HttpsTarget {
-            identity: site.target_identity,
+            identity: site.target_identity.clone(),
             authorities: ingress.upstream_ca,
         });
-        Some((backend, principal, https))
+        Some((site, backend, principal, https))
     }
 
     /// Selects the ingress that fits the URL best. A load balancer in front may change the port and terminate TLS.

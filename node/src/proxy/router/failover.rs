@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::candidates::Condition;
 use super::hop::NextHop;
-use super::{DialError, DialRequest, DialScope, Router};
+use super::{DialError, DialRequest, DialScope, Router, TunnelPath};
 use crate::proxy::stream::Stream;
 
 /// The longest wait for the answers on other hops, after which newer ones are asked too.
@@ -31,6 +31,11 @@ const OTHER_AGENTS_MAX: usize = 3;
 pub(in crate::proxy) struct StreamRoute(Option<(NextHop, AgentName)>);
 
 impl StreamRoute {
+    /// Returns the path of `stream`, whose route this is.
+    pub(in crate::proxy) fn path(&self, stream: &Stream) -> TunnelPath {
+        TunnelPath::new(self.0.as_ref().map(|(hop, _)| hop.clone()), stream)
+    }
+
     pub(in crate::proxy) fn is_silent(&self) -> bool {
         self.0
             .as_ref()

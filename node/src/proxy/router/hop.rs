@@ -78,6 +78,10 @@ impl NextHop {
         }
     }
 
+    pub(super) fn leads_to_proxy(&self) -> bool {
+        self.path() == Path::Peer || self.leads_to_cluster()
+    }
+
     fn stream_path(&self) -> streams::StreamPath {
         match self {
             Self::Agent(connection) => streams::StreamPath::Agent(connection.id),
@@ -191,8 +195,7 @@ impl NextHop {
             (Self::Peer(_), Some(client)) => dial.with_client(client),
             _ => dial,
         };
-        let leads_to_proxy = self.path() == Path::Peer || self.leads_to_cluster();
-        let dial = match request.application.filter(|_| leads_to_proxy) {
+        let dial = match request.application.filter(|_| self.leads_to_proxy()) {
             Some(application) => dial.with_application(application.0),
             None => dial,
         };

@@ -237,11 +237,15 @@ impl InboundStream<'_> {
         match dialled {
             Ok(tunnel) => {
                 // Only this answer of the agent is passed on, and none that this version does not know.
-                let (opened, is_resumable) =
+                let (mut opened, is_resumable) =
                     match request.resumption.as_ref().and_then(|it| it.answer()) {
                         Some(answer) => (Opened::default().with_resume_answer(answer), true),
                         None => (Opened::default(), false),
                     };
+                if is_from_proxy {
+                    let path = router.route_of(&request, &tunnel).path(&tunnel);
+                    opened = opened.with_report(path.report(&tunnel));
+                }
                 if !answer(&mut send, &Answer::Opened(opened)).await {
                     return;
                 }

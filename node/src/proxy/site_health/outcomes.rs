@@ -8,6 +8,8 @@ use std::time::Duration;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
+use crate::proxy::request_times::LatestTimes;
+
 /// The recent requests are those of this time, and older ones until there are [`REQUESTS_MIN`].
 const WINDOW: Duration = Duration::from_secs(60);
 
@@ -64,6 +66,8 @@ pub(in crate::proxy) struct OutcomeCounters {
     counts: [AtomicU64; 4],
     served_micros: AtomicU64,
     is_last_served: AtomicBool,
+    /// Not sampled, so that `mesh explain` shows a request at once.
+    pub(in crate::proxy) times: LatestTimes,
 }
 
 impl OutcomeCounters {

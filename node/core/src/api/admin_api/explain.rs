@@ -74,7 +74,8 @@ pub struct AccessDecision {
 pub struct Step {
     /// `proxy`, `site`, `ingress`, `agent` (the choice among several),
     /// `name`, `service`, `grant`, `peers`, `route`, `session` (a connection of the agent to the
-    /// queried proxy), `peer` (another proxy), `target` or `tls` (the handshake with the target of a site).
+    /// queried proxy), `peer` (another proxy), `link` (between the agent and its proxy), `target`,
+    /// `tls` (the handshake with the target of a site) or `time` (the recent requests of a site).
     pub step: String,
     /// The result of the step.
     pub state: StepState,
@@ -83,7 +84,7 @@ pub struct Step {
     /// What to do, if there is a problem.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub remedy: Option<String>,
-    /// For a connection, its round-trip time; for the target, the duration of the dial.
+    /// For a connection, its round-trip time; for the target, the duration of the dial; for `time`, the mean time of a request.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub seconds: Option<f64>,
 }

@@ -3,10 +3,12 @@
 use std::any::Any;
 use std::net::SocketAddr;
 use std::sync::{Arc, MutexGuard, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use mesh_proto::transport_selection::PacketTransport;
+use mesh_proto::wire::measured::LinkQuality;
 use quinn::{ConnectionError, ConnectionStats, Dir, SendDatagramError, StreamId, VarInt};
 
 use super::{ConnectionInner, State};
@@ -205,6 +207,28 @@ impl Connection {
     #[must_use]
     pub fn rtt(&self) -> Duration {
         self.state().proto.rtt()
+    }
+
+    /// Returns the recent loss and rate towards the peer. Over a WebSocket, both are unknown.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn quality(&self) -> LinkQuality {
+        let now = self.shared().now();
+        congestion::link_quality(self.state().proto.congestion_state(), now)
+    }
+
+    /// Completes when a tunnel stream has written since the last completion. Only one task may wait. Cancel-safe.
+    #[doc(hidden)]
+    pub async fn sent_traffic(&self) {
+        std::future::poll_fn(|cx| {
+            let mut state = self.state();
+            if std::mem::take(&mut state.has_sent_traffic) {
+                return Poll::Ready(());
+            }
+            state.traffic_watcher = Some(cx.waker().clone());
+            Poll::Pending
+        })
+        .await;
     }
 
     /// Returns the statistics of the connection since its start.

@@ -24,9 +24,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::field::display;
 
+use super::timing::RequestTimer;
 use crate::proxy::access_log::{FullName, OpenLine, OpenLines};
 use crate::proxy::ingress::Ingress;
 use crate::proxy::metrics::ProxyMetrics;
+use crate::proxy::request_times::RequestTimes;
 use crate::proxy::router::LoadGuard;
 use crate::proxy::site_health::Outcome;
 use crate::proxy::streams::client_name;
@@ -63,6 +65,9 @@ pub(super) struct AccessLogEntry {
     pub(super) site_slot: OnceLock<Slot>,
     /// `None` while the target waits for more of the request's body.
     waits_for_target_since: Mutex<Option<Instant>>,
+    pub(super) timer: Mutex<RequestTimer>,
+    /// The result of `timer`.
+    times: OnceLock<RequestTimes>,
     reason: OnceLock<Reason>,
     /// The text of an error that the client was not shown.
     error: OnceLock<String>,
@@ -109,6 +114,8 @@ impl AccessLogEntry {
             ingress_slot: OnceLock::new(),
             site_slot: OnceLock::new(),
             waits_for_target_since: Mutex::new(Some(started)),
+            timer: Mutex::default(),
+            times: OnceLock::new(),
             reason: OnceLock::new(),
             error: OnceLock::new(),
             status: AtomicU16::new(0),
@@ -197,6 +204,7 @@ impl AccessLogEntry {
     /// The target is ready for more of the request's body. `is_available`: the client has sent it.
     pub(super) fn body_polled(&self, is_available: bool) {
         self.connection.set_body_unread(false);
+        self.timer.lock().body_polled(is_available);
         *self.waits_for_target_since.lock() = is_available.then(Instant::now);
     }
 
@@ -214,6 +222,7 @@ impl AccessLogEntry {
             self.metrics().traffic.failed(self.ingress.name, site);
         }
         self.metrics().http_request(kind, status);
+        self.stop_timer(reason.is_none());
         let duration = self.started.elapsed();
         if let Some(site) = self.site.get() {
             let is_dialled = self.destination.lock().is_some();
@@ -224,6 +233,22 @@ impl AccessLogEntry {
         self.metrics()
             .request_duration
             .observe(duration.as_secs_f64());
+    }
+
+    /// The first call divides the time so far. The site keeps the result, unless the proxy has rejected the client.
+    fn stop_timer(&self, has_response: bool) -> RequestTimes {
+        *self.times.get_or_init(|| {
+            let timer = std::mem::take(&mut *self.timer.lock());
+            let body_bytes = self.received_bytes.load(Ordering::Relaxed);
+            let times = timer.finish(self.started, body_bytes, has_response);
+            if let Some(site) = self.site.get()
+                && (self.destination.lock().is_some() || self.status.load(Ordering::Relaxed) >= 500)
+                && let Some(outcomes) = self.metrics().site_outcomes(site)
+            {
+                outcomes.times.record(times, self.started + times.total());
+            }
+            times
+        })
     }
 
     /// Runs beside the wait for the target's response, because an application that hangs returns no error. Never completes.
@@ -314,6 +339,8 @@ fn text(value: &impl Display) -> String {
 impl Drop for AccessLogEntry {
     fn drop(&mut self) {
         self.connection.request_over();
+        let times = self.stop_timer(false);
+        let divided_ms = |part| times.undivided.is_zero().then(|| whole_ms(part));
         let status = self.status.load(Ordering::Relaxed);
         let is_abandoned = self.connection.is_abandoned();
         if is_abandoned {
@@ -351,6 +378,9 @@ impl Drop for AccessLogEntry {
             dial_trace = self.dialled_by.get().map(|trace| display(trace.id())),
             agent_fqdn = destination.map(|(agent, _)| display(FullName(agent, own))),
             client = address.map(display),
+            wait_ms = whole_ms(times.wait),
+            tunnel_ms = divided_ms(times.tunnel),
+            app_ms = divided_ms(times.app),
             "request"
         );
     }

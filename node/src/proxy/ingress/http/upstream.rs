@@ -348,16 +348,25 @@ impl Upstream {
 
     async fn dial(
         &self,
-        key: &PoolKey,
+        delivery: &Delivery<'_>,
         protocols: &[&[u8]],
-        request: &DialRequest,
         until: Instant,
     ) -> Result<Transport, DialError> {
+        let (key, request, timer) = (&delivery.key, delivery.dial, &delivery.access.timer);
+        timer.lock().dialling();
+        let began = Instant::now();
         let tunnel = self.open(request).await?;
+        timer.lock().dialled(&tunnel, began.elapsed());
         if key.scheme == Scheme::Http {
             return Ok(Either::Left(tunnel));
         }
+        let rtt = self.router.route_of(request, &tunnel).path(&tunnel).rtt();
+        let began = Instant::now();
         let stream = Box::pin(self.start_tls(tunnel, key, protocols, request, until)).await?;
+        let is_tls12 =
+            stream.get_ref().1.protocol_version() == Some(rustls::ProtocolVersion::TLSv1_2);
+        let round_trips: u32 = if is_tls12 { 2 } else { 1 };
+        timer.lock().add(began.elapsed(), rtt * round_trips);
         Ok(Either::Right(Box::new(stream)))
     }
 

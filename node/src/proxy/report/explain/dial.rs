@@ -11,6 +11,7 @@ use mesh_proto::wire::MemberState;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::Instant;
 
+use super::speed::explain_link;
 use super::suggestions::{COMPARED_MAX, similar};
 use crate::proxy::mesh::{is_active, state_name};
 use crate::proxy::report::Observer;
@@ -59,6 +60,11 @@ impl Observer {
         };
         let took = started.elapsed();
         let progress = explain_hops(steps, &journal.read());
+        let onward = match &dialled {
+            Ok(Some(stream)) => stream.meter().dial().1.onward,
+            Ok(None) | Err(_) => None,
+        };
+        explain_link(steps, &journal.read(), onward);
         let error = match dialled {
             Ok(None) => {
                 let target = request.protocol.to(&request.target);

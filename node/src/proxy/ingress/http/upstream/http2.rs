@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::{
     Delivery, DeliveryError, Pool, RequestBody, Transport, Upstream, repetition, stream_of,
 };
-use crate::proxy::router::{DialError, DialVersion, Router, StreamRoute};
+use crate::proxy::router::{DialError, DialVersion, Router, StreamRoute, TunnelPath};
 
 /// A connection, or its dial. The pool has one handle, and each request has one until the head of its response.
 #[derive(Debug, Clone)]
@@ -37,6 +37,7 @@ struct Http2Connection {
 struct DialledSender {
     requests: Http2Sender,
     route: StreamRoute,
+    path: TunnelPath,
     dialled_by: TraceContext,
     is_single_use: bool,
 }
@@ -114,6 +115,7 @@ impl Upstream {
                 continue;
             }
             delivery.access.set_dial_trace(sender.dialled_by);
+            delivery.access.timer.lock().sending(&sender.path);
             let mut repeated = repetition(&request, delivery.access);
             let SendFailure { error, unprocessed } = tokio::select! {
                 biased;
@@ -185,21 +187,27 @@ impl Upstream {
             )
         };
         // With `h2` alone, a target without it would fail the handshake, and the error would blame TLS.
-        let transport = self.dial(key, &[b"h2", b"http/1.1"], dial, until).await?;
+        let transport = self.dial(delivery, &[b"h2", b"http/1.1"], until).await?;
         if let Transport::Right(tls) = &transport
             && tls.get_ref().1.alpn_protocol() != Some(b"h2")
         {
             return Err(unsupported());
         }
         let route = self.router.route_of(dial, stream_of(&transport));
+        let path = route.path(stream_of(&transport));
         let is_single_use = stream_of(&transport).is_single_use();
         let idle = IdleTimer::new(self.notes.idle_limit(key), began.elapsed());
-        match tokio::time::timeout_at(until, Http2Sender::start(transport, idle, &self.executor))
-            .await
-        {
+        let connected = Instant::now();
+        let started =
+            tokio::time::timeout_at(until, Http2Sender::start(transport, idle, &self.executor))
+                .await;
+        let rtt = path.rtt();
+        delivery.access.timer.lock().add(connected.elapsed(), rtt);
+        match started {
             Ok(Some(requests)) => Ok(DialledSender {
                 requests,
                 route,
+path,
                 dialled_by: dial.trace,
                 is_single_use,
             }),

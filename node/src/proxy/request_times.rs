@@ -1,0 +1,75 @@
+//! The parts of the time from a request to the head of its response, and those of a site's latest requests.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// The most requests that are kept for a site.
+const REQUESTS_MAX: usize = 64;
+
+/// The latest requests are those of this time before the last one.
+const WINDOW: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct RequestTimes {
+    /// For limits, the login service, a free stream, failed attempts and the client's body.
+    pub(super) wait: Duration,
+    pub(super) tunnel: Duration,
+    pub(super) app: Duration,
+    /// In the tunnel or in the application, after an upload over a link whose rate is unknown.
+    pub(super) undivided: Duration,
+}
+
+impl RequestTimes {
+    pub(super) fn total(&self) -> Duration {
+        self.wait + self.tunnel + self.app + self.undivided
+    }
+}
+
+/// The times of a site's latest requests.
+#[derive(Debug, Default)]
+pub(super) struct LatestTimes(Mutex<VecDeque<(Instant, RequestTimes)>>);
+
+#[derive(Debug)]
+pub(super) struct TimesSummary {
+    pub(super) requests: u32,
+    /// The time since the last one.
+    pub(super) age: Duration,
+    pub(super) mean: RequestTimes,
+    pub(super) slowest: Duration,
+}
+
+impl LatestTimes {
+    /// Skips the request if another thread holds the lock, so that no request waits.
+    pub(super) fn record(&self, times: RequestTimes, now: Instant) {
+        if let Some(mut latest) = self.0.try_lock() {
+            if latest.len() == REQUESTS_MAX {
+                latest.pop_front();
+            }
+            latest.push_back((now, times));
+        }
+    }
+
+    pub(super) fn summary(&self) -> Option<TimesSummary> {
+        let mut latest = self.0.lock().clone();
+        let last = latest.back()?.0;
+        latest.retain(|(at, _)| last.duration_since(*at) < WINDOW);
+        let requests = u32::try_from(latest.len()).ok()?;
+        let all = || latest.iter().map(|(_, times)| times);
+        let mean =
+            |part: fn(&RequestTimes) -> Duration| all().map(part).sum::<Duration>() / requests;
+        Some(TimesSummary {
+            requests,
+            age: last.elapsed(),
+            mean: RequestTimes {
+                wait: mean(|it| it.wait),
+                tunnel: mean(|it| it.tunnel),
+                app: mean(|it| it.app),
+                undivided: mean(|it| it.undivided),
+            },
+            slowest: all().map(RequestTimes::total).max()?,
+        })
+    }
+}

@@ -1,0 +1,121 @@
+//! The parts of a request's time, and the figures of an agent's link, in virtual time.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use certs::Kind;
+use mesh_harness::sim::{Link, NodeId, Service, World, run, settings};
+use mesh_harness::{Result, logs};
+use node::net::Network as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::sleep;
+
+const MS: Duration = Duration::from_millis(1);
+
+/// Starts two proxies with a site, and an agent that is connected to the first one over `link`.
+async fn start(world: &mut World, link: Link) -> Result<(Vec<NodeId>, NodeId)> {
+    world.net().set_default_link(link);
+    let config = "role = 'proxy'\n[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:80'\nopen = true\n\
+                  [[site]]\nname = 'app.example.com'\nagent = 'a-*'\ntarget = '127.0.0.1:81'\n";
+    let of_proxy = settings(world, Kind::Proxy, config)?;
+    let proxies = world
+        .start_proxies_with(2, |_, plan| {
+            plan.settings = of_proxy.clone();
+            Ok(())
+        })
+        .await?;
+    let home = world.quic_addr(proxies[0]).to_string();
+    let agents = world
+        .start_agents_with(1, |_, plan| {
+            plan.config.proxies = vec![home.clone()];
+            plan.config.connection_count = Some(1);
+            plan.allow(&["127.0.0.1:81".into()])
+        })
+        .await?;
+    world
+        .until("the agent is connected", |w| w.all_hold(&agents, 1))
+        .await?;
+    world.run_for(5000 * MS).await;
+    Ok((proxies, agents[0]))
+}
+
+/// Reads a message whose body is `!`.
+async fn read_message(socket: &mut (impl AsyncRead + Unpin)) -> Result {
+    while socket.read_u8().await? != b'!' {}
+    Ok(())
+}
+
+#[test]
+fn time_is_divided_among_client_tunnel_and_application() -> Result {
+    let name = "time_is_divided_among_client_tunnel_and_application";
+    let (log, scenario) = (logs::capture(), logs::of_scenario(name));
+    run(name, 1, async |world| {
+        let (proxies, agent) = start(world, Link::latency(100 * MS)).await?;
+        let network = world.net().network(agent.into());
+        let listener = network.listen("127.0.0.1:81".parse()?)?;
+        let host = world.net().add_host("client");
+        for (proxy, rtt) in [(proxies[0], 200), (proxies[1], 400)] {
+            world.net().set_path(host, proxy, Link::latency(MS));
+            let address = SocketAddr::new(world.net().ip(proxy), 80);
+            let (mut client, mut pooled) = (world.connect(host, address).await?, None);
+            // The first request also dials.
+            for (wait, tunnel, app) in [(0u32, 2 * rtt, 0u32), (0, rtt, 1500), (700, rtt, 0)] {
+                let head = b"PUT / HTTP/1.1\r\nHost: app.example.com\r\nContent-Length: 1\r\n\r\n";
+                client.write_all(head).await?;
+                sleep(wait * MS).await;
+                client.write_all(b"!").await?;
+                let mut target = match pooled.take() {
+                    Some(target) => target,
+                    None => listener.accept().await?,
+                };
+                read_message(&mut target).await?;
+                sleep(app * MS).await;
+                let response =
+                    b"HTTP/1.1 200 OK\r\nKeep-Alive: timeout=60\r\nContent-Length: 1\r\n\r\n!";
+                target.write_all(response).await?;
+                pooled = Some(target);
+                read_message(&mut client).await?;
+                let line = log.lines_with(&[&scenario, "wait_ms"]).pop().unwrap();
+                for (field, expected) in [("wait_ms", wait), ("tunnel_ms", tunnel), ("app_ms", app)]
+                {
+                    let found = line[field].as_u64().unwrap();
+                    assert!(found.abs_diff(expected.into()) <= 30, "{field}: {line}");
+                }
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_download_shows_loss_and_rate() -> Result {
+    run("a_download_shows_loss_and_rate", 1, async |world| {
+        let line = Link::latency(20 * MS).limited(8_000_000, 200_000);
+        let (proxies, agent) = start(world, line.clone()).await?;
+        let _source = world.serve_loopback(agent, 81, Service::Source(4 << 20))?;
+        world.net().set_link(agent, proxies[0], line.lossy(0.03));
+        let (reports, name) = (
+            world.proxy(proxies[0])?.reports(),
+            world.name(agent).parse::<mesh_proto::name::AgentName>()?,
+        );
+        let link = || reports.route(&name).holders.remove(0).sessions.remove(0);
+        assert_eq!(link().agent_rate_bytes_per_second, None);
+
+        let mut stream = world.dial(proxies[0], agent, "127.0.0.1:81").await?;
+        stream.shutdown().await?;
+        stream.read_to_end(&mut Vec::new()).await?;
+        world.run_for(4000 * MS).await;
+        let busy = link();
+        let rate = busy.agent_rate_bytes_per_second.unwrap();
+        assert!((800_000..1_100_000).contains(&rate), "{busy:?}");
+        assert!(
+            (0.02..0.05).contains(&busy.agent_loss_ratio.unwrap()),
+            "{busy:?}"
+        );
+        assert_eq!(busy.rate_bytes_per_second, None);
+
+        world.run_for(125_000 * MS).await;
+        assert_eq!(link().agent_rate_bytes_per_second, None);
+        Ok(())
+    })
+}
