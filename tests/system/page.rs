@@ -1,5 +1,7 @@
 //! The admin listener's page in a real browser.
 
+mod traffic;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -406,6 +408,11 @@ async fn agent_serves_a_page() -> Result {
         services.contains("web") && services.contains("127.0.0.1:8000"),
         "{services}"
     );
+    browser.wait_for("#traffic", "of this agent").await?;
+    browser
+        .until("plot.querySelector('polyline').points.length")
+        .await?;
+    ensure!(browser.text("#busiest").await?.is_empty());
     ensure!(browser.text("#agents").await?.is_empty());
     ensure!(
         browser.complaints().is_empty(),

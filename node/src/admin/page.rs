@@ -10,13 +10,16 @@ use super::events::{self, EventSource};
 use super::rights;
 use super::state::Node;
 
-const FILES: [PageFile; 12] = [
+const FILES: [PageFile; 15] = [
     ("/", HTML, include_str!("page/index.html")),
     ("/page/style.css", CSS, include_str!("page/style.css")),
     ICON,
     ("/page/main.js", JS, include_str!("page/main.js")),
     ("/page/live.js", JS, include_str!("page/live.js")),
     ("/page/summary.js", JS, include_str!("page/summary.js")),
+    ("/page/chart.js", JS, include_str!("page/chart.js")),
+    ("/page/rates.js", JS, include_str!("page/rates.js")),
+    ("/page/traffic.js", JS, include_str!("page/traffic.js")),
     ("/page/sites.js", JS, include_str!("page/sites.js")),
     ("/page/agents.js", JS, include_str!("page/agents.js")),
     (

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
 use mesh_harness::binary::{self, free_port};
+use mesh_harness::browser::Browser;
 use mesh_harness::programs::{Daemon, command, run};
 use mesh_harness::{Result, probe, web};
 use serde_json::{Value, json};
@@ -336,11 +337,19 @@ async fn failed_orders_are_not_repeated_at_once() -> Result {
     assert!(handshake(&mesh, "bad", &[])?.contains("no ACME certificate for this name"));
     assert_eq!(pebble.requests(), [1, 11]);
 
+    // With an agent, the site lacks only its certificate.
+    mesh.start_agent("a1", "")?;
+    let mut browser = Browser::open(&format!("http://{}/", mesh.plain), 1440, 900).await?;
+    let state = |name: &str| format!("#site-rows [data-key^={name}] [data-state]");
+    browser.wait_for(&state("bad"), "no certificate").await?;
+    browser.wait_for(&state("good"), "ok").await?;
+
     pebble.change_dns(&mesh, "clear-servfail", "bad")?;
     fs::remove_file(mesh.dir().join(file))?;
     mesh.nodes[0].signal("HUP")?;
     mesh.nodes[0].wait_for_logs(ISSUED, 2)?;
     assert_trusted(&mesh, "bad");
+    browser.wait_for(&state("bad"), "ok").await?;
     wait_for_problems(&mesh, &[]).await
 }
 

@@ -38,6 +38,13 @@ pub(crate) fn site(name: &str, target: SocketAddr, more: &str) -> String {
     )
 }
 
+/// Returns a `tcp` ingress.
+pub(crate) fn tcp_port(listen: SocketAddr, agent: &str, target: SocketAddr) -> String {
+    format!(
+        "[[ingress]]\nkind = 'tcp'\nlisten = '{listen}'\nagent = '{agent}'\ntarget = '{target}'\n"
+    )
+}
+
 /// A directory with certificates and configs, and the nodes that run in it.
 pub(crate) struct Deployment {
     /// The processes, in the order of their starts.

@@ -1,7 +1,7 @@
 // The table of agents: with a search, those with problems first, one page at a time.
 
 import { api, byId, element, list, row, setState, setText, updateAttribute } from "./dom.js";
-import { count, plural, rtt, time } from "./format.js";
+import { count, linkRate, percent, plural, rtt, time } from "./format.js";
 
 const PAGE = 50;
 
@@ -51,6 +51,18 @@ function connections(agent, kind) {
   return [kind === "few" ? "some" : "good", text];
 }
 
+/** Returns a line for each direction of a connection whose loss or rate is known. */
+function linkLines(session) {
+  const directions = [
+    ["To the agent", session.loss_ratio, session.rate_bytes_per_second],
+    ["From the agent", session.agent_loss_ratio, session.agent_rate_bytes_per_second],
+  ];
+  return directions.flatMap(([direction, loss, bytes]) => {
+    const known = [loss != null && `${percent(loss)} loss`, bytes != null && `estimated rate ${linkRate(bytes)}`].filter(Boolean);
+    return known.length ? [`${direction}: ${known.join(", ")}`] : [];
+  });
+}
+
 /** Returns the details of an agent, as lines of text. They are loaded once; its row shows how long it has been gone. */
 function linesOf(agent) {
   const lines = [];
@@ -58,6 +70,7 @@ function linesOf(agent) {
     if (!holder.sessions?.length) lines.push(`${holder.proxy}: ${holder.reachable ? "reached in one hop" : "cannot be reached from here now"}`);
     for (const session of holder.sessions ?? []) {
       lines.push(`${holder.proxy}: from ${session.remote} over ${session.transport}, for ${time(session.age_seconds)}, ${rtt(session.rtt_seconds)}, version ${session.version}${session.certificate ? `, certificate until ${session.certificate.expires.slice(0, 10)}` : ""}`);
+      lines.push(...linkLines(session));
     }
   }
   if (agent.services.length) lines.push(`Services: ${agent.services.map(({ name, protocol }) => `${name} (${protocol})`).join(", ")}`);

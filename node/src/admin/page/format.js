@@ -19,8 +19,17 @@ function scaled(number, units) {
   return `${number.toFixed(digits)} ${units[unit]}`;
 }
 
+/** Formats a number of bytes. */
+export const size = (bytes) => scaled(bytes, ["B", "kB", "MB", "GB", "TB", "PB"]);
+
+/** Formats a ratio. */
+export const percent = (ratio) => `${(ratio * 100).toFixed(ratio === 0 ? 0 : 1)}%`;
+
 /** Formats bytes per second. */
 export const rate = (bytes) => scaled(bytes, ["B/s", "kB/s", "MB/s", "GB/s"]);
+
+/** Formats the bytes per second of a link as bits, like `mesh agents`. */
+export const linkRate = (bytes) => scaled(8 * bytes, ["bit/s", "kbit/s", "Mbit/s", "Gbit/s"]);
 
 /** Formats events per second. */
 export const frequency = (times) => (times === 0 || times >= 9.95 ? count(Math.round(times)) : times.toFixed(1));

@@ -5,8 +5,10 @@ import { byId, setState, setText } from "./dom.js";
 import { time } from "./format.js";
 import { watch } from "./live.js";
 import { listenForMore, showProxyRole } from "./proxy-role.js";
+import { updateRates } from "./rates.js";
 import { listenForAllSites, showSites } from "./sites.js";
 import { showSummary } from "./summary.js";
+import { showTraffic } from "./traffic.js";
 import { showAgentRole } from "./agent-role.js";
 
 let latest;
@@ -21,7 +23,9 @@ function show(fleet) {
   const isProxy = Boolean(fleet.status.proxy);
   for (const id of ["agents", "proxies", "refusals"]) byId(id).hidden = !isProxy;
   for (const id of ["connections", "services"]) byId(id).hidden = isProxy;
-  showSummary(fleet, countAgents(fleet));
+  const rates = updateRates(fleet);
+  showSummary(fleet, countAgents(fleet), rates);
+  showTraffic(fleet, rates.samples);
   if (isProxy) {
     showAgents(fleet);
     showSites(fleet);

@@ -20,6 +20,7 @@ function proxyState(proxy) {
   if (proxy.state === "down") return ["bad", `down for ${time(proxy.seconds)}`];
   if (proxy.state === "left") return ["some", `left ${time(proxy.seconds)} ago`];
   if (!proxy.connection) return ["bad", `${proxy.state}, not connected`];
+  if (proxy.config_differs?.length) return ["some", `${proxy.state}, config differs`];
   return [proxy.state === "alive" ? "good" : "some", proxy.state];
 }
 
@@ -40,7 +41,7 @@ function showProxies(fleet) {
       const cells = tr.children;
       setText(cells[0], proxy.name);
       setState(cells[1].firstChild, ...proxyState(proxy));
-      updateAttribute(cells[1], "title", proxy.connection ? null : proxy.last_error?.what);
+      updateAttribute(cells[1], "title", proxy.connection ? proxy.config_differs?.join(", ") : proxy.last_error?.what);
       setText(cells[2], proxy.group);
       const old = proxy.generation < newest.get(proxy.group);
       setText(cells[3], old ? `${proxy.generation}, old` : proxy.generation);

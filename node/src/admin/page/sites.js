@@ -1,4 +1,4 @@
-// The sites of a proxy, those with a problem first.
+// The sites and the ports of a proxy, those with a problem first. A port has the fields of a site.
 
 // @ts-expect-error The node serves this file of http/page beside the others.
 import { byId, element, list, row, setState, setText } from "./dom.js";
@@ -22,11 +22,16 @@ const SITES_SHOWN = 8;
 const STATES = {
   unavailable: ["bad", "unavailable"],
   failing: ["bad", "failing"],
+  no_certificate: ["bad", "no certificate"],
   degraded: ["some", "degraded"],
   ok: ["good", "ok"],
 };
 
-let all = false;
+/** @type {{ name: "sites" | "ports", rowsId: string, showsAll: boolean }[]} */
+const tables = [
+  { name: "sites", rowsId: "site-rows", showsAll: false },
+  { name: "ports", rowsId: "port-rows", showsAll: false },
+];
 
 /** @param {Agents | null} agents */
 function agentsText(agents) {
@@ -35,8 +40,9 @@ function agentsText(agents) {
   return agents.unhealthy ? `${count(usable)} of ${count(usable + agents.unhealthy)}` : count(usable);
 }
 
-function createRow() {
-  const tr = row(byId("site-rows"));
+/** @param {string} rowsId */
+function createRow(rowsId) {
+  const tr = row(byId(rowsId));
   tr.children[0].append(element("div"), element("small"));
   tr.children[1].append(element("span"));
   return tr;
@@ -58,26 +64,31 @@ function updateRow(tr, site) {
 }
 
 /**
- * Shows the sites, if the proxy has any.
- * @param {{ sites: { sites: Site[], count: number } }} fleet
+ * Shows the sites and the ports, if the proxy has any.
+ * @param {Record<"sites" | "ports", { sites: Site[], count: number }>} fleet
  */
-export function showSites({ sites: { sites, count: total } }) {
-  byId("sites").hidden = total === 0;
-  const more = byId("all-sites");
-  more.hidden = sites.length <= SITES_SHOWN;
-  const longer = total > sites.length ? `Show ${sites.length} of ${count(total)}` : `Show all ${total}`;
-  setText(more, all ? "Show fewer" : longer);
-  const key = (/** @type {Site} */ site) => site.site;
-  list(byId("site-rows"), all ? sites : sites.slice(0, SITES_SHOWN), key, createRow, updateRow);
+export function showSites(fleet) {
+  for (const { name, rowsId, showsAll } of tables) {
+    const { sites, count: total } = fleet[name];
+    byId(name).hidden = total === 0;
+    const more = byId(`all-${name}`);
+    more.hidden = sites.length <= SITES_SHOWN;
+    const longer = total > sites.length ? `Show ${sites.length} of ${count(total)}` : `Show all ${total}`;
+    setText(more, showsAll ? "Show fewer" : longer);
+    const key = (/** @type {Site} */ site) => site.site;
+    list(byId(rowsId), showsAll ? sites : sites.slice(0, SITES_SHOWN), key, () => createRow(rowsId), updateRow);
+  }
 }
 
 /**
- * Handles the button that shows all sites.
+ * Handles the buttons that show all sites and all ports.
  * @param {() => void} redraw
  */
 export function listenForAllSites(redraw) {
-  byId("all-sites").addEventListener("click", () => {
-    all = !all;
-    redraw();
-  });
+  for (const table of tables) {
+    byId(`all-${table.name}`).addEventListener("click", () => {
+      table.showsAll = !table.showsAll;
+      redraw();
+    });
+  }
 }

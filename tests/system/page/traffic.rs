@@ -1,0 +1,66 @@
+//! The chart, the busiest names and the ports, on a phone and on a desktop.
+
+use anyhow::ensure;
+use mesh_harness::binary::free_port;
+use mesh_harness::browser::Browser;
+use mesh_harness::{Result, web};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::assert_layout_fits;
+use crate::sites::support::{Deployment, TOKEN, TOKEN_AUTH, ingress, site, tcp_port};
+
+/// Whether the line of received bytes reaches the upper half of the chart, and stays inside it.
+const HAS_PEAK: &str =
+    "(top => top >= 0 && top <= 50)(plot.querySelector('polyline.received').getBBox().y)";
+
+/// Keeps `listed` at the number of rows of `mesh streams`, which falls when the site's idle connection is closed.
+const FOLLOW_STREAMS: &str = "setInterval(async () => { window.listed = (await (await fetch('api/v1/streams')).json()).streams.length }, 200)";
+
+const OPEN_STREAMS_AGREE: &str =
+    "window.listed > 0 && figures.querySelector('[data-key^=Open] dd').innerText == listed";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn page_shows_earlier_traffic_and_ports_at_both_widths() -> Result {
+    let (mut mesh, web) = (Deployment::new()?, web::start().await?);
+    let (admin, good, dead) = (free_port()?, free_port()?, free_port()?);
+    let silent = TcpListener::bind("127.0.0.1:0").await?;
+    mesh.start(&[
+        ingress(mesh.plain, ""),
+        site("shop", web.addr, TOKEN_AUTH),
+        tcp_port(good, "a1", silent.local_addr()?),
+        tcp_port(dead, "customer-berlin-manufacturing", web.addr),
+        format!("[admin]\nlisten = '{admin}'\n"),
+    ])?;
+    let download = ["--oauth2-bearer", TOKEN, "--output", "download"];
+    mesh.curl(&mesh.http("shop", "/source/3000000"), &download)?
+        .expect(200);
+    let _open = (TcpStream::connect(good).await?, silent.accept().await?);
+
+    for width in [390, 1440] {
+        // The download has ended, so the chart can only have it from the proxy's history.
+        let mut browser = Browser::open(&format!("http://{admin}/"), width, 2400).await?;
+        browser.wait_for("#legend-received", "3.0 MB,").await?;
+        browser.until(HAS_PEAK).await?;
+        for (group, name) in [
+            ("agents", "a1".to_owned()),
+            ("sites", "shop.example.localhost/".to_owned()),
+            ("ingresses", mesh.plain.to_string()),
+            ("users", "alice".to_owned()),
+        ] {
+            let first = browser
+                .wait_for(&format!("#busiest-{group} li"), &name)
+                .await?;
+            ensure!(first.contains("since start: 3.0 MB"), "{first}");
+        }
+        for (port, state) in [(good, "ok"), (dead, "unavailable")] {
+            let cell = format!("#port-rows [data-key='{port}'] [data-state]");
+            browser.wait_for(&cell, state).await?;
+        }
+        browser.value(FOLLOW_STREAMS).await?;
+        browser.until(OPEN_STREAMS_AGREE).await?;
+        assert_layout_fits(&mut browser, &format!("{width} px")).await?;
+        let complaints = browser.complaints();
+        ensure!(complaints.is_empty(), "{complaints:?}");
+    }
+    Ok(())
+}
