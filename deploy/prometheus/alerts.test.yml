@@ -145,6 +145,60 @@ tests:
           - labels: 'ALERTS{alertname="MeshSiteFailing", alertstate="firing", job="mesh-proxy", site="bad/", severity="critical"}'
             value: 1
 
+  - name: ports have no healthy agent
+    interval: 1m
+    input_series:
+      # No agent is connected.
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:22", state="healthy"}', values: 0x10 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:22", state="unhealthy"}', values: 0x10 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:22", state="remote"}', values: 0x10 }
+      # Only one proxy knows that the agent is unhealthy.
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:25", state="healthy"}', values: 0x10 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:25", state="unhealthy"}', values: 1x10 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:25", state="remote"}', values: 0x10 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p2", listen="0.0.0.0:25", state="healthy"}', values: 0x10 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p2", listen="0.0.0.0:25", state="unhealthy"}', values: 0x10 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p2", listen="0.0.0.0:25", state="remote"}', values: 1x10 }
+      # The agent is in another cluster.
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:26", state="healthy"}', values: 0x10 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:26", state="unhealthy"}', values: 0x10 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:26", state="remote"}', values: 1x10 }
+      # The agent restarts.
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:27", state="healthy"}', values: 0x1 1x9 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:27", state="unhealthy"}', values: 0x10 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1", listen="0.0.0.0:27", state="remote"}', values: 0x10 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 1m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 2m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshPortUnavailable", alertstate="firing", job="mesh-proxy", listen="0.0.0.0:22", severity="critical"}'
+            value: 1
+          - labels: 'ALERTS{alertname="MeshPortUnavailable", alertstate="firing", job="mesh-proxy", listen="0.0.0.0:25", severity="critical"}'
+            value: 1
+
+  - name: a port keeps failing, and another one is quiet after a short outage
+    interval: 1m
+    input_series:
+      - { series: 'mesh_port_failing_seconds{job="mesh-proxy", instance="p1", listen="0.0.0.0:22"}', values: 0+60x30 }
+      - { series: 'mesh_port_failing_seconds{job="mesh-proxy", instance="p2", listen="0.0.0.0:22"}', values: 0+30x30 }
+      - { series: 'mesh_port_failing_seconds{job="mesh-proxy", instance="p1", listen="0.0.0.0:25"}', values: 20x30 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 4m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshPortFailing", alertstate="firing", job="mesh-proxy", listen="0.0.0.0:22", severity="critical"}'
+            value: 1
+
+  - name: the problems of ports raise no second alert
+    interval: 1m
+    input_series:
+      - { series: 'mesh_problems{instance="p1", kind="ports_unavailable"}', values: 1x40 }
+      - { series: 'mesh_problems{instance="p1", kind="ports_failing"}', values: 1x40 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 35m, exp_samples: [] }
+
   - name: an agent has a clone
     interval: 1m
     input_series:

@@ -234,6 +234,34 @@ groups:
           description: They have failed for {{ $value | humanizeDuration }} at one proxy or more.
           remedy: Run `mesh explain` with a URL of the site, and read the access log; docs/ALERTS.md#meshsitefailing
 
+  - name: mesh-ports
+    rules:
+      - alert: MeshPortUnavailable
+        # Remote agents count as in MeshSiteUnavailable.
+        expr: >-
+          sum by (job, namespace, listen) (mesh_port_agents{state="healthy"}) == 0
+          unless (
+          sum by (job, namespace, listen) (mesh_port_agents{state="remote"}) > 0
+          and sum by (job, namespace, listen) (mesh_port_agents{state="unhealthy"}) == 0
+          )
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: The port {{ $labels.listen }} has no healthy agent.
+          description: Its agents are not connected, lack the service, or fail its health check.
+          remedy: Run `mesh explain` with the agent and target of the ingress; docs/ALERTS.md#meshportunavailable
+
+      - alert: MeshPortFailing
+        # The value grows only with further failures, so that a short outage of a quiet port does not fire.
+        expr: max by (job, namespace, listen) (mesh_port_failing_seconds) >= 300
+        labels:
+          severity: critical
+        annotations:
+          summary: Most connections to the port {{ $labels.listen }} fail.
+          description: They have failed for {{ $value | humanizeDuration }} at one proxy or more.
+          remedy: Run `mesh explain` with the agent and target of the ingress, and read the access log; docs/ALERTS.md#meshportfailing
+
   - name: mesh-traffic
     rules:
       - alert: MeshDialErrors

@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::real_prometheus::support::{Prometheus, metric_names, site_config, text};
+use crate::sites::support::tcp_port;
 
 /// Replaces the variables of a query, as Grafana does.
 fn replace_variables(query: &str) -> Result<String> {
@@ -38,8 +39,8 @@ fn panel_queries(dashboard: &Value) -> Result<Vec<(String, String)>> {
 }
 
 /// Sends requests continuously: to an agent of this proxy, to one of its peer, and to an unknown agent. Each connection
-/// to the port `tcp` is a dial of its own, while HTTP requests share dials. The requests to `sites` fail.
-async fn traffic(ingress: SocketAddr, [tcp, sites]: [SocketAddr; 2], target: SocketAddr) {
+/// to the port `tcp` is a dial of its own, while HTTP requests share dials. The requests to `sites` and `closed` fail.
+async fn traffic(ingress: SocketAddr, [tcp, sites, closed]: [SocketAddr; 3], target: SocketAddr) {
     loop {
         for agent in ["a1", "a2", "nobody"] {
             let path = format!("/client/{agent}/http/{target}/source/1000");
@@ -48,6 +49,7 @@ async fn traffic(ingress: SocketAddr, [tcp, sites]: [SocketAddr; 2], target: Soc
         }
         let _ = http::get(tcp, "/source/1000").await;
         let _ = http::get(sites, "/").await;
+        let _ = http::get(closed, "/").await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -57,15 +59,19 @@ async fn traffic(ingress: SocketAddr, [tcp, sites]: [SocketAddr; 2], target: Soc
 async fn every_query_of_the_dashboard_returns_data() -> Result {
     let mut site = Site::new(2, 2)?;
     let target = web::start().await?;
-    let ports = [[free_port()?, free_port()?], [free_port()?, free_port()?]];
+    let ports = [
+        [free_port()?, free_port()?, free_port()?],
+        [free_port()?, free_port()?, free_port()?],
+    ];
     std::fs::write(site.path().join("expected"), "a1\n")?;
-    for (index, [port, sites]) in ports.iter().enumerate() {
+    for (index, [port, sites, closed]) in ports.iter().enumerate() {
         let more = format!(
             "expected_agents_file = \"expected\"\n[store]\nurl = \"redb:store.redb\"\n\
              [[ingress]]\nkind = \"tcp\"\nlisten = \"{port}\"\nagent = \"a1\"\ntarget = \"{}\"\n",
             target.addr
         );
-        site.start_proxy(index, 1, &(more + &site_config(*sites)?))?;
+        let failing = site_config(*sites)? + &tcp_port(*closed, "a1", free_port()?);
+        site.start_proxy(index, 1, &(more + &failing))?;
     }
     site.start_agent(1, &[0, 1], 0)?;
     site.start_agent(2, &[0], 1)?;

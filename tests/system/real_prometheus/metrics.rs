@@ -8,6 +8,7 @@ use mesh_harness::mesh::Site;
 use mesh_harness::{Result, http, probe, programs};
 
 use crate::real_prometheus::support::{site_config, text};
+use crate::sites::support::tcp_port;
 
 /// The type and the label names of a metric.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -71,15 +72,17 @@ fn rows(page: &str) -> Vec<Row<'_>> {
 #[tokio::test]
 async fn metrics_are_valid_and_documented() -> Result {
     let mut site = Site::new(1, 1)?;
+    let port = tcp_port(free_port()?, "a1", free_port()?);
     site.start_proxy(
         0,
         1,
-        &(site_config(free_port()?)? + "[store]\nurl = \"redb:store.redb\"\n"),
+        &(site_config(free_port()?)? + &port + "[store]\nurl = \"redb:store.redb\"\n"),
     )?;
     site.start_agent(1, &[0], 0)?;
-    probe::eventually("the sites are sampled", || async {
+    probe::eventually("the sites and ports are sampled", || async {
         let metrics = http::get(site.proxies[0].admin, "/metrics").await?;
         ensure!(metrics.text().contains("mesh_site_agents"));
+        ensure!(metrics.text().contains("mesh_port_agents"));
         Ok(())
     })
     .await?;

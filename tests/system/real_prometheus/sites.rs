@@ -1,13 +1,13 @@
-//! Broken sites and missing agents raise alerts that name them.
+//! Broken sites, broken ports and missing agents raise alerts that name them.
 
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
 use mesh_harness::binary::free_port;
-use mesh_harness::{Result, probe, web};
+use mesh_harness::{Result, http, probe, web};
 
 use crate::real_prometheus::support::{Prometheus, text};
-use crate::sites::support::{Deployment, ingress, site};
+use crate::sites::support::{Deployment, ingress, site, tcp_port};
 
 /// Returns the shipped alerts, with seconds in place of the minutes for which a condition must last.
 fn quick_alerts() -> Result<String> {
@@ -53,6 +53,41 @@ async fn alerts_name_dead_sites_and_missing_agents() -> Result {
             firing.insert(format!("{name} {site}{agent}"));
         }
         ensure!(firing.iter().eq(expected), "{firing:?}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn alerts_name_dead_ports() -> Result {
+    let (mut mesh, web, closed) = (Deployment::new()?, web::start().await?, free_port()?);
+    let (good, failing) = (free_port()?, free_port()?);
+    let (without_agent, unmonitored) = (free_port()?, free_port()?);
+    mesh.start(&[
+        tcp_port(good, "a1", web.addr),
+        tcp_port(failing, "a1", closed),
+        tcp_port(without_agent, "away", web.addr),
+        tcp_port(unmonitored, "a1", closed) + "monitor = false\n",
+    ])?;
+    let prometheus = Prometheus::start_with(mesh.dir(), &[mesh.metrics], &[], &quick_alerts()?)?;
+    let expected = BTreeSet::from([
+        format!("MeshPortFailing {failing}"),
+        format!("MeshPortUnavailable {without_agent}"),
+    ]);
+    probe::eventually("the alerts fire", || async {
+        for port in [good, failing, without_agent, unmonitored] {
+            ensure!(
+                http::get(port, "/").await.is_ok() == (port == good),
+                "{port}"
+            );
+        }
+        let query = r#"ALERTS{alertstate="firing", listen!=""}"#;
+        let mut firing = BTreeSet::new();
+        for alert in prometheus.query(query).await? {
+            let label = |name: &str| alert["metric"][name].as_str().unwrap_or_default();
+            firing.insert(format!("{} {}", label("alertname"), label("listen")));
+        }
+        ensure!(firing == expected, "{firing:?}");
         Ok(())
     })
     .await
