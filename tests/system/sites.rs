@@ -27,6 +27,8 @@ mod shards;
 mod share;
 pub(crate) mod support;
 mod targets;
+mod timing;
 mod tokens;
+mod traffic;
 mod visitors;
 mod webdav;

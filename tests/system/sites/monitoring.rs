@@ -16,14 +16,14 @@ use tokio::net::TcpListener;
 use super::support::{Deployment, ingress, site};
 
 /// Returns the exit code and the output of a verb.
-fn verb(admin: SocketAddr, args: &[&str]) -> Result<(Option<i32>, String)> {
+pub(super) fn verb(admin: SocketAddr, args: &[&str]) -> Result<(Option<i32>, String)> {
     let url = format!("http://{admin}");
     let output = binary::run(".".as_ref(), &[args, &["--admin", &url]].concat())?;
     Ok((output.status.code(), String::from_utf8(output.stdout)?))
 }
 
 /// Waits until `mesh status --check` exits with `code`, and prints all `parts`.
-async fn wait_for_status(admin: SocketAddr, code: i32, parts: &[&str]) -> Result {
+pub(super) async fn wait_for_status(admin: SocketAddr, code: i32, parts: &[&str]) -> Result {
     probe::eventually("the status", || async {
         let (exit, status) = verb(admin, &["status", "--check"])?;
         let is_complete = parts.iter().all(|part| status.contains(part));
@@ -34,7 +34,11 @@ async fn wait_for_status(admin: SocketAddr, code: i32, parts: &[&str]) -> Result
 }
 
 /// Waits until exactly these lines of the metrics begin with `prefix`.
-async fn wait_for_series(listener: SocketAddr, prefix: &str, expected: &[&str]) -> Result {
+pub(super) async fn wait_for_series(
+    listener: SocketAddr,
+    prefix: &str,
+    expected: &[&str],
+) -> Result {
     probe::eventually(prefix, || async {
         let metrics = http::get(listener, "/metrics").await?.text();
         let lines = metrics.lines().filter_map(|line| line.strip_prefix(prefix));

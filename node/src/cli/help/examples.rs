@@ -134,6 +134,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
     ("mesh streams", &[
         "mesh streams --limit 10  # the streams with the most traffic",
         "mesh streams 'db-*' --principal user:alice",
+        "mesh streams --by site  # rates and totals of each site",
     ]),
     ("mesh explain", &[
         "mesh explain https://app.example.com/",

@@ -171,14 +171,6 @@ impl FlowOrigin for Origin {
         let end = on_verdict(dialled.end, move |verdict| {
             let refused = (verdict == FlowVerdict::Refused).then_some(Reason::Refused);
             ingress.record_outcome(refused, true, took);
-            if refused.is_some() {
-                ingress
-                    .context
-                    .env
-                    .metrics
-                    .traffic
-                    .failed(ingress.name, None);
-            }
         });
         Ok(flow::while_valid(end, changes, move || {
             let router = &origin.ingress.context.router;

@@ -70,7 +70,7 @@ impl RequestTimer {
                 _ if !has_response && path.is_down() => self.times.tunnel += time,
                 // The link also works while the client pauses.
                 Some(upload) => {
-                    self.add(time, path.rtt() + upload.saturating_sub(self.client_time))
+                    self.add(time, path.rtt() + upload.saturating_sub(self.client_time));
                 }
                 None => self.times.undivided = time,
             }
