@@ -10,7 +10,6 @@ use mesh_io::clock::whole_ms;
 use mesh_proto::name::{AgentRef, Cluster};
 use mesh_proto::principal::Principal;
 use mesh_proto::wire::TraceContext;
-use tracing::field::display;
 
 /// A shorter connection has only the line at its end.
 const OPEN_AFTER: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! The parts of the time from a request to the head of its response, and those of a site's latest requests.
+//! The parts of a request's time, and those of a site's latest requests.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,11 +20,13 @@ pub(super) struct RequestTimes {
     pub(super) app: Duration,
     /// In the tunnel or in the application, after an upload over a link whose rate is unknown.
     pub(super) undivided: Duration,
+    /// From the head to the end of a complete response that is not a stream of events.
+    pub(super) body: Duration,
 }
 
 impl RequestTimes {
     pub(super) fn total(&self) -> Duration {
-        self.wait + self.tunnel + self.app + self.undivided
+        self.wait + self.tunnel + self.app + self.undivided + self.body
     }
 }
 
@@ -68,6 +70,7 @@ impl LatestTimes {
                 tunnel: mean(|it| it.tunnel),
                 app: mean(|it| it.app),
                 undivided: mean(|it| it.undivided),
+                body: mean(|it| it.body),
             },
             slowest: all().map(RequestTimes::total).max()?,
         })

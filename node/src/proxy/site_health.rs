@@ -72,6 +72,16 @@ struct SiteRecord {
 }
 
 impl SiteRecord {
+    /// Takes the outcomes of a port. It has recovered after one success and a sample without failures, because one
+    /// connection can last for days.
+    fn port_tally(&mut self, outcomes: &OutcomeCounters) -> Tally {
+        let tally = outcomes.take(false, true);
+        if tally.failed == 0 && outcomes.is_last_served() && self.history.recent().mostly_fails() {
+            self.history = History::default();
+        }
+        tally
+    }
+
     /// Adds a sample, and returns the state after it.
     fn add(
         &mut self,
@@ -198,11 +208,7 @@ impl SiteMonitor {
             );
             let agents = self.count_agents(&spec.agents, Some(&spec.targets.first().target));
             let mut record = earlier.remove(&key).unwrap_or_default();
-            // One connection can last for days, so a recovery cannot wait for several.
-            if outcomes.is_last_served() && record.history.recent().mostly_fails() {
-                record.history = History::default();
-            }
-            let tally = outcomes.take(false, true);
+            let tally = record.port_tally(outcomes);
             ports.push(record.add(key.clone(), agents, tally, spec.is_monitored, now));
             records.insert(key, record);
             tokio::task::yield_now().await;
@@ -254,5 +260,28 @@ impl SiteMonitor {
             (false, true) => agents.remote += 1,
             (false, false) => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_recovers_only_when_its_failures_end() {
+        let (mut record, outcomes) = (SiteRecord::default(), OutcomeCounters::default());
+        let mixed = [Outcome::Failed, Outcome::Failed, Outcome::Served];
+        let mut now = Instant::now();
+        let failing = [&mixed[..], &mixed, &mixed, &[]].map(|sample| {
+            for outcome in sample {
+                outcomes.record(*outcome, Duration::ZERO);
+            }
+            now += INTERVAL;
+            let tally = record.port_tally(&outcomes);
+            record
+                .add(Default::default(), None, tally, true, now)
+                .failing_for
+        });
+        assert_eq!(failing, [None, Some(INTERVAL), Some(2 * INTERVAL), None]);
     }
 }

@@ -20,7 +20,7 @@ use serde::Serialize;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::accounts::{Account, ConfiguredAccounts, RecentAccounts};
+use self::accounts::{Account, AccountList, ConfiguredAccounts, RecentAccounts};
 pub(super) use self::counts::SampledCounts;
 use self::counts::{Counts, SampleClock};
 use super::router::{DialEntry, DialRequest};
@@ -206,7 +206,7 @@ impl TrafficLedger {
     /// Sorts and formats a copy, because the lock delays dials.
     fn rank<K: ToString>(
         &self,
-        copy: fn(&Books) -> Vec<(Option<K>, Account)>,
+        copy: fn(&Books) -> AccountList<K>,
         rows_max: usize,
     ) -> TrafficTable {
         let books = self.books.lock();

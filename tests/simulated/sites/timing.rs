@@ -12,14 +12,21 @@ use tokio::time::sleep;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// Starts two proxies with a site, and an agent that is connected to the first one over `link`.
-async fn start(world: &mut World, link: Link) -> Result<(Vec<NodeId>, NodeId)> {
+/// Starts proxies with a site, and an agent that is connected to the first one over `link`.
+async fn start(
+    world: &mut World,
+    proxies: usize,
+    target: &str,
+    link: Link,
+) -> Result<(Vec<NodeId>, NodeId)> {
     world.net().set_default_link(link);
-    let config = "role = 'proxy'\n[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:80'\nopen = true\n\
-                  [[site]]\nname = 'app.example.com'\nagent = 'a-*'\ntarget = '127.0.0.1:81'\n";
-    let of_proxy = settings(world, Kind::Proxy, config)?;
+    let config = format!(
+        "role = 'proxy'\n[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:80'\nopen = true\n\
+                  [[site]]\nname = 'app.example.com'\nagent = 'a-*'\ntarget = '{target}'\n"
+    );
+    let of_proxy = settings(world, Kind::Proxy, &config)?;
     let proxies = world
-        .start_proxies_with(2, |_, plan| {
+        .start_proxies_with(proxies, |_, plan| {
             plan.settings = of_proxy.clone();
             Ok(())
         })
@@ -29,7 +36,7 @@ async fn start(world: &mut World, link: Link) -> Result<(Vec<NodeId>, NodeId)> {
         .start_agents_with(1, |_, plan| {
             plan.config.proxies = vec![home.clone()];
             plan.config.connection_count = Some(1);
-            plan.allow(&["127.0.0.1:81".into()])
+            plan.allow(&[target.into()])
         })
         .await?;
     world
@@ -50,7 +57,7 @@ fn time_is_divided_among_client_tunnel_and_application() -> Result {
     let name = "time_is_divided_among_client_tunnel_and_application";
     let (log, scenario) = (logs::capture(), logs::of_scenario(name));
     run(name, 1, async |world| {
-        let (proxies, agent) = start(world, Link::latency(100 * MS)).await?;
+        let (proxies, agent) = start(world, 2, "127.0.0.1:81", Link::latency(100 * MS)).await?;
         let network = world.net().network(agent.into());
         let listener = network.listen("127.0.0.1:81".parse()?)?;
         let host = world.net().add_host("client");
@@ -91,7 +98,7 @@ fn time_is_divided_among_client_tunnel_and_application() -> Result {
 fn a_download_shows_loss_and_rate() -> Result {
     run("a_download_shows_loss_and_rate", 1, async |world| {
         let line = Link::latency(20 * MS).limited(8_000_000, 200_000);
-        let (proxies, agent) = start(world, line.clone()).await?;
+        let (proxies, agent) = start(world, 1, "127.0.0.1:81", line.clone()).await?;
         let _source = world.serve_loopback(agent, 81, Service::Source(4 << 20))?;
         world.net().set_link(agent, proxies[0], line.lossy(0.03));
         let (reports, name) = (
@@ -116,6 +123,35 @@ fn a_download_shows_loss_and_rate() -> Result {
 
         world.run_for(125_000 * MS).await;
         assert_eq!(link().agent_rate_bytes_per_second, None);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_target_that_accepts_no_connection_counts_as_the_application() -> Result {
+    let name = "a_target_that_accepts_no_connection_counts_as_the_application";
+    let (log, scenario) = (logs::capture(), logs::of_scenario(name));
+    run(name, 1, async |world| {
+        let (client, target) = (
+            world.net().add_host("client"),
+            world.net().add_host("target"),
+        );
+        let address = format!("{}:81", world.net().ip(target));
+        let (proxies, agent) = start(world, 1, &address, Link::latency(MS)).await?;
+        world
+            .net()
+            .set_path(agent, target, Link::latency(60_000 * MS));
+        let site = SocketAddr::new(world.net().ip(proxies[0]), 80);
+        let mut client = world.connect(client, site).await?;
+        client
+            .write_all(b"GET / HTTP/1.0\r\nHost: app.example.com\r\n\r\n")
+            .await?;
+        client.read_to_end(&mut Vec::new()).await?;
+        let line = log.lines_with(&[&scenario, "wait_ms"]).pop().unwrap();
+        assert!(
+            line["app_ms"].as_u64() > Some(9000) && line["wait_ms"] == 0,
+            "{line}"
+        );
         Ok(())
     })
 }

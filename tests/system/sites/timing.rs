@@ -24,6 +24,10 @@ async fn explain_shows_real_requests_and_the_link() -> Result {
     for part in ["from the agent: loss", "ms, application ", "(1 request "] {
         assert!(after.contains(part), "{after}");
     }
+    // The server needs three seconds for this body.
+    mesh.curl(&mesh.http("shop", "/slow/500000"), &[])?;
+    let slow = mesh.explain(admin, &url, 0)?;
+    assert!(slow.contains("their bodies take long"), "{slow}");
     let (_, agents) = verb(admin, &["agents", "a1"])?;
     assert!(
         agents.contains("LOSS") && agents.contains("\nproxy-1  a1"),

@@ -157,7 +157,7 @@ async fn broken_ports_are_problems_until_one_connection_succeeds() -> Result {
     let (orphan, target) = (free_port()?, free_port()?);
     let tables = [
         port("tcp", tcp, "a1", target),
-        port("udp", udp, "a1", target) + "idle_timeout = '1s'\n",
+        port("udp", udp, "a1", target) + "idle_timeout = '1h'\n",
         port("tcp", quiet, "a1", target) + "monitor = false\n",
     ];
     mesh.write("conf.d/orphan.toml", &port("tcp", orphan, "a2", target))?;

@@ -5,7 +5,6 @@ use mesh_io::clock::whole_ms;
 use mesh_proto::name::Cluster;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
-use tracing::field::display;
 
 use super::{DialError, DialRequest, Refusal, Router};
 use crate::proxy::access_log::FullName;

@@ -1,11 +1,12 @@
 //! The dial of a UDP flow succeeds whether or not its target runs. Only the flow itself shows that.
 
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mesh_core::link::flow::{FlowEnd, FlowError};
-use tokio::time::Instant;
+use tokio::time::{Sleep, sleep};
 
 /// The time within which the refusal of a closed port arrives.
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(3);
@@ -27,7 +28,7 @@ pub(in crate::proxy) fn on_verdict(
     Box::new(JudgedFlow {
         end,
         report,
-        opened: Instant::now(),
+        silence: Box::pin(sleep(REFUSAL_TIME_MAX)),
         verdict: None,
     })
 }
@@ -35,7 +36,7 @@ pub(in crate::proxy) fn on_verdict(
 struct JudgedFlow<F> {
     end: Box<dyn FlowEnd>,
     report: F,
-    opened: Instant,
+    silence: Pin<Box<Sleep>>,
     verdict: Option<FlowVerdict>,
 }
 
@@ -45,16 +46,13 @@ impl<F: Fn(FlowVerdict)> JudgedFlow<F> {
             (self.report)(verdict);
         }
     }
-
-    fn judge_silence(&mut self) {
-        if self.verdict.is_none() && self.opened.elapsed() >= REFUSAL_TIME_MAX {
-            self.judge(FlowVerdict::Silent);
-        }
-    }
 }
 
 impl<F: Fn(FlowVerdict) + Send> FlowEnd for JudgedFlow<F> {
     fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, FlowError>> {
+        if self.verdict.is_none() && self.silence.as_mut().poll(cx).is_ready() {
+            self.judge(FlowVerdict::Silent);
+        }
         let received = ready!(self.end.poll_recv(cx));
         match received {
             Ok(Some(_)) => self.judge(FlowVerdict::Answered),
@@ -65,7 +63,6 @@ impl<F: Fn(FlowVerdict) + Send> FlowEnd for JudgedFlow<F> {
     }
 
     fn send(&mut self, packet: &[u8]) -> u64 {
-        self.judge_silence();
         self.end.send(packet)
     }
 

@@ -18,6 +18,9 @@ const OTHERS: &str = "(others)";
 
 const DIRECTIONS: [&str; 2] = ["to_target", "from_target"];
 
+/// Accounts with their names. That of the forgotten names has none.
+pub(super) type AccountList<K> = Vec<(Option<K>, Account)>;
+
 /// The traffic of one name.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Account {
@@ -79,8 +82,7 @@ impl<K: Ord + Clone> RecentAccounts<K> {
         self.trim_at = self.by_name.len() + IDLE_NAMES_MAX;
     }
 
-    /// The account of the forgotten names has none.
-    pub(super) fn copy(&self) -> Vec<(Option<K>, Account)> {
+    pub(super) fn copy(&self) -> AccountList<K> {
         let named = self
             .by_name
             .iter()
@@ -169,7 +171,7 @@ impl<K: Ord + Clone + ToString> ConfiguredAccounts<K> {
         }
     }
 
-    pub(super) fn copy(&self) -> Vec<(Option<K>, Account)> {
+    pub(super) fn copy(&self) -> AccountList<K> {
         let accounts = self.by_name.iter();
         accounts
             .map(|(name, (account, _))| (Some(name.clone()), *account))
@@ -179,7 +181,7 @@ impl<K: Ord + Clone + ToString> ConfiguredAccounts<K> {
 
 /// Returns the accounts with the highest rates, and then those with the most bytes.
 pub(super) fn busiest<K: ToString>(
-    mut accounts: Vec<(Option<K>, Account)>,
+    mut accounts: AccountList<K>,
     clock: SampleClock,
     rows_max: usize,
 ) -> TrafficTable {
@@ -220,7 +222,7 @@ mod tests {
         let names = 5 * IDLE_NAMES_MAX;
         for name in 0..names {
             accounts.update(&name, |it| {
-                it.add(Counts::FAILURE, (name == 0).into(), clock)
+                it.add(Counts::FAILURE, (name == 0).into(), clock);
             });
             clock.advance(Duration::from_secs(1));
             assert!(accounts.by_name.len() <= 2 * IDLE_NAMES_MAX + 1);

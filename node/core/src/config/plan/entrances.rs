@@ -6,7 +6,9 @@ use std::sync::Arc;
 use super::access::{AccessChange, AccessEffect, directions};
 use super::differences;
 use crate::config::rights::listed;
-use crate::config::{AdminListen, AuthSpec, ClientNetworks, IngressProtocol, NodeSpec, RoleConfig};
+use crate::config::{
+    AdminListen, AuthSpec, ClientNetworks, IngressProtocol, NodeSpec, RoleConfig, Site,
+};
 
 /// An ingress, a site at one ingress, or the admin listener.
 #[derive(PartialEq)]
@@ -17,16 +19,27 @@ struct Entrance {
     destination: String,
 }
 
+impl Entrance {
+    fn admitted(&self) -> String {
+        match self.allow_from.networks() {
+            Some(networks) => format!("{} in {}", clients(&self.auth), listed(networks)),
+            None => clients(&self.auth).to_owned(),
+        }
+    }
+}
+
 pub(super) fn compare<C: RoleConfig>(old: &NodeSpec<C>, new: &NodeSpec<C>) -> Vec<AccessChange> {
-    let (old, new) = (entrances(old), entrances(new));
+    let sites = old.sites.iter().chain(new.sites.iter());
+    let places = sites.map(|site| (site.label.as_str(), site)).collect();
+    let (old, new) = (entrances(old, &places), entrances(new, &places));
     let mut changes = Vec::new();
     // Thousands of sites can share a file of tokens, so each pair of files is compared once.
     let mut token_files = Vec::new();
     let mut positions = BTreeMap::new();
     for (name, old, new) in differences(&old, &new) {
         let (Some(old), Some(new)) = (old, new) else {
-            changes.extend(old.map(|it| AccessEffect::Loses.of(clients(&it.auth), name)));
-            changes.extend(new.map(|it| AccessEffect::Gains.of(clients(&it.auth), name)));
+            changes.extend(old.map(|it| AccessEffect::Loses.of(it.admitted(), name)));
+            changes.extend(new.map(|it| AccessEffect::Gains.of(it.admitted(), name)));
             continue;
         };
         match (&old.auth, &new.auth) {
@@ -74,7 +87,11 @@ pub(super) fn compare<C: RoleConfig>(old: &NodeSpec<C>, new: &NodeSpec<C>) -> Ve
     changes
 }
 
-fn entrances<C: RoleConfig>(spec: &NodeSpec<C>) -> BTreeMap<String, Entrance> {
+/// `places` has the sites of both configs. Where one is missing in `spec`, a less specific site may serve its requests.
+fn entrances<C: RoleConfig>(
+    spec: &NodeSpec<C>,
+    places: &BTreeMap<&str, &Site>,
+) -> BTreeMap<String, Entrance> {
     let mut all = BTreeMap::new();
     let mut add =
         |name: String, auth: &AuthSpec, networks: &ClientNetworks, destination: String| {
@@ -117,9 +134,14 @@ fn entrances<C: RoleConfig>(spec: &NodeSpec<C>) -> BTreeMap<String, Entrance> {
         if !matches!(ingress.protocol, IngressProtocol::Sites { .. }) {
             continue;
         }
-        for site in spec.sites.iter().filter(|site| !site.is_suspended()) {
+        for (label, place) in places {
+            let found = spec.sites.lookup(&place.name);
+            let found = found.and_then(|found| found.for_path(&place.path));
+            let Some(site) = found.filter(|site| !site.is_suspended()) else {
+                continue;
+            };
             if ingress.serves(site) || ingress.serves_http_target(site) {
-                let name = format!("site {} at {at}", site.label);
+                let name = format!("site {label} at {at}");
                 if site.open_preflight {
                     add(
                         format!("CORS preflights of {name}"),
@@ -132,7 +154,7 @@ fn entrances<C: RoleConfig>(spec: &NodeSpec<C>) -> BTreeMap<String, Entrance> {
                     name,
                     site.auth_at(ingress),
                     &site.allow_from,
-                    site.destination(),
+                    site.destination() + site.target_path.as_deref().unwrap_or_default(),
                 );
             }
         }

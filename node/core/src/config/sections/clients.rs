@@ -42,7 +42,7 @@ impl ClientNetworks {
         Self::only(&own.chain(others).copied().collect())
     }
 
-    pub(super) fn networks(&self) -> Option<&[IpNet]> {
+    pub(in crate::config) fn networks(&self) -> Option<&[IpNet]> {
         self.0.as_deref()
     }
 

@@ -64,6 +64,21 @@ fn a_plan_names_sites_and_tokens_without_secrets() {
 }
 
 #[test]
+fn removing_a_protected_site_opens_it_if_another_covers_it() {
+    let files = Files::new();
+    for (outer, path) in [("a.test", "/admin"), ("*.test", "/")] {
+        let open = ingress("sites", "127.0.0.1:1", TOKENS) + &site(outer, "open = true");
+        let protected = open.clone() + &site("a.test", &format!("path = '{path}'"));
+        for (old, new, effect) in [(&protected, &open, "gained"), (&open, &protected, "lost")] {
+            let line = format!(
+                "{effect} by clients without authentication: site a.test{path} at 127.0.0.1:1"
+            );
+            assert_eq!(access(&plan(&files, "proxy", old, new)), [line]);
+        }
+    }
+}
+
+#[test]
 fn access_that_waits_for_a_restart_is_listed_apart() {
     let old = ingress("http", "0.0.0.0:1", TOKENS);
     let new = ingress("http", "127.0.0.1:1", TOKENS);

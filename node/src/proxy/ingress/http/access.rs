@@ -22,7 +22,6 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::TraceContext;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tracing::field::display;
 
 use super::timing::RequestTimer;
 use crate::proxy::access_log::{FullName, OpenLine, OpenLines};
@@ -76,6 +75,7 @@ pub(super) struct AccessLogEntry {
     sent_bytes: AtomicU64,
     received_bytes: AtomicU64,
     complete: AtomicBool,
+    is_open_ended: AtomicBool,
     /// Whether a missing response would still be a failure of the site. A request with a body may itself be slow.
     may_hang: AtomicBool,
     cut: OnceLock<&'static str>,
@@ -122,6 +122,7 @@ impl AccessLogEntry {
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             complete: AtomicBool::new(false),
+            is_open_ended: AtomicBool::new(false),
             may_hang: AtomicBool::new(bodyless),
             cut: OnceLock::new(),
             open_lines: OpenLines::default(),
@@ -235,20 +236,33 @@ impl AccessLogEntry {
             .observe(duration.as_secs_f64());
     }
 
-    /// The first call divides the time so far. The site keeps the result, unless the proxy has rejected the client.
+    /// The first call divides the time so far.
     fn stop_timer(&self, has_response: bool) -> RequestTimes {
         *self.times.get_or_init(|| {
             let timer = std::mem::take(&mut *self.timer.lock());
             let body_bytes = self.received_bytes.load(Ordering::Relaxed);
-            let times = timer.finish(self.started, body_bytes, has_response);
-            if let Some(site) = self.site.get()
-                && (self.destination.lock().is_some() || self.status.load(Ordering::Relaxed) >= 500)
-                && let Some(outcomes) = self.metrics().site_outcomes(site)
-            {
-                outcomes.times.record(times, self.started + times.total());
-            }
-            times
+            timer.finish(self.started, body_bytes, has_response)
         })
+    }
+
+    /// The response lasts as long as its two ends want, so that its length says nothing about the site's speed.
+    pub(super) fn set_open_ended(&self) {
+        self.is_open_ended.store(true, Ordering::Relaxed);
+    }
+
+    /// Gives the site the times of a request that has ended, unless the proxy has rejected the client.
+    fn record_times(&self, mut times: RequestTimes) {
+        if let Some(site) = self.site.get()
+            && (self.destination.lock().is_some() || self.status.load(Ordering::Relaxed) >= 500)
+            && let Some(outcomes) = self.metrics().site_outcomes(site)
+        {
+            let now = Instant::now();
+            if self.complete.load(Ordering::Relaxed) && !self.is_open_ended.load(Ordering::Relaxed)
+            {
+                times.body = (now - self.started).saturating_sub(times.total());
+            }
+            outcomes.times.record(times, now);
+        }
     }
 
     /// Runs beside the wait for the target's response, because an application that hangs returns no error. Never completes.
@@ -305,6 +319,7 @@ impl AccessLogEntry {
 
     /// More data follows the response, because the connection was upgraded.
     pub(super) fn continue_after_response(&self) {
+        self.set_open_ended();
         self.complete.store(false, Ordering::Relaxed);
     }
 }
@@ -340,6 +355,7 @@ impl Drop for AccessLogEntry {
     fn drop(&mut self) {
         self.connection.request_over();
         let times = self.stop_timer(false);
+        self.record_times(times);
         let divided_ms = |part| times.undivided.is_zero().then(|| whole_ms(part));
         let status = self.status.load(Ordering::Relaxed);
         let is_abandoned = self.connection.is_abandoned();

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, EXPECT, HeaderName, SET_COOKIE};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderName, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
@@ -303,6 +303,10 @@ impl Server {
             .mapping
             .to_user(response.headers_mut(), &route.client, fetched);
         let mut response = finish(connection, response, target, access, user_upgrade, version)?;
+        let media_type = response.headers().get(CONTENT_TYPE);
+        if is_grpc || media_type.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream")) {
+            access.set_open_ended();
+        }
         if route.is_open_preflight {
             preflight::reduce_response(response.headers_mut());
         }

@@ -31,6 +31,18 @@ impl RequestTimer {
         }
     }
 
+    /// Adds a dial that has timed out after `time`. An agent reports before the `deadline` that its target does not answer.
+    pub(super) fn timed_out(&mut self, time: Duration, deadline: Duration) {
+        self.add(
+            time,
+            if time < deadline {
+                Duration::ZERO
+            } else {
+                time
+            },
+        );
+    }
+
     /// Adds an exchange with the target that took `time`, of which the tunnel explains up to `tunnel`.
     pub(super) fn add(&mut self, time: Duration, tunnel: Duration) {
         self.times.tunnel += time.min(tunnel);

@@ -355,7 +355,11 @@ impl Upstream {
         let (key, request, timer) = (&delivery.key, delivery.dial, &delivery.access.timer);
         timer.lock().dialling();
         let began = Instant::now();
-        let tunnel = self.open(request).await?;
+        let tunnel = self.open(request).await.inspect_err(|error| {
+            if error.reason == Reason::Timeout {
+                timer.lock().timed_out(began.elapsed(), request.deadline);
+            }
+        })?;
         timer.lock().dialled(&tunnel, began.elapsed());
         if key.scheme == Scheme::Http {
             return Ok(Either::Left(tunnel));

@@ -67,11 +67,12 @@ impl Observer {
             return steps.add_message("time", StepState::Ok, message);
         };
         let mean = summary.mean;
-        let [wait, tunnel, app, undivided, slowest] = [
+        let [wait, tunnel, app, undivided, body, slowest] = [
             mean.wait,
             mean.tunnel,
             mean.app,
             mean.undivided,
+            mean.body,
             summary.slowest,
         ]
         .map(|time| format!("{:.1}ms", time.as_secs_f64() * 1000.0));
@@ -86,7 +87,7 @@ impl Observer {
         };
         let age = humantime::format_duration(Duration::from_secs(summary.age.as_secs()));
         let found = format!(
-            "waiting {wait}, tunnel {tunnel}, application {app}{rest} ({requests} {age} ago)"
+            "waiting {wait}, tunnel {tunnel}, application {app}{rest}, body {body} ({requests} {age} ago)"
         );
         if mean.total() < SLOW_REQUEST {
             steps.ok("time", found);
@@ -106,7 +107,9 @@ impl Observer {
 
 fn remedy(mean: &RequestTimes, has_bad_link: bool) -> &'static str {
     let longest = mean.wait.max(mean.tunnel).max(mean.app).max(mean.undivided);
-    if longest == mean.wait {
+    if mean.body > longest {
+        "responses begin quickly, but their bodies take long: compare sent_bytes and duration_ms in the access log with the rate of the link; if the link is faster, the application or the client is slow"
+    } else if longest == mean.wait {
         "requests wait at the proxy: check the access log for slow uploads and failed dials, then requests_max and the login service"
     } else if longest == mean.tunnel {
         "the tunnel is slow: check the network between this proxy and the agent"
@@ -138,6 +141,7 @@ mod tests {
                 tunnel,
                 app,
                 undivided,
+                body: Duration::ZERO,
             };
             assert!(remedy(&mean, has_bad_link).starts_with(expected));
         }

@@ -116,7 +116,7 @@ async fn http2_to_the_ingress() {
         loop {
             let request = read_until(&mut stream, "\r\n\r\n").await;
             if request.starts_with("POST") {
-                read_until(&mut stream, "0\r\n\r\n").await;
+                read_until(&mut stream, "hi").await;
             }
             let answer = format!(
                 "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: grpc-status\r\nConnection: keep-alive\r\n\r\n{:x}\r\n{request}\r\n0\r\ngrpc-status: 0\r\n\r\n",
