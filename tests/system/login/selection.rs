@@ -90,7 +90,7 @@ fn each_cluster_has_a_login() -> Result {
     let bundle = format!("certs bundle user bob --proxy {nowhere} --output bob.join");
     account.mesh(&bundle, 0, "mesh login bob.join")?;
     account.mesh("login bob.join", 0, "no proxy has confirmed")?;
-    account.mesh("ssh-config", 0, "Host *.other.example.com ")?;
+    account.mesh("ssh-config", 0, "Match host \"*.other.example.com,")?;
 
     account.mesh("login --use third.example.com", 2, "not logged in to")?;
     account.mesh("login --use test.example.com", 0, "commands now use")?;
