@@ -11,7 +11,7 @@ const QUALITY: u16 = 1;
 const CONNECT_TIME: u16 = 8;
 const ONWARD_PATH: u16 = 9;
 
-/// Stands for a number that was not measured.
+/// The encoding of a number that was not measured.
 const UNKNOWN: u32 = u32::MAX;
 
 /// What a sender has recently measured of its direction of a connection.

@@ -245,7 +245,7 @@ impl AccessLogEntry {
         })
     }
 
-    /// The response lasts as long as its two ends want, so that its length says nothing about the site's speed.
+    /// Excludes the body from the times of the site, because an upgrade or an event stream has no fixed end.
     pub(super) fn set_open_ended(&self) {
         self.is_open_ended.store(true, Ordering::Relaxed);
     }
