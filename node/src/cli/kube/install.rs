@@ -2,7 +2,7 @@
 
 mod tap;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use certs::{Credentials, Kind, format_utc};
 use clap::Args;
@@ -21,15 +21,19 @@ use crate::cli::CliError;
 use crate::cli::print::{print, remark};
 use crate::cli::private_output::keep_private;
 
-/// The name of the agent's Secret, as in `agent.yaml`.
+/// The name of the agent's Secret without --secret, as in `secret.yaml`.
 const SECRET: &str = "mesh-agent";
 
 /// Arguments of `mesh kube install`.
 #[derive(Debug, Args)]
 pub(super) struct InstallArgs {
     /// The join file of an agent, or an enrolment file.
-    #[arg(long, value_name = "FILE")]
-    join: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "secret")]
+    join: Option<PathBuf>,
+    /// An existing Secret that has the join file as agent.join; the output then contains no key. For an enrolment
+    /// file, also pass --join.
+    #[arg(long, value_name = "NAME", value_parser = secret_name)]
+    secret: Option<String>,
     /// The image of the mesh.
     #[arg(long, value_parser = image)]
     image: String,
@@ -59,22 +63,24 @@ pub(super) struct InstallArgs {
 }
 
 pub(super) fn run(args: &InstallArgs) -> Result<(), CliError> {
-    let usage = |why: String| CliError::Usage(format!("--join {}: {why}", args.join.display()));
-    let file = JoinFile::read(&args.join).map_err(usage)?;
-    let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
-    let credentials = Credentials::from_join_file(&args.join, ca, cert, key)
-        .map_err(|error| CliError::Usage(format!("--join: {error}")))?;
-    if credentials.identity().kind != Kind::Agent || credentials.terms().enrolled_by.is_some() {
-        let identity = credentials.identity();
-        return Err(usage(format!(
-            "{identity} cannot be installed: use a file of `mesh certs bundle agent` or `mesh certs bundle enrol`"
-        )));
-    }
-    let enrols = credentials.enrolment().is_some();
+    let (file, credentials) = args.join.as_deref().map(read_join).transpose()?.unzip();
+    let enrols = credentials
+        .as_ref()
+        .is_some_and(|credentials| credentials.enrolment().is_some());
     args.check(enrols)
         .map_err(|why| CliError::Usage(why.into()))?;
-    keep_private("add | kubectl apply -f -", "choose a file that you own")?;
     let failed = |error: toml::ser::Error| CliError::Failed(error.to_string());
+    let secret = match file.filter(|_| args.secret.is_none()) {
+        Some(file) => {
+            keep_private("add | kubectl apply -f -", "choose a file that you own")?;
+            format!(
+                include_str!("install/secret.yaml"),
+                namespace = quoted(&args.namespace),
+                join = BASE64.encode(file.to_text("").map_err(failed)?.as_bytes()),
+            )
+        }
+        None => String::new(),
+    };
     let config = toml::to_string(&args.config(enrols)).map_err(failed)?;
     let config: Vec<_> = config
         .lines()
@@ -83,7 +89,8 @@ pub(super) fn run(args: &InstallArgs) -> Result<(), CliError> {
     let agent = format!(
         include_str!("install/agent.yaml"),
         namespace = quoted(&args.namespace),
-        join = BASE64.encode(file.to_text("").map_err(failed)?.as_bytes()),
+        secret = secret,
+        secret_name = quoted(&args.secret()),
         config = config.join("\n"),
         replicas = args.replicas,
         has_token = !enrols,
@@ -93,13 +100,49 @@ pub(super) fn run(args: &InstallArgs) -> Result<(), CliError> {
     // kubectl creates objects in this order, and the rights must not exist without the policy.
     let policy = args.taps.policy(&args.namespace, &args.image);
     print(&(agent + &policy + &roles))?;
-    for note in args.notes(&credentials) {
+    let expiry = credentials.as_ref().and_then(expiry_note);
+    for note in expiry.into_iter().chain(args.notes()) {
         remark(&format!("note: {note}\n"));
     }
     Ok(())
 }
 
+fn read_join(path: &Path) -> Result<(JoinFile, Credentials), CliError> {
+    let usage = |why: String| CliError::Usage(format!("--join {}: {why}", path.display()));
+    let file = JoinFile::read(path).map_err(usage)?;
+    let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
+    let credentials = Credentials::from_join_file(path, ca, cert, key)
+        .map_err(|error| CliError::Usage(format!("--join: {error}")))?;
+    if credentials.identity().kind != Kind::Agent || credentials.terms().enrolled_by.is_some() {
+        let identity = credentials.identity();
+        return Err(usage(format!(
+            "{identity} cannot be installed: use a file of `mesh certs bundle agent` or `mesh certs bundle enrol`"
+        )));
+    }
+    Ok((file, credentials))
+}
+
+fn expiry_note(credentials: &Credentials) -> Option<String> {
+    let name = &credentials.identity().name;
+    let end = format_utc(credentials.not_after());
+    if credentials.enrolment().is_some() {
+        Some(format!(
+            "each new pod enrols as {name}-*, which needs the signer; install a new file before {end}"
+        ))
+    } else if WallClock::system().unix_time() > credentials.not_after() {
+        Some(format!(
+            "the certificate expired at {end}: the agent starts only if its Secret already has a renewal of it"
+        ))
+    } else {
+        None
+    }
+}
+
 impl InstallArgs {
+    fn secret(&self) -> &str {
+        self.secret.as_deref().unwrap_or(SECRET)
+    }
+
     fn check(&self, enrols: bool) -> Result<(), &'static str> {
         if self.develop.contains(&self.namespace) {
             return Err(
@@ -117,7 +160,7 @@ impl InstallArgs {
         }
         if !enrols && self.replicas > 1 {
             return Err(
-                "--replicas: only one pod of a named agent would get the requests; use a file of `mesh certs bundle enrol`",
+                "--replicas: only one pod of a named agent would get the requests; pass a file of `mesh certs bundle enrol` as --join",
             );
         }
         Ok(())
@@ -138,7 +181,7 @@ impl InstallArgs {
             "log": { "format": "json" },
         });
         if !enrols {
-            config["kubernetes"] = json!({ "secret": SECRET });
+            config["kubernetes"] = json!({ "secret": self.secret() });
         }
         if let Some(group) = &self.access {
             config["kubernetes"]["access"] =
@@ -157,7 +200,7 @@ impl InstallArgs {
             "",
             &["secrets"],
             &["get", "patch"],
-            Some(vec![SECRET.into()]),
+            Some(vec![self.secret().to_owned()]),
         )];
         let mut roles = self.role(
             "The agent saves its renewed certificate.",
@@ -250,16 +293,14 @@ impl InstallArgs {
         self.who.iter().map(exact).collect()
     }
 
-    fn notes(&self, credentials: &Credentials) -> Vec<String> {
-        let (name, end) = (
-            &credentials.identity().name,
-            format_utc(credentials.not_after()),
-        );
+    fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
-        if credentials.enrolment().is_some() {
-            notes.push(format!("each new pod enrols as {name}-*, which needs the signer; install a new file before {end}"));
-        } else if WallClock::system().unix_time() > credentials.not_after() {
-            notes.push(format!("the certificate expired at {end}: the agent starts only if its Secret already has a renewal of it"));
+        if let Some(secret) = &self.secret {
+            notes.push(format!(
+                "the pod starts once its Secret exists, \
+                 as after `kubectl -n {} create secret generic {secret} --from-file agent.join=FILE`",
+                self.namespace
+            ));
         }
         if let Some(group) = &self.access {
             notes.push(format!(
@@ -302,6 +343,18 @@ fn image(text: &str) -> Result<String, &'static str> {
     is_image(text)
         .then(|| text.to_owned())
         .ok_or("write it as in registry.example.com/mesh:0.2.0")
+}
+
+/// Kubernetes requires a DNS subdomain of RFC 1123.
+fn secret_name(text: &str) -> Result<String, &'static str> {
+    const NAME_BYTES_MAX: usize = 253;
+    let is_label = |label: &str| {
+        let is_valid = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+        !label.is_empty() && label.trim_matches('-') == label && label.bytes().all(is_valid)
+    };
+    (text.len() <= NAME_BYTES_MAX && text.split('.').all(is_label))
+        .then(|| text.to_owned())
+        .ok_or("write the name of a Secret, in lowercase letters, digits, hyphens and dots")
 }
 
 fn users(text: &str) -> Result<PrincipalPattern, &'static str> {

@@ -213,6 +213,31 @@ fn writing_and_unflagged_requests_need_their_options() -> Result {
 }
 
 #[test]
+fn an_existing_secret_keeps_the_key_out_of_the_output() -> Result {
+    let dir = files()?;
+    let line = ["kube", "install", "--image", "mesh:1#\""];
+    assert_eq!(binary::run(dir.path(), &line)?.status.code(), Some(2));
+    let line = [&line[..], &["--secret", "1.5"]].concat();
+    let text = String::from_utf8(binary::run(dir.path(), &line)?.stdout)?;
+    assert_eq!(run(&dir, "agent.join --secret 1.5")?.1, text);
+    assert!(text.contains(r#"secret = "1.5""#), "{text}");
+    let named = Manifests(serde_saphyr::from_multiple(&text)?);
+    assert_eq!(rules(&named)[0]["resourceNames"], json!(["1.5"]));
+
+    let (_, text, _) = run(&dir, "enrol.join --secret 1.5 --replicas 3")?;
+    let enrolling = Manifests(serde_saphyr::from_multiple(&text)?);
+    assert_eq!(rules(&enrolling).len(), 0);
+    for manifests in [named, enrolling] {
+        manifests.0.iter().try_for_each(check_schema)?;
+        assert_eq!(manifests.of("Secret").count(), 0);
+        let deployment: Value = manifests.get("Deployment", "mesh-agent")?;
+        let volume = &deployment["spec"]["template"]["spec"]["volumes"][1];
+        assert_eq!(volume["secret"]["secretName"], "1.5");
+    }
+    Ok(())
+}
+
+#[test]
 fn unsafe_combinations_print_nothing() -> Result {
     let dir = files()?;
     for (options, remedy) in [
@@ -225,6 +250,7 @@ fn unsafe_combinations_print_nothing() -> Result {
         ("enrol.join --access", "mesh certs bundle agent"),
         ("user.join", "mesh certs bundle agent"),
         ("agent.join --access system:masters", "--access"),
+        ("agent.join --secret shop/prod", "name of a Secret"),
         ("agent.join --tap", "--develop"),
         ("agent.join --develop shop --volumes write", "--tap"),
         ("agent.join --develop shop --intercept-all", "--tap"),

@@ -5,17 +5,7 @@ metadata:
   labels:
     app.kubernetes.io/name: mesh
     pod-security.kubernetes.io/enforce: restricted
----
-apiVersion: v1
-kind: Secret
-metadata:
-  name: mesh-agent
-  namespace: {namespace}
-  labels:
-    app.kubernetes.io/name: mesh
-data:
-  agent.join: {join}
----
+{secret}---
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -116,5 +106,5 @@ spec:
             name: mesh-agent
         - name: certs
           secret:
-            secretName: mesh-agent
+            secretName: {secret_name}
             defaultMode: 288 # 0440
