@@ -345,14 +345,10 @@ fn image(text: &str) -> Result<String, &'static str> {
         .ok_or("write it as in registry.example.com/mesh:0.2.0")
 }
 
-/// Kubernetes requires a DNS subdomain of RFC 1123.
+/// Accepts the same names as `kubernetes.secret`.
 fn secret_name(text: &str) -> Result<String, &'static str> {
-    const NAME_BYTES_MAX: usize = 253;
-    let is_label = |label: &str| {
-        let is_valid = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-        !label.is_empty() && label.trim_matches('-') == label && label.bytes().all(is_valid)
-    };
-    (text.len() <= NAME_BYTES_MAX && text.split('.').all(is_label))
+    text.split('.')
+        .all(|label| label.parse::<NodeName>().is_ok())
         .then(|| text.to_owned())
         .ok_or("write the name of a Secret, in lowercase letters, digits, hyphens and dots")
 }
