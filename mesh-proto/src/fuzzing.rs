@@ -25,6 +25,7 @@ use crate::routes::{Limits, PeerRoutes};
 use crate::target::{DialTarget, HostName, Target, TargetRange, UnixPath};
 use crate::time::Time;
 use crate::tunnel::{DialAddress, Tunnel};
+use crate::wire::acme::{AcmeReport, PeerOpening};
 use crate::wire::{
     AgentFrame, Answer, FRAME_HEADER_BYTES, Frame, FrameHeader, GOSSIP_BYTES_MAX, Gossip, Open,
     Opening, Packet, PacketReader, PeerFrame, Profile, ProxyFrame, RoutesFrame, RoutesReaderFrame,
@@ -70,6 +71,7 @@ pub const TARGETS: &[(&str, Run)] = &[
 /// Frames that open a stream.
 pub fn open(data: &[u8]) {
     frames::<Open>(data);
+    frames::<PeerOpening>(data);
     for opening in frames::<Opening>(data) {
         if let (_, Open::Dial(dial)) = opening.into_parts() {
             black_box((dial.client(), dial.application(), dial.is_probe()));
@@ -80,6 +82,7 @@ pub fn open(data: &[u8]) {
 
 /// Answers to [`open`] frames.
 pub fn answer(data: &[u8]) {
+    frames::<AcmeReport>(data);
     for answer in frames::<Answer>(data) {
         if let Answer::Opened(opened) = answer {
             black_box((opened.flow(), opened.clock()));

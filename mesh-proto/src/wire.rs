@@ -14,6 +14,7 @@
 //! | `list.rs`, `ext.rs` | the encoding of bounded lists and of [`Ext`] |
 //! | `stream.rs` | the start of each stream: [`Open`] and [`Answer`] |
 //! | `opening.rs` | later first frames of a stream: [`Opening`] |
+//! | `acme.rs` | ACME challenges and certificates between proxies |
 //! | `flow.rs` | the packets of UDP flows |
 //! | `resume.rs`, `record.rs` | resumable streams: how they start and continue; the frames within them |
 //! | `measured.rs` | times, loss and rates in the `ext` of other frames |
@@ -25,6 +26,8 @@
 //! | `control.rs` | the control stream between agent and proxy: [`AgentFrame`] and [`ProxyFrame`] |
 //! | `user.rs` | the control stream between user and proxy: [`UserFrame`] |
 
+#[doc(hidden)]
+pub mod acme;
 pub(crate) mod codec;
 pub mod control;
 mod ext;

@@ -1,6 +1,7 @@
 //! The bytes of all released frames. They never change: the value encodes to them, and they decode to the
 //! value. Extensions are new frames or `ext` entries, each with a test here.
 
+mod acme;
 mod kinds;
 mod measured;
 mod resume;

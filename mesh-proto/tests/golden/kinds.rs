@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use mesh_proto::wire::acme::{AcmeReport, PeerOpening};
 use mesh_proto::wire::{
     AgentFrame, Answer, Frame, FrameHeader, Gossip, Member, MemberState, Members, Open, Opening,
     PeerFrame, ProxyFrame, RoutesFrame, RoutesReaderFrame, UserFrame, WireError,
@@ -27,6 +28,8 @@ fn known<F: Frame>() -> BTreeSet<u16> {
 fn every_frame_is_pinned() {
     assert_eq!(known::<Open>(), [1, 2, 3, 4, 5, 6].into());
     assert_eq!(known::<Opening>(), [1, 2, 3, 4, 5, 6, 7, 8].into());
+    assert_eq!(known::<PeerOpening>(), [1, 2, 3, 4, 5, 6, 7, 8, 9].into());
+    assert_eq!(known::<AcmeReport>(), [0x0801].into());
     assert_eq!(known::<Answer>(), [0x0101, 0x0102].into());
     assert_eq!(
         known::<AgentFrame>(),

@@ -52,6 +52,7 @@ use self::tls::ClientTls;
 pub(super) use self::tls_context::TargetConfigs;
 use super::environment::Environment;
 use super::lifecycle::Lifecycle;
+use super::links::PeerLinks;
 use super::router::Router;
 use super::settings::ProxySettings;
 use super::site_health::OutcomeCounters;
@@ -134,6 +135,7 @@ pub(super) struct IngressContext {
     pub(super) router: Arc<Router>,
     pub(super) websocket: Arc<WebSocketServer>,
     pub(super) acme: Arc<Acme>,
+    pub(super) links: Arc<PeerLinks>,
     pub(super) shards: Arc<Shards>,
     pub(super) udp_ports: Arc<NodePorts>,
 }

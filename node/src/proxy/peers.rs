@@ -36,6 +36,7 @@ pub(super) use self::maintain::peer_addresses;
 use super::check;
 use super::directory::AgentDirectory;
 use super::environment::Environment;
+use super::ingress::Acme;
 use super::lifecycle::Lifecycle;
 use super::links::PeerLinks;
 use super::mesh::Mesh;
@@ -51,6 +52,7 @@ pub(super) struct Peers {
     pub(super) directory: Arc<AgentDirectory>,
     pub(super) mesh: Arc<Mesh>,
     pub(super) links: Arc<PeerLinks>,
+    pub(super) acme: Arc<Acme>,
     pub(super) router: Arc<Router>,
     pub(super) transports: Arc<Transports>,
 }

@@ -196,6 +196,7 @@ impl Proxy {
         let context = IngressContext {
             udp_ports: NodePorts::new(env.node_metrics.flows.clone()),
             acme: acme.clone(),
+            links: links.clone(),
             websocket: websocket.clone(),
             env: env.clone(),
             settings: settings.clone(),

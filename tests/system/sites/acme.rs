@@ -1,5 +1,6 @@
 //! Certificates from pebble, the ACME server for tests. It resolves all names to 127.0.0.1 through its own DNS server.
 
+mod fleet;
 mod lag;
 
 use std::fs;

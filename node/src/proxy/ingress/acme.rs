@@ -2,32 +2,46 @@
 //!
 //! Each name has its own certificate, so that one name with wrong DNS records does not affect the others. Only the
 //! config and the clock start orders; clients cannot.
+//!
+//! With `proxy.share_acme_keys`, proxies take turns (`turns.rs`), answer each other's challenges (`relay.rs`), and
+//! fetch (`peers.rs`) the certificates that the others offer (`offers.rs`).
 
 mod challenge;
 mod failure;
 mod files;
 mod https;
 mod manager;
+mod offers;
 mod order;
+mod peers;
+mod relay;
 mod renewal;
 mod schedule;
 mod state;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 
 use mesh_core::api::admin_api::Problem;
 use mesh_core::config::{AcmeSettings, IngressSpec, Site};
 use mesh_io::live::Live;
+use mesh_proto::name::NodeName;
 use mesh_proto::site::SiteTable;
+use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::challenge::{ALPN, Challenge, placeholder};
 pub(super) use self::manager::run;
+use self::offers::CertificateOffers;
+use self::relay::ChallengeRound;
+use self::state::SiteCertificate;
 
 /// The state that the ingresses of a proxy share with the task that orders certificates.
-#[derive(Debug)]
 pub(in crate::proxy) struct Acme {
     wanted: Live<WantedCertificates>,
     certificates: Live<BTreeMap<String, Arc<CertifiedKey>>>,
@@ -38,12 +52,40 @@ pub(in crate::proxy) struct Acme {
     failed: Live<BTreeMap<String, Option<i64>>>,
     /// Cancelled when the stored certificates were read after the start.
     loaded: CancellationToken,
+    /// The name that this proxy orders, and since when.
+    claim: Mutex<Option<(String, Instant)>>,
+    offers: Live<CertificateOffers>,
+    sync_requested: Notify,
+    /// Certificates that are served but not stored yet, by wanted name, each with the peer that sent it.
+    received: Mutex<BTreeMap<String, (NodeName, SiteCertificate)>>,
+    store_requested: Notify,
+    round: Live<ChallengeRound>,
+    round_requested: Notify,
+}
+
+/// Omits the private keys.
+impl fmt::Debug for Acme {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Acme")
+            .field("wanted", &self.wanted)
+            .finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug, Default)]
 struct WantedCertificates {
     settings: Option<AcmeSettings>,
     names: BTreeSet<String>,
+    /// `proxy.share_acme_keys`
+    is_shared: bool,
+}
+
+impl WantedCertificates {
+    /// Returns the directory whose certificates this proxy accepts from peers.
+    fn shared_directory(&self) -> Option<&str> {
+        let settings = self.settings.as_ref()?;
+        self.is_shared.then_some(settings.directory.as_str())
+    }
 }
 
 /// Whether ACME keeps a site from working.
@@ -66,6 +108,13 @@ impl Acme {
             problems: Live::new(Vec::new()),
             failed: Live::new(BTreeMap::new()),
             loaded: CancellationToken::new(),
+            claim: Mutex::default(),
+            offers: Live::new(CertificateOffers::default()),
+            sync_requested: Notify::new(),
+            received: Mutex::default(),
+            store_requested: Notify::new(),
+            round: Live::new(ChallengeRound::default()),
+            round_requested: Notify::new(),
         }
     }
 
@@ -89,8 +138,12 @@ impl Acme {
         &self,
         ingresses: impl Iterator<Item = &'a IngressSpec>,
         sites: &SiteTable<Site>,
+        is_shared: bool,
     ) {
-        let mut wanted = WantedCertificates::default();
+        let mut wanted = WantedCertificates {
+            is_shared,
+            ..WantedCertificates::default()
+        };
         for ingress in ingresses.filter(|ingress| ingress.acme.is_some()) {
             wanted.settings.clone_from(&ingress.acme);
             // A reload can add wildcards while the ingress keeps `acme` until a restart.
@@ -111,9 +164,5 @@ impl Acme {
 
     pub(super) fn certificate(&self, name: &str) -> Option<Arc<CertifiedKey>> {
         self.certificates.now().get(name).cloned()
-    }
-
-    pub(super) fn challenge(&self, name: &str) -> Option<Challenge> {
-        self.challenges.now().get(name).cloned()
     }
 }

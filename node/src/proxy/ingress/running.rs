@@ -97,11 +97,12 @@ impl Ingresses {
         let mut target_configs = TargetConfigs::new(&self.system_tls, clock);
         let mut prepared = Vec::new();
         for (index, (ingress, same)) in ingresses.iter().zip(same).enumerate() {
-            // A reload keeps the previous values of both keys.
-            if ingress.acme.is_some() && (config.state_dir.is_none() || !config.peers.is_empty()) {
+            // A reload keeps the previous values of `state_dir` and `peers`.
+            let lacks_sharing = !config.peers.is_empty() && !config.share_acme_keys;
+            if ingress.acme.is_some() && (config.state_dir.is_none() || lacks_sharing) {
                 return Err(IngressError::Tls {
                     address: ingress.listen,
-                    why: "ACME needs a proxy that was started with proxy.state_dir and without proxy.peers: restart it".into(),
+                    why: "ACME needs a proxy that was started with proxy.state_dir, and without proxy.peers unless it has proxy.share_acme_keys: restart it".into(),
                 });
             }
             let target_tls = match ingress.protocol {
@@ -188,7 +189,9 @@ impl Ingresses {
             .ingresses_replaced(accepts_nodes);
         let settings: Vec<_> = self.running.iter().map(|it| it.settings()).collect();
         let configs = settings.iter().map(|settings| &settings.config);
-        self.context.acme.configure(configs, &config.sites);
+        self.context
+            .acme
+            .configure(configs, &config.sites, config.share_acme_keys);
         let addresses = self.running.iter().map(|ingress| ingress.name).collect();
         self.addresses.replace(addresses);
         let ports = self.running.iter().filter_map(|ingress| ingress.as_port());

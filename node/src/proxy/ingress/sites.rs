@@ -49,11 +49,13 @@ impl Server {
                 ))
             }
             Opening::Plain => Ok(Some(SiteConnection::Http(socket, ClientTls::default()))),
-            Opening::AcmeChallenge(name) => match self.ingress.context.acme.challenge(&name) {
-                Some(challenge) => challenge.answer(socket).await.map(|()| None),
-                // A passthrough site can order its own certificate.
-                None => self.accept_named(socket, Some(name)).await,
-            },
+            Opening::AcmeChallenge(name) => {
+                match self.ingress.context.acme.challenge(&name).await {
+                    Some(challenge) => challenge.answer(socket).await.map(|()| None),
+                    // A passthrough site can order its own certificate.
+                    None => self.accept_named(socket, Some(name)).await,
+                }
+            }
             Opening::Tls(name) => self.accept_named(socket, name).await,
         }
     }

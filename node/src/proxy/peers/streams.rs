@@ -1,15 +1,16 @@
-//! The requests of a peer, one per stream: dials that it forwards, routes, and queries whether an agent is
-//! connected here.
+//! The requests of a peer, one per stream: dials that it forwards, routes, queries whether an agent is
+//! connected here, and queries of ACME.
 
 use std::sync::Arc;
 
-use mesh_core::link::quic::{RecvStream, SendStream};
+use mesh_core::link::quic::{RecvStream, SendStream, frames};
 use mesh_proto::refusal::Reason;
+use mesh_proto::wire::acme::{AcmeQuery, PeerOpening};
 use mesh_proto::wire::{Open, Opened};
 
 use super::Peers;
 use crate::proxy::links::PeerLink;
-use crate::proxy::router::DialScope;
+use crate::proxy::router::{DialScope, InboundStream};
 use crate::proxy::routing::RouteKind;
 
 impl Peers {
@@ -21,8 +22,16 @@ impl Peers {
         recv: RecvStream,
     ) {
         let who = format!("proxy:{}", link.name);
-        let Some((inbound, open)) = self.router.accept(who, send, recv).await else {
+        let Some((mut inbound, opening)) = self
+            .router
+            .accept_frame::<PeerOpening>(who, send, recv)
+            .await
+        else {
             return;
+        };
+        let open = match opening {
+            PeerOpening::Common(opening) => inbound.unpack(*opening),
+            PeerOpening::Acme(query) => return Box::pin(self.serve_acme(inbound, &query)).await,
         };
         match open {
             Open::Dial(dial) => {
@@ -73,6 +82,24 @@ impl Peers {
                 let what = "this connection has a control stream already";
                 inbound.refuse(Reason::Unsupported, what).await;
             }
+        }
+    }
+
+    async fn serve_acme(&self, inbound: InboundStream<'_>, query: &AcmeQuery) {
+        let Some(report) = self.acme.report(query, || self.env.clock.unix_time()).await else {
+            let what = "this proxy does not set proxy.share_acme_keys";
+            return inbound.refuse(Reason::NotAllowed, what).await;
+        };
+        // The hook `on_frame` must not see private keys.
+        let Ok(bytes) = frames::encode(&report) else {
+            return inbound
+                .refuse(Reason::Internal, "the report is too large")
+                .await;
+        };
+        if let Some((mut send, _recv)) = inbound.opened().await
+            && send.write_all(&bytes).await.is_ok()
+        {
+            let _ = send.finish();
         }
     }
 }

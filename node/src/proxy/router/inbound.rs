@@ -18,7 +18,9 @@ use mesh_proto::close::ResetCode;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
-use mesh_proto::wire::{Answer, Dial, DialKind, Open, Opened, Opening, Refused, Resume, WireError};
+use mesh_proto::wire::{
+    Answer, Dial, DialKind, Frame, Open, Opened, Opening, Refused, Resume, WireError,
+};
 
 use super::{DialEntry, DialError, DialRequest, DialScope, Router};
 use crate::proxy::Phase;
@@ -45,20 +47,27 @@ impl Router {
     pub(in crate::proxy) async fn accept(
         &self,
         who: String,
+        send: SendStream,
+        recv: RecvStream,
+    ) -> Option<(InboundStream<'_>, Open)> {
+        let (mut inbound, opening) = self.accept_frame::<Opening>(who, send, recv).await?;
+        let open = inbound.unpack(opening);
+        Some((inbound, open))
+    }
+
+    /// Like [`Self::accept`], for any set of first frames.
+    pub(in crate::proxy) async fn accept_frame<F: Frame>(
+        &self,
+        who: String,
         mut send: SendStream,
         mut recv: RecvStream,
-    ) -> Option<(InboundStream<'_>, Open)> {
+    ) -> Option<(InboundStream<'_>, F)> {
         let meter = StreamMeter::open(&self.env.node_metrics);
         let timeout = self.settings.handshake_timeout();
         let mut reader = FrameReader::default();
-        let read = tokio::time::timeout(timeout, reader.next::<Opening>(&mut recv)).await;
-        let mut kind = DialKind::New(IpProtocol::Tcp);
+        let read = tokio::time::timeout(timeout, reader.next::<F>(&mut recv)).await;
         let request = match read {
-            Ok(Ok(opening)) => {
-                let open;
-                (kind, open) = opening.into_parts();
-                Ok(open)
-            }
+            Ok(Ok(frame)) => Ok(frame),
             Ok(Err(FrameError::Wire(error @ WireError::UnknownFrame { .. }))) => Err((
                 Reason::Unsupported,
                 format!(
@@ -85,7 +94,7 @@ impl Router {
             recv,
             meter,
             who,
-            kind,
+            kind: DialKind::New(IpProtocol::Tcp),
         };
         match request {
             Ok(open) => return Some((inbound, open)),
@@ -96,6 +105,13 @@ impl Router {
 }
 
 impl InboundStream<'_> {
+    /// Returns the request, and records its kind if it is a dial.
+    pub(in crate::proxy) fn unpack(&mut self, opening: Opening) -> Open {
+        let (kind, open) = opening.into_parts();
+        self.kind = kind;
+        open
+    }
+
     /// Refuses the request with a reason.
     pub(in crate::proxy) async fn refuse(mut self, reason: Reason, message: &str) {
         let refused = Refused::new(reason, message);

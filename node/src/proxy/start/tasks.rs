@@ -62,6 +62,7 @@ impl Proxy {
                 directory: self.directory.clone(),
                 mesh: self.mesh.clone(),
                 router: self.router.clone(),
+                acme: self.observer.acme.clone(),
                 links: links.clone(),
             }),
         });

@@ -74,11 +74,11 @@ pub(super) fn check_rules(
                 "write the same acme, contact and acme_ca in both",
             );
         }
-        if proxy.has_peers() {
+        if proxy.has_peers() && proxy.share_acme_keys == Some(false) {
             check.error(
                 &key,
                 "ACME may connect to another proxy",
-                "use files of lego or cert-manager, which are reloaded when they change",
+                "set proxy.share_acme_keys = true on every proxy, or set cert and key instead",
             );
         }
         if matches!(proxy.state_dir, Some(None)) {

@@ -115,6 +115,11 @@ settings! {
         ///
         /// Otherwise users, tokens and ingresses may dial everything while no [grant](#grant) of `dial` names their kind.
         dial_needs_grant: bool => boolean().or(false).live(),
+        /// Whether this proxy shares ACME certificates and their private keys with its peers.
+        ///
+        /// ACME with [several proxies](http.md#several-proxies) needs it on each of them. Every proxy of the cluster can
+        /// then request the keys of this proxy's sites.
+        share_acme_keys: bool => boolean().or(false).live(),
     }
     other_fields {
         /// The settings that both roles have.
@@ -167,6 +172,12 @@ impl ProxySpec {
         ProxySection::dial_needs_grant().reload(
             &self.dial_needs_grant,
             &mut new.dial_needs_grant,
+            "proxy",
+            &mut report,
+        );
+        ProxySection::share_acme_keys().reload(
+            &self.share_acme_keys,
+            &mut new.share_acme_keys,
             "proxy",
             &mut report,
         );

@@ -21,6 +21,7 @@ pub(in crate::proxy::ingress) const ALPN: &[u8] = b"acme-tls/1";
 #[derive(Debug, Clone)]
 pub(in crate::proxy::ingress) struct Challenge {
     tls: Arc<ServerConfig>,
+    pub(super) digest: [u8; 32],
 }
 
 impl Challenge {
@@ -35,7 +36,10 @@ impl Challenge {
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(self_signed(&params)?)));
         tls.alpn_protocols = vec![ALPN.to_vec()];
         tls.send_tls13_tickets = 0;
-        Ok(Self { tls: Arc::new(tls) })
+        Ok(Self {
+            tls: Arc::new(tls),
+            digest: digest.try_into()?,
+        })
     }
 
     /// Performs the handshake and closes the connection. It must carry no request, because `client_ca` was not checked.

@@ -1,5 +1,7 @@
 //! The task that orders and renews certificates, one at a time.
 
+mod sharing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,13 +10,16 @@ use std::time::Duration;
 use certs::format_utc;
 use mesh_core::api::admin_api::{Problem, ProblemKind};
 use mesh_core::config::AcmeSettings;
+use mesh_proto::wire::acme::AcmeSubject;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
 use super::files::StateFiles;
 use super::https::DirectoryClient;
+use super::offers::ClaimGuard;
 use super::order::OrderAttempt;
+use super::peers;
 use super::renewal::RenewalEndpoint;
 use super::schedule::{self, AcmeTask, AuthorityPauses, NameState};
 use super::state::{AccountFile, SiteCertificate};
@@ -27,6 +32,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The time between two queries of renewal information. After a start, those of all names are due.
 const QUERY_SPACING: Duration = Duration::from_millis(100);
 
+/// The time between two checks whether the proxy has joined its peers.
+const JOIN_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The most failed names that are listed as problems.
 const PROBLEMS_MAX: usize = 20;
 
@@ -38,20 +46,29 @@ const WAIT: &str = "wait.json";
 /// Runs until the proxy drains, because no challenge can be answered after that.
 pub(in crate::proxy::ingress) async fn run(context: Arc<IngressContext>) {
     let _loaded = context.acme.loaded.clone().drop_guard();
-    let Some(state_dir) = context.settings.config().state_dir.clone() else {
-        return;
+    let state_dir = context.settings.config().state_dir.clone();
+    let orders = async {
+        let Some(state_dir) = state_dir else {
+            context.acme.loaded.cancel();
+            return std::future::pending::<()>().await;
+        };
+        let manager = OrderManager {
+            context: context.clone(),
+            root: state_dir.join("acme"),
+            accounts: None,
+            names: BTreeMap::new(),
+            files: StateFiles::default(),
+        };
+        Box::pin(manager.run()).await;
     };
-    let manager = OrderManager {
-        context: context.clone(),
-        root: state_dir.join("acme"),
-        accounts: None,
-        names: BTreeMap::new(),
-        files: StateFiles::default(),
-    };
+    let challenges = || peers::query_all(&context, "", AcmeSubject::Challenges);
+    // One task, because both the manager and `sync` change the served certificates.
     tokio::select! {
         biased;
         () = context.lifecycle.wait_for(|phase| phase == Phase::Draining) => {}
-        () = Box::pin(manager.run()) => {}
+        () = Box::pin(context.acme.relay_challenges(challenges)) => {}
+        () = orders => {}
+        () = Box::pin(peers::sync(&context)) => {}
     }
 }
 
@@ -109,6 +126,7 @@ impl OrderManager {
                 tokio::select! {
                     biased;
                     () = changes.changed() => break,
+                    () = acme.store_requested.notified() => {}
                     () = tokio::time::sleep(pause) => {}
                 }
             }
@@ -132,6 +150,7 @@ impl OrderManager {
                     }
                 }
             }
+            known.deferred_until = 0;
             known.order = self.files.read(&self.path(name, ORDER)).await;
             known.wait = self.files.read(&self.path(name, WAIT)).await;
             self.names.insert(name.clone(), known);
@@ -146,6 +165,7 @@ impl OrderManager {
 
     /// Runs a task if one is due. Returns the time until the next step.
     async fn step(&mut self, authority: &mut AcmeAuthority<'_>) -> Duration {
+        self.store_received(&authority.settings.directory).await;
         if self.files.error.is_some() && authority.next_save <= Instant::now() {
             self.save().await;
             authority.next_save = Instant::now() + CHECK_INTERVAL / 2;
@@ -162,8 +182,12 @@ impl OrderManager {
         }
         let name = name.to_owned();
         match task {
+            AcmeTask::Order if self.awaits_peers() => JOIN_INTERVAL,
             AcmeTask::Order => {
-                self.order(authority, &name).await;
+                let _claim = ClaimGuard::new(self.context.acme.clone(), &name);
+                if self.take_turn(&name, directory).await {
+                    self.order(authority, &name).await;
+                }
                 Duration::ZERO
             }
             AcmeTask::QueryRenewal => {
@@ -348,6 +372,15 @@ impl OrderManager {
                 order.is_some_and(|order| order.key.is_none())
             });
         });
+        let acme = &self.context.acme;
+        let wanted = acme.wanted.now();
+        let mut received = acme.received.lock();
+        received.retain(|name, _| wanted.names.contains(name));
+        for (name, (_, certificate)) in received.iter() {
+            certificates.insert(name.clone(), certificate.certified.clone());
+        }
+        drop(received);
+        acme.offers.replace(acme.offers.now().updated(&self.names));
         self.context.acme.certificates.replace(certificates);
         self.context.acme.problems.replace(problems);
         let failed = self.names.iter().filter(|(_, known)| known.wait.is_some());

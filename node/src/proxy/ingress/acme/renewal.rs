@@ -20,6 +20,7 @@ const QUERY_INTERVAL_SECS_MIN: u64 = 60;
 const KEEP_SECS_MIN: i64 = 3600;
 
 /// When a certificate is renewed. It is not stored, so the authority is queried again after a restart.
+#[derive(Clone)]
 pub(super) struct RenewalPlan {
     /// The end of the second third of the certificate's life.
     default: i64,

@@ -72,6 +72,10 @@ pub(super) struct NameState {
     pub(super) certificate: Option<SiteCertificate>,
     pub(super) order: Option<OrderFile>,
     pub(super) wait: Option<WaitFile>,
+    /// Until then, the name is left to a peer.
+    pub(super) deferred_until: i64,
+    /// The failures that peers reported before the current attempt.
+    pub(super) peer_failures: u32,
 }
 
 impl NameState {
@@ -93,6 +97,18 @@ impl NameState {
         certificate.id.clone().filter(|_| is_useful)
     }
 
+    /// Replaces the certificate with that of a peer.
+    pub(super) fn adopt(&mut self, mut certificate: SiteCertificate, now: i64) {
+        certificate.renewal.record_receipt(now);
+        // Proxies whose new certificates are already due would otherwise end each other's waits, and order in a loop.
+        if now < certificate.renewal.renew_at() {
+            self.wait = None;
+        }
+        self.certificate = Some(certificate);
+        self.order = None;
+        self.deferred_until = 0;
+    }
+
     /// Starts the wait, and forgets the order if it cannot succeed.
     pub(super) fn record_failure(
         &mut self,
@@ -105,6 +121,7 @@ impl NameState {
             .map_or((0, 0, 0), |wait| {
                 (wait.failures, wait.transient_failures, wait.new_orders)
             });
+        failures = failures.max(std::mem::take(&mut self.peer_failures));
         let is_new_order = failure.stage == AttemptStage::NewOrder;
         new_orders = new_orders.saturating_add(is_new_order.into());
         let is_refusal = failure.kind == AcmeFailureKind::Refusal;
@@ -171,6 +188,7 @@ impl NameState {
             .filter(|_| self.resumable_order(directory).is_none())
             .map_or(0, |certificate| certificate.renewal.renew_at())
             .max(wait.map_or(0, |wait| wait.until))
+            .max(plausible(self.deferred_until, now))
     }
 
     fn query_due(&self, directory: &str, now: i64) -> Option<i64> {
@@ -240,7 +258,7 @@ fn plausible(time: i64, now: i64) -> i64 {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::AcmeFailureKind::{Delay, Outage, Refusal};
     use super::AcmeTask::{Order, QueryRenewal};
     use super::AttemptStage::{Account, NewOrder, StoredOrder};
@@ -256,7 +274,7 @@ mod tests {
         failure
     }
 
-    fn certified() -> NameState {
+    pub(in crate::proxy::ingress::acme) fn certified() -> NameState {
         let file = serde_json::from_value(certificate_json("ca")).unwrap();
         NameState {
             certificate: Some(SiteCertificate::parse(file, "a.test").unwrap()),
@@ -407,6 +425,23 @@ mod tests {
             }
             assert!(known.order.is_none());
             assert_eq!(known.wait.as_ref().unwrap().until, expected);
+        }
+    }
+
+    #[test]
+    fn certificates_of_peers_cause_no_loop_of_orders() {
+        for (now, is_revoked, due) in [
+            (DAY, false, 60 * DAY),
+            (DAY, true, DAY + 3600),
+            (70 * DAY, false, 70 * DAY + 3600),
+        ] {
+            let mut known = NameState::default();
+            known.record_failure("ca", &failure(Refusal, None), now);
+            known.adopt(certified().certificate.unwrap(), now);
+            if is_revoked {
+                suggest(&mut known.certificate.as_mut().unwrap().renewal);
+            }
+            assert_eq!(known.order_due("ca", now), due);
         }
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, ensure};
 use certs::Inspection;
 use instant_acme::CertificateIdentifier;
+use mesh_proto::wire::acme::CertificateVersion;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -59,7 +60,7 @@ impl AccountFile {
 }
 
 /// `sites/NAME/certificate.json`. Key and chain are in PEM, and in one file so that they are replaced together.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct CertificateFile {
     pub(super) directory: String,
     pub(super) key: String,
@@ -82,7 +83,7 @@ pub(super) struct OrderFile {
 }
 
 /// `sites/NAME/wait.json`, which exists if the last attempt failed.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct WaitFile {
     pub(super) directory: String,
     /// The number of refusals since the last certificate.
@@ -102,6 +103,7 @@ pub(super) struct WaitFile {
 }
 
 /// A certificate that matches its key and its name.
+#[derive(Clone)]
 pub(super) struct SiteCertificate {
     pub(super) file: CertificateFile,
     pub(super) certified: Arc<CertifiedKey>,
@@ -114,6 +116,13 @@ pub(super) struct SiteCertificate {
 }
 
 impl SiteCertificate {
+    pub(super) fn version(&self) -> CertificateVersion {
+        CertificateVersion {
+            not_before: self.not_before,
+            serial: self.serial.clone(),
+        }
+    }
+
     pub(super) fn parse(file: CertificateFile, name: &str) -> Result<Self> {
         let chain = CertificateDer::pem_slice_iter(file.chain.as_bytes())
             .collect::<Result<Vec<_>, _>>()

@@ -1,0 +1,61 @@
+//! The frames with which proxies share ACME certificates.
+
+use mesh_proto::wire::acme::{
+    AcmeQuery, AcmeReport, AcmeSubject, CertificatePem, CertificateVersion, NameReport, PeerOpening,
+};
+
+use super::{EXT, ext, pinned};
+
+#[test]
+fn acme_queries() {
+    for (subject, length, hex) in [
+        (AcmeSubject::Challenges, "0000000d", "00"),
+        (AcmeSubject::Versions(7), "0000000e", "01 07"),
+        (AcmeSubject::Name("a".into()), "0000000f", "02 01 61"),
+        (AcmeSubject::Announcement, "0000000d", "03"),
+    ] {
+        let query = AcmeQuery {
+            directory: "ca".into(),
+            subject,
+            ext: ext(),
+        };
+        pinned(
+            &PeerOpening::Acme(query),
+            &[length, "0009 02 6361", hex, EXT],
+        );
+    }
+}
+
+#[test]
+fn acme_report() {
+    let name = NameReport {
+        name: "a".into(),
+        is_claimed: true,
+        challenge: Some([0xcc; 32]),
+        failures: 2,
+        wait_secs: 3,
+        sequence: 4,
+        version: Some(CertificateVersion {
+            not_before: 5,
+            serial: "0f".into(),
+        }),
+        pem: Some(CertificatePem {
+            chain: "c".into(),
+            key: "secret".into(),
+        }),
+    };
+    let report = AcmeReport {
+        names: vec![name],
+        ext: ext(),
+    };
+    assert!(!format!("{report:?}").contains("secret"));
+    pinned(
+        &report,
+        &[
+            "00000040 0801 01 0161 01 01",
+            &"cc".repeat(32),
+            "02 03 04 01 0a 023066 01 0163 06736563726574",
+            EXT,
+        ],
+    );
+}

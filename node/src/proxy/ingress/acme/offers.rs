@@ -1,0 +1,244 @@
+//! The state that a proxy with `proxy.share_acme_keys` reports to its peers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::wire::acme::{
+    AcmeQuery, AcmeReport, AcmeSubject, CertificatePem, NameReport, REPORT_NAMES_MAX,
+};
+use tokio::time::Instant;
+
+use super::Acme;
+use super::schedule::NameState;
+use super::state::{SiteCertificate, WaitFile};
+
+/// Longer than any attempt to order, so that it ends only the claim of a proxy whose disk hangs.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(360);
+
+/// A copy of the manager's state, which can be read during an order.
+#[derive(Default)]
+pub(super) struct CertificateOffers {
+    /// The highest sequence number so far.
+    pub(super) sequence: u64,
+    /// Each has its sequence number.
+    pub(super) certificates: BTreeMap<String, (u64, Arc<SiteCertificate>)>,
+    /// Other failures may be those of this host or its account, and must not delay peers.
+    failed_validations: BTreeMap<String, WaitFile>,
+}
+
+impl CertificateOffers {
+    pub(super) fn updated(&self, names: &BTreeMap<String, NameState>) -> Self {
+        let mut new = Self {
+            sequence: self.sequence,
+            ..Self::default()
+        };
+        for (name, known) in names {
+            if let Some(certificate) = &known.certificate {
+                let offer = match self.certificates.get(name) {
+                    Some(old) if Arc::ptr_eq(&old.1.certified, &certificate.certified) => {
+                        old.clone()
+                    }
+                    Some(_) | None => {
+                        new.sequence += 1;
+                        (new.sequence, Arc::new(certificate.clone()))
+                    }
+                };
+                new.certificates.insert(name.clone(), offer);
+            }
+            if let Some(wait) = known.wait.as_ref().filter(|wait| wait.is_failed_challenge) {
+                new.failed_validations.insert(name.clone(), wait.clone());
+            }
+        }
+        new
+    }
+
+    fn versions(&self, after: u64, directory: &str) -> Vec<NameReport> {
+        let mut names: Vec<_> = self
+            .certificates
+            .iter()
+            .filter(|(_, (sequence, it))| *sequence > after && it.file.directory == directory)
+            .map(|(name, (sequence, certificate))| NameReport {
+                name: name.clone(),
+                sequence: *sequence,
+                version: Some(certificate.version()),
+                ..NameReport::default()
+            })
+            .collect();
+        names.sort_by_key(|report| report.sequence);
+        names
+    }
+
+    fn name(&self, name: &str, directory: &str, now: i64) -> NameReport {
+        let certificate = self.certificates.get(name).map(|(_, it)| it);
+        let certificate =
+            certificate.filter(|it| it.file.directory == directory && now <= it.not_after);
+        let wait = self.failed_validations.get(name);
+        let wait = wait.filter(|wait| wait.directory == directory && wait.failed_at <= now);
+        NameReport {
+            name: name.to_owned(),
+            failures: wait.map_or(0, |wait| wait.failures),
+            wait_secs: wait.map_or(0, |wait| wait.until.max(now).abs_diff(now)),
+            pem: certificate.map(|it| CertificatePem {
+                chain: it.file.chain.clone(),
+                key: it.file.key.clone(),
+            }),
+            ..NameReport::default()
+        }
+    }
+}
+
+/// Keeps peers from ordering a name until it is dropped.
+pub(super) struct ClaimGuard(Arc<Acme>);
+
+impl ClaimGuard {
+    pub(super) fn new(acme: Arc<Acme>, name: &str) -> Self {
+        *acme.claim.lock() = Some((name.to_owned(), Instant::now()));
+        Self(acme)
+    }
+}
+
+impl Drop for ClaimGuard {
+    fn drop(&mut self) {
+        *self.0.claim.lock() = None;
+    }
+}
+
+impl Acme {
+    /// Answers a proxy of this cluster. Returns `None` without `proxy.share_acme_keys`. `now` is in Unix seconds.
+    pub(in crate::proxy) async fn report(
+        &self,
+        query: &AcmeQuery,
+        now: impl Fn() -> i64,
+    ) -> Option<AcmeReport> {
+        self.loaded().await;
+        let wanted = self.wanted.now();
+        if !wanted.is_shared {
+            return None;
+        }
+        let directory = query.directory.as_str();
+        let mut names = match &query.subject {
+            AcmeSubject::Challenges => self.open_challenges(),
+            AcmeSubject::Versions(after) => self.offers.now().versions(*after, directory),
+            AcmeSubject::Name(name) => {
+                // Read first, because the result of an order is published before its claim ends.
+                let is_claimed =
+                    self.has_claimed(name) && wanted.shared_directory() == Some(directory);
+                vec![NameReport {
+                    is_claimed,
+                    ..self.offers.now().name(name, directory, now())
+                }]
+            }
+            AcmeSubject::Announcement => {
+                self.sync_requested.notify_one();
+                Vec::new()
+            }
+        };
+        names.truncate(REPORT_NAMES_MAX);
+        Some(AcmeReport {
+            names,
+            ext: Vec::new(),
+        })
+    }
+
+    pub(super) fn has_claimed(&self, name: &str) -> bool {
+        let claim = self.claim.lock();
+        claim
+            .as_ref()
+            .is_some_and(|(claimed, since)| claimed == name && since.elapsed() < CLAIM_TIMEOUT)
+    }
+
+    /// The challenge of the running order is first.
+    fn open_challenges(&self) -> Vec<NameReport> {
+        let challenges = self.challenges.now();
+        let mut names: Vec<_> = challenges
+            .iter()
+            .map(|(name, challenge)| NameReport {
+                name: name.clone(),
+                is_claimed: self.has_claimed(name),
+                challenge: Some(challenge.digest),
+                ..NameReport::default()
+            })
+            .collect();
+        names.sort_by_key(|report| !report.is_claimed);
+        names
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proxy::ingress::acme::WantedCertificates;
+    use crate::proxy::ingress::acme::failure::AcmeFailure;
+    use crate::proxy::ingress::acme::schedule::tests::certified;
+
+    #[tokio::test]
+    async fn keys_need_the_setting_and_the_same_directory() {
+        let acme = Acme::new();
+        acme.loaded.cancel();
+        let names = BTreeMap::from([("a.test".to_owned(), certified())]);
+        acme.offers
+            .replace(CertificateOffers::default().updated(&names));
+        for (is_shared, directory, name, expected) in [
+            (false, "ca", "a.test", None),
+            (true, "ca", "a.test", Some(true)),
+            (true, "staging", "a.test", Some(false)),
+            (true, "ca", "b.test", Some(false)),
+        ] {
+            acme.wanted.replace(WantedCertificates {
+                is_shared,
+                ..WantedCertificates::default()
+            });
+            let query = AcmeQuery {
+                directory: directory.into(),
+                subject: AcmeSubject::Name(name.into()),
+                ext: Vec::new(),
+            };
+            let report = acme.report(&query, || 0).await;
+            assert_eq!(
+                report.map(|it| it.names[0].pem.is_some()),
+                expected,
+                "{query:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_new_certificates_are_listed_again() {
+        let mut names = BTreeMap::from(["a", "b"].map(|name| (name.to_owned(), certified())));
+        let offers = CertificateOffers::default().updated(&names);
+        names.insert("a".into(), certified());
+        let offers = offers.updated(&names);
+        for (after, directory, expected) in [
+            (0, "ca", "ba"),
+            (2, "ca", "a"),
+            (3, "ca", ""),
+            (0, "staging", ""),
+        ] {
+            let listed = offers.versions(after, directory).into_iter();
+            assert_eq!(listed.map(|it| it.name).collect::<String>(), expected);
+        }
+    }
+
+    #[test]
+    fn only_failed_validations_are_reported() {
+        for (is_failed_challenge, directory, expected) in [
+            (true, "ca", (3, 14_400)),
+            (true, "staging", (0, 0)),
+            (false, "ca", (0, 0)),
+        ] {
+            let mut known = NameState {
+                peer_failures: 2,
+                ..NameState::default()
+            };
+            let mut failure = AcmeFailure::refusal("failed");
+            failure.is_failed_challenge = is_failed_challenge;
+            known.record_failure("ca", &failure, 0);
+            let names = BTreeMap::from([("a".to_owned(), known)]);
+            let report = CertificateOffers::default()
+                .updated(&names)
+                .name("a", directory, 0);
+            assert_eq!((report.failures, report.wait_secs), expected);
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Several proxies behind HAProxy. Pebble validates a name with three connections, which reach different proxies.
+
+use std::fs;
+use std::net::SocketAddr;
+
+use anyhow::ensure;
+use certs::Kind;
+use mesh_harness::binary::free_port;
+use mesh_harness::pki::Pki;
+use mesh_harness::programs::{Daemon, command, run};
+use mesh_harness::{Result, clusters, probe, quic};
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::acme::{AcmeQuery, AcmeSubject, PeerOpening};
+use mesh_proto::wire::{ALPN_AGENT, ALPN_USER, AgentFrame, AgentHello, Answer, Open, OpenControl};
+
+use super::{Deployment, FAILED, ISSUED, Pebble, ingress, read_json, served_at, site};
+
+const FETCHED: &str = "received an ACME certificate from a peer";
+
+/// Three proxies, which `mesh.nodes` has in the order of their indexes.
+struct BalancedProxies {
+    pebble: Pebble,
+    _balancer: Daemon,
+    mesh: Deployment,
+    quic: [SocketAddr; 3],
+    secure: [SocketAddr; 3],
+}
+
+impl BalancedProxies {
+    /// The first `sharing` proxies share their keys, and are behind the balancer. The others have no ingress.
+    fn start(life_secs: u32, sharing: usize) -> Result<Self> {
+        let mesh = Deployment::new()?;
+        let quic = [free_port()?, free_port()?, free_port()?];
+        let secure = [free_port()?, free_port()?, free_port()?];
+        let mut config = format!(
+            "global\n maxconn 64\nlisten front\n mode tcp\n bind {}\n balance roundrobin\n timeout connect 1s\n retries 5\n option redispatch 1\n",
+            mesh.secure
+        );
+        for (index, address) in secure.iter().enumerate() {
+            mesh.pki
+                .write(mesh.dir(), Kind::Proxy, &format!("p{index}"))?;
+            fs::create_dir(mesh.dir().join(format!("p{index}.d")))?;
+            if index < sharing {
+                config += &format!(" server p{index} {address}\n");
+            }
+        }
+        mesh.write("haproxy.cfg", &config)?;
+        let mut haproxy = command("haproxy")?;
+        haproxy
+            .args(["-db", "-f", "haproxy.cfg"])
+            .current_dir(mesh.dir());
+        let mut fleet = Self {
+            pebble: Pebble::start(&mesh, free_port()?, life_secs)?,
+            _balancer: Daemon::start(haproxy, mesh.secure)?,
+            mesh,
+            quic,
+            secure,
+        };
+        for index in 0..3 {
+            fleet.start_proxy(index, index < sharing)?;
+        }
+        for node in &mut fleet.mesh.nodes {
+            node.wait_for_logs("connected to a peer", 2)?;
+        }
+        Ok(fleet)
+    }
+
+    fn start_proxy(&mut self, index: usize, is_sharing: bool) -> Result {
+        let mut config = format!(
+            "role = 'proxy'\ninclude = 'p{index}.d'\n[quic]\nlisten = '{}'\n\
+             [proxy]\nstate_dir = 'p{index}'\npeers = ['{}']\nshare_acme_keys = {is_sharing}\n",
+            self.quic[index],
+            self.quic[usize::from(index == 0)]
+        );
+        if is_sharing {
+            config += &ingress(
+                self.secure[index],
+                &format!("tls = {}", self.pebble.entry()),
+            );
+        }
+        self.mesh
+            .start_node(&format!("p{index}"), &config, "proxy started")
+    }
+
+    fn set_sites(&self, index: usize, names: &[&str]) -> Result {
+        let more = served_at(&[self.secure[index]]);
+        let sites: String = names
+            .iter()
+            .map(|name| site(name, self.mesh.plain, &more))
+            .collect();
+        self.mesh.write(&format!("p{index}.d/sites.toml"), &sites)?;
+        self.mesh.nodes[index].signal("HUP")
+    }
+
+    fn count(&self, text: &str) -> usize {
+        self.mesh
+            .nodes
+            .iter()
+            .map(|node| node.log().matches(text).count())
+            .sum()
+    }
+
+    /// Waits until these proxies store and serve one trusted certificate other than `old`, and returns it.
+    async fn agreed(&self, indexes: &[usize], name: &str, old: &str) -> Result<String> {
+        let host = format!("{name}.example.localhost");
+        probe::eventually("one certificate at all proxies", || async {
+            let mut leaves = Vec::new();
+            for &index in indexes {
+                let file = read_json(
+                    &self.mesh,
+                    &format!("p{index}/acme/sites/{host}/certificate.json"),
+                )?;
+                let (leaf, _) = file["chain"]
+                    .as_str()
+                    .unwrap()
+                    .split_once("-----END")
+                    .unwrap();
+                ensure!(leaf != old, "p{index} has the old certificate");
+                let mut openssl = command("openssl")?;
+                openssl
+                    .args([
+                        "s_client",
+                        "-CAfile",
+                        "root.pem",
+                        "-servername",
+                        &host,
+                        "-connect",
+                    ])
+                    .arg(self.secure[index].to_string())
+                    .current_dir(self.mesh.dir());
+                let output = run(&mut openssl)?.text();
+                ensure!(
+                    output.contains(leaf) && output.contains("Verification: OK"),
+                    "{output}"
+                );
+                leaves.push(leaf.to_owned());
+            }
+            leaves.dedup();
+            ensure!(leaves.len() == 1, "{leaves:?}");
+            Ok(leaves.remove(0))
+        })
+        .await
+    }
+}
+
+#[tokio::test]
+async fn three_proxies_share_one_certificate_and_renew_it_without_the_ordering_one() -> Result {
+    let mut fleet = BalancedProxies::start(27, 3)?;
+    let all = [0, 1, 2];
+    for index in all {
+        fleet.set_sites(index, &["blog", "shop"])?;
+    }
+    let blog = fleet.agreed(&all, "blog", "").await?;
+    let shop = fleet.agreed(&all, "shop", "").await?;
+    assert_eq!(fleet.pebble.requests()[1], 2);
+
+    let dead = fleet
+        .mesh
+        .nodes
+        .iter()
+        .position(|node| node.log().contains(ISSUED))
+        .unwrap();
+    drop(fleet.mesh.nodes.remove(dead));
+    let alive = [(dead + 1) % 3, (dead + 2) % 3];
+    fleet.agreed(&alive, "blog", &blog).await?;
+    fleet.agreed(&alive, "shop", &shop).await?;
+
+    // A proxy without certificates orders none.
+    fs::remove_dir_all(fleet.mesh.dir().join(format!("p{dead}/acme")))?;
+    fleet.start_proxy(dead, true)?;
+    fleet.mesh.nodes[2].wait_for_logs(FETCHED, 2)?;
+    assert_eq!(fleet.pebble.requests()[1], 4);
+    fleet.agreed(&all, "shop", &shop).await?;
+    assert_eq!(
+        [FAILED, "PRIVATE KEY"].map(|text| fleet.count(text)),
+        [0, 0]
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn users_agents_and_other_clusters_cannot_request_keys() -> Result {
+    let (mut mesh, other) = (Deployment::new()?, Pki::new("other.example.org")?);
+    mesh.write("other.pem", other.authority().ca_pem())?;
+    mesh.start_proxy(
+        "share_acme_keys = true\n[[trust]]\ncluster = 'other.example.org'\nca = 'other.pem'\n",
+    )?;
+    let user = quic::connect(mesh.quic, &*mesh.pki.issue(Kind::User, "alice")?, ALPN_USER).await?;
+    let agent = quic::agent(mesh.quic, &*mesh.pki.issue(Kind::Agent, "a1")?).await?;
+    let own = clusters::trust(&mesh.pki, &[])?;
+    let foreign = other.issue(Kind::Proxy, "x1")?;
+    let tls = certs::foreign_client_config(
+        &foreign,
+        &own.authority,
+        ALPN_AGENT,
+        None,
+        certs::system_time(),
+    )?;
+    let tunnel = quic::connect_tls(mesh.quic, tls, &own.cluster.proxy_dns_name()).await?;
+    let (mut send, mut recv) = tunnel.connection.open_bi().await?;
+    let hello = AgentHello {
+        instance: [1; 16],
+        version: "test".into(),
+        services: Vec::new(),
+        ext: Vec::new(),
+    };
+    quic::write(&mut send, &Open::Control(OpenControl::default())).await?;
+    quic::write(&mut send, &AgentFrame::Hello(hello)).await?;
+    quic::read::<Answer>(&mut recv).await?;
+
+    let query = PeerOpening::Acme(AcmeQuery {
+        directory: "ca".into(),
+        subject: AcmeSubject::Name("shop.example.localhost".into()),
+        ext: Vec::new(),
+    });
+    for client in [&user, &agent.raw, &tunnel] {
+        let (answer, _, _) = quic::ask(&client.connection, &query).await?;
+        ensure!(
+            matches!(&answer, Answer::Refused(it) if it.reason == Reason::Unsupported),
+            "{answer:?}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_wrong_name_fails_once_and_uninvolved_peers_block_no_order() -> Result {
+    let fleet = BalancedProxies::start(10, 2)?;
+    fleet
+        .pebble
+        .change_dns(&fleet.mesh, "set-servfail", "bad")?;
+    fleet.set_sites(0, &["bad"])?;
+    fleet.set_sites(1, &["bad", "good"])?;
+    let first = fleet.agreed(&[1], "good", "").await?;
+    // Until the renewal, both proxies have had a turn for the other name.
+    fleet.agreed(&[1], "good", &first).await?;
+    assert_eq!([FAILED, FETCHED].map(|text| fleet.count(text)), [1, 0]);
+    Ok(())
+}
