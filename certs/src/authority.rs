@@ -98,6 +98,13 @@ impl Authority {
         &self.ca_pem
     }
 
+    /// Its private key in PEM, for a caller that writes the file for another account.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_pem(&self) -> &str {
+        &self.key_pem
+    }
+
     /// When its certificate expires, in Unix seconds.
     #[must_use]
     pub fn not_after(&self) -> i64 {

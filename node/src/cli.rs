@@ -37,6 +37,7 @@ pub mod run;
 pub mod services;
 #[cfg_attr(not(target_os = "linux"), path = "cli/session/unsupported.rs")]
 mod session;
+mod setup;
 mod share;
 mod ssh_config;
 pub mod status;
@@ -97,6 +98,8 @@ pub struct Cli {
 enum Verb {
     /// Try a whole mesh in one process, with a file server.
     Demo(demo::DemoArgs),
+    /// Set up this host as a proxy or an agent, or publish a site.
+    Setup(Box<setup::SetupArgs>),
     /// Create a CA; issue, renew and revoke certificates.
     Certs(certs::CertsArgs),
     /// Write, check or show the configuration of a node.
@@ -177,6 +180,7 @@ pub fn parse_with_version(version: &'static str) -> Cli {
 pub fn run(cli: Cli) -> Result<(), CliError> {
     match cli.verb {
         Some(Verb::Demo(args)) => demo::run(&args),
+        Some(Verb::Setup(args)) => setup::run(&args),
         Some(Verb::Certs(args)) => certs::run(args),
         Some(Verb::Config(args)) => config::run(args),
         Some(Verb::Inspect(verb)) => verb.run(),

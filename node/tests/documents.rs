@@ -86,11 +86,11 @@ fn load_example(what: &str, config: &str) -> String {
 
 #[test]
 fn config_files_load() {
-    let readme = text("README.md");
-    let [file] = blocks(&readme, "toml")[..] else {
-        panic!("README.md must have one config file, for a proxy")
+    let trial = text("docs/start/trial.md");
+    let [file] = blocks(&trial, "toml")[..] else {
+        panic!("the trial must have one config file, for a proxy")
     };
-    load_example("README.md", file);
+    load_example("docs/start/trial.md", file);
     let config = text("docs/reference/config.md");
     for name in ["deploy/examples/proxy.toml", "deploy/examples/agent.toml"] {
         load_example(name, &text(name));

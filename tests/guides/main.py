@@ -33,7 +33,8 @@ def main() -> None:
     if arguments.check or not steps:
         return
 
-    setup = read_steps(PRODUCTION) if arguments.page.resolve().parent.name in ("guides", "operate") else []
+    is_guide = arguments.page.resolve().parent.parts[-2:] in (("docs", "guides"), ("docs", "operate"))
+    setup = read_steps(PRODUCTION) if is_guide else []
     binary = Path(os.environ.get("MESH_TEST_NODE", REPOSITORY / "target/debug/mesh"))
     started = time.monotonic()
     hosts = boot(arguments.work, binary, sorted({name for step in setup + steps for name in step.hosts}))
@@ -67,7 +68,7 @@ def main() -> None:
 
 
 def perform(step: Step, host: Host, timeout: int) -> str:
-    text = step.text.replace('"letsencrypt"', PEBBLE)
+    text = step.text.replace('"letsencrypt"', PEBBLE).replace(" --email ", f" --acme {PEBBLE} --email ")
     match step.action:
         case "write":
             host.write(step.path, text)

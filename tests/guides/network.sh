@@ -13,8 +13,9 @@ dnsmasq --conf-file=/dev/null --pid-file= --log-facility="$PWD/dns.log" --user=r
     --addn-hosts="$PWD/hosts" --local=/#/ --address=/example.com/203.0.113.10 \
     --address=/proxy-2.example.com/203.0.113.11 --address=/b.example.com/example.org/203.0.113.20
 
+# The clock of pebble cannot be moved, so its certificates outlast those of hosts whose clocks a test moves.
 certificate() {
-    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 \
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 \
         -subj "/CN=$1" -keyout "$1.key" -out "$1.pem" "${@:2}"
 }
 certificate roots
@@ -27,7 +28,7 @@ ssh-keygen -q -t ed25519 -N '' -f id_ed25519
 cat >pebble.json <<END
 {"pebble": {
     "listenAddress": "203.0.113.1:14000", "managementListenAddress": "203.0.113.1:15000",
-    "certificate": "web.pem", "privateKey": "web.key", "tlsPort": 443, "certificateValidityPeriod": 7776000
+    "certificate": "web.pem", "privateKey": "web.key", "tlsPort": 443, "certificateValidityPeriod": 31536000
 }}
 END
 PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -strict -config pebble.json -dnsserver 203.0.113.1:53 &

@@ -59,8 +59,14 @@ class Step:
         return None
 
 
-def read_steps(path: Path) -> list[Step]:
+def read_steps(path: Path, section: str = "") -> list[Step]:
     text = path.read_text(encoding="utf-8")
+    if section:
+        before, heading, rest = text.partition(f"\n## {section}\n")
+        if not heading:
+            raise PageError(f"{path} has no section `{section}`")
+        # Keeps the numbers of the lines.
+        text = "\n" * (before + heading).count("\n") + rest.partition("\n## ")[0]
     steps = []
     options = ""
     # The block whose output may follow.
@@ -75,6 +81,9 @@ def read_steps(path: Path) -> list[Step]:
         elif comment := element["comment"]:
             if comment.startswith(("on ", "stop ")):
                 steps.append(hidden_step(location, comment))
+            elif comment.startswith("follow "):
+                page, _, title = comment.removeprefix("follow ").strip().partition(", ")
+                steps += read_steps(path.parent / page, title)
             elif text[element.end() :].lstrip().startswith("```"):
                 options = " ".join(comment.split())
             else:

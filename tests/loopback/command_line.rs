@@ -12,6 +12,7 @@
 //! | `naming` | the program under another name; manual pages |
 //! | `printing` | readers that close the pipe |
 //! | `remedies` | the commands that messages suggest |
+//! | `setup` | `mesh setup` in a directory |
 //! | `startup` | nodes that cannot start, and the demo |
 //! | `signals` | shutdown |
 //! | `health` | `/healthz`, `/readyz` and `/metrics`, and access to them |
@@ -31,6 +32,7 @@ mod logs;
 mod naming;
 mod printing;
 mod remedies;
+mod setup;
 mod signals;
 mod startup;
 mod tokens;

@@ -22,6 +22,8 @@ macro_rules! pages {
 }
 
 pages! {
+    readme_and_200_days: "tests/guides/first-use.md",
+    setup: "docs/start/setup.md",
     production: "docs/start/production.md",
     access: "docs/guides/access.md",
     certificates: "docs/guides/certificates.md",
@@ -47,6 +49,21 @@ fn every_guide_has_a_test() -> Result {
             ensure!(PAGES.contains(&page.as_str()), "add {page} to `pages!`");
         }
     }
+    Ok(())
+}
+
+#[test]
+fn readme_needs_five_commands_and_three_more() -> Result {
+    let readme = fs::read_to_string(Path::new(ROOT).join("README.md"))?;
+    let blocks = readme.split("```sh\n# On laptop\n").skip(1);
+    let counts: Vec<usize> = blocks
+        .filter_map(|rest| rest.split_once("```"))
+        .map(|(block, _)| {
+            let commands = block.split(['\n', '|', ';', '&']);
+            commands.filter(|it| !it.trim().is_empty()).count()
+        })
+        .collect();
+    assert_eq!(counts, [5, 3]);
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Runs the commands and config files of the README and other documents, and the demo.
 //!
 //! Only [`Machines::replaced`] changes the documents' text: it replaces hosts, addresses and ports. The two machines of
-//! the README are directories here, each with an sshd whose sessions start in it.
+//! the trial are directories here, each with an sshd whose sessions start in it.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -94,7 +94,7 @@ fn replace(text: &str, from: &str, to: &str) -> String {
     replaced + rest
 }
 
-/// The machines of the README.
+/// The machines of the trial.
 struct Machines {
     dir: TempDir,
     public: Sshd,
@@ -213,16 +213,16 @@ async fn readme_example_with_two_machines() -> Result {
     first_real_use(&binary::path()?)
 }
 
-/// Follows the README's first real use, with this program as `mesh`.
+/// Follows docs/start/trial.md, with this program as `mesh`.
 pub(crate) fn first_real_use(mesh: &Path) -> Result {
-    let readme = document("README.md")?;
-    let section = section(&readme, "## First real use: two machines")?;
+    let trial = document("docs/start/trial.md")?;
+    let section = section(&trial, "## Two machines")?;
     let machines = Machines::with_binary(mesh)?;
     let mut machine = "own";
     let (mut nodes, mut servers) = (Vec::new(), Vec::new());
     let (mut files, mut users) = (0, 0);
     for block in blocks(section) {
-        // These phrases of the README name the machine on which the next commands run.
+        // These phrases of the page name the machine on which the next commands run.
         for (phrase, place) in [
             ("**Certificates**", "own"),
             ("**On the public host**", "public"),
@@ -256,10 +256,10 @@ pub(crate) fn first_real_use(mesh: &Path) -> Result {
                     if line.starts_with("mesh --") {
                         let exec = machines.shell(machine, &format!("exec {line}"))?;
                         let mut node = Process::spawn(exec)?;
-                        // The README quotes the log line of a connected agent.
+                        // The page quotes the log line of a connected agent.
                         ensure!(
                             section.contains("It logs `connected to a proxy`"),
-                            "the README does not quote the log line"
+                            "the page does not quote the log line"
                         );
                         let agent = machine == "private";
                         node.wait_for_log(if agent {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use http_body_util::Full;
-use mesh_core::config::{self, Loaded};
+use mesh_core::config::{self, Loaded, Sources};
 use mesh_io::clock::WallClock;
 use mesh_io::http::fetch::exchange;
 use tokio::net::TcpStream;
@@ -35,7 +35,11 @@ pub struct DoctorArgs {
 /// # Errors
 /// If a finding prevents a node from working here.
 pub fn run(args: &DoctorArgs) -> Result<(), CliError> {
-    let sources = args.source.sources();
+    examine(&args.source.sources(), args.json)
+}
+
+/// Like [`run`], for the node of these sources.
+pub(super) fn examine(sources: &Sources, json: bool) -> Result<(), CliError> {
     let is_named = sources.file.is_some()
         || sources.join.is_some()
         || sources.role.is_some()
@@ -44,7 +48,7 @@ pub fn run(args: &DoctorArgs) -> Result<(), CliError> {
             .env
             .iter()
             .any(|(name, _)| name.starts_with("MESH__"));
-    let config = is_named.then(|| config::load(&sources));
+    let config = is_named.then(|| config::load(sources));
     let examination = super::run::block_on(async {
         let running = match &config {
             Some(Ok(loaded)) => running_files(loaded).await,
@@ -52,7 +56,7 @@ pub fn run(args: &DoctorArgs) -> Result<(), CliError> {
         };
         Ok(doctor::examine(config.as_ref(), running, &WallClock::system()).await)
     })?;
-    print(&render(&examination, args.json, text)?)?;
+    print(&render(&examination, json, text)?)?;
     match examination.errors {
         0 => Ok(()),
         errors => Err(CliError::Failed(format!(

@@ -15,7 +15,7 @@ use super::{Cli, program};
 const GROUPS: [(&str, &[&str]); 4] = [
     (
         "Commands for administrators who set up a mesh",
-        &["demo", "certs", "config", "tunnel"],
+        &["demo", "setup", "certs", "config", "tunnel"],
     ),
     (
         "Commands for users and developers",

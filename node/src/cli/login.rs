@@ -228,7 +228,7 @@ async fn report(login: &Login, admission: Admission) -> Result<(), CliError> {
 }
 
 /// Returns the name of the file for messages, and its text.
-fn read(path: &Path) -> Result<(&Path, String), CliError> {
+pub(super) fn read(path: &Path) -> Result<(&Path, String), CliError> {
     let (name, text) = if path == Path::new("-") {
         (Path::new("standard input"), read_standard_input())
     } else {

@@ -16,11 +16,11 @@ use super::support::{
     metric, reaches, start, wait_for_metric,
 };
 
-const README: &str = include_str!("../../../README.md");
+const TRIAL: &str = include_str!("../../../docs/start/trial.md");
 const DROP_UDP: &str = "meta l4proto udp drop";
 const PROXY: &str = "203.0.113.10:7443";
 
-/// The README's "First real use", with its addresses, config and commands. Only the port of sshd differs, and both
+/// The trial of the manual, with its addresses, config and commands. Only the port of sshd differs, and both
 /// hosts share one directory.
 struct FirstUse {
     agent: Process,
@@ -33,8 +33,8 @@ struct FirstUse {
 impl FirstUse {
     fn start(hosts: &Hosts) -> Result<Self> {
         let sshd = Sshd::start_in(&hosts.private)?;
-        let (_, text) = README
-            .split_once("\n## First real use")
+        let (_, text) = TRIAL
+            .split_once("\n## Two machines")
             .context("no section")?;
         let text = text
             .replace("127.0.0.1:22\"", &format!("{}\"", sshd.addr()))
@@ -89,7 +89,7 @@ impl ReadmeShell {
     /// Returns the first command of the text that starts with `prefix`.
     fn command(&self, host: &Namespace, prefix: &str) -> Result<Command> {
         let line = self.text.lines().find(|line| line.starts_with(prefix));
-        let line = line.with_context(|| format!("the README has no `{prefix}`"))?;
+        let line = line.with_context(|| format!("the trial has no `{prefix}`"))?;
         let path = format!(
             "{}/bin:{}",
             self.dir.path().display(),

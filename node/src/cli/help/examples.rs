@@ -17,6 +17,16 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh demo",
         "mesh demo --check  # test the mesh and exit",
     ]),
+    ("mesh setup cluster", &[
+        "mesh setup cluster proxy.example.com --email ops@example.com --user alice",
+        "mesh setup cluster 203.0.113.10 --cluster example.com --dry-run",
+    ]),
+    ("mesh setup agent", &[
+        "mesh setup agent a1.join --allow 127.0.0.1:22",
+        "mesh setup agent a1.join --service web=http://127.0.0.1:8000",
+    ]),
+    ("mesh setup proxy", &["mesh setup proxy proxy-2.join --advertise 203.0.113.11 --shared shared --deny denied.txt"]),
+    ("mesh setup site", &["mesh setup site app.example.com --agent a1 --target service:web"]),
     ("mesh certs init", &["mesh certs init --cluster example.com"]),
     ("mesh certs issue", &[
         "mesh certs issue agent a1",

@@ -1,0 +1,136 @@
+//! `mesh setup`: writes the ordinary files of a node and starts its unit. It has no state besides those files.
+
+mod cluster;
+mod host;
+mod joining;
+mod plan;
+mod site;
+mod templates;
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use mesh_core::config::{self, ConfigFiles, ReplacedCertificates, Sources};
+use nix::sys::stat::{Mode, umask};
+
+use self::host::Host;
+use self::plan::Plan;
+use super::print::print;
+use super::{CliError, doctor};
+
+/// Arguments of `mesh setup`.
+#[derive(Debug, Args)]
+pub(super) struct SetupArgs {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Set up the first public host: CA, proxy, signer, and an administrator's join file.
+    Cluster(cluster::ClusterArgs),
+    /// Set up an agent from its join file.
+    Agent(joining::AgentArgs),
+    /// Set up a further proxy from its join file and the files of the first proxy.
+    Proxy(joining::ProxyArgs),
+    /// Publish an HTTPS site, for all visitors, at the proxy of this host.
+    Site(site::SiteArgs),
+}
+
+#[derive(Debug, Args)]
+struct HostArgs {
+    /// Write the files to this directory, and start nothing. Without root or systemd, the default is ./mesh-setup.
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Check the arguments and print the files, but change nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+struct LoopbackPorts {
+    /// The port of the admin listener, on 127.0.0.1.
+    #[arg(long, value_name = "PORT", default_value_t = 7480)]
+    admin_port: u16,
+    /// The port of the metrics listener, on 127.0.0.1.
+    #[arg(long, value_name = "PORT", default_value_t = 7481)]
+    metrics_port: u16,
+}
+
+/// Runs `mesh setup`.
+pub(super) fn run(args: &SetupArgs) -> Result<(), CliError> {
+    // The accounts of the units must be able to enter new parent directories. Everything else gets an explicit mode.
+    umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    match &args.verb {
+        Verb::Cluster(args) => cluster::run(args),
+        Verb::Agent(args) => joining::agent(args),
+        Verb::Proxy(args) => joining::proxy(args),
+        Verb::Site(args) => site::run(args),
+    }
+}
+
+/// Sets up a node. Its config is first checked in a temporary directory, because a wrong argument would otherwise leave
+/// files that the corrected command may not overwrite.
+fn set_up_node(
+    args: &HostArgs,
+    plan_for: impl Fn(&Host) -> Result<Plan, CliError>,
+) -> Result<(), CliError> {
+    let host = Host::detect(args.dir.as_deref())?;
+    let scratch = tempfile::tempdir().map_err(failed)?;
+    let trial = plan_for(&Host::in_directory(scratch.path()))?;
+    trial.write(&trial.missing_files()?)?;
+    check_config(&trial.config, &ConfigFiles::Disk).map_err(|error| {
+        let prefix = format!("{}/", scratch.path().display());
+        usage(error.to_string().replace(&prefix, ""))
+    })?;
+    drop(scratch);
+    execute(&plan_for(&host)?, &host, args.dry_run)
+}
+
+fn execute(plan: &Plan, host: &Host, dry_run: bool) -> Result<(), CliError> {
+    let missing = plan.missing_files()?;
+    // In a repeated run, the node itself may have the ports.
+    if !plan.config.exists() {
+        plan.check_ports()?;
+    }
+    if dry_run {
+        return print(&(plan.report(&missing, true) + &host.start_commands(&plan.units)));
+    }
+    plan.write(&missing)?;
+    print(&plan.report(&missing, false))?;
+    check_config(&plan.config, &ConfigFiles::Disk)?;
+    let started = host.start(&plan.units, !missing.is_empty());
+    // The checks also explain why a unit did not start.
+    print("\nchecks: ")?;
+    let checked = doctor::examine(&sources(&plan.config), false);
+    print(&format!("\n{}{}", started?, plan.next))?;
+    checked.map_err(|error| {
+        failed(format!(
+            "{error}; the files are in place, so correct the cause and repeat this command"
+        ))
+    })
+}
+
+/// The environment is left out, because a unit does not inherit it.
+fn sources(config: &Path) -> Sources {
+    Sources {
+        file: Some(config.to_owned()),
+        ..Sources::default()
+    }
+}
+
+/// Returns the warnings of a valid config.
+fn check_config(path: &Path, files: &ConfigFiles) -> Result<Vec<String>, CliError> {
+    config::load_from(&sources(path), files, ReplacedCertificates::default())
+        .map(|loaded| loaded.warnings)
+        .map_err(|errors| usage(format!("the resulting configuration is invalid:\n{errors}")))
+}
+
+fn usage(error: impl Display) -> CliError {
+    CliError::Usage(error.to_string())
+}
+
+fn failed(error: impl Display) -> CliError {
+    CliError::Failed(error.to_string())
+}

@@ -1,0 +1,146 @@
+//! `mesh setup` with `--dir`. The guides test it under systemd.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use anyhow::ensure;
+use mesh_harness::Result;
+use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::command_line::{checked, exits, mode};
+
+fn words(line: &str) -> Vec<&str> {
+    line.split_whitespace().collect()
+}
+
+/// Runs a command, checks its exit code and a part of its output, and returns the output.
+fn expect(dir: &Path, line: &str, code: i32, part: &str) -> Result<String> {
+    let (output, error) = exits(dir, &words(line), code)?;
+    let text = output + &error;
+    ensure!(text.contains(part), "{line}: no {part} in\n{text}");
+    ensure!(!text.contains("BEGIN"), "{line} prints a key");
+    Ok(text)
+}
+
+fn ports() -> Result<String> {
+    let (admin, metrics) = (free_port()?.port(), free_port()?.port());
+    Ok(format!("--admin-port {admin} --metrics-port {metrics}"))
+}
+
+fn cluster(port: u16) -> Result<String> {
+    Ok(format!(
+        "setup cluster 127.0.0.1:{port} --cluster example.com --dir first {}",
+        ports()?
+    ))
+}
+
+#[test]
+fn runs_can_be_repeated_and_overwrite_nothing() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let at = |name: &str| dir.join("first").join(name);
+    let line = cluster(free_port()?.port())?;
+    let busy = TcpListener::bind("127.0.0.1:0")?;
+    expect(dir, &cluster(busy.local_addr()?.port())?, 1, "is in use")?;
+    expect(dir, &format!("{line} --dry-run"), 0, "dial_needs_grant")?;
+    expect(dir, &format!("{line} --email nobody"), 2, "contact")?;
+    ensure!(!at("").exists());
+
+    expect(dir, &line, 0, "The CA key is on this host")?;
+    let key = fs::read(at("signer/ca.key"))?;
+    for name in [
+        "signer/signer.join",
+        "state/proxy-1/proxy-1.join",
+        "shared/access.toml",
+        "proxy-1.toml",
+    ] {
+        fs::remove_file(at(name))?;
+        let output = expect(dir, &line, 0, "next: ")?;
+        assert_eq!(output.matches("wrote ").count(), 1, "{output}");
+        assert_eq!(mode(at(name))?, 0o600);
+    }
+    ensure!(fs::read(at("signer/ca.key"))? == key);
+    expect(
+        dir,
+        &format!("{line} --user bob"),
+        1,
+        "access.toml exists and differs",
+    )?;
+    let site = "setup site --dir first --agent a1 --target service:web";
+    expect(dir, &format!("{site} app.example.com"), 2, "--email")?;
+    expect(dir, &format!("{site} ../app"), 2, "not a DNS name")?;
+
+    let denied = at("state/proxy-1/denied.txt");
+    fs::write(&denied, "user:bob\n")?;
+    fs::remove_dir_all(at("signer"))?;
+    expect(dir, &line, 0, "The CA key is not on this host")?;
+    ensure!(!at("signer").exists());
+    assert_eq!(fs::read_to_string(&denied)?, "user:bob\n");
+
+    fs::remove_file(&denied)?;
+    symlink(at("elsewhere"), &denied)?;
+    expect(dir, &line, 1, "denied.txt exists and differs")?;
+    ensure!(!at("elsewhere").exists());
+    Ok(())
+}
+
+#[test]
+fn hosts_join_with_the_right_files() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let address = free_port()?;
+    let output = expect(dir, &cluster(address.port())?, 0, "start: ")?;
+    let mut nodes = Vec::new();
+    let starts = output.lines().filter_map(|it| it.strip_prefix("start: "));
+    for (line, log) in starts.zip(["proxy started", "connected to a proxy"]) {
+        let mut node = Process::start(dir, &words(line)[1..])?;
+        node.wait_for_log(log)?;
+        nodes.push(node);
+    }
+    assert_eq!(nodes.len(), 2);
+    for role in ["agent", "proxy"] {
+        let line = format!(
+            "certs bundle {role} {role}-2 --dir first/signer --proxy {address} --output {role}.join"
+        );
+        expect(dir, &line, 0, "wrote")?;
+    }
+
+    let agent = format!("setup agent --dir agent {} --allow", ports()?);
+    expect(
+        dir,
+        &format!("{agent} 127.0.0.1:22 proxy.join"),
+        2,
+        "role agent",
+    )?;
+    expect(
+        dir,
+        &format!("{agent} 127.0.0.1:x agent.join"),
+        2,
+        "agent.allow",
+    )?;
+    ensure!(!dir.join("agent").exists());
+    let join = dir.join("agent.join");
+    fs::write(&join, fs::read_to_string(&join)?.replace('\n', "\r\n"))?;
+    let mut piped = binary::command(dir, &words(&format!("{agent} 127.0.0.1:22 -")))?;
+    checked(&piped.stdin(File::open(&join)?).output()?, 0)?;
+    let mut node = Process::start(dir, &["--config", "agent/agent-2.toml"])?;
+    node.wait_for_log("connected to a proxy")?;
+
+    let proxy = format!(
+        "setup proxy proxy.join --dir second --advertise {} {}",
+        free_port()?,
+        ports()?
+    );
+    expect(dir, &format!("{proxy} --shared first/shared"), 2, "--deny")?;
+    let proxy = format!("{proxy} --deny first/state/proxy-1/denied.txt --shared");
+    expect(dir, &format!("{proxy} first"), 2, "no access.toml")?;
+    expect(
+        dir,
+        &format!("{proxy} first/shared"),
+        0,
+        "shared/access.toml",
+    )?;
+    ensure!(!fs::read_to_string(dir.join("second/proxy-2.toml"))?.contains("share_acme_keys"));
+    Ok(())
+}
