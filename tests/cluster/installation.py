@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import shutil
+import time
 from pathlib import Path
 
 from programs import WORK, Person, eventually
@@ -14,7 +15,7 @@ from programs import WORK, Person, eventually
 HERE = Path(__file__).resolve().parent
 REPOSITORY = HERE.parent.parent
 IMAGE = os.environ["MESH_TEST_IMAGE"]
-NAMESPACES = "mesh mesh-agent mesh-fleet mesh-reader mesh-writer shop store"
+NAMESPACES = "mesh mesh-agent mesh-fleet mesh-helm mesh-reader mesh-signer mesh-writer shop shop-helm store"
 
 operator = Person("operator", KUBECONFIG=os.environ["KUBECONFIG"])
 
@@ -150,6 +151,24 @@ def wait_for_agents(pattern, count):
 def bundle(role, name):
     """Issues NAME.join."""
     operator.run(f"mesh certs bundle {role} {name} --proxy {address()} --output {name}.join")
+
+
+def expiring(person, pem_file, key_file, end):
+    """Returns a certificate for the same identity and key that is due for renewal. `mesh certs` issues only whole days."""
+    start, until = (time.strftime("%y%m%d%H%M%SZ", time.gmtime(moment)) for moment in (end - 7200, end))
+    return person.run(f"""
+        : >index.txt
+        openssl x509 -x509toreq -copy_extensions copy -in {pem_file} -key {key_file} -out request.csr
+        openssl ca -batch -notext -config {shlex.quote(str(HERE / "openssl.cnf"))} -in request.csr \
+            -startdate {start} -enddate {until}
+    """)
+
+
+def expiring_join(person, name, end):
+    """Like `expiring`, for a join file."""
+    # OpenSSL skips the text around the first certificate and the key.
+    certificate = expiring(person, name, name, end)
+    return re.sub(r'(?s)(\ncert = """\n).*?"""', rf'\g<1>{certificate}"""', (person.directory / name).read_text())
 
 
 @once

@@ -42,12 +42,12 @@ def free_port():
 class Process:
     """A shell command in the background, with an open standard input. Leaving a `with` block kills it."""
 
-    def __init__(self, script, env):
+    def __init__(self, script, env, directory):
         self.script = script
         descriptor, self.log = tempfile.mkstemp(dir=WORK, suffix=".log")
         self.child = subprocess.Popen(
             [*SHELL, script],
-            cwd=WORK,
+            cwd=directory,
             env=env,
             stdin=subprocess.PIPE,
             stdout=descriptor,
@@ -85,7 +85,8 @@ class Process:
 class Person:
     """Runs commands without the logins, kubeconfig and variables of the account that runs the tests."""
 
-    def __init__(self, name, **variables):
+    def __init__(self, name, directory=WORK, **variables):
+        self.directory = directory
         home = WORK / "home" / name
         home.mkdir(parents=True)
         self.env = {"HOME": str(home), "PATH": f"{WORK}/bin:{os.environ['PATH']}", **variables}
@@ -93,7 +94,7 @@ class Person:
     def attempt(self, script, stdin=""):
         return subprocess.run(
             ["timeout", str(PATIENCE_SECONDS), *SHELL, script],
-            cwd=WORK,
+            cwd=self.directory,
             env=self.env,
             input=stdin,
             capture_output=True,
@@ -111,4 +112,4 @@ class Person:
         return json.loads(self.run(script))
 
     def start(self, script):
-        return Process(script, self.env)
+        return Process(script, self.env, self.directory)

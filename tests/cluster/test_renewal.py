@@ -1,26 +1,13 @@
 """Pods renew their certificates, and their successors start after the first certificates have expired."""
 
-import re
-import shlex
 import time
 import unittest
 
 import installation
-from installation import HERE, operator
-from programs import WORK, eventually
+from installation import expiring, expiring_join, operator
+from programs import eventually
 
 VALID_SECONDS = 45
-
-
-def expiring(pem_file, key_file, end):
-    """Returns a certificate for the same identity and key that is due for renewal. `mesh certs` issues only whole days."""
-    start, until = (time.strftime("%y%m%d%H%M%SZ", time.gmtime(moment)) for moment in (end - 7200, end))
-    return operator.run(f"""
-        : >index.txt
-        openssl x509 -x509toreq -copy_extensions copy -in {pem_file} -key {key_file} -out request.csr
-        openssl ca -batch -notext -config {shlex.quote(str(HERE / "openssl.cnf"))} -in request.csr \
-            -startdate {start} -enddate {until}
-    """)
 
 
 class Renewal(unittest.TestCase):
@@ -28,11 +15,9 @@ class Renewal(unittest.TestCase):
         installation.agent()
         installation.signer()
         end = time.time() + VALID_SECONDS
-        # OpenSSL skips the text around the first certificate and the key.
-        certificate = expiring("prod.join", "prod.join", end)
-        join = re.sub(r'(?s)(\ncert = """\n).*?"""', rf'\g<1>{certificate}"""', (WORK / "prod.join").read_text())
+        join = expiring_join(operator, "prod.join", end)
         installation.patch("mesh-agent", "secret/mesh-agent", {"stringData": {"agent.join": join}})
-        certificate = expiring("certs/proxy-2.pem", "certs/proxy-2.key", end)
+        certificate = expiring(operator, "certs/proxy-2.pem", "certs/proxy-2.key", end)
         installation.patch("mesh", "secret/proxy-certs", {"stringData": {"proxy-2.pem": certificate}})
         installation.refresh_files("mesh-agent")
         installation.refresh_files("mesh")

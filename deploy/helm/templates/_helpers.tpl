@@ -1,0 +1,86 @@
+{{- define "mesh.image" -}}
+{{- $image := .Values.image -}}
+{{- if $image.digest -}}
+{{ $image.repository }}@{{ $image.digest }}
+{{- else -}}
+{{- /* A tag of digits in a values file is a float, which only toJson prints without an exponent. */ -}}
+{{ $image.repository }}:{{ $image.tag | default .Chart.AppVersion | toJson | trimAll "\"" }}
+{{- end -}}
+{{- end }}
+
+{{/* Takes the name of a component. */}}
+{{- define "mesh.labels" -}}
+{ app.kubernetes.io/name: mesh, app.kubernetes.io/component: {{ . }} }
+{{- end }}
+
+{{/* Not empty if the proxies accept kubectl. */}}
+{{- define "mesh.kubectlIngress" -}}
+{{ if or .Values.proxy.kubectlIngress (and .Values.agent.enabled .Values.agent.access.enabled) }}true{{ end }}
+{{- end }}
+
+{{/* The following templates take a list of the root context and the name of a component. */}}
+
+{{- define "mesh.configData" -}}
+{{- $root := first . }}{{ $component := last . -}}
+{{ $component }}.toml: |
+  {{- include (printf "mesh.%s.toml" $component) $root | nindent 2 }}
+extra.toml: {{ (get $root.Values $component).config | default "" | toYaml }}
+{{- end }}
+
+{{/* A pod template, up to its containers. */}}
+{{- define "mesh.pod" -}}
+{{- $root := first . }}{{ $component := last . }}{{ $own := get $root.Values $component -}}
+{{- $checksum := dict "checksum/config" (include "mesh.configData" . | sha256sum) -}}
+metadata:
+  labels:
+    {{- merge (include "mesh.labels" $component | fromYaml) ($own.podLabels | default dict) | toYaml | nindent 4 }}
+  annotations:
+    {{- merge $checksum ($own.podAnnotations | default dict) | toYaml | nindent 4 }}
+spec:
+  enableServiceLinks: false
+  # Above drain_deadline (30s).
+  terminationGracePeriodSeconds: 45
+  securityContext: {{- toYaml $root.Values.podSecurityContext | nindent 4 }}
+  {{- with $root.Values.imagePullSecrets }}
+  imagePullSecrets: {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- range $key := list "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" }}
+  {{- with get $own $key }}
+  {{- dict $key . | toYaml | nindent 2 }}
+  {{- end }}
+  {{- end }}
+  volumes:
+    - name: config
+      configMap: { name: {{ eq $component "proxy" | ternary "proxy" (print "mesh-" $component) }} }
+    # The whole Secret: Kubernetes never updates a `subPath`.
+    - name: certs
+      secret: { secretName: {{ quote $own.secret }}, defaultMode: 288 } # 0440
+    {{- with $own.tokensSecret }}
+    - name: tokens
+      secret: { secretName: {{ quote . }}, defaultMode: 288 }
+    {{- end }}
+    {{- with $own.extraVolumes }}{{ toYaml . | nindent 4 }}{{ end }}
+{{- end }}
+
+{{- define "mesh.container" -}}
+{{- $root := first . }}{{ $component := last . }}{{ $own := get $root.Values $component -}}
+image: {{ include "mesh.image" $root | quote }}
+{{- with $root.Values.image.pullPolicy }}
+imagePullPolicy: {{ . }}
+{{- end }}
+resources: {{- toYaml $own.resources | nindent 2 }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+volumeMounts:
+  - { name: config, mountPath: /etc/mesh/config, readOnly: true }
+  - { name: certs, mountPath: /etc/mesh/certs, readOnly: true }
+  {{- if $own.tokensSecret }}
+  - { name: tokens, mountPath: /etc/mesh/tokens, readOnly: true }
+  {{- end }}
+  {{- if eq $component "proxy" }}
+  - { name: state, mountPath: /var/lib/mesh }
+  {{- end }}
+  {{- with $own.extraVolumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
+{{- end }}

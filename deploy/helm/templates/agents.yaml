@@ -1,0 +1,72 @@
+{{- /* The signer is an agent with another command. */}}
+{{- range $component := list "agent" "signer" }}
+{{- $own := get $.Values $component }}
+{{- if $own.enabled }}
+{{- $namespace := $own.namespace | default $.Release.Namespace | quote }}
+{{- $labels := include "mesh.labels" $component }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: mesh-{{ $component }}
+  namespace: {{ $namespace }}
+data:
+  {{- if eq $component "signer" }}{{ include "mesh.denied" $ | nindent 2 }}{{ end }}
+  {{- include "mesh.configData" (list $ $component) | nindent 2 }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: mesh-{{ $component }}
+  namespace: {{ $namespace }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: mesh-{{ $component }}
+  namespace: {{ $namespace }}
+  labels: {{ $labels }}
+spec:
+  replicas: {{ $own.replicas | default 1 }}
+  selector:
+    matchLabels: {{ $labels }}
+  # A new pod connects before an old one stops.
+  strategy:
+    rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
+  template:
+    {{- include "mesh.pod" (list $ $component) | nindent 4 }}
+      serviceAccountName: mesh-{{ $component }}
+      automountServiceAccountToken: {{ not $own.enrol }}
+      containers:
+        - name: {{ $component }}
+          {{- include "mesh.container" (list $ $component) | nindent 10 }}
+          args:
+            {{- if eq $component "signer" }}
+            - certs
+            - serve
+            - --dir=/etc/mesh/certs
+            - --days={{ int $own.days }}
+            {{- with $own.grace }}
+            - {{ print "--grace=" . | quote }}
+            {{- end }}
+            {{- end }}
+            - --config
+            - /etc/mesh/config/{{ $component }}.toml
+          {{- with $own.extraEnv }}
+          env: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          ports:
+            - { name: metrics, containerPort: 7481 }
+          # The listener opens after an enrolment, which may wait for the signer.
+          startupProbe:
+            httpGet: { path: /healthz, port: metrics }
+            periodSeconds: 2
+            failureThreshold: 900
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics }
+            periodSeconds: 5
+          livenessProbe:
+            httpGet: { path: /healthz, port: metrics }
+            periodSeconds: 10
+{{- end }}
+{{- end }}

@@ -1,0 +1,25 @@
+{{- /* Rejects the combinations of values that the schema cannot describe. */}}
+{{- $agent := .Values.agent }}{{ $proxy := .Values.proxy }}{{ $signer := .Values.signer }}
+{{- if and $signer.enabled (eq $signer.namespace .Release.Namespace) (or $proxy.enabled $agent.enabled) }}
+  {{- fail "signer.namespace is that of the proxies or the agent, but it holds the CA key: choose a namespace for the signer alone" }}
+{{- end }}
+{{- if $agent.enabled }}
+  {{- if has .Release.Namespace $agent.develop }}
+    {{- fail "agent.develop names the release's namespace, whose Secrets are the mesh's identities: install into another --namespace" }}
+  {{- end }}
+  {{- if has $signer.namespace $agent.develop }}
+    {{- fail "agent.develop names signer.namespace, which holds the CA key: remove it" }}
+  {{- end }}
+  {{- if and $proxy.enabled (has $agent.secret (list $proxy.secret $proxy.tokensSecret)) }}
+    {{- fail "agent.secret names a Secret of the proxies, which the agent could then read and change: give it one of its own" }}
+  {{- end }}
+  {{- if and (or $agent.tap.enabled $agent.secretsFor) (not $agent.develop) }}
+    {{- fail "agent.tap and agent.secretsFor apply to the namespaces of agent.develop: name at least one" }}
+  {{- end }}
+  {{- if and $agent.enrol (or $agent.access.enabled $agent.develop) }}
+    {{- fail "agent.enrol: kubectl and sessions need one agent with a fixed name; use a file of `mesh certs bundle agent`" }}
+  {{- end }}
+  {{- if and (gt (int $agent.replicas) 1) (not $agent.enrol) }}
+    {{- fail "agent.replicas: only one pod of a named agent would get the requests; use a file of `mesh certs bundle enrol`, and set agent.enrol" }}
+  {{- end }}
+{{- end }}

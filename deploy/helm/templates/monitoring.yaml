@@ -1,0 +1,39 @@
+{{- if .Values.serviceMonitor.enabled }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: mesh
+  namespace: {{ quote .Release.Namespace }}
+  {{- with .Values.serviceMonitor.labels }}
+  labels: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  # Names the job `mesh`, as alerts and dashboard expect.
+  jobLabel: app.kubernetes.io/name
+  selector:
+    matchLabels: { app.kubernetes.io/name: mesh }
+  {{- if .Values.signer.enabled }}
+  namespaceSelector:
+    matchNames: {{ list .Release.Namespace .Values.signer.namespace | uniq | toJson }}
+  {{- end }}
+  endpoints:
+    - { port: metrics, path: /metrics, interval: {{ quote .Values.serviceMonitor.interval }} }
+{{- range $component := list "agent" "signer" }}
+{{- $own := get $.Values $component }}
+{{- if $own.enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $component }}-metrics
+  namespace: {{ $own.namespace | default $.Release.Namespace | quote }}
+  labels: {{ include "mesh.labels" $component }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{ include "mesh.labels" $component }}
+  ports:
+    - { name: metrics, port: 7481, targetPort: metrics }
+{{- end }}
+{{- end }}
+{{- end }}

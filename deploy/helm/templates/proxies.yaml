@@ -1,0 +1,90 @@
+{{- if .Values.proxy.enabled }}
+{{- $proxy := .Values.proxy }}{{ $labels := include "mesh.labels" "proxy" }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: proxy
+  namespace: {{ quote .Release.Namespace }}
+data:
+  {{- include "mesh.denied" . | nindent 2 }}
+  {{- include "mesh.configData" (list . "proxy") | nindent 2 }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: proxy
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{ $labels }}
+spec:
+  serviceName: proxies
+  replicas: {{ $proxy.replicas }}
+  selector:
+    matchLabels: {{ $labels }}
+  # Pods start together, because each needs its peers to become ready. Updates replace one at a time.
+  podManagementPolicy: Parallel
+  # Time for agents to reconnect before the next pod stops.
+  minReadySeconds: 15
+  template:
+    {{- include "mesh.pod" (list . "proxy") | nindent 4 }}
+      automountServiceAccountToken: false
+      {{- if not $proxy.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{ $labels }}
+      {{- end }}
+      containers:
+        - name: proxy
+          {{- include "mesh.container" (list . "proxy") | nindent 10 }}
+          args: [--config, /etc/mesh/config/proxy.toml]
+          env:
+            - name: POD_NAME
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: POD_IP
+              valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            - { name: MESH__TLS__CERT, value: /etc/mesh/certs/$(POD_NAME).pem }
+            - { name: MESH__TLS__KEY, value: /etc/mesh/certs/$(POD_NAME).key }
+            - { name: MESH__QUIC__ADVERTISE, value: {{ quote $proxy.advertise }} }
+            {{- with $proxy.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          ports:
+            - { name: quic, containerPort: 7443, protocol: UDP }
+            - { name: websocket, containerPort: 7443 }
+            {{- if $proxy.tokensSecret }}
+            - { name: http, containerPort: 8123 }
+            {{- end }}
+            {{- if include "mesh.kubectlIngress" . }}
+            - { name: https, containerPort: 8443 }
+            {{- end }}
+            - { name: metrics, containerPort: 7481 }
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics }
+            periodSeconds: 2
+            # Longer than a drain, because kube-proxy drops the UDP flows of a pod that is not ready.
+            failureThreshold: 18
+          livenessProbe:
+            httpGet: { path: /healthz, port: metrics }
+            periodSeconds: 10
+            failureThreshold: 3
+  volumeClaimTemplates:
+    - metadata:
+        name: state
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $proxy.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ quote $proxy.storage.size }} }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: proxy
+  namespace: {{ quote .Release.Namespace }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{ $labels }}
+{{- end }}

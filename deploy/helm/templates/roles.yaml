@@ -1,0 +1,70 @@
+{{- /*
+A binding, and its role up to the rules. Without `scope`, they apply to the whole cluster. Their name begins with the
+account's namespace, so it is unique among releases.
+*/}}
+{{- define "mesh.role" }}
+{{- $kind := empty .scope | ternary "ClusterRole" "Role" }}
+{{- $name := print .namespace "-" .purpose }}
+{{- $metadata := dict "name" $name "labels" (dict "app.kubernetes.io/name" "mesh" "app.kubernetes.io/instance" .namespace) }}
+{{- with .scope }}{{ $_ := set $metadata "namespace" . }}{{ end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata: {{- toYaml $metadata | nindent 2 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ quote $name }} }
+subjects:
+  - { kind: ServiceAccount, name: mesh-{{ .component }}, namespace: {{ quote .namespace }} }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}
+metadata: {{- toYaml $metadata | nindent 2 }}
+{{- end }}
+
+{{- range $component := list "agent" "signer" }}
+{{- $own := get $.Values $component }}
+{{- if and $own.enabled (not $own.enrol) }}
+{{- $namespace := $own.namespace | default $.Release.Namespace }}
+{{- include "mesh.role" (dict "purpose" "secret" "component" $component "namespace" $namespace "scope" $namespace) }}
+# The pod saves its renewed certificate.
+rules:
+  - { apiGroups: [""], resources: [secrets], verbs: [get, patch], resourceNames: [{{ quote $own.secret }}] }
+{{- end }}
+{{- end }}
+
+{{- $agent := .Values.agent }}
+{{- if $agent.enabled }}
+{{- if $agent.access.enabled }}
+{{- include "mesh.role" (dict "purpose" "access" "component" "agent" "namespace" .Release.Namespace) }}
+rules:
+  - apiGroups: [""]
+    resources: [users]
+    verbs: [impersonate]
+    {{- /* RBAC has no patterns. */}}
+    {{- if not (join "" $agent.who | contains "*") }}
+    resourceNames:
+      {{- range $agent.who }}
+      - {{ trimPrefix "user:" . | print "mesh:" | quote }}
+      {{- end }}
+    {{- end }}
+  - { apiGroups: [""], resources: [groups], verbs: [impersonate], resourceNames: ["mesh:{{ $agent.access.group }}"] }
+{{- end }}
+
+{{- range $agent.develop }}
+{{- include "mesh.role" (dict "purpose" "develop" "component" "agent" "namespace" $.Release.Namespace "scope" .) }}
+rules:
+  - { apiGroups: [""], resources: [services], verbs: [list, watch] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
+  - { apiGroups: [apps], resources: [deployments, statefulsets, daemonsets], verbs: [get] }
+  - { apiGroups: [batch], resources: [jobs, cronjobs], verbs: [get] }
+  - { apiGroups: [""], resources: [pods], verbs: [get, list] }
+  - { apiGroups: [""], resources: [configmaps], verbs: [get] }
+  {{- if $agent.secretsFor }}
+  - { apiGroups: [""], resources: [secrets], verbs: [get] }
+  {{- end }}
+  {{- if $agent.tap.enabled }}
+  - { apiGroups: [""], resources: [pods], verbs: [watch] }
+  - { apiGroups: [""], resources: [pods/ephemeralcontainers], verbs: [patch] }
+  - { apiGroups: [""], resources: [pods/exec], verbs: [get, create] }
+  {{- end }}
+{{- end }}
+{{- end }}

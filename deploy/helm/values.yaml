@@ -1,0 +1,131 @@
+# docs/guides/kubernetes.md creates the Secrets that these values name. The chart itself creates none.
+
+image:
+  repository: registry.example.com/mesh
+  # By default, the chart's appVersion.
+  tag: ""
+  # As in sha256:…; it takes precedence over the tag.
+  digest: ""
+  pullPolicy: ""
+# As in [{ name: registry }]. The signer needs them in its namespace too.
+imagePullSecrets: []
+
+# The deny list of the proxies and the signer, as in ["user:alice"]. A change restarts no pod.
+deny: []
+
+proxy:
+  enabled: true
+  replicas: 1
+  # Has ca.pem, and for each replica its files of `mesh certs issue`: proxy-0.pem, proxy-0.key, and so on.
+  secret: proxy-certs
+  # Has the file `tokens`. Adds the Service `users`, through which pods with a token reach agents.
+  tokensSecret: ""
+  # Accepts kubectl on port 8443, for agents of other releases. agent.access implies it.
+  kubectlIngress: false
+  # The address for other proxies, and for agents that reach pods. With IPv6: "[$(POD_IP)]:7443".
+  advertise: "$(POD_IP):7443"
+  # The Service `agents`, for agents and users outside the cluster.
+  service:
+    type: LoadBalancer
+    port: 7443
+    # 0 lets Kubernetes choose.
+    nodePort: 0
+    annotations: {}
+    externalTrafficPolicy: Local
+    externalIPs: []
+    loadBalancerIP: ""
+    loadBalancerClass: ""
+    loadBalancerSourceRanges: []
+    # Publishes ingresses of `config`, as in [{ name: sites, port: 443, targetPort: 9443 }].
+    extraPorts: []
+  # Each proxy's volume, for tunnels and renewed certificates. Kubernetes permits no change after the installation.
+  storage:
+    size: 100Mi
+    className: ""
+  # Keep the memory limit above quic.buffer_bytes_max, which is 512MiB unless `config` sets it.
+  resources:
+    requests: { cpu: 100m, memory: 128Mi }
+    limits: { memory: 1Gi }
+
+  # `agent` and `signer` also accept all of the following.
+
+  # Further config as TOML text, which overrides the chart's. A change restarts the pods one at a time.
+  config: ""
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  # By default, proxies prefer different nodes.
+  topologySpreadConstraints: []
+  priorityClassName: ""
+  podAnnotations: {}
+  podLabels: {}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+
+agent:
+  enabled: true
+  # Has the file agent.join, of `mesh certs bundle agent`. The agent adds its renewed certificate.
+  secret: mesh-agent
+  # Set this if agent.join is a file of `mesh certs bundle enrol`. Several replicas need one.
+  enrol: false
+  replicas: 1
+  # Further destinations that the agent may dial, as in ["*.svc.cluster.local:80"].
+  allow: []
+  # The users of `access` and `develop`; a star matches any text.
+  who: ["user:dev-*"]
+  # Lets them use kubectl, in the group mesh:GROUP. They have the rights that you bind to it.
+  access:
+    enabled: false
+    group: devs
+  # The namespaces whose workloads and Services the agent offers to their sessions.
+  develop: []
+  # The users whose sessions also get the values of Secrets.
+  secretsFor: []
+  # Lets sessions intercept those workloads and mount their persistent volumes, by ephemeral containers.
+  tap:
+    enabled: false
+    # Also requests without the session's flag, and whole connections.
+    interceptAll: false
+    # none, read or write
+    volumes: read
+  # Keep the memory limit above quic.buffer_bytes_max, which is 256MiB unless `config` sets it.
+  resources:
+    requests: { cpu: 50m, memory: 64Mi }
+    limits: { memory: 512Mi }
+  config: ""
+
+# Renews certificates. Anyone who can read Secrets or create pods in its namespace controls the whole mesh.
+signer:
+  enabled: false
+  # An existing namespace for the signer alone.
+  namespace: mesh-signer
+  # Has ca.pem, ca.key and signer.join. The signer adds its renewed certificate.
+  secret: mesh-signer
+  # The validity of renewed certificates.
+  days: 30
+  # How long after its expiry an agent can still renew, as in 90d.
+  grace: ""
+  resources:
+    requests: { cpu: 10m, memory: 64Mi }
+    limits: { memory: 512Mi }
+  config: ""
+
+# Of all pods. On OpenShift, set the three IDs to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  seccompProfile: { type: RuntimeDefault }
+
+# Admits connections only to the ports of the chart's Services, and to metrics only from one namespace.
+networkPolicy:
+  enabled: true
+  monitoringNamespace: monitoring
+
+# For the Prometheus operator.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}

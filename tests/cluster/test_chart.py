@@ -1,0 +1,162 @@
+"""The output of the Helm chart, and its agreement with the kustomization and `mesh kube install`."""
+
+import json
+import re
+import shutil
+import tomllib
+import unittest
+
+from installation import REPOSITORY
+from programs import WORK, Person
+
+DIRECTORY = WORK / "chart"
+shutil.copytree(REPOSITORY / "deploy", DIRECTORY / "deploy")
+TEMPLATE = "helm template mesh deploy/helm --namespace mesh"
+TAP = "agent.develop={shop},agent.tap.enabled=true"
+EVERYTHING = f"{TAP},agent.access.enabled=true,signer.enabled=true,serviceMonitor.enabled=true,proxy.tokensSecret=tokens"
+
+# Has no access to a cluster.
+author = Person("author", DIRECTORY)
+
+
+def setUpModule():
+    author.run("""
+        mesh certs init --cluster example.com
+        mesh certs bundle agent prod --proxy proxies --output agent.join
+        mesh certs bundle enrol web --proxy proxies --output enrol.join
+    """)
+
+
+def objects(command, values=None):
+    """Parses the printed manifests. The keys are KIND/NAMESPACE/NAME."""
+    to_json = "kubectl patch --local -f - --type merge -p {} -o jsonpath='{@}{\"\\n\"}'"
+    items = map(json.loads, author.run(f"{command} | {to_json}", json.dumps(values)).splitlines())
+    return {f"{it['kind']}/{it['metadata'].get('namespace', '')}/{it['metadata']['name']}": it for it in items}
+
+
+def comparable(item):
+    """Removes the layout of config files, the chart's means for further config, and messages that name options."""
+    data, spec = item.get("data", {}), item.get("spec", {})
+    data.pop("extra.toml", None)
+    for name in data:
+        if name.endswith(".toml"):
+            data[name] = tomllib.loads(data[name])
+            data[name].pop("include", None)
+    if "template" in spec:
+        spec["template"]["metadata"].setdefault("annotations", {}).pop("checksum/config", None)
+    for validation in spec.get("validations", []):
+        del validation["message"]
+    return item
+
+
+class Chart(unittest.TestCase):
+    maxDiff = None
+
+    def assert_agree(self, chart, other, except_for):
+        keys = [{key for key in items if not re.search(except_for, key)} for items in (chart, other)]
+        self.assertEqual(*keys)
+        self.assertTrue(keys[0])
+        for key in keys[0]:
+            self.assertEqual(comparable(chart[key]), comparable(other[key]))
+
+    def test_lint(self):
+        author.run(f"helm lint --strict deploy/helm; helm lint --strict deploy/helm --set '{EVERYTHING}'")
+
+    def test_output_is_deterministic_and_has_no_secret(self):
+        command = f"{TEMPLATE} --set '{EVERYTHING}'"
+        output = author.run(command)
+        self.assertEqual(output, author.run(f"{command} --is-upgrade"))
+        self.assertNotRegex(output, "kind: Secret|PRIVATE KEY")
+
+    def test_options_are_off_by_default(self):
+        self.assertNotRegex(author.run(TEMPLATE), "impersonate|8443|ephemeral|mesh-signer|ServiceMonitor|ClusterRole")
+
+    def test_agrees_with_the_kustomization(self):
+        author.run("sed -i 's/# - monitoring/- monitoring/' deploy/kubernetes/kustomization.yaml")
+        values = "proxy.replicas=3,proxy.tokensSecret=tokens,proxy.kubectlIngress=true,serviceMonitor.enabled=true"
+        chart, other = objects(f"{TEMPLATE} --set {values}"), objects("kubectl kustomize deploy/kubernetes")
+        # The chart's agent is that of `mesh kube install`.
+        self.assert_agree(chart, other, "^(Namespace|Role|ServiceAccount|Deployment|ConfigMap.*agent)")
+
+    def test_agrees_with_kube_install(self):
+        tap = "agent.join --develop shop --tap"
+        for options, values in (
+            ("agent.join", ""),
+            ("enrol.join --replicas 3 --allow db:5432", "agent.enrol=true,agent.replicas=3,agent.allow={db:5432}"),
+            ("agent.join --access", "agent.access.enabled=true"),
+            ("agent.join --access ops --who user:a", "agent.access.enabled=true,agent.access.group=ops,agent.who={user:a}"),
+            ("agent.join --develop a --develop b --secrets-for user:a", "agent.develop={a,b},agent.secretsFor={user:a}"),
+            (tap, TAP),
+            (f"{tap} --volumes none", f"{TAP},agent.tap.volumes=none"),
+            (f"{tap} --volumes write --intercept-all", f"{TAP},agent.tap.volumes=write,agent.tap.interceptAll=true"),
+            ("agent.join --secret prod", "agent.secret=prod"),
+        ):
+            with self.subTest(options):
+                chart = objects(f"{TEMPLATE} --set 'proxy.enabled=false,image.repository=mesh,image.tag=1,{values}'")
+                other = objects(f"mesh kube install --namespace mesh --image mesh:1 --join {options}")
+                self.assert_agree(chart, other, "^(Namespace|Secret|NetworkPolicy)/")
+
+    def test_usual_values_reach_every_pod(self):
+        scheduling = {
+            "nodeSelector": {"spot": "true"},
+            "tolerations": [{"operator": "Exists"}],
+            "affinity": {"nodeAffinity": {}},
+            "topologySpreadConstraints": [{"maxSkew": 2}],
+            "priorityClassName": "high",
+        }
+        variable, volume, mount = {"name": "A", "value": "1"}, {"name": "a"}, {"name": "a", "mountPath": "/a"}
+        own = {"enabled": True, "resources": {"limits": {"cpu": 2}}, **scheduling}
+        own |= {"extraEnv": [variable], "extraVolumes": [volume], "extraVolumeMounts": [mount]}
+        pull = {"imagePullSecrets": [{"name": "registry"}]}
+        values = {"image": {"tag": 20270101}, "proxy": own, "agent": own, "signer": own, **pull}
+        chart = objects(f"{TEMPLATE} -f -", values)
+        for key in "StatefulSet/mesh/proxy", "Deployment/mesh/mesh-agent", "Deployment/mesh-signer/mesh-signer":
+            pod = chart[key]["spec"]["template"]["spec"]
+            (container,) = pod["containers"]
+            self.assertEqual(pod, pod | scheduling | pull)
+            self.assertEqual(container["image"], "registry.example.com/mesh:20270101")
+            self.assertEqual(container["resources"]["limits"]["cpu"], 2)
+            self.assertIn(variable, container["env"])
+            self.assertIn(volume, pod["volumes"])
+            self.assertIn(mount, container["volumeMounts"])
+
+    def test_further_config_overrides_and_restarts_but_the_deny_list_restarts_nothing(self):
+        values = {"agent": {"config": '[quic]\nbuffer_bytes_max = "100MiB"\n'}, "deny": ["user:a"]}
+        before, after = objects(TEMPLATE), objects(f"{TEMPLATE} -f -", values)
+        changed = {key for key in before if before[key] != after[key]}
+        self.assertEqual(changed, {"ConfigMap/mesh/proxy", "ConfigMap/mesh/mesh-agent", "Deployment/mesh/mesh-agent"})
+        self.assertIn("user:a", after["ConfigMap/mesh/proxy"]["data"]["denied.txt"].splitlines())
+        for name, text in after["ConfigMap/mesh/mesh-agent"]["data"].items():
+            (DIRECTORY / name).write_text(text.replace("/etc/mesh/certs/", ""))
+        self.assertIn('buffer_bytes_max = "100MiB"', author.run("mesh config show --config agent.toml"))
+
+    def test_releases_in_two_namespaces_share_no_object(self):
+        first, second = (objects(f"{TEMPLATE}-{it} --set '{EVERYTHING},signer.namespace={it}'") for it in "ab")
+        self.assertEqual(first.keys() & second.keys(), set())
+
+    def test_works_as_a_subchart(self):
+        shutil.copytree(DIRECTORY / "deploy/helm", DIRECTORY / "parent/charts/mesh")
+        dependency = {"name": "mesh", "version": "*", "alias": "tunnel", "condition": "tunnel.enabled"}
+        parent = {"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": [dependency]}
+        (DIRECTORY / "parent/Chart.yaml").write_text(json.dumps(parent))
+        nested = objects("helm template platform parent --namespace mesh --set tunnel.enabled=true,global.team=a")
+        self.assertEqual(nested, objects(TEMPLATE))
+
+    def test_mistakes_are_rejected(self):
+        for values, text in (
+            ("proxy.replica=2", "replica"),
+            ("deny={alice}", "deny"),
+            ("agent.who={agent:*}", "who"),
+            ("agent.access.group=system:masters", "group"),
+            ("agent.tap.enabled=true", "name at least one"),
+            ("agent.develop={mesh}", "another --namespace"),
+            ("agent.develop={mesh-signer}", "holds the CA key"),
+            ("agent.secret=proxy-certs", "one of its own"),
+            ("agent.replicas=2", "set agent.enrol"),
+            ("agent.enrol=true,agent.access.enabled=true", "fixed name"),
+            ("signer.enabled=true,signer.namespace=mesh", "for the signer alone"),
+        ):
+            with self.subTest(values):
+                result = author.attempt(f"{TEMPLATE} --set '{values}'")
+                self.assertEqual((result.returncode, result.stdout), (1, ""))
+                self.assertIn(text, result.stderr)
