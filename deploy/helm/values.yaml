@@ -2,7 +2,7 @@
 
 image:
   repository: registry.example.com/mesh
-  # By default, the chart's appVersion.
+  # By default, the chart's appVersion. A tag that looks like a number needs quotes, or --set-string.
   tag: ""
   # As in sha256:…; it takes precedence over the tag.
   digest: ""
@@ -22,7 +22,8 @@ proxy:
   tokensSecret: ""
   # Accepts kubectl on port 8443, for agents of other releases. agent.access implies it.
   kubectlIngress: false
-  # The address for other proxies, and for agents that reach pods. With IPv6: "[$(POD_IP)]:7443".
+  # The address for other proxies, and for agents that reach pods. With IPv6: "[$(POD_IP)]:7443", and in `config`,
+  # set quic.listen and each component's metrics.listen to [::] with their ports, 7443 and 7481.
   advertise: "$(POD_IP):7443"
   # The Service `agents`, for agents and users outside the cluster.
   service:

@@ -92,8 +92,8 @@ class Chart(unittest.TestCase):
             ("agent.join --secret prod", "agent.secret=prod"),
         ):
             with self.subTest(options):
-                chart = objects(f"{TEMPLATE} --set 'proxy.enabled=false,image.repository=mesh,image.tag=1,{values}'")
-                other = objects(f"mesh kube install --namespace mesh --image mesh:1 --join {options}")
+                chart = objects(f"{TEMPLATE} --set 'proxy.enabled=false,image.repository=mesh,image.tag=v1,{values}'")
+                other = objects(f"mesh kube install --namespace mesh --image mesh:v1 --join {options}")
                 self.assert_agree(chart, other, "^(Namespace|Secret|NetworkPolicy)/")
 
     def test_usual_values_reach_every_pod(self):
@@ -108,13 +108,13 @@ class Chart(unittest.TestCase):
         own = {"enabled": True, "resources": {"limits": {"cpu": 2}}, **scheduling}
         own |= {"extraEnv": [variable], "extraVolumes": [volume], "extraVolumeMounts": [mount]}
         pull = {"imagePullSecrets": [{"name": "registry"}]}
-        values = {"image": {"tag": 20270101}, "proxy": own, "agent": own, "signer": own, **pull}
+        values = {"image": {"tag": "0123456"}, "proxy": own, "agent": own, "signer": own, **pull}
         chart = objects(f"{TEMPLATE} -f -", values)
         for key in "StatefulSet/mesh/proxy", "Deployment/mesh/mesh-agent", "Deployment/mesh-signer/mesh-signer":
             pod = chart[key]["spec"]["template"]["spec"]
             (container,) = pod["containers"]
             self.assertEqual(pod, pod | scheduling | pull)
-            self.assertEqual(container["image"], "registry.example.com/mesh:20270101")
+            self.assertEqual(container["image"], "registry.example.com/mesh:0123456")
             self.assertEqual(container["resources"]["limits"]["cpu"], 2)
             self.assertIn(variable, container["env"])
             self.assertIn(volume, pod["volumes"])
@@ -129,6 +129,34 @@ class Chart(unittest.TestCase):
         for name, text in after["ConfigMap/mesh/mesh-agent"]["data"].items():
             (DIRECTORY / name).write_text(text.replace("/etc/mesh/certs/", ""))
         self.assertIn('buffer_bytes_max = "100MiB"', author.run("mesh config show --config agent.toml"))
+
+    def test_schema_and_node_accept_the_same_deny_entries(self):
+        (DIRECTORY / "denying.toml").write_text('join = "agent.join"\n[tls]\ndeny = "entry.txt"\n')
+        for entry, is_valid in (
+            ("user:alice # lost laptop", True),
+            ("spiffe://b.example.com/proxy/b1", True),
+            ("agent:a1 issued-before 2026-12-20T10:00:00Z", True),
+            ("serial 4f:0a", True),
+            ("enrolled-by 4F0A", True),
+            ("alice", False),
+            ("user:Alice", False),
+            ("user:dev-*", False),
+            ("user:alice user:bob", False),
+            ("spiffe://b.example.com", False),
+            ("agent:a1 issued-before 2026-12-20", False),
+            ("serial 4f:0", False),
+        ):
+            with self.subTest(entry):
+                (DIRECTORY / "entry.txt").write_text(f"{entry}\n")
+                for command in f"{TEMPLATE} -f -", "mesh config check --config denying.toml":
+                    result = author.attempt(command, json.dumps({"deny": [entry]}))
+                    self.assertEqual(result.returncode == 0, is_valid, f"{command}: {result.stderr}")
+
+    def test_versions_are_that_of_the_workspace(self):
+        version = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+        lines = author.run("helm show chart deploy/helm").splitlines()
+        self.assertIn(f"version: {version}", lines)
+        self.assertIn(f"appVersion: {version}", lines)
 
     def test_releases_in_two_namespaces_share_no_object(self):
         first, second = (objects(f"{TEMPLATE}-{it} --set '{EVERYTHING},signer.namespace={it}'") for it in "ab")
@@ -145,7 +173,8 @@ class Chart(unittest.TestCase):
     def test_mistakes_are_rejected(self):
         for values, text in (
             ("proxy.replica=2", "replica"),
-            ("deny={alice}", "deny"),
+            # In a values file, YAML reads 1.0 as 1, and 0123456 as 42798.
+            ("image.tag=1", "tag"),
             ("agent.who={agent:*}", "who"),
             ("agent.access.group=system:masters", "group"),
             ("agent.tap.enabled=true", "name at least one"),
@@ -155,6 +184,8 @@ class Chart(unittest.TestCase):
             ("agent.replicas=2", "set agent.enrol"),
             ("agent.enrol=true,agent.access.enabled=true", "fixed name"),
             ("signer.enabled=true,signer.namespace=mesh", "for the signer alone"),
+            ("signer.enabled=true,signer.namespace=default", "for the signer alone"),
+            ("signer.enabled=true,signer.namespace=kube-system", "for the signer alone"),
         ):
             with self.subTest(values):
                 result = author.attempt(f"{TEMPLATE} --set '{values}'")

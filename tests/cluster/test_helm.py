@@ -25,7 +25,7 @@ def adapted(text):
     """Inserts the namespaces and the image of this test."""
     text = re.sub(r"(namespace mesh(?!-)|proxies\.mesh|(?<=[{.])shop)", r"\1-helm", text)
     name, _, tag = IMAGE.rpartition(":")
-    return text.replace("registry.example.com/mesh", f"{name},image.tag={tag}")
+    return text.replace("registry.example.com/mesh", f"{name} --set-string image.tag={tag}")
 
 
 def commands(heading):

@@ -3,8 +3,7 @@
 {{- if $image.digest -}}
 {{ $image.repository }}@{{ $image.digest }}
 {{- else -}}
-{{- /* A tag of digits in a values file is a float, which only toJson prints without an exponent. */ -}}
-{{ $image.repository }}:{{ $image.tag | default .Chart.AppVersion | toJson | trimAll "\"" }}
+{{ $image.repository }}:{{ $image.tag | default .Chart.AppVersion }}
 {{- end -}}
 {{- end }}
 

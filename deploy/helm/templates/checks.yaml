@@ -3,6 +3,9 @@
 {{- if and $signer.enabled (eq $signer.namespace .Release.Namespace) (or $proxy.enabled $agent.enabled) }}
   {{- fail "signer.namespace is that of the proxies or the agent, but it holds the CA key: choose a namespace for the signer alone" }}
 {{- end }}
+{{- if and $signer.enabled (regexMatch "^(default$|kube-)" $signer.namespace) }}
+  {{- fail "signer.namespace is shared with other workloads, but it holds the CA key: choose a namespace for the signer alone" }}
+{{- end }}
 {{- if $agent.enabled }}
   {{- if has .Release.Namespace $agent.develop }}
     {{- fail "agent.develop names the release's namespace, whose Secrets are the mesh's identities: install into another --namespace" }}
