@@ -113,7 +113,12 @@ impl UserIdentity {
         client: UserDialer,
         report: impl Fn(&Notice<'_>) + Send + 'static,
     ) -> Tasks {
-        follow::start(&self.file, Scanner::polling(), client, report)
+        follow::start(
+            &self.file,
+            Scanner::polling(follow::POLL_INTERVAL),
+            client,
+            report,
+        )
     }
 
     /// Connects and renews, if this is a login whose renewal is due. Otherwise it does not use the network.

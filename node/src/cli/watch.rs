@@ -97,6 +97,7 @@ pub(super) struct Scanner {
     activity: Arc<Activity>,
     files: Arc<BTreeSet<PathBuf>>,
     is_polled: bool,
+    poll_interval: Duration,
 }
 
 /// The state of the files at one time.
@@ -109,7 +110,7 @@ pub(super) struct Scan {
 impl Scanner {
     /// Creates a scanner without files. `runtime` reads the events.
     pub(super) fn new(runtime: &Handle) -> Self {
-        let polling = Self::polling();
+        let polling = Self::polling(POLL_INTERVAL);
         Self {
             watcher: Watcher::new(runtime, polling.activity.clone()).map(Arc::new),
             ..polling
@@ -117,12 +118,13 @@ impl Scanner {
     }
 
     /// Creates a scanner that uses no events.
-    pub(super) fn polling() -> Self {
+    pub(super) fn polling(poll_interval: Duration) -> Self {
         Self {
             watcher: None,
             activity: Arc::default(),
             files: Arc::default(),
             is_polled: true,
+            poll_interval,
         }
     }
 
@@ -233,7 +235,7 @@ impl FileWatch {
             tokio::select! {
                 biased;
                 () = scanner.activity.wake.notified() => {}
-                () = sleep_until(polls.then_some(*started + POLL_INTERVAL)) => return,
+                () = sleep_until(polls.then_some(*started + scanner.poll_interval)) => return,
             }
         }
     }

@@ -16,6 +16,9 @@ use crate::cli::watch::{FileWatch, Scanner};
 /// The longest time between two reads of an identity's files, because network file systems report no changes.
 const REREAD_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The time between scans without inotify. Each wakes two threads, in each of thousands of idle processes.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(8);
+
 pub(super) fn start(
     file: &IdentityFile,
     mut scanner: Scanner,
