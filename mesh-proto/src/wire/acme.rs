@@ -19,7 +19,7 @@ pub const REPORT_NAMES_MAX: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerOpening {
     /// A frame that other connections know too.
-    Common(Box<Opening>),
+    Common(Opening),
     /// Answered with `Opened` and an [`AcmeReport`].
     Acme(AcmeQuery),
 }
@@ -128,7 +128,7 @@ impl Frame for PeerOpening {
     fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
         match header.kind {
             OPEN_ACME => codec::decode_frame(header, body, Self::Acme),
-            _ => Ok(Opening::decode(header, body)?.map(|it| Self::Common(Box::new(it)))),
+            _ => Ok(Opening::decode(header, body)?.map(Self::Common)),
         }
     }
 }

@@ -49,15 +49,27 @@ impl Server {
                 ))
             }
             Opening::Plain => Ok(Some(SiteConnection::Http(socket, ClientTls::default()))),
+            // Such a site orders its own certificate, and no peer may obtain one for it through this proxy.
+            Opening::AcmeChallenge(name) if self.is_passthrough(&name) => {
+                self.accept_named(socket, Some(name)).await
+            }
             Opening::AcmeChallenge(name) => {
                 match self.ingress.context.acme.challenge(&name).await {
                     Some(challenge) => challenge.answer(socket).await.map(|()| None),
-                    // A passthrough site can order its own certificate.
                     None => self.accept_named(socket, Some(name)).await,
                 }
             }
             Opening::Tls(name) => self.accept_named(socket, name).await,
         }
+    }
+
+    fn is_passthrough(&self, name: &str) -> bool {
+        let settings = self.ingress.settings();
+        settings.sites.lookup(name).is_some_and(|found| {
+            found
+                .sites()
+                .any(|site| matches!(site.scheme, SiteScheme::Passthrough))
+        })
     }
 
     /// Returns whether nodes dial this port with this server name. They send none if they dial an IP address.

@@ -30,8 +30,10 @@ impl Peers {
             return;
         };
         let open = match opening {
-            PeerOpening::Common(opening) => inbound.unpack(*opening),
-            PeerOpening::Acme(query) => return Box::pin(self.serve_acme(inbound, &query)).await,
+            PeerOpening::Common(opening) => inbound.unpack(opening),
+            PeerOpening::Acme(query) => {
+                return Box::pin(self.serve_acme(&link, inbound, &query)).await;
+            }
         };
         match open {
             Open::Dial(dial) => {
@@ -85,8 +87,12 @@ impl Peers {
         }
     }
 
-    async fn serve_acme(&self, inbound: InboundStream<'_>, query: &AcmeQuery) {
-        let Some(report) = self.acme.report(query, || self.env.clock.unix_time()).await else {
+    async fn serve_acme(&self, link: &PeerLink, inbound: InboundStream<'_>, query: &AcmeQuery) {
+        let Some(report) = self
+            .acme
+            .report(&link.name, query, || self.env.clock.unix_time())
+            .await
+        else {
             let what = "this proxy does not set proxy.share_acme_keys";
             return inbound.refuse(Reason::NotAllowed, what).await;
         };

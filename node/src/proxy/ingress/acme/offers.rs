@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_proto::name::NodeName;
 use mesh_proto::wire::acme::{
     AcmeQuery, AcmeReport, AcmeSubject, CertificatePem, NameReport, REPORT_NAMES_MAX,
 };
@@ -13,7 +14,7 @@ use super::Acme;
 use super::schedule::NameState;
 use super::state::{SiteCertificate, WaitFile};
 
-/// Longer than any attempt to order, so that it ends only the claim of a proxy whose disk hangs.
+/// Longer than any attempt to order, so that it ends only the claim of a proxy whose disk or order hangs.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// A copy of the manager's state, which can be read during an order.
@@ -23,8 +24,11 @@ pub(super) struct CertificateOffers {
     pub(super) sequence: u64,
     /// Each has its sequence number.
     pub(super) certificates: BTreeMap<String, (u64, Arc<SiteCertificate>)>,
-    /// Other failures may be those of this host or its account, and must not delay peers.
-    failed_validations: BTreeMap<String, WaitFile>,
+    /// Other failures may be those of this host or its account, and must not delay peers. These delay only the peers
+    /// that were linked at the time, because the missing link may have been the cause.
+    failed_validations: BTreeMap<String, (WaitFile, Vec<NodeName>)>,
+    /// The directory and the start of each order whose certificate the authority may still deliver.
+    finalized_orders: BTreeMap<String, (String, i64)>,
 }
 
 impl CertificateOffers {
@@ -47,7 +51,12 @@ impl CertificateOffers {
                 new.certificates.insert(name.clone(), offer);
             }
             if let Some(wait) = known.wait.as_ref().filter(|wait| wait.is_failed_challenge) {
-                new.failed_validations.insert(name.clone(), wait.clone());
+                new.failed_validations
+                    .insert(name.clone(), (wait.clone(), known.linked_peers.clone()));
+            }
+            if let Some(order) = known.order.as_ref().filter(|order| order.key.is_some()) {
+                new.finalized_orders
+                    .insert(name.clone(), (order.directory.clone(), order.created_at));
             }
         }
         new
@@ -69,14 +78,18 @@ impl CertificateOffers {
         names
     }
 
-    fn name(&self, name: &str, directory: &str, now: i64) -> NameReport {
+    fn name(&self, peer: &NodeName, name: &str, directory: &str, now: i64) -> NameReport {
         let certificate = self.certificates.get(name).map(|(_, it)| it);
         let certificate =
             certificate.filter(|it| it.file.directory == directory && now <= it.not_after);
         let wait = self.failed_validations.get(name);
+        let wait = wait.and_then(|(wait, linked)| linked.contains(peer).then_some(wait));
         let wait = wait.filter(|wait| wait.directory == directory && wait.failed_at <= now);
         NameReport {
             name: name.to_owned(),
+            is_claimed: self.finalized_orders.get(name).is_some_and(|(at, since)| {
+                at == directory && since.abs_diff(now) < CLAIM_TIMEOUT.as_secs()
+            }),
             failures: wait.map_or(0, |wait| wait.failures),
             wait_secs: wait.map_or(0, |wait| wait.until.max(now).abs_diff(now)),
             pem: certificate.map(|it| CertificatePem {
@@ -108,6 +121,7 @@ impl Acme {
     /// Answers a proxy of this cluster. Returns `None` without `proxy.share_acme_keys`. `now` is in Unix seconds.
     pub(in crate::proxy) async fn report(
         &self,
+        peer: &NodeName,
         query: &AcmeQuery,
         now: impl Fn() -> i64,
     ) -> Option<AcmeReport> {
@@ -124,10 +138,9 @@ impl Acme {
                 // Read first, because the result of an order is published before its claim ends.
                 let is_claimed =
                     self.has_claimed(name) && wanted.shared_directory() == Some(directory);
-                vec![NameReport {
-                    is_claimed,
-                    ..self.offers.now().name(name, directory, now())
-                }]
+                let mut report = self.offers.now().name(peer, name, directory, now());
+                report.is_claimed |= is_claimed;
+                vec![report]
             }
             AcmeSubject::Announcement => {
                 self.sync_requested.notify_one();
@@ -194,7 +207,7 @@ mod tests {
                 subject: AcmeSubject::Name(name.into()),
                 ext: Vec::new(),
             };
-            let report = acme.report(&query, || 0).await;
+            let report = acme.report(&"p1".parse().unwrap(), &query, || 0).await;
             assert_eq!(
                 report.map(|it| it.names[0].pem.is_some()),
                 expected,
@@ -221,23 +234,47 @@ mod tests {
     }
 
     #[test]
+    fn a_slow_authority_issues_no_second_certificate() {
+        for (key, now, expected) in [
+            (Some("key"), 359, true),
+            (Some("key"), 360, false),
+            (None, 1, false),
+        ] {
+            let order =
+                serde_json::json!({"directory": "ca", "url": "", "key": key, "refusals": 0});
+            let known = NameState {
+                order: serde_json::from_value(order).unwrap(),
+                ..NameState::default()
+            };
+            let offers = CertificateOffers::default().updated(&[("a".to_owned(), known)].into());
+            let report = offers.name(&"p1".parse().unwrap(), "a", "ca", now);
+            assert_eq!(report.is_claimed, expected, "{now}");
+        }
+    }
+
+    #[test]
     fn only_failed_validations_are_reported() {
-        for (is_failed_challenge, directory, expected) in [
-            (true, "ca", (3, 14_400)),
-            (true, "staging", (0, 0)),
-            (false, "ca", (0, 0)),
+        for (is_failed_challenge, peer, directory, expected) in [
+            (true, "p1", "ca", (3, 14_400)),
+            (true, "unlinked", "ca", (0, 0)),
+            (true, "p1", "staging", (0, 0)),
+            (false, "p1", "ca", (0, 0)),
         ] {
             let mut known = NameState {
                 peer_failures: 2,
+                linked_peers: vec!["p1".parse().unwrap()],
                 ..NameState::default()
             };
             let mut failure = AcmeFailure::refusal("failed");
             failure.is_failed_challenge = is_failed_challenge;
             known.record_failure("ca", &failure, 0);
             let names = BTreeMap::from([("a".to_owned(), known)]);
-            let report = CertificateOffers::default()
-                .updated(&names)
-                .name("a", directory, 0);
+            let report = CertificateOffers::default().updated(&names).name(
+                &peer.parse().unwrap(),
+                "a",
+                directory,
+                0,
+            );
             assert_eq!((report.failures, report.wait_secs), expected);
         }
     }

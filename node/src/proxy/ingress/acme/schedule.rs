@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use instant_acme::CertificateIdentifier;
 use mesh_proto::backoff::Backoff;
+use mesh_proto::name::NodeName;
 
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage, RETRY_AFTER_SECS_MAX};
 use super::state::{OrderFile, SiteCertificate, WaitFile};
@@ -76,6 +77,8 @@ pub(super) struct NameState {
     pub(super) deferred_until: i64,
     /// The failures that peers reported before the current attempt.
     pub(super) peer_failures: u32,
+    /// The peers that answered before that attempt.
+    pub(super) linked_peers: Vec<NodeName>,
 }
 
 impl NameState {

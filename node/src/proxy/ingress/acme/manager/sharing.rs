@@ -30,6 +30,7 @@ impl OrderManager {
         let reports =
             peers::query_all(&context, directory, AcmeSubject::Name(name.to_owned())).await;
         let turn = turns::decide(&context.settings.name, &reports);
+        let linked_peers = reports.iter().map(|(peer, _)| peer.clone()).collect();
         for (peer, report) in reports {
             if let Some(pem) = report.pem {
                 peers::receive(&context, &peer, name, directory, pem);
@@ -42,6 +43,7 @@ impl OrderManager {
         let wait_secs = match turn {
             OrderTurn::Own { failures } => {
                 known.peer_failures = failures;
+                known.linked_peers = linked_peers;
                 return true;
             }
             OrderTurn::PeerOrders { wait_secs } | OrderTurn::PeerFailed { wait_secs } => wait_secs,
