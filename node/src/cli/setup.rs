@@ -15,7 +15,7 @@ use mesh_core::config::{self, ConfigFiles, ReplacedCertificates, Sources};
 use nix::sys::stat::{Mode, umask};
 
 use self::host::Host;
-use self::plan::Plan;
+use self::plan::{Plan, PlannedPort};
 use super::print::print;
 use super::{CliError, doctor};
 
@@ -90,17 +90,16 @@ fn set_up_node(
 
 fn execute(plan: &Plan, host: &Host, dry_run: bool) -> Result<(), CliError> {
     let missing = plan.missing_files()?;
-    // In a repeated run, the node itself may have the ports.
-    if !plan.config.exists() {
-        plan.check_ports()?;
-    }
+    plan.check_ports()?;
     if dry_run {
         return print(&(plan.report(&missing, true) + &host.start_commands(&plan.units)));
     }
     plan.write(&missing)?;
     print(&plan.report(&missing, false))?;
     check_config(&plan.config, &ConfigFiles::Disk)?;
-    let started = host.start(&plan.units, !missing.is_empty());
+    // An earlier run may have ended between its files and the restart.
+    let is_current = missing.is_empty() && plan.ports.iter().all(PlannedPort::is_in_use);
+    let started = host.start(&plan.units, is_current);
     // The checks also explain why a unit did not start.
     print("\nchecks: ")?;
     let checked = doctor::examine(&sources(&plan.config), false);

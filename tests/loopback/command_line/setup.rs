@@ -45,6 +45,8 @@ fn runs_can_be_repeated_and_overwrite_nothing() -> Result {
     expect(dir, &cluster(busy.local_addr()?.port())?, 1, "is in use")?;
     expect(dir, &format!("{line} --dry-run"), 0, "dial_needs_grant")?;
     expect(dir, &format!("{line} --email nobody"), 2, "contact")?;
+    let ipv6 = format!("{line} --dry-run --ipv6");
+    expect(dir, &ipv6, 0, "listen = \"[::]:")?;
     ensure!(!at("").exists());
 
     expect(dir, &line, 0, "The CA key is on this host")?;
@@ -71,6 +73,9 @@ fn runs_can_be_repeated_and_overwrite_nothing() -> Result {
     expect(dir, &format!("{site} app.example.com"), 2, "--email")?;
     expect(dir, &format!("{site} ../app"), 2, "not a DNS name")?;
 
+    let access = at("shared/access.toml");
+    let grant = "[[grant]]\nwho = ['user:carol']\nmay = ['dial']\n";
+    fs::write(&access, fs::read_to_string(&access)? + grant)?;
     let denied = at("state/proxy-1/denied.txt");
     fs::write(&denied, "user:bob\n")?;
     fs::remove_dir_all(at("signer"))?;
@@ -126,6 +131,13 @@ fn hosts_join_with_the_right_files() -> Result {
     checked(&piped.stdin(File::open(&join)?).output()?, 0)?;
     let mut node = Process::start(dir, &["--config", "agent/agent-2.toml"])?;
     node.wait_for_log("connected to a proxy")?;
+
+    let line = format!(
+        "certs bundle agent agent-2 --dir first/signer --proxy {address} --output new.join"
+    );
+    expect(dir, &line, 0, "wrote")?;
+    let again = format!("{agent} 127.0.0.1:22 new.join");
+    expect(dir, &again, 0, "keeps the certificate that it has")?;
 
     let proxy = format!(
         "setup proxy proxy.join --dir second --advertise {} {}",

@@ -1,6 +1,6 @@
 //! `mesh setup cluster`: the first public host.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use certs::{
     AUTHORITY_CERT_FILE, AUTHORITY_DAYS, AUTHORITY_KEY_FILE, Authority, Kind, LEAF_DAYS, Request,
@@ -10,9 +10,10 @@ use clap::Args;
 use mesh_core::config::join::JoinFile;
 use mesh_io::message::shell_word;
 use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::target::IpProtocol;
 
 use super::host::{Host, Ownership, Unit};
-use super::plan::{Content, Plan};
+use super::plan::{Content, Plan, PlannedPort};
 use super::templates::{ACCESS_FILE, ProxyTemplate, public_address, quoted};
 use super::{HostArgs, LoopbackPorts, failed, set_up_node, usage};
 use crate::cli::{CliError, program};
@@ -44,6 +45,9 @@ pub(super) struct ClusterArgs {
     /// The address of only this proxy, if its DNS name will also lead to others.
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: Option<String>,
+    /// Listen on IPv6 as well as IPv4. An IPv6 address of this host implies it.
+    #[arg(long)]
+    ipv6: bool,
     #[command(flatten)]
     ports: LoopbackPorts,
     #[command(flatten)]
@@ -55,8 +59,11 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), CliError> {
 }
 
 fn plan_for(args: &ClusterArgs, host: &Host) -> Result<Plan, CliError> {
-    let (address, _) = public_address(&args.address)?;
-    let (advertise, listen) = public_address(args.advertise.as_ref().unwrap_or(&address))?;
+    let (address, listen) = public_address(&args.address, args.ipv6)?;
+    let (advertise, listen) = public_address(
+        args.advertise.as_ref().unwrap_or(&address),
+        listen.is_ipv6(),
+    )?;
     let cluster: Cluster = match &args.cluster {
         Some(name) => name.parse().map_err(usage)?,
         None => default_cluster(&address).ok_or_else(|| {
@@ -99,10 +106,10 @@ fn plan_for(args: &ClusterArgs, host: &Host) -> Result<Plan, CliError> {
          [[grant]]\nwho = [\"user:{user}\"]\nmay = [\"dial\", \"admin\"]\n"
     );
     let path = host.shared_dir().join(ACCESS_FILE);
-    plan.file(path, &access, Content::Config, host.config_owner);
+    plan.file(path, &access, Content::List, host.config_owner);
     if let Some(email) = &args.email {
         let acme = args.acme.as_deref().unwrap_or("letsencrypt");
-        add_ingresses(&mut plan, host, acme, email);
+        add_ingresses(&mut plan, host, listen.ip(), acme, email);
     }
     let proxy = ProxyTemplate {
         name,
@@ -183,7 +190,7 @@ fn add_signer(
     });
     plan.dirs.push((host.signer_dir.clone(), host.signer_owner));
     plan.file(join, &text, Content::Join, host.signer_owner);
-    plan.file(deny, "", Content::DenyList, host.signer_owner);
+    plan.file(deny, "", Content::List, host.signer_owner);
     let readers = if host.uses_systemd {
         "The proxy's account cannot read it, but root on this host controls the cluster."
     } else {
@@ -197,23 +204,28 @@ fn add_signer(
     Ok(())
 }
 
-fn add_ingresses(plan: &mut Plan, host: &Host, acme: &str, email: &str) {
+fn add_ingresses(plan: &mut Plan, host: &Host, ip: IpAddr, acme: &str, email: &str) {
+    let [https, http] = [443, 80].map(|port| SocketAddr::new(ip, port));
     let text = format!(
-        "[[ingress]]\nkind = \"sites\"\nlisten = \"0.0.0.0:443\"\n\
+        "[[ingress]]\nkind = \"sites\"\nlisten = \"{https}\"\n\
          tls = {{ acme = {}, contact = {} }}\n\
          open = true  # visitors need no login\n\n\
-         [[ingress]]\nkind = \"sites\"\nlisten = \"0.0.0.0:80\"\nredirect = true\n\n\
+         [[ingress]]\nkind = \"sites\"\nlisten = \"{http}\"\nredirect = true\n\n\
          [[grant]]  # visitors may reach the sites\n\
-         who = [\"ingress:0.0.0.0:443\"]\nmay = [\"dial\"]\n",
+         who = [\"ingress:{https}\"]\nmay = [\"dial\"]\n",
         quoted(acme),
         quoted(email)
     );
     let path = host.shared_dir().join("ingress.toml");
-    plan.file(path, &text, Content::Config, host.config_owner);
-    for port in [443_u16, 80] {
-        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-        plan.tcp.push((address, "the command to have no --email"));
+    for address in [https, http] {
+        plan.ports.push(PlannedPort {
+            protocol: IpProtocol::Tcp,
+            address,
+            file: path.clone(),
+            remedy: "leave out --email",
+        });
     }
+    plan.file(path, &text, Content::Config, host.config_owner);
 }
 
 /// Returns the text of a new join file.

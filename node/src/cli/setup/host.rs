@@ -137,8 +137,8 @@ impl Host {
         text
     }
 
-    /// Starts the units, if this host uses them, and returns the output.
-    pub(super) fn start(&self, units: &[Unit], has_new_files: bool) -> Result<String, CliError> {
+    /// Starts the units, if this host uses them, and returns the output. Restarts them unless they are current.
+    pub(super) fn start(&self, units: &[Unit], is_current: bool) -> Result<String, CliError> {
         if !self.uses_systemd {
             return Ok(self.start_commands(units));
         }
@@ -146,7 +146,7 @@ impl Host {
         for Unit { name, .. } in units {
             // This also makes systemd read new drop-ins.
             systemctl("enable", name)?;
-            systemctl(if has_new_files { "restart" } else { "start" }, name)?;
+            systemctl(if is_current { "start" } else { "restart" }, name)?;
             text += &format!("{name} is running\n");
         }
         Ok(text)

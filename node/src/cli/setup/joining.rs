@@ -9,8 +9,10 @@ use certs::Kind;
 use clap::Args;
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
+use mesh_proto::target::IpProtocol;
 
-use super::plan::{Content, Plan, parse_join, read};
+use super::host::Host;
+use super::plan::{Content, Plan, PlannedPort, parse_join, read};
 use super::templates::{ACCESS_FILE, ProxyTemplate, add_node, public_address, quoted};
 use super::{HostArgs, LoopbackPorts, failed, set_up_node, usage};
 use crate::cli::{CliError, login, program};
@@ -40,6 +42,9 @@ pub(super) struct ProxyArgs {
     /// The address at which agents and other proxies reach this proxy; the default port is 7443.
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: String,
+    /// Listen on IPv6 as well as IPv4. An IPv6 address of this host implies it.
+    #[arg(long)]
+    ipv6: bool,
     /// A copy of /etc/mesh/shared of the first proxy, with its grants, sets, ingresses and sites.
     #[arg(long, value_name = "DIR")]
     shared: PathBuf,
@@ -63,15 +68,9 @@ pub(super) fn agent(args: &AgentArgs) -> Result<(), CliError> {
         None => "HOST:PORT".to_owned(),
     };
     set_up_node(&args.host, |host| {
-        let mut plan = Plan::default();
-        plan.file(
-            host.join_file(&name),
-            &join,
-            Content::Join,
-            host.state_owner,
-        );
+        let mut plan = plan_with_identity(host, &name, &join);
         add_node(&mut plan, host, &name, &args.ports, &settings);
-        plan.next = format!(
+        plan.next += &format!(
             "To make a target public, run this on the host of each proxy:\n\
              next: {program} setup site DNS-NAME --agent {name} --target {target}\n\
              For ssh, run this on your own machine:\n\
@@ -84,7 +83,7 @@ pub(super) fn agent(args: &AgentArgs) -> Result<(), CliError> {
 
 pub(super) fn proxy(args: &ProxyArgs) -> Result<(), CliError> {
     let (name, join) = read_join(&args.file, Kind::Proxy)?;
-    let (advertise, listen) = public_address(&args.advertise)?;
+    let (advertise, listen) = public_address(&args.advertise, args.ipv6)?;
     let (shared, denied) = (read_shared(&args.shared)?, read(&args.deny)?);
     let proxy = ProxyTemplate {
         name: &name,
@@ -94,26 +93,16 @@ pub(super) fn proxy(args: &ProxyArgs) -> Result<(), CliError> {
         share_acme_keys: args.share_acme_keys,
     };
     set_up_node(&args.host, |host| {
-        let mut plan = Plan::default();
-        plan.file(
-            host.join_file(&name),
-            &join,
-            Content::Join,
-            host.state_owner,
-        );
+        let mut plan = plan_with_identity(host, &name, &join);
         for (file, text) in &shared {
-            plan.file(
-                host.shared_dir().join(file),
-                text,
-                Content::Opaque,
-                host.config_owner,
-            );
+            let path = host.shared_dir().join(file);
             if file.extension().is_some_and(|it| it == "toml") {
-                add_ingress_ports(&mut plan, text, args.share_acme_keys)?;
+                add_ingress_ports(&mut plan, &path, text, args.share_acme_keys)?;
             }
+            plan.file(path, text, Content::Opaque, host.config_owner);
         }
         proxy.add_to(&mut plan, host, &denied);
-        plan.next = format!(
+        plan.next += &format!(
             "Make every later change of {} on each proxy. When this proxy lists your agents, put its address into DNS.\n\
              next: {} agents --admin http://127.0.0.1:{}\n",
             host.shared_dir().display(),
@@ -122,6 +111,18 @@ pub(super) fn proxy(args: &ProxyArgs) -> Result<(), CliError> {
         );
         Ok(plan)
     })
+}
+
+fn plan_with_identity(host: &Host, name: &NodeName, join: &str) -> Plan {
+    let (mut plan, path) = (Plan::default(), host.join_file(name));
+    if read(&path).is_ok_and(|existing| existing != join) {
+        plan.next = format!(
+            "This host keeps the certificate that it has. To use the given one, remove {} and repeat this command.\n",
+            path.display()
+        );
+    }
+    plan.file(path, join, Content::Join, host.state_owner);
+    plan
 }
 
 /// Returns the name in a join file, and its text.
@@ -201,7 +202,12 @@ fn read_shared(dir: &Path) -> Result<BTreeMap<PathBuf, String>, CliError> {
 }
 
 /// Skips what it cannot parse, because the check of the config reports that.
-fn add_ingress_ports(plan: &mut Plan, config: &str, share_acme_keys: bool) -> Result<(), CliError> {
+fn add_ingress_ports(
+    plan: &mut Plan,
+    file: &Path,
+    config: &str,
+    share_acme_keys: bool,
+) -> Result<(), CliError> {
     let config: serde_json::Value = toml::from_str(config).unwrap_or_default();
     for ingress in config["ingress"].as_array().into_iter().flatten() {
         if ingress["tls"]["acme"].is_string() && !share_acme_keys {
@@ -215,12 +221,17 @@ fn add_ingress_ports(plan: &mut Plan, config: &str, share_acme_keys: bool) -> Re
             .as_str()
             .and_then(|it| it.split('-').next());
         if let Some(address) = listen.and_then(|it| it.parse::<SocketAddr>().ok()) {
-            let ports = if ingress["kind"] == "udp" {
-                &mut plan.udp
+            let protocol = if ingress["kind"] == "udp" {
+                IpProtocol::Udp
             } else {
-                &mut plan.tcp
+                IpProtocol::Tcp
             };
-            ports.push((address, "the ingress in --shared"));
+            plan.ports.push(PlannedPort {
+                protocol,
+                address,
+                file: file.to_owned(),
+                remedy: "change the ingress in --shared",
+            });
         }
     }
     Ok(())

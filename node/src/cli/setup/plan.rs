@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 use certs::{Credentials, FileKinds};
 use mesh_core::config::join::JoinFile;
+use mesh_io::clock::WallClock;
+use mesh_proto::target::IpProtocol;
 use nix::fcntl::OFlag;
 use tempfile::NamedTempFile;
 
@@ -28,8 +30,8 @@ pub(super) enum Content {
     Opaque,
     /// May have been renewed.
     Join,
-    /// May have gained entries.
-    DenyList,
+    /// May have gained entries, such as grants. A dry run prints it.
+    List,
 }
 
 pub(super) struct PlannedFile {
@@ -39,6 +41,15 @@ pub(super) struct PlannedFile {
     owner: Ownership,
 }
 
+/// An address on which the node listens.
+pub(super) struct PlannedPort {
+    pub(super) protocol: IpProtocol,
+    pub(super) address: SocketAddr,
+    /// The config file that names it. Once that exists, the node itself may have the port.
+    pub(super) file: PathBuf,
+    pub(super) remedy: &'static str,
+}
+
 /// What a run does.
 #[derive(Default)]
 pub(super) struct Plan {
@@ -46,9 +57,7 @@ pub(super) struct Plan {
     pub(super) config: PathBuf,
     pub(super) dirs: Vec<(PathBuf, Ownership)>,
     pub(super) files: Vec<PlannedFile>,
-    /// The addresses that must be free, each with the place where the user can change it.
-    pub(super) tcp: Vec<(SocketAddr, &'static str)>,
-    pub(super) udp: Vec<(SocketAddr, &'static str)>,
+    pub(super) ports: Vec<PlannedPort>,
     pub(super) units: Vec<Unit>,
     /// The end of the output.
     pub(super) next: String,
@@ -73,6 +82,12 @@ impl Plan {
                 Err(error) if error.kind() == ErrorKind::NotFound => missing.push(file),
                 Err(error) => return Err(failed(format!("cannot read {path}: {error}"))),
                 Ok(found) if found.is_file() && file.is_met_by(&read(&file.path)?) => {}
+                Ok(_) if file.content == Content::Join => {
+                    return Err(failed(format!(
+                        "{path} has expired, or has another identity, CA or proxy, so nothing was changed: move it \
+                         away and repeat this command"
+                    )));
+                }
                 Ok(_) => {
                     return Err(failed(format!(
                         "{path} exists and differs from the file that this command would create, so nothing was \
@@ -85,19 +100,13 @@ impl Plan {
     }
 
     pub(super) fn check_ports(&self) -> Result<(), CliError> {
-        let tcp = self
-            .tcp
-            .iter()
-            .map(|it| (it, TcpListener::bind(it.0).err()));
-        let udp = self.udp.iter().map(|it| (it, UdpSocket::bind(it.0).err()));
-        for ((address, place), error) in tcp.chain(udp) {
-            if error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse) {
-                return Err(failed(format!(
-                    "{address} is in use, so nothing was changed: stop the program that listens there, or change {place}"
-                )));
-            }
-        }
-        Ok(())
+        let mut new = self.ports.iter().filter(|port| !port.file.exists());
+        new.find(|port| port.is_in_use()).map_or(Ok(()), |port| {
+            Err(failed(format!(
+                "{} is in use, so nothing was changed: stop the program that listens there, or {}",
+                port.address, port.remedy
+            )))
+        })
     }
 
     /// Creates all missing files or none, so that a full disk does not leave a CA without its key.
@@ -133,7 +142,7 @@ impl Plan {
                 (false, false) => "kept",
             };
             text += &format!("{action} {}\n", file.path.display());
-            if is_new && dry_run && file.content == Content::Config {
+            if is_new && dry_run && matches!(file.content, Content::Config | Content::List) {
                 for line in file.text.lines() {
                     text += &format!("    {line}\n");
                 }
@@ -143,11 +152,21 @@ impl Plan {
     }
 }
 
+impl PlannedPort {
+    pub(super) fn is_in_use(&self) -> bool {
+        let error = match self.protocol {
+            IpProtocol::Tcp => TcpListener::bind(self.address).err(),
+            IpProtocol::Udp => UdpSocket::bind(self.address).err(),
+        };
+        error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
+    }
+}
+
 impl PlannedFile {
     fn is_met_by(&self, existing: &str) -> bool {
         match self.content {
             Content::Config | Content::Opaque => existing.lines().eq(self.text.lines()),
-            Content::DenyList => {
+            Content::List => {
                 let entries: BTreeSet<&str> = existing.lines().collect();
                 self.text.lines().all(|line| entries.contains(line))
             }
@@ -158,6 +177,7 @@ impl PlannedFile {
                     .is_some_and(|((old_file, old), (new_file, new))| {
                         old.identity() == new.identity()
                             && old.has_authorities_of(&new)
+                            && old.check_time(WallClock::system().tls_time()).is_ok()
                             && old_file.proxies == new_file.proxies
                     })
             }
@@ -166,12 +186,13 @@ impl PlannedFile {
 
     /// The file appears complete or not at all. No step follows a link that the owner of the directory may have made.
     fn create(&self) -> io::Result<()> {
-        let mut file = NamedTempFile::new_in(self.path.with_file_name("."))?;
+        let directory = self.path.with_file_name(".");
+        let mut file = NamedTempFile::new_in(&directory)?;
         file.as_file_mut().write_all(self.text.as_bytes())?;
         set_ownership(file.as_file(), self.owner)?;
         file.as_file().sync_all()?;
         file.persist_noclobber(&self.path)?;
-        Ok(())
+        File::open(directory)?.sync_all()
     }
 }
 
@@ -219,6 +240,23 @@ fn set_ownership(file: &File, owner: Ownership) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_ports_of_new_files_must_be_free() {
+        let dir = tempfile::tempdir().unwrap();
+        let busy = TcpListener::bind("127.0.0.1:0").unwrap();
+        let file = dir.path().join("ingress.toml");
+        let mut plan = Plan::default();
+        plan.ports.push(PlannedPort {
+            protocol: IpProtocol::Tcp,
+            address: busy.local_addr().unwrap(),
+            file: file.clone(),
+            remedy: "",
+        });
+        assert!(plan.check_ports().is_err());
+        fs::write(file, "").unwrap();
+        assert!(plan.check_ports().is_ok());
+    }
 
     #[test]
     fn failed_write_removes_only_its_own_files() {

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
+use mesh_proto::target::IpProtocol;
 
 use super::host::{Host, Ownership, Unit};
-use super::plan::{Content, Plan};
+use super::plan::{Content, Plan, PlannedPort};
 use super::{LoopbackPorts, usage};
 use crate::cli::{CliError, identity, program};
 
@@ -26,7 +27,7 @@ pub(super) fn quoted(text: &str) -> String {
 }
 
 /// Parses HOST[:PORT]. Returns it with its port, and the address on which a proxy listens for it.
-pub(super) fn public_address(text: &str) -> Result<(String, SocketAddr), CliError> {
+pub(super) fn public_address(text: &str, ipv6: bool) -> Result<(String, SocketAddr), CliError> {
     let invalid = || {
         usage(format!(
             "{text:?} is not the address of a host: write HOST[:PORT], as in proxy.example.com"
@@ -39,7 +40,7 @@ pub(super) fn public_address(text: &str) -> Result<(String, SocketAddr), CliErro
         .filter(|_| !address.contains('/'))
         .and_then(|(_, port)| port.parse::<u16>().ok())
         .ok_or_else(invalid)?;
-    let listen = if address.starts_with('[') {
+    let listen = if ipv6 || address.starts_with('[') {
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))
     } else {
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
@@ -68,8 +69,17 @@ pub(super) fn add_node(
     plan.config = host.config(name);
     plan.dirs.push((host.state_dir(name), host.state_owner));
     plan.file(host.config(name), &text, Content::Config, host.config_owner);
-    plan.tcp.push((admin, "--admin-port"));
-    plan.tcp.push((metrics, "--metrics-port"));
+    for (address, remedy) in [
+        (admin, "change --admin-port"),
+        (metrics, "change --metrics-port"),
+    ] {
+        plan.ports.push(PlannedPort {
+            protocol: IpProtocol::Tcp,
+            address,
+            file: host.config(name),
+            remedy,
+        });
+    }
     let unit = Unit {
         name: format!("mesh@{name}"),
         command: format!("{} --config {}", program::name(), shell_word(&plan.config)),
@@ -95,17 +105,18 @@ impl ProxyTemplate<'_> {
         plan.file(
             host.deny_list(name),
             denied,
-            Content::DenyList,
+            Content::List,
             host.state_owner,
         );
-        let port = (listen, "the port in the address of this host");
-        plan.tcp.push(port);
-        plan.udp.push(port);
-        let has_low_port = plan
-            .tcp
-            .iter()
-            .chain(&plan.udp)
-            .any(|it| it.0.port() < 1024);
+        for protocol in [IpProtocol::Tcp, IpProtocol::Udp] {
+            plan.ports.push(PlannedPort {
+                protocol,
+                address: listen,
+                file: host.config(name),
+                remedy: "change the port in the address of this host",
+            });
+        }
+        let has_low_port = plan.ports.iter().any(|it| it.address.port() < 1024);
         if host.uses_systemd && has_low_port {
             let dir = PathBuf::from(format!("/etc/systemd/system/mesh@{name}.service.d"));
             plan.file(

@@ -241,12 +241,12 @@ async fn a_wrong_name_fails_once_and_uninvolved_peers_block_no_order() -> Result
 #[test]
 fn a_peer_gets_no_certificate_for_a_passthrough_site() -> Result {
     let mut fleet = BalancedProxies::start(60, 2)?;
-    let more = served_at(&[fleet.secure[0]]) + "\npassthrough = true";
+    let more = served_at(&[fleet.secure[0]]) + "scheme = 'passthrough'";
     fleet
         .mesh
         .write("p0.d/sites.toml", &site("bank", fleet.mesh.plain, &more))?;
     fleet.mesh.nodes[0].signal("HUP")?;
-    fleet.mesh.nodes[0].wait_for_log("reloaded")?;
+    fleet.mesh.nodes[0].wait_for_log("reloaded the config")?;
     fleet.set_sites(1, &["bank"])?;
     fleet.mesh.nodes[1].wait_for_log(FAILED)?;
     assert_eq!(fleet.count(ISSUED), 0);
