@@ -54,10 +54,10 @@ class Sessions(unittest.TestCase):
         script = f"sha256sum {' '.join(paths)}"
         self.assertEqual(self.in_session(script).stdout, in_pod(script))
 
-    def test_token_and_data_volumes_are_withheld(self):
+    def test_token_is_withheld(self):
         token = "/var/run/secrets/kubernetes.io/serviceaccount/token"
         in_pod(f"test -s {token}")
-        self.assertIn("/srv/cache", self.in_session(f"test ! -e {token}").stderr)
+        self.assertIn("token is never delivered", self.in_session(f"test ! -e {token}").stderr)
 
     def test_secrets_are_withheld_from_other_users(self):
         result = self.in_session("test ! -e /etc/shop/keys/PASSWORD && env -0", user="dev-bob")

@@ -8,6 +8,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
+use mesh_core::api::workload::{HOST_ALIASES, Workload};
+
 use super::isolation::Mode;
 
 pub(super) const PATH: &str = "/etc/hosts";
@@ -18,6 +20,22 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// Follows the first marker if the file had no line end before the block.
 const ADDED_LINE_END: &str = " (added a line end)";
+
+/// Prepares a workload for a mode that applies its host aliases. As in a pod, they precede the names of services.
+pub(super) fn accept_aliases(workload: &mut Workload, mode: Mode) {
+    let aliases = &workload.host_aliases;
+    if mode != Mode::Namespace || aliases.is_empty() {
+        return;
+    }
+    workload.withheld.remove(HOST_ALIASES);
+    for service in workload
+        .services
+        .iter_mut()
+        .chain(&mut workload.udp_services)
+    {
+        service.names.retain(|name| !aliases.contains_key(name));
+    }
+}
 
 /// Returns the bytes to append to `file` for a block with `entries`.
 pub(super) fn block(file: &[u8], id: &str, entries: &str) -> String {

@@ -16,6 +16,7 @@
 //! | `hosts.rs` | the session's block in a hosts file |
 //! | `environment.rs`, `export.rs` | which variables a command gets; variables as text and in files |
 //! | `files.rs`, `session_files.rs` | where files of a workload may appear; creates and updates them |
+//! | `empty_dirs.rs` | the `emptyDir` volumes of a pod |
 //! | `service_links.rs` | names in place of the cluster addresses that do not lead to the agent |
 //! | `volume/` | mounts volumes with sshfs, and relays its requests |
 //! | `isolation.rs` | selects the mode, owns its processes, and names missing requirements |
@@ -44,6 +45,7 @@ mod target_macro;
 pub mod agents;
 pub mod api;
 pub mod control;
+mod empty_dirs;
 pub mod environment;
 pub mod export;
 mod files;

@@ -3,6 +3,7 @@
 //! A child process ([`init`]) creates the namespaces, and keeps the capabilities that change names and redirects in
 //! them. `pasta` connects them to the host's network. [`super::network`] handles all other traffic.
 
+pub(super) mod file_set;
 pub mod init;
 mod mounts;
 pub(super) mod sockets;
@@ -20,6 +21,7 @@ use nix::unistd::{Gid, Uid};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
+use self::file_set::FileSet;
 use self::init::InitRequest;
 use super::isolation::find_program;
 use super::processes;
@@ -112,6 +114,17 @@ impl Namespaces {
     /// Removes a file of [`Self::write_file`].
     pub(super) async fn remove_file(&mut self, path: &Path) -> Result<()> {
         self.request(&InitRequest::RemoveFile(path.into())).await
+    }
+
+    /// Replaces the files of one directory in one step, under the conditions of [`Self::write_file`].
+    pub(super) async fn write_file_set(&mut self, set: FileSet) -> Result<()> {
+        self.request(&InitRequest::FileSet(set)).await
+    }
+
+    /// Adds a writable directory in memory. Those with the same `source`, a relative path, share their content.
+    pub(super) async fn add_empty_dir(&mut self, path: &Path, source: &Path) -> Result<()> {
+        let (path, source) = (path.to_owned(), source.to_owned());
+        self.request(&InitRequest::EmptyDir { path, source }).await
     }
 
     /// Adds a directory unless it exists, also before the first services.

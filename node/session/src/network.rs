@@ -186,6 +186,11 @@ impl SessionNetwork {
         (redirects, info)
     }
 
+    /// Applies the name settings of a pod after [`Self::update`]. Returns lines for the hosts file.
+    pub(super) fn set_pod_names(&self, workload: &Workload) -> String {
+        self.names.lock().set_pod(workload)
+    }
+
     /// Returns a test of whether an address leads to the agent.
     pub(super) fn remote_addresses(&self) -> impl Fn(std::net::IpAddr) -> bool + use<> {
         let rules = Rules::new(

@@ -449,6 +449,7 @@ impl Session {
                     .context("the session has not started")?;
                 let (redirects, routing) =
                     network.update(workload, &info.services, &own_ports).await;
+                let entries = entries + network.set_pod_names(workload).as_str();
                 namespaces
                     .set_network(redirects, entries, workload.search_domains.clone())
                     .await?;
@@ -485,6 +486,8 @@ impl Session {
 
     /// Adapts the services and variables to the network of the session.
     fn adapted(&self, mut workload: Workload) -> Workload {
+        super::empty_dirs::accept(&mut workload);
+        super::hosts::accept_aliases(&mut workload, self.isolation.mode());
         avoid_dns_for_udp(&mut workload);
         let is_remote = self.network.as_ref().map(SessionNetwork::remote_addresses);
         service_links::use_names(&mut workload, |ip| {

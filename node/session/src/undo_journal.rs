@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::host_names::changes::{self, HostChanges};
 use super::hosts::{self, HostsFile};
 use super::isolation::{Mode, home, sudo_user};
-use super::{export, processes, volume};
+use super::{empty_dirs, export, processes, volume};
 
 const JOURNAL: &str = "undo-journal";
 
@@ -31,6 +31,8 @@ pub(super) enum Change {
     HostNames,
     VariablesFile(PathBuf),
     Directory(PathBuf),
+    /// It is removed with its content.
+    EmptyDir(PathBuf),
     /// A volume. `source` identifies it in the table of mounts.
     Mount {
         path: PathBuf,
@@ -116,6 +118,7 @@ impl SessionDir {
                 }
                 Change::VariablesFile(path) => (export::remove(&path), path),
                 Change::Mount { path, source } => (volume::unmount(&path, &source).await, path),
+                Change::EmptyDir(path) => (empty_dirs::remove(&path), path),
                 Change::Directory(path) => (fs::remove_dir(&path), path),
                 Change::File { path, sha256 } if is_changed(&path, &sha256) => {
                     // A file has one entry for each of its versions.

@@ -264,7 +264,7 @@ fn place(path: &Path, mode: Mode) -> Result<PathBuf, String> {
     Ok(resolved)
 }
 
-fn create_directory(path: &Path, session: &SessionDir) -> Result<()> {
+pub(super) fn create_directory(path: &Path, session: &SessionDir) -> Result<()> {
     let missing: Vec<_> = path
         .ancestors()
         .take_while(|directory| directory.symlink_metadata().is_err())

@@ -222,13 +222,40 @@ fn retry_after<B>(response: &Response<B>) -> Option<u64> {
 
 /// The error has only the position, because serde's message may quote a secret.
 pub(super) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, KubernetesError> {
-    serde_json::from_slice(json).map_err(|error| {
+    // The second attempt needs several times the memory, and few responses need it.
+    let parsed = serde_json::from_slice::<T>(json).or_else(|error| {
+        let mut value: serde_json::Value = serde_json::from_slice(json)?;
+        remove_nulls(&mut value);
+        serde_json::from_value::<T>(value).map_err(|_| error)
+    });
+    parsed.map_err(|error| {
         KubernetesError::Unavailable(anyhow!(
             "the API server sent unexpected JSON at line {}, column {}",
             error.line(),
             error.column()
         ))
     })
+}
+
+/// The server may send `null` for any empty list or map, and for an empty value of a Secret or ConfigMap.
+fn remove_nulls(value: &mut serde_json::Value) {
+    if let Some(items) = value.as_array_mut() {
+        items.iter_mut().for_each(remove_nulls);
+    }
+    let Some(fields) = value.as_object_mut() else {
+        return;
+    };
+    fields.retain(|_, field| !field.is_null());
+    for (name, field) in fields {
+        if matches!(name.as_str(), "data" | "binaryData")
+            && let Some(data) = field.as_object_mut()
+        {
+            for empty in data.values_mut().filter(|it| it.is_null()) {
+                *empty = "".into();
+            }
+        }
+        remove_nulls(field);
+    }
 }
 
 /// Encodes a segment of a path, or a value of a query.

@@ -12,6 +12,7 @@ mod variables;
 mod volumes;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use mesh_proto::name::NodeName;
@@ -41,6 +42,16 @@ pub(crate) struct PodContents {
     /// The objects that could not be read, such as `secrets/web`, each with the reason.
     pub(crate) withheld_objects: BTreeMap<String, String>,
     pub(crate) files: BTreeMap<PathBuf, PodFile>,
+    /// The mounts whose files change together.
+    pub(crate) file_sets: Vec<PathBuf>,
+    /// The mounts of `emptyDir` volumes, each with `/VOLUME/SUBPATH`.
+    pub(crate) empty_dirs: BTreeMap<PathBuf, PathBuf>,
+    pub(crate) host_aliases: BTreeMap<String, Vec<IpAddr>>,
+    /// Of `dnsConfig`.
+    pub(crate) search_domains: Vec<String>,
+    pub(crate) name_servers: Vec<IpAddr>,
+    /// Whether `dnsConfig` replaces the settings of the cluster, which it otherwise follows.
+    pub(crate) has_own_dns: bool,
     /// In the order of their paths.
     pub(crate) volumes: Vec<PodVolume>,
     /// The files and volumes that the agent cannot build, each with the reason.
@@ -105,6 +116,11 @@ async fn read_container(
     let view = PodView::new(found, client.namespace.as_str(), container);
     let sources = Sources::read(client, view).await?;
     let mut contents = build(view, &sources, links::variables(client))?;
+    contents.withheld_objects.insert(
+        "variables of the image".into(),
+        "Kubernetes does not report a Dockerfile's ENV: set them in your shell or in workload.env"
+            .into(),
+    );
     if named.is_none() && containers.len() > 1 {
         let why = format!(
             "the session has the first of {}; workload.container selects another",
@@ -140,26 +156,29 @@ fn build(
     if has_no_value && contents.files.is_empty() {
         contents.nothing_readable = sources.first_forbidden(view);
     }
-    withhold_name_settings(&mut contents, &view.template.spec);
+    files::withhold_shared_content(&mut contents, view);
+    add_name_settings(&mut contents, &view.template.spec);
     Ok(contents)
 }
 
-/// Names the settings by which a pod resolves names differently from a session. Call it last, because a withheld
-/// object counts as a possible source of variables.
-fn withhold_name_settings(contents: &mut PodContents, spec: &PodSpec) {
-    let aliases = spec.host_aliases.iter().flat_map(|alias| &alias.hostnames);
-    let names = Vec::from_iter(aliases.map(String::as_str)).join(", ");
-    if !names.is_empty() {
-        let why = format!(
-            "sessions do not apply them: {names} must be in service.aliases or your /etc/hosts"
-        );
-        contents.withheld_objects.insert("hostAliases".into(), why);
+fn add_name_settings(contents: &mut PodContents, spec: &PodSpec) {
+    for alias in &spec.host_aliases {
+        let Ok(address) = alias.ip.parse::<IpAddr>() else {
+            continue;
+        };
+        for name in &alias.hostnames {
+            let addresses = contents.host_aliases.entry(name.clone()).or_default();
+            addresses.push(address);
+        }
     }
     let dns = &spec.dns_config;
-    if !dns.nameservers.is_empty() || !dns.searches.is_empty() {
-        let why = "sessions use the agent's name servers and search domains: use full names that agent.allow covers";
-        (contents.withheld_objects).insert("dnsConfig".into(), why.into());
-    }
+    contents.search_domains.clone_from(&dns.searches);
+    contents.name_servers = Vec::from_iter(
+        dns.nameservers
+            .iter()
+            .filter_map(|it| it.parse::<IpAddr>().ok()),
+    );
+    contents.has_own_dns = spec.dns_policy == "None";
 }
 
 impl<'a> PodView<'a> {

@@ -92,8 +92,12 @@ pub(super) fn read(
         sidecar_ports: workload.sidecar_ports.clone(),
         ..Workload::default()
     };
-    document.search_domains =
-        super::resolve::search_domains(&document.resolves, discovered.namespace.as_ref());
+    super::resolve::add_settings(
+        &mut document,
+        agent,
+        discovered.namespace.as_ref(),
+        &discovered.pod,
+    );
     add_pod_files(
         &mut document,
         &discovered.pod,
@@ -168,6 +172,18 @@ fn add_pod_files(
     {
         withhold(path, why);
     }
+    for (path, source) in pod.empty_dirs.iter().filter(|(path, _)| !is_replaced(path)) {
+        if let Some(why) = offer.covers(path) {
+            withhold(path, &why);
+            continue;
+        }
+        withhold(
+            path,
+            "an emptyDir exists only in a session, of a version after 0.2.0",
+        );
+        document.empty_dirs.insert(path.clone(), source.clone());
+    }
+    document.file_sets.clone_from(&pod.file_sets);
     for (path, file) in pod.files.iter().filter(|(path, _)| !is_replaced(path)) {
         if let Some(why) = offer.covers(path) {
             withhold(path, &why);

@@ -1,12 +1,13 @@
 //! Answers the DNS queries of sessions, for the names that the agent may dial.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use axum::extract::{Path, Query, State};
 use http::StatusCode;
 use mesh_core::api::workload::names::{NameQuery, RecordKind, covers, is_localhost};
+use mesh_core::api::workload::{HOST_ALIASES, Workload};
 use mesh_core::config::AgentConfig;
 use mesh_io::dns::{self, Transport};
 use mesh_io::net::Network;
@@ -20,6 +21,7 @@ use simple_dns::{
 };
 
 use super::{Developer, RequestError};
+use crate::kubernetes::PodContents;
 
 /// The longest wait for the resolver of this host.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,23 +45,59 @@ pub(super) fn patterns(agent: &AgentConfig) -> impl Iterator<Item = String> {
         .filter(|pattern| !is_localhost(pattern))
 }
 
-/// Returns the search domains of this host that contain names of `patterns`, for a workload in `namespace`. It blocks.
-pub(super) fn search_domains(patterns: &[String], namespace: Option<&NodeName>) -> Vec<String> {
+/// Adds the settings by which a workload in `namespace` resolves names. Call it after `resolves` is set. It blocks.
+pub(super) fn add_settings(
+    document: &mut Workload,
+    agent: &AgentConfig,
+    namespace: Option<&NodeName>,
+    pod: &PodContents,
+) {
     let config = std::fs::read(dns::CONFIG_PATH).unwrap_or_default();
     let config = String::from_utf8_lossy(&config);
-    let domains = in_namespace(&dns::search_domains(&config), namespace)
-        .into_iter()
-        .filter_map(|domain| domain.parse::<HostName>().ok());
-    let is_used = |domain: &String| {
-        let below = format!(".{domain}");
-        patterns
-            .iter()
-            .any(|pattern| pattern.ends_with(&below) || covers(pattern, &below))
-    };
-    domains
-        .map(|domain| domain.to_string())
-        .filter(is_used)
-        .collect()
+    let of_host = in_namespace(&dns::search_domains(&config), namespace);
+    let inherited = of_host.iter().filter(|_| !pod.has_own_dns);
+    let mut uncovered = Vec::new();
+    for domain in inherited.chain(&pod.search_domains) {
+        match search_domain(&document.resolves, domain) {
+            Some(domain) if document.search_domains.contains(&domain) => {}
+            Some(domain) => document.search_domains.push(domain),
+            None if pod.search_domains.contains(domain) => {
+                uncovered.push(format!("the search domain {domain}"));
+            }
+            None => {}
+        }
+    }
+    // Other pods query these servers only while that of the cluster fails.
+    for server in pod.name_servers.iter().filter(|_| pod.has_own_dns) {
+        let address = SocketAddr::new(*server, dns::PORT);
+        if agent.allow.permits_address(address) {
+            document.name_servers.push(*server);
+        } else {
+            uncovered.push(format!("the name server {address}"));
+        }
+    }
+    if !uncovered.is_empty() {
+        let why = format!("agent.allow does not cover {}", uncovered.join(" or "));
+        document.withheld.insert("dnsConfig".into(), why);
+    }
+    if !pod.host_aliases.is_empty() {
+        document.host_aliases.clone_from(&pod.host_aliases);
+        let names = Vec::from_iter(pod.host_aliases.keys().map(String::as_str)).join(", ");
+        let why = format!(
+            "need a session after 0.2.0 with a network namespace; otherwise {names} must be in service.aliases or your /etc/hosts"
+        );
+        document.withheld.insert(HOST_ALIASES.into(), why);
+    }
+}
+
+/// Returns `domain` in its normal form, if it contains names of `patterns`.
+fn search_domain(patterns: &[String], domain: &str) -> Option<String> {
+    let domain = domain.parse::<HostName>().ok()?;
+    let below = format!(".{domain}");
+    patterns
+        .iter()
+        .any(|pattern| pattern.ends_with(&below) || covers(pattern, &below))
+        .then(|| domain.to_string())
 }
 
 /// Replaces the namespace of the agent's pod, whose domain precedes `svc.CLUSTER`.

@@ -6,6 +6,7 @@ pub mod paths;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
@@ -48,6 +49,9 @@ pub const POD_FILES_MAX: usize = 256;
 /// The most bytes of one source of variables, and of all variables together. Linux usually allows a process 2 MiB.
 pub const VARIABLES_BYTES_MAX: usize = 1 << 20;
 
+/// The key of [`Workload::host_aliases`] in [`Workload::withheld`].
+pub const HOST_ALIASES: &str = "hostAliases";
+
 /// The most volumes of a workload.
 pub const VOLUMES_MAX: usize = 16;
 
@@ -78,6 +82,18 @@ pub struct Workload {
     /// The files of a pod. They are not in `files`, because a session fails if it cannot create one of those.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub file_versions: BTreeMap<PathBuf, FileVersion>,
+    /// The directories whose files in `file_versions` change together.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub file_sets: Vec<PathBuf>,
+    /// The mounts of `emptyDir` volumes, each with `/VOLUME/SUBPATH`. They are also in `withheld`, for released sessions.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub empty_dirs: BTreeMap<PathBuf, PathBuf>,
+    /// The entries of a pod's hosts file. They are also in `withheld`, for sessions that do not apply them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub host_aliases: BTreeMap<String, Vec<IpAddr>>,
+    /// The servers that a pod queries in place of the agent's, if the agent may dial them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub name_servers: Vec<IpAddr>,
     #[serde(default)]
     pub volumes: Vec<WorkloadVolume>,
     /// Those of all users, without their activity.

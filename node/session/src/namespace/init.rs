@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::time::{Instant, timeout};
 
+use super::file_set::{DATA_LINK, FileSet};
 use super::mounts::{self, CoveredFile, FileMounts};
 use super::{has_default_route, sockets};
 use crate::network::NAME_SERVER;
@@ -52,6 +53,11 @@ pub(super) enum InitRequest {
         replaces: bool,
     },
     RemoveFile(PathBuf),
+    FileSet(FileSet),
+    EmptyDir {
+        path: PathBuf,
+        source: PathBuf,
+    },
     AwaitNetwork,
     /// Covers these files with copies that the user owns.
     Copies(Vec<PathBuf>),
@@ -150,6 +156,10 @@ impl Init {
                 self.files
                     .change(&path, || files::write(&path, &content, mode, replaces))
             }
+            InitRequest::FileSet(set) => {
+                self.files.change(&set.top.join(DATA_LINK), || set.write())
+            }
+            InitRequest::EmptyDir { path, source } => self.files.add_empty_dir(&path, &source),
             InitRequest::RemoveFile(path) => self.files.change(&path, || fs::remove_file(&path)),
             InitRequest::AwaitNetwork => wait_for_pasta().await,
             InitRequest::Copies(paths) => {

@@ -6,7 +6,7 @@ use std::io::{self, Read as _, Seek as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use mesh_core::api::workload::sha256;
 use mesh_io::dns;
 use nix::fcntl::{OFlag, openat};
@@ -106,6 +106,10 @@ pub(super) struct FileMounts {
     staging: PathBuf,
     /// The replaced directories, by their new device.
     replaced: BTreeMap<u64, PathBuf>,
+    /// Has the content of all `emptyDir` volumes.
+    scratch: PathBuf,
+    /// Set once `scratch` is mounted.
+    scratch_device: Option<u64>,
     is_sealed: bool,
 }
 
@@ -114,6 +118,8 @@ impl FileMounts {
         Self {
             staging: directory.join("staging"),
             replaced: BTreeMap::new(),
+            scratch: directory.join("scratch"),
+            scratch_device: None,
             is_sealed: false,
         }
     }
@@ -131,6 +137,9 @@ impl FileMounts {
         }
         // Running commands would not see a new replacement if their working directory is in it.
         let device = files::existing_ancestor(parent).metadata()?.dev();
+        if self.scratch_device == Some(device) {
+            return Ok(change()?);
+        }
         let directory = self
             .replaced
             .get(&device)
@@ -148,9 +157,26 @@ impl FileMounts {
         Ok(fs::create_dir_all(path)?)
     }
 
+    /// Creates `path`, and mounts the directory `source` of the scratch space on it.
+    pub(super) fn add_empty_dir(&mut self, path: &Path, source: &Path) -> Result<()> {
+        if self.scratch_device.is_none() {
+            mount_memory(&self.scratch)?;
+            self.scratch_device = Some(self.scratch.metadata()?.dev());
+        }
+        let source = self.scratch.join(source);
+        fs::create_dir_all(&source)?;
+        ensure!(
+            !self.is_sealed || !path.exists(),
+            "is new: restart the session"
+        );
+        self.change(path, || fs::create_dir_all(path))?;
+        Ok(attach(&source, path, MsFlags::MS_BIND)?)
+    }
+
     fn replace_ancestor(&mut self, path: &Path) -> Result<()> {
         let directory = files::existing_ancestor(path);
-        if !self.replaced.contains_key(&directory.metadata()?.dev()) {
+        let device = directory.metadata()?.dev();
+        if !self.replaced.contains_key(&device) && self.scratch_device != Some(device) {
             self.replace(directory)
                 .with_context(|| format!("cannot mount the session's {}", directory.display()))?;
             self.replaced
@@ -171,14 +197,7 @@ impl FileMounts {
 
     fn replace(&self, directory: &Path) -> io::Result<()> {
         let staging = &self.staging;
-        fs::create_dir_all(staging)?;
-        mount(
-            Some("mesh"),
-            staging,
-            Some("tmpfs"),
-            MsFlags::empty(),
-            Some("mode=755"),
-        )?;
+        mount_memory(staging)?;
         // One of the entries may contain the staging directory.
         set_flags(staging, MsFlags::MS_UNBINDABLE)?;
         for entry in fs::read_dir(directory)? {
@@ -199,6 +218,17 @@ impl FileMounts {
         umount2(".", MntFlags::MNT_DETACH)?;
         std::env::set_current_dir("/")
     }
+}
+
+fn mount_memory(path: &Path) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    Ok(mount(
+        Some("mesh"),
+        path,
+        Some("tmpfs"),
+        MsFlags::empty(),
+        Some("mode=755"),
+    )?)
 }
 
 fn mirror(entry: &fs::DirEntry, target: &Path) -> io::Result<()> {

@@ -1,6 +1,8 @@
 //! The DNS server of a session. It answers for services itself, queries the agent for remote names, and passes all
 //! other messages unchanged to the host's name servers.
 
+mod pod_servers;
+
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -223,10 +225,13 @@ impl NameServer {
         let cached = self.cached(&query);
         let answering = cached.get_or_try_init(|| async {
             let _permit = self.agent_queries.acquire().await?;
-            anyhow::Ok((
-                self.api.resolve(&self.workload, &query).await?,
-                Instant::now(),
-            ))
+            let servers = self.names.lock().servers.clone();
+            let message = if servers.is_empty() {
+                self.api.resolve(&self.workload, &query).await?
+            } else {
+                Box::pin(pod_servers::resolve(&self.api, servers, &query)).await?
+            };
+            anyhow::Ok((message, Instant::now()))
         });
         let (message, _) = timeout(PATIENCE, answering).await.context("no answer")??;
         let answer = Packet::parse(message)?;

@@ -1,5 +1,7 @@
 //! The names of a session, and the way back from an address to the targets that it may mean.
 
+mod aliases;
+
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -49,6 +51,10 @@ pub(super) struct Names {
     /// A stand-in is never given to another name, because programs cache it.
     stand_ins: HashMap<HostName, Ipv4Addr>,
     stand_in_names: HashMap<IpAddr, HostName>,
+    /// The real addresses of a pod's host aliases.
+    aliases: HashMap<HostName, Vec<IpAddr>>,
+    /// The pod's own name servers.
+    pub(super) servers: Vec<IpAddr>,
 }
 
 impl Names {
@@ -171,13 +177,17 @@ impl Names {
         if !remote.is_empty() {
             return Some(remote);
         }
+        Some(vec![self.stand_in(name)?])
+    }
+
+    fn stand_in(&mut self, name: &HostName) -> Option<Ipv4Addr> {
         let address = match self.stand_ins.get(name) {
             Some(address) => *address,
             None => STAND_INS.hosts().nth(self.stand_ins.len())?,
         };
         self.stand_ins.insert(name.clone(), address);
         self.stand_in_names.insert(address.into(), name.clone());
-        Some(vec![address])
+        Some(address)
     }
 
     /// Records an address of a name of `--local`.
@@ -201,7 +211,8 @@ impl Names {
         let named = |name: &HostName| Target::host(name.clone(), port).ok();
         let is_localhost = ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
         let targets = if let Some(name) = self.stand_in_names.get(&ip) {
-            vec![named(name)?]
+            self.alias_targets(name, port)
+                .or_else(|| Some(vec![named(name)?]))?
         } else if is_localhost {
             self.rules
                 .sidecar_ports

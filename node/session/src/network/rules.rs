@@ -153,9 +153,12 @@ pub(super) struct Rules {
     /// Without a default route, the kernel refuses an address before it is redirected.
     pub(super) lacks_ipv4: bool,
     pub(super) search_domains: Vec<String>,
+    /// The networks of `--local`.
+    pub(super) local_networks: Vec<IpNet>,
     /// The developer's patterns, in the same form.
     names: Vec<(String, bool)>,
     resolved_by_agent: Vec<String>,
+    aliases: Vec<String>,
     options: Vec<String>,
 }
 
@@ -181,6 +184,8 @@ impl Rules {
                 RouteSelector::Localhost(port) => local_ports.push(*port),
             }
         }
+        let local = rules.networks.iter().filter(|(_, is_remote)| !*is_remote);
+        rules.local_networks = local.map(|(network, _)| *network).collect();
         // The most specific option decides, and of equal ones `--local`.
         rules
             .networks
@@ -212,6 +217,8 @@ impl Rules {
             .retain(|port| *port > 0 && !local_ports.contains(port));
         rules.sidecar_ports.sort_unstable();
         rules.sidecar_ports.dedup();
+        let aliases = workload.host_aliases.keys().take(DECLARED_MAX);
+        rules.aliases = aliases.filter_map(|name| name_pattern(name)).collect();
         let declared = workload.resolves.iter().take(DECLARED_MAX);
         rules.resolved_by_agent = declared
             .filter_map(|pattern| name_pattern(pattern))
@@ -277,6 +284,7 @@ impl Rules {
         RoutingInfo {
             remote: side(true)
                 .chain(ports)
+                .chain(self.aliases.clone())
                 .chain(self.resolved_by_agent.clone())
                 .collect(),
             local: side(false).collect(),

@@ -132,7 +132,8 @@ fn files_of_a_pod_appear_and_follow_changes() -> Result {
         laptop.exits(DEV, &format!("{BOB} {script}"), 0, message)?;
     }
     let _session = laptop.start(DEV, "mesh session start a1/db", "isolation: ")?;
-    let script = "stat -c %a /etc/app/LEVEL /keys/app/KEY; base64 /etc/app/BIN; cat /keys/app/KEY";
+    let script =
+        "stat -L -c %a /etc/app/LEVEL /keys/app/KEY; base64 /etc/app/BIN; cat /keys/app/KEY";
     assert_eq!(
         laptop.sh(DEV, &in_db(script))?,
         "644\n440\n/wA=\nopensesame"
@@ -141,6 +142,10 @@ fn files_of_a_pod_appear_and_follow_changes() -> Result {
     office.remote.sh(ROOT, script)?;
     let script = "eventually grep debug /etc/app/LEVEL; eventually test -e /etc/app/NEW; eventually ! touch /etc/app/LEVEL; ls /etc/app";
     assert_eq!(laptop.sh(DEV, &in_db(script))?, "BIN\nLEVEL\nNEW");
+    assert_eq!(
+        laptop.sh(DEV, &in_db("readlink /etc/app/NEW"))?,
+        "..data/NEW"
+    );
     assert!(!office.agent.log().contains("opensesame"));
     Ok(())
 }
@@ -159,11 +164,54 @@ fn containers_keep_secrets_private_and_remove_updated_files() -> Result {
         .remote
         .sh(ROOT, "sed -i s/info/debug/ /shared/objects.json")?;
     laptop.sh(DOCKER, "eventually grep debug /etc/app/LEVEL")?;
+    let script = "mkdir /scratch/all/sub; touch /scratch/all/sub/file; stat -c %a /scratch/all";
+    assert_eq!(laptop.sh(DOCKER, script)?, "700");
     session.signal("TERM")?;
     session.wait()?;
     laptop
-        .sh(ROOT, "test ! -e /etc/app; test ! -e /keys")
+        .sh(
+            ROOT,
+            "test ! -e /etc/app; test ! -e /keys; test ! -e /scratch",
+        )
         .map(drop)
+}
+
+#[test]
+fn an_empty_dir_is_private_and_hides_nothing() -> Result {
+    let (office, _server) = start()?;
+    let script = in_db(
+        "test ! -e /scratch/logs/a; touch /scratch/logs/a; test -e /scratch/all/logs/a; grep -q info /scratch/all/level; test -e /shared/objects.json",
+    );
+    for message in [
+        "/shared (exists on this machine",
+        "variables of the image (",
+    ] {
+        office.laptop.exits(DEV, &script, 0, message)?;
+    }
+    office.laptop.sh(DEV, "test ! -e /scratch").map(drop)
+}
+
+#[test]
+fn names_of_a_pod_apply_within_the_allow_list() -> Result {
+    let (mut office, _server) = start()?;
+    office
+        .remote
+        .sh(ROOT, "ip address add 10.77.0.1/32 dev lo")?;
+    let dnsmasq = "dnsmasq -d -C/dev/null -R -h -z -a127.0.0.1 -a10.77.0.1 --host-record=pg.corp.test,10.77.0.7";
+    let _dns = office.remote.start(ROOT, dnsmasq, "started")?;
+    office.reconfigure("allow = [", "allow = ['*.corp.test:*', ")?;
+    let laptop = &office.laptop;
+    let in_legacy = |script: &str| in_session(script).replace("a1/web", "a1/legacy");
+    let script =
+        in_legacy("getent ahostsv4 pg | grep 10.77.0.7; getent hosts ledger.test | grep 10.77.0.1");
+    laptop.exits(DEV, &script, 0, "dnsConfig (agent.allow does not cover the search domain other.test or the name server 10.77.0.1:53)")?;
+    let script = in_legacy(
+        "dig +tcp +short +tries=1 @ledger.test pg.corp.test | grep -x 10.77.0.7 || echo refused",
+    );
+    assert_eq!(laptop.sh(DEV, &script)?, "refused");
+    office.reconfigure("allow = [", "allow = ['10.77.0.1:53', ")?;
+    assert_eq!(office.laptop.sh(DEV, &script)?, "10.77.0.7");
+    Ok(())
 }
 
 fn in_db(script: &str) -> String {

@@ -30,6 +30,7 @@ statefulsets/db: &db
           - { name: identity, secret: { secretName: identity, defaultMode: 420 } }
           - { name: enrolment, secret: { secretName: enrolment, defaultMode: 420 } }
           - { name: authority, secret: { secretName: authority, defaultMode: 420 } }
+          - { name: scratch, emptyDir: {} }
         containers:
           - name: main
             envFrom: [{ configMapRef: { name: app } }]
@@ -48,6 +49,18 @@ statefulsets/db: &db
               - { name: keys, mountPath: /run/project/KEY, subPath: KEY }
               - { name: config, mountPath: /usr/src/app/level, subPath: LEVEL }
               - { name: data, mountPath: /srv/data }
+              - { name: scratch, mountPath: /scratch/all }
+              - { name: scratch, mountPath: /scratch/logs, subPath: logs }
+              - { name: config, mountPath: /scratch/all/level, subPath: LEVEL }
+              - { name: scratch, mountPath: /shared }
+pods/legacy:
+  metadata: { name: legacy }
+  spec:
+    containers: [{ name: main }]
+    volumes: [{ name: none, projected: { sources: null } }]
+    hostAliases: [{ ip: 10.77.0.1, hostnames: [ledger.test] }]
+    dnsPolicy: "None"
+    dnsConfig: { nameservers: [10.77.0.1, 127.0.0.1], searches: [corp.test, other.test] }
 daemonsets/logs: *db
 jobs/migrate: *db
 cronjobs/nightly:

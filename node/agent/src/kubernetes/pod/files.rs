@@ -19,6 +19,8 @@ const FILES_BYTES_MAX: usize = 8 << 20;
 /// The mode of a file for which the volume sets none.
 const DEFAULT_MODE: u32 = 0o644;
 
+const EMPTY_DIR: &str = "emptyDir";
+
 /// A file of a container. It has no `Debug`, because it may be a secret.
 pub(crate) struct PodFile {
     pub(crate) content: Bytes,
@@ -49,7 +51,14 @@ pub(super) fn add(contents: &mut PodContents, view: PodView<'_>, sources: &Sourc
         }
         let found = volume(view, mount).and_then(|volume| Ok((volume, sub_path(contents, mount)?)));
         match found {
+            Ok((volume, sub_path)) if volume.other.contains_key(EMPTY_DIR) => {
+                let source = normal(&absolute(&volume.name).join(sub_path));
+                contents.empty_dirs.insert(top, source);
+            }
             Ok((volume, sub_path)) => {
+                if sub_path.as_os_str().is_empty() {
+                    contents.file_sets.push(top.clone());
+                }
                 VolumeContent::new(view, volume, sources).mount(contents, &sub_path, top);
             }
             Err(why) => drop(contents.withheld_paths.insert(top, why)),
@@ -71,6 +80,29 @@ pub(super) fn add(contents: &mut PodContents, view: PodView<'_>, sources: &Sourc
     for device in &view.container.volume_devices {
         let why = "is a block device, which sessions do not get".into();
         (contents.withheld_paths).insert(absolute(&device.device_path), why);
+    }
+}
+
+/// Names each `emptyDir` that another container may fill. Call it last, because a withheld object counts as a possible
+/// source of variables.
+pub(super) fn withhold_shared_content(contents: &mut PodContents, view: PodView<'_>) {
+    let spec = &view.template.spec;
+    for mount in &view.container.volume_mounts {
+        let path = absolute(&mount.mount_path);
+        let writes = |other: &VolumeMount| other.name == mount.name && !other.read_only;
+        let mut all = spec.init_containers.iter().chain(&spec.containers);
+        if contents.empty_dirs.contains_key(&path)
+            && let Some(writer) =
+                all.find(|it| it.name != view.container.name && it.volume_mounts.iter().any(writes))
+        {
+            contents.withheld_objects.insert(
+                format!("content of {}", path.display()),
+                format!(
+                    "a session lacks the files that the container {} writes there",
+                    writer.name
+                ),
+            );
+        }
     }
 }
 
@@ -100,6 +132,7 @@ fn volume<'a>(view: PodView<'a>, mount: &VolumeMount) -> Result<&'a Volume, Stri
     let volume = volume.ok_or("the template does not define its volume")?;
     match volume.other.keys().next() {
         None => Ok(volume),
+        Some(kind) if kind == EMPTY_DIR => Ok(volume),
         Some(kind) => Err(format!(
             "sessions get no volume of the type {kind}: use a persistent volume, or mount it at the agent and add it to workload.volumes"
         )),

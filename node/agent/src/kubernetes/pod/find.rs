@@ -7,7 +7,7 @@ use mesh_core::config::WorkloadKind;
 use mesh_proto::name::{NodeName, ServiceName};
 use serde_json::json;
 
-use super::objects::{Controller, ControllerSpec, Metadata, Pod, PodList, Volume};
+use super::objects::{Controller, ControllerSpec, LabelSelector, Metadata, Pod, PodList, Volume};
 use crate::kubernetes::client::{Client, KubernetesError, encode};
 use crate::kubernetes::fields::Owner;
 
@@ -48,6 +48,7 @@ pub(super) enum NoPod {
 struct Object {
     kind: WorkloadKind,
     metadata: Metadata,
+    selector: Option<LabelSelector>,
     template: Pod,
 }
 
@@ -143,6 +144,7 @@ async fn get(
             return Ok(Object {
                 kind,
                 metadata: pod.metadata.clone(),
+                selector: None,
                 template: pod,
             });
         }
@@ -153,6 +155,7 @@ async fn get(
     Ok(Object {
         kind,
         metadata,
+        selector: spec.selector,
         template: job.map_or(spec.template, |job| job.spec.template),
     })
 }
@@ -232,10 +235,11 @@ async fn running_pods(
     object: &Object,
     name: &str,
 ) -> Result<Result<Vec<Pod>, String>, KubernetesError> {
-    let labels = object.template.metadata.labels.iter();
-    let mut selector: Vec<_> = labels
-        .map(|(label, value)| format!("{label}={value}"))
-        .collect();
+    // During a rollout, older pods may lack labels of the template.
+    let mut selector = match &object.selector {
+        Some(selector) => selector_terms(selector),
+        None => label_terms(&object.template.metadata.labels),
+    };
     // Its template may have no labels.
     selector.extend((object.kind == WorkloadKind::CronJob).then(|| "job-name".to_owned()));
     let query = format!(
@@ -256,6 +260,28 @@ async fn running_pods(
         pods.sort_by_key(|pod| pod.metadata.creation_timestamp.clone());
     }
     Ok(Ok(pods))
+}
+
+/// Returns the parts of a `labelSelector`.
+pub(super) fn selector_terms(selector: &LabelSelector) -> Vec<String> {
+    let mut terms = label_terms(&selector.match_labels);
+    for requirement in &selector.match_expressions {
+        let (key, values) = (&requirement.key, requirement.values.join(","));
+        terms.push(match requirement.operator.as_str() {
+            "In" => format!("{key} in ({values})"),
+            "NotIn" => format!("{key} notin ({values})"),
+            "Exists" => key.clone(),
+            "DoesNotExist" => format!("!{key}"),
+            // The owner of each pod is checked too.
+            _ => continue,
+        });
+    }
+    terms
+}
+
+fn label_terms(labels: &BTreeMap<String, String>) -> Vec<String> {
+    let terms = labels.iter().map(|(key, value)| format!("{key}={value}"));
+    terms.collect()
 }
 
 fn is_ready(pod: &Pod) -> bool {

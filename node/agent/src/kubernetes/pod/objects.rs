@@ -30,11 +30,28 @@ pub(super) struct Controller {
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct ControllerSpec {
     pub(super) template: Pod,
+    /// A CronJob has none.
+    pub(super) selector: Option<LabelSelector>,
     /// Of a CronJob.
     pub(super) job_template: Option<Box<Controller>>,
     /// Of a StatefulSet.
     pub(super) volume_claim_templates: Vec<ClaimTemplate>,
     pub(super) ordinals: Ordinals,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct LabelSelector {
+    pub(super) match_labels: BTreeMap<String, String>,
+    pub(super) match_expressions: Vec<LabelRequirement>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct LabelRequirement {
+    pub(super) key: String,
+    pub(super) operator: String,
+    pub(super) values: Vec<String>,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -75,6 +92,7 @@ pub(super) struct PodSpec {
     pub(super) node_name: String,
     pub(super) enable_service_links: Option<bool>,
     pub(super) host_aliases: Vec<HostAlias>,
+    pub(super) dns_policy: String,
     pub(super) dns_config: DnsConfig,
     pub(super) host_network: bool,
     #[serde(rename = "hostPID")]
@@ -85,6 +103,7 @@ pub(super) struct PodSpec {
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct HostAlias {
+    pub(super) ip: String,
     pub(super) hostnames: Vec<String>,
 }
 

@@ -101,40 +101,49 @@ fn a_forbidden_volume_alone_fails_no_session() {
 }
 
 #[test]
-fn host_aliases_and_dns_settings_are_named() {
-    let aliases = json!([{"ip": "10.0.0.9", "hostnames": ["a.test", "b"]}, {"ip": "::1", "hostnames": ["c"]}]);
-    for (field, value, expected) in [
-        ("hostAliases", aliases, Some("a.test, b, c must be")),
-        ("hostAliases", json!([]), None),
-        (
-            "dnsConfig",
-            json!({"searches": ["corp.test"]}),
-            Some("search domains"),
-        ),
-        (
-            "dnsConfig",
-            json!({"nameservers": ["10.0.0.53"]}),
-            Some("name servers"),
-        ),
-        (
-            "dnsConfig",
-            json!({"options": [{"name": "ndots", "value": "2"}]}),
-            None,
-        ),
-    ] {
-        let mut spec =
-            json!({"containers": [{"env": [{"name": "A", "value": "$(MY_DB_SERVICE_PORT)"}]}]});
-        spec[field] = value;
-        let found = contents(&spec, true);
-        let why = found.withheld_objects.get(field);
-        assert_eq!(why.is_some(), expected.is_some(), "{spec}");
-        assert!(
-            why.zip(expected)
-                .is_none_or(|(why, part)| why.contains(part)),
-            "{why:?}"
-        );
-        assert_eq!(variable(&found, "A"), "80", "{spec}");
-    }
+fn empty_dirs_keep_their_source_and_name_other_writers() {
+    let spec = json!({
+        "volumes": [{"name": "own", "emptyDir": {}}, {"name": "filled", "emptyDir": {}}],
+        "initContainers": [{"name": "fetch", "volumeMounts": [{"name": "filled", "mountPath": "/out"}]}],
+        "containers": [{"volumeMounts": [
+            {"name": "own", "mountPath": "/a/"},
+            {"name": "own", "mountPath": "/b", "subPath": "logs"},
+            {"name": "filled", "mountPath": "/c"},
+        ]}],
+    });
+    let found = contents(&spec, true);
+    assert_eq!(
+        json!(found.empty_dirs),
+        json!({"/a": "/own", "/b": "/own/logs", "/c": "/filled"})
+    );
+    assert_eq!(found.withheld_objects.len(), 1);
+    assert!(found.withheld_objects["content of /c"].contains("fetch"));
+}
+
+#[test]
+fn selectors_have_labels_and_expressions() {
+    let selector = json!({"matchLabels": {"app": "web"}, "matchExpressions": [
+        {"key": "a", "operator": "In", "values": ["1", "2"]},
+        {"key": "b", "operator": "NotIn", "values": ["3"]},
+        {"key": "c", "operator": "Exists"},
+        {"key": "d", "operator": "DoesNotExist"},
+    ]});
+    let terms = find::selector_terms(&serde_json::from_value(selector).unwrap());
+    assert_eq!(terms.join(","), "app=web,a in (1,2),b notin (3),c,!d");
+}
+
+#[test]
+fn null_is_an_empty_list_map_or_value() {
+    use crate::kubernetes::client::parse;
+
+    let json = br#"{"metadata": {"labels": null, "ownerReferences": null},
+        "spec": {"containers": [{"env": null}], "volumes": [{"projected": {"sources": null}}]}}"#;
+    let pod: Pod = parse(json).unwrap();
+    assert!(pod.spec.volumes[0].projected.is_some());
+    let secret: objects::DataObject =
+        parse(br#"{"data": {"EMPTY": null}, "binaryData": null}"#).unwrap();
+    assert!(secret.data.contains_key("EMPTY"));
+    assert!(parse::<Pod>(br#"{"spec": {"containers": 1}}"#).is_err());
 }
 
 #[test]
@@ -214,9 +223,9 @@ fn volumes_become_files_or_are_named() {
             "/m/KEY 440 secret key, /m/token: a service account's token is never delivered",
         ),
         (
-            json!({"emptyDir": {}}),
+            json!({"hostPath": {}}),
             json!({}),
-            "/m: sessions get no volume of the type emptyDir: use a persistent volume, or mount it at the agent and add it to workload.volumes",
+            "/m: sessions get no volume of the type hostPath: use a persistent volume, or mount it at the agent and add it to workload.volumes",
         ),
     ] {
         (volume["name"], mount["name"], mount["mountPath"]) =

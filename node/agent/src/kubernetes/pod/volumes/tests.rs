@@ -20,7 +20,7 @@ fn only_data_volumes_are_offered_and_mounted() {
     );
     let withheld = Vec::from_iter(found.withheld_paths.keys().map(|it| it.to_str().unwrap()));
     let token = "/var/run/secrets/kubernetes.io/serviceaccount";
-    assert_eq!(withheld, ["/host", "/store", "/tmp", token]);
+    assert_eq!(withheld, ["/host", "/store", token]);
     let mounts = |may_write| fields(&found, may_write)["volumeMounts"].clone();
     let mut expected = json!([
         {"name": "data", "mountPath": "/volumes/data"},
