@@ -147,6 +147,12 @@ impl Namespaces {
         .await
     }
 
+    /// Fails if the kernel lacks the rules that hold SYNs.
+    pub(super) async fn prepare_syn_rules(&mut self, has_ipv6: bool) -> Result<()> {
+        self.request(&InitRequest::PrepareSynRules { has_ipv6 })
+            .await
+    }
+
     /// Completes when one of the processes has exited.
     pub(super) async fn failure(&mut self) -> anyhow::Error {
         tokio::select! {

@@ -6,6 +6,7 @@
 //! | `rules.rs` | which addresses, names and ports are remote |
 //! | `host_routes.rs` | the networks to which the host has a route of its own |
 //! | `remote.rs` | accepts redirected connections, and dials their original destination |
+//! | `syns.rs`, `syns/` | makes `connect` wait for the dial |
 //! | `names.rs`, `name_server.rs` | the names of the session and their addresses; its DNS server |
 //! | `mirror.rs`, `mirror/` | makes the ports of each localhost reachable at the other |
 //! | `sides.rs` | sockets on the host and in the namespace |
@@ -18,6 +19,7 @@ mod names;
 mod remote;
 mod rules;
 mod sides;
+mod syns;
 pub(super) mod variables;
 
 use std::convert::Infallible;
@@ -42,8 +44,10 @@ pub use self::rules::RouteOptions;
 use self::rules::Rules;
 pub(crate) use self::rules::{RouteSelector, RoutingInfo};
 pub(super) use self::sides::{Side, Sides};
+use self::syns::HeldSyns;
 use super::api::WorkloadApi;
 use super::inspect::OutgoingContext;
+use super::namespace::Namespaces;
 use super::redirects::Redirects;
 use super::services::LocalService;
 
@@ -74,6 +78,8 @@ pub(super) struct SessionNetwork {
     sides: Sides,
     port: u16,
     ipv6_port: Option<u16>,
+    /// Set if SYNs cannot be held.
+    pub(super) syn_warning: Option<String>,
     refreshes: mpsc::Sender<oneshot::Sender<()>>,
     routes_changed: Arc<Notify>,
     listeners: Tasks,
@@ -82,9 +88,9 @@ pub(super) struct SessionNetwork {
 }
 
 impl SessionNetwork {
-    /// `init_pid` is a process in the namespace.
-    pub(super) async fn start(plan: NetworkPlan, init_pid: u32) -> Result<Self> {
+    pub(super) async fn start(plan: NetworkPlan, namespaces: &mut Namespaces) -> Result<Self> {
         const FAILED: &str = "cannot listen in the network namespace";
+        let init_pid = namespaces.init_pid().context("namespace-init has exited")?;
         let NetworkPlan {
             api,
             workload,
@@ -96,7 +102,18 @@ impl SessionNetwork {
         let connections = TrackedExecutor::new(cut.clone());
         let mut listeners = Tasks::new("network of a session");
         let warnings = outgoing.warnings.clone();
-        let remote = RemoteConnections::new(outgoing, names.clone(), connections.clone());
+        let ipv6_listener = sides
+            .listen(Side::Namespace, (Ipv6Addr::LOCALHOST, 0).into())
+            .await;
+        let syns = hold_syns(&sides, namespaces, ipv6_listener.is_ok()).await;
+        let syn_warning = syns.as_ref().err().map(|error| {
+            format!(
+                "connect succeeds even if a remote port is closed; load the kernel modules nft_log and nfnetlink_log, and restart the session ({error:#})"
+            )
+        });
+        let remote =
+            RemoteConnections::new(outgoing, names.clone(), connections.clone(), syns.ok());
+        listeners.spawn(remote.clone().serve_syns());
         let listener = sides
             .listen(Side::Namespace, (Ipv4Addr::LOCALHOST, 0).into())
             .await
@@ -104,10 +121,7 @@ impl SessionNetwork {
         let port = listener.local_addr()?.port();
         listeners.spawn(remote.clone().serve(listener));
         let mut ipv6_port = None;
-        if let Ok(listener) = sides
-            .listen(Side::Namespace, (Ipv6Addr::LOCALHOST, 0).into())
-            .await
-        {
+        if let Ok(listener) = ipv6_listener {
             ipv6_port = Some(listener.local_addr()?.port());
             listeners.spawn(remote.serve(listener));
         }
@@ -130,6 +144,7 @@ impl SessionNetwork {
             sides,
             port,
             ipv6_port,
+            syn_warning,
             refreshes,
             routes_changed,
             listeners,
@@ -176,6 +191,7 @@ impl SessionNetwork {
             sidecar_ports: rules.sidecar_ports.clone(),
             port: self.port,
             ipv6_port: self.ipv6_port,
+            holds_syns: self.syn_warning.is_none(),
         };
         let info = rules.describe();
         self.sides.add_sidecars(&rules.sidecar_ports);
@@ -228,6 +244,12 @@ impl SessionNetwork {
         self.listeners.shutdown(Duration::ZERO).await;
         let _ = tokio::time::timeout(grace, self.connections.join()).await;
     }
+}
+
+async fn hold_syns(sides: &Sides, namespaces: &mut Namespaces, has_ipv6: bool) -> Result<HeldSyns> {
+    let syns = HeldSyns::open(&sides.directory, has_ipv6).await?;
+    namespaces.prepare_syn_rules(has_ipv6).await?;
+    Ok(syns)
 }
 
 async fn poll(

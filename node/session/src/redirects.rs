@@ -23,6 +23,15 @@ const SYSTEM_DIRECTORIES: [&str; 5] = [
     "/run/current-system/sw/bin",
 ];
 
+/// The nfnetlink_log group that receives held SYNs.
+pub(super) const LOG_GROUP: u16 = 1;
+
+/// The marks of a held SYN that the session sends again.
+pub(super) const ACCEPT_MARK: u32 = 0x6d65_0001;
+pub(super) const REFUSE_MARK: u32 = 0x6d65_0002;
+
+const SERVICE_ADDRESSES: &str = "127.1.31.0-127.1.255.255";
+
 /// All redirects of a network namespace.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Redirects {
@@ -37,6 +46,8 @@ pub(super) struct Redirects {
     /// The ports of the listeners on 127.0.0.1 and, with IPv6, on ::1.
     pub(super) port: u16,
     pub(super) ipv6_port: Option<u16>,
+    /// Requires [`prepare_syn_rules`].
+    pub(super) holds_syns: bool,
 }
 
 impl Redirects {
@@ -44,7 +55,7 @@ impl Redirects {
         for service in self.services.iter_mut().filter(|service| !service.is_udp) {
             service.local.set_port(self.port);
         }
-        set("mesh", &self.services, "127.1.31.0-127.1.255.255", None).await?;
+        set("mesh", &self.services, SERVICE_ADDRESSES, None).await?;
         let mut first = format!(
             "add rule ip remote output ip daddr {STAND_INS} meta l4proto tcp redirect to :{}\n",
             self.port
@@ -64,11 +75,37 @@ impl Redirects {
     }
 
     fn rules(&self, family: &str, localhost: &str, port: u16, first: &str) -> String {
-        let redirect = format!("redirect to :{port}");
+        let mut rules = format!(
+            "add table {family} remote
+             add chain {family} remote output {{ type nat hook output priority -100; }}
+             flush table {family} remote
+             {first}{}",
+            self.remote_rules(family, "remote", localhost, &format!("redirect to :{port}"))
+        );
+        if self.holds_syns {
+            // Before connection tracking, which must see only the released SYN.
+            rules += &format!(
+                "add chain {family} syns output {{ type filter hook output priority -250; }}
+                 flush chain {family} syns output
+                 add rule {family} syns output tcp flags & (syn | ack) != syn accept\n"
+            );
+            if family == "ip" {
+                rules += &format!(
+                    "add rule ip syns output ip daddr {SERVICE_ADDRESSES} meta l4proto tcp goto hold
+                     add rule ip syns output ip daddr {STAND_INS} meta l4proto tcp goto hold\n"
+                );
+            }
+            rules += &self.remote_rules(family, "syns", localhost, "goto hold");
+        }
+        rules
+    }
+
+    /// Returns the rules that apply `action` to TCP packets for sidecars and remote networks.
+    fn remote_rules(&self, family: &str, table: &str, localhost: &str, action: &str) -> String {
         let sidecars = self
             .sidecar_ports
             .iter()
-            .map(|sidecar| format!("{family} daddr {localhost} tcp dport {sidecar} {redirect}"));
+            .map(|sidecar| format!("{family} daddr {localhost} tcp dport {sidecar} {action}"));
         let networks = self
             .networks
             .iter()
@@ -76,22 +113,30 @@ impl Redirects {
         let networks = networks.map(|(network, length, is_remote)| {
             format!(
                 "{family} daddr {network}/{length} meta l4proto tcp {}",
-                if *is_remote { &redirect } else { "accept" }
+                if *is_remote { action } else { "accept" }
             )
         });
         // The addresses of the namespace itself stay local in any case.
         let rules = sidecars.chain(["oif lo accept".to_owned()]).chain(networks);
         let rules: Vec<_> = rules
-            .map(|rule| format!("add rule {family} remote output {rule}\n"))
+            .map(|rule| format!("add rule {family} {table} output {rule}\n"))
             .collect();
-        format!(
-            "add table {family} remote
-             add chain {family} remote output {{ type nat hook output priority -100; }}
-             flush table {family} remote
-             {first}{}",
-            rules.concat()
-        )
+        rules.concat()
     }
+}
+
+/// Creates the chains that hold SYNs. They are separate from the redirects, which also work on a kernel without `log`.
+pub(super) async fn prepare_syn_rules(has_ipv6: bool) -> Result<()> {
+    let mut rules = String::new();
+    for family in ["ip"].into_iter().chain(has_ipv6.then_some("ip6")) {
+        rules += &format!(
+            "add table {family} syns
+             add chain {family} syns hold
+             add rule {family} syns hold meta mark {REFUSE_MARK} reject with tcp reset
+             add rule {family} syns hold meta mark != {ACCEPT_MARK} log group {LOG_GROUP} queue-threshold 1 drop\n"
+        );
+    }
+    nft(&rules).await
 }
 
 /// Creates or replaces a table. Other connections to `closed`, a list of addresses and ranges, are refused: they would

@@ -252,7 +252,7 @@ impl LocalServices {
         };
         let outgoing = Outgoing::new(self.context.clone(), service.into());
         let relay: ConnectionRelay =
-            Arc::new(move |client| Box::pin(outgoing.clone().relay(client)));
+            Arc::new(move |client| Box::pin(outgoing.clone().relay(client, None)));
         let bound = vec![((Box::new(listener) as _, Local::Tcp(local)), spec)];
         let forwarder = Forwarder::with_listeners(
             self.context.dialer.clone(),

@@ -222,12 +222,12 @@ impl Session {
                 let namespaces = Namespaces::create(&self.directory).await?;
                 self.state.init_pid = namespaces.init_pid();
                 self.isolation = Isolation::Namespace(Box::new(namespaces));
-                let (plan, init_pid) = self
+                let (plan, namespaces) = self
                     .network_plan
                     .take()
-                    .zip(self.state.init_pid)
-                    .context("namespace-init has exited")?;
-                self.network = Some(SessionNetwork::start(plan, init_pid).await?);
+                    .zip(self.isolation.namespaces())
+                    .context("the session has already started")?;
+                self.network = Some(SessionNetwork::start(plan, namespaces).await?);
             }
             Mode::Host => self.directory.record(&Change::HostNames)?,
             Mode::Container => self.directory.record(&Change::HostsBlock)?,
@@ -454,6 +454,7 @@ impl Session {
                     .set_network(redirects, entries, workload.search_domains.clone())
                     .await?;
                 network.applied(info.routing.insert(routing));
+                info.warnings.extend(network.syn_warning.clone());
                 Ok(())
             }
             // Both lock first, so that two sessions do not choose the same addresses.

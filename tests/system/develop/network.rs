@@ -73,7 +73,7 @@ fn private_addresses_and_allowed_names_lead_to_the_agent() -> Result {
         ("", "public.corp.test.:7000", "198.51.100.2 from itself"),
         ("", "www.example.test:7000", "198.51.100.1 from 10.99.0.2"),
         ("", "10.77.0.1:7666", "ConnectionResetError"),
-        ("", "10.77.1.3:7000", "ConnectionResetError"),
+        ("", "10.77.1.3:7000", "ConnectionRefusedError"),
         (
             "--remote 198.51.100.0/24",
             "198.51.100.1:7000",
@@ -98,6 +98,62 @@ fn private_addresses_and_allowed_names_lead_to_the_agent() -> Result {
         let command = format!("mesh session exec a1/web {option} -- {GET} {address}");
         assert_eq!(office.laptop.sh(DEV, &command)?, expected, "{command}");
     }
+    Ok(())
+}
+
+#[test]
+fn connect_returns_the_result_of_the_dial() -> Result {
+    let (office, [mut peers, _remote_dns, _dns]) = office()?;
+    let _session = office.session(DEV)?;
+    let check = "for target in db/7000 10.77.0.1/7000 pg.corp.test/7000 public.corp.test/7000 127.0.0.1/7001 ::1/7001; do
+        bash -c \": >/dev/tcp/$target && echo open\" 2>&1 | grep -om1 -e open -e refused; done";
+    assert_eq!(office.exec(check)?, ["open"; 6].join("\n"));
+    peers.signal("KILL")?;
+    peers.wait()?;
+    assert_eq!(office.exec(check)?, ["refused"; 6].join("\n"));
+    Ok(())
+}
+
+#[test]
+fn connect_waits_for_the_dial_and_an_abandoned_one_is_closed() -> Result {
+    let (office, _servers) = office()?;
+    let _session = office.session(DEV)?;
+    let mut server = office.remote.start(
+        ROOT,
+        r#"python3 -uc 'import select, signal, socket
+server = socket.create_server(("127.0.0.1", 7005))
+print("listening")
+select.select([server.accept()[0]], [], [])
+print("client left")
+signal.pause()'"#,
+        "listening",
+    )?;
+    office.remote.sh(
+        ROOT,
+        "nft 'add table ip slow; add chain ip slow out { type nat hook output priority -100; }; add rule ip slow out tcp dport 7000 redirect to :7005
+        add chain ip slow late { type filter hook input priority 0; }; add rule ip slow late tcp dport 7005 drop'",
+    )?;
+    let impatient = "timeout 1.5 bash -c ': >/dev/tcp/10.77.0.1/7000' || echo $?";
+    assert_eq!(office.exec(impatient)?, "124");
+    office.remote.sh(ROOT, "nft flush chain ip slow late")?;
+    server.wait_for_log("client left")?;
+    Ok(())
+}
+
+#[test]
+fn session_warns_and_works_if_the_kernel_cannot_hold_syns() -> Result {
+    let (office, _servers) = office()?;
+    office.laptop.sh(
+        ROOT,
+        r#"cd /usr/sbin; mv nft nft.real
+        printf '#!/bin/sh\n/bin/sed "s/log group/unknown/" | /usr/sbin/nft.real "$@"\n' >nft; chmod 755 nft"#,
+    )?;
+    let mut session = office.session(DEV)?;
+    session.wait_for_log("connect succeeds even if a remote port is closed")?;
+    assert_eq!(
+        office.exec(&format!("{GET} 10.77.0.1:7000 10.77.1.3:7000"))?,
+        "10.77.0.1 from itself\nConnectionResetError"
+    );
     Ok(())
 }
 

@@ -81,16 +81,27 @@ impl Outgoing {
         })
     }
 
+    /// Dials for a client that has not connected yet. The caller reports a failure.
+    pub(crate) async fn dial_ahead(self: &Arc<Self>) -> Result<UserStream, DialError> {
+        let dialled = self.dial(None).await;
+        dialled.inspect_err(|error| {
+            self.context
+                .recorder
+                .failed(&self.route(), &error.to_string())
+        })
+    }
+
     /// Relays a connection to its end. If that is not orderly, the client gets a reset and the developer a warning.
-    /// The caller reports a failed dial.
+    /// The caller reports a failed dial. `ahead` is the stream of [`Self::dial_ahead`].
     pub(crate) async fn relay(
         self: Arc<Self>,
         mut client: Box<dyn Socket>,
+        ahead: Option<UserStream>,
     ) -> Result<(), DialError> {
         let (recorder, route) = (&self.context.recorder, self.route());
         if route.is_http {
             // The dial gets no early data, because the first request must pass the relay too.
-            let dialled = self.dial(None).await;
+            let dialled = self.stream(ahead, None).await;
             let stream =
                 dialled.inspect_err(|error| recorder.failed(&route, &error.to_string()))?;
             let (target, transfer) = pipe::through(|far| stream.forward(far));
@@ -101,7 +112,7 @@ impl Outgoing {
         }
         let recording = recorder.store.begin(&route);
         client = recorded::socket(client, recording.clone());
-        let dialled = self.dial(Some(&mut *client)).await;
+        let dialled = self.stream(ahead, Some(&mut *client)).await;
         let stream = dialled.inspect_err(|error| recording.fail(error))?;
         let ended = stream.forward(client).await;
         self.report_end(&ended);
@@ -136,6 +147,17 @@ impl Outgoing {
             let _ = self.context.warnings.try_send(format!(
                 "a connection to {label} was cut, and your program got a reset: {error}"
             ));
+        }
+    }
+
+    async fn stream(
+        &self,
+        ahead: Option<UserStream>,
+        client: Option<&mut dyn Socket>,
+    ) -> Result<UserStream, DialError> {
+        match ahead {
+            Some(stream) => Ok(stream),
+            None => self.dial(client).await,
         }
     }
 

@@ -22,7 +22,7 @@ use super::file_set::{DATA_LINK, FileSet};
 use super::mounts::{self, CoveredFile, FileMounts};
 use super::{has_default_route, sockets};
 use crate::network::NAME_SERVER;
-use crate::redirects::Redirects;
+use crate::redirects::{self, Redirects};
 use crate::{control, files, hosts, processes};
 
 /// Sockets of daemons that would resolve names without the session's hosts file.
@@ -59,6 +59,9 @@ pub(super) enum InitRequest {
         source: PathBuf,
     },
     AwaitNetwork,
+    PrepareSynRules {
+        has_ipv6: bool,
+    },
     /// Covers these files with copies that the user owns.
     Copies(Vec<PathBuf>),
     Network {
@@ -162,6 +165,9 @@ impl Init {
             InitRequest::EmptyDir { path, source } => self.files.add_empty_dir(&path, &source),
             InitRequest::RemoveFile(path) => self.files.change(&path, || fs::remove_file(&path)),
             InitRequest::AwaitNetwork => wait_for_pasta().await,
+            InitRequest::PrepareSynRules { has_ipv6 } => {
+                redirects::prepare_syn_rules(has_ipv6).await
+            }
             InitRequest::Copies(paths) => {
                 self.copies = paths
                     .iter()

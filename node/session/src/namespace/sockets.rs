@@ -7,11 +7,12 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
 
+use nix::libc;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
 use tokio::net::{UnixListener, UnixStream};
 
@@ -21,15 +22,27 @@ use crate::control;
 pub(super) const NAME: &str = "sockets";
 const IPV6: u8 = 1;
 const DATAGRAMS: u8 = 2;
+const RAW: u8 = 4;
+const NETFILTER: u8 = 8;
 
 /// The longest wait for a request, and the pause after a failed `accept`.
 const WAIT: Duration = Duration::from_secs(1);
 
 /// Returns a new socket in the namespace of the session with this directory.
 pub(crate) async fn create(directory: &Path, domain: Domain, kind: Type) -> io::Result<Socket> {
+    let flags = (u8::from(domain == Domain::IPV6) * IPV6)
+        | (u8::from(kind == Type::DGRAM) * DATAGRAMS)
+        | (u8::from(kind == Type::RAW) * RAW);
+    fetch(directory, flags).await
+}
+
+/// Like [`create`], for a netlink socket of netfilter.
+pub(crate) async fn netfilter(directory: &Path) -> io::Result<Socket> {
+    fetch(directory, NETFILTER).await
+}
+
+async fn fetch(directory: &Path, request: u8) -> io::Result<Socket> {
     let mut stream = control::connect(directory, NAME).await?;
-    let request =
-        (u8::from(domain == Domain::IPV6) * IPV6) | (u8::from(kind == Type::DGRAM) * DATAGRAMS);
     stream.write_u8(request).await?;
     let socket = stream.async_io(Interest::READABLE, || receive(&stream));
     Ok(socket.await?.into())
@@ -53,12 +66,18 @@ async fn send(mut stream: UnixStream) -> io::Result<()> {
     } else {
         Domain::IPV6
     };
-    let kind = if request & DATAGRAMS == 0 {
-        Type::STREAM
-    } else {
-        Type::DGRAM
+    let (domain, kind, protocol) = match request & !IPV6 {
+        NETFILTER => (
+            Domain::from(libc::AF_NETLINK),
+            Type::RAW,
+            libc::NETLINK_NETFILTER,
+        ),
+        // Such a socket cannot receive.
+        RAW => (domain, Type::RAW, libc::IPPROTO_RAW),
+        DATAGRAMS => (domain, Type::DGRAM, 0),
+        _ => (domain, Type::STREAM, 0),
     };
-    let socket = Socket::new(domain, kind, None)?;
+    let socket = Socket::new(domain, kind, Some(Protocol::from(protocol)))?;
     let sockets = [socket.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut messages = SendAncillaryBuffer::new(&mut space);

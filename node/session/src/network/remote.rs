@@ -4,21 +4,23 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hyper::rt::Executor as _;
-use mesh_core::user::DialError;
+use mesh_core::user::{DialError, UserStream};
 use mesh_io::forward;
 use mesh_io::http::executor::TrackedExecutor;
-use mesh_io::net::{self, Network as _, Socket, SystemNetwork};
+use mesh_io::net::{self, Network as _, Socket, SystemNetwork, pipe};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::ACCEPT_PAUSE;
 use super::names::{Names, Way};
+use super::syns::{Endpoints, HeldSyns};
 use crate::inspect::{Destination, Outgoing, OutgoingContext};
 
 /// The most connections at one time.
@@ -27,6 +29,9 @@ const CONNECTIONS_MAX: usize = 8192;
 /// The most destinations whose last result is kept. Beyond that, all are forgotten.
 const DESTINATIONS_MAX: usize = 4096;
 
+/// The longest wait until the agent has closed a stream whose client has given up.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Only commands of the session can reach these listeners, so they check no user.
 pub(super) struct RemoteConnections {
     context: OutgoingContext,
@@ -34,6 +39,13 @@ pub(super) struct RemoteConnections {
     destinations: Mutex<HashMap<SocketAddr, Arc<Outgoing>>>,
     permits: Semaphore,
     executor: TrackedExecutor,
+    /// Without it, the dial follows the accept.
+    syns: Option<HeldSyns>,
+}
+
+enum DialledTarget {
+    Agent(Arc<Outgoing>, Box<UserStream>),
+    Host(Box<dyn Socket>),
 }
 
 impl RemoteConnections {
@@ -41,6 +53,7 @@ impl RemoteConnections {
         context: OutgoingContext,
         names: Arc<Mutex<Names>>,
         executor: TrackedExecutor,
+        syns: Option<HeldSyns>,
     ) -> Arc<Self> {
         Arc::new(Self {
             context,
@@ -48,6 +61,7 @@ impl RemoteConnections {
             destinations: Mutex::default(),
             permits: Semaphore::new(CONNECTIONS_MAX),
             executor,
+            syns,
         })
     }
 
@@ -61,60 +75,72 @@ impl RemoteConnections {
             let client = net::adopt(stream, peer);
             // After any failure, the program must not see an empty response that looks complete.
             client.set_reset_on_close(true);
-            if let Ok(Some(address)) = address {
-                self.executor.execute(self.clone().relay(client, address));
+            let Ok(Some(destination)) = address else {
+                continue;
+            };
+            let source = SocketAddr::new(peer.ip(), peer.port());
+            let undialled = match &self.syns {
+                Some(syns) => syns.deliver(
+                    Endpoints {
+                        source,
+                        destination,
+                    },
+                    client,
+                ),
+                None => Some(client),
+            };
+            if let Some(client) = undialled {
+                self.executor
+                    .execute(self.clone().relay_accepted(client, destination));
             }
         }
     }
 
-    async fn relay(self: Arc<Self>, client: Box<dyn Socket>, address: SocketAddr) {
-        let (way, permit) = (self.names.lock().way(address), self.permits.try_acquire());
-        let outgoing = match way {
-            Some(Way::Agent(destination)) => self.outgoing(address, destination),
-            Some(Way::Host) if permit.is_ok() => {
-                if let Ok(server) = SystemNetwork.connect(address).await {
-                    // Both ends get a reset.
-                    let _ = forward::sockets(client, server).await;
-                }
-                return;
-            }
-            Some(Way::Host) | None => return,
+    pub(super) async fn serve_syns(self: Arc<Self>) {
+        let Some(syns) = &self.syns else { return };
+        syns.serve(|endpoints| self.executor.execute(self.clone().relay_held(endpoints)))
+            .await;
+    }
+
+    async fn relay_held(self: Arc<Self>, endpoints: Endpoints) {
+        let Some(syns) = &self.syns else { return };
+        let Some((target, _permit)) = self.dial(endpoints.destination).await else {
+            return syns.refuse(endpoints);
         };
-        if permit.is_err() {
-            return outgoing.refused(
-                address,
-                "overloaded",
-                format!(
-                    "{CONNECTIONS_MAX} connections of the session are open, which is the limit"
-                ),
-            );
+        match syns.accept(endpoints).await {
+            Some(client) => target.relay(client).await,
+            None => target.abort().await,
         }
-        let error = match outgoing.clone().relay(client).await {
-            Ok(()) | Err(DialError::Local(_)) => return,
-            Err(error) => error,
+    }
+
+    async fn relay_accepted(self: Arc<Self>, client: Box<dyn Socket>, address: SocketAddr) {
+        let Some((target, _permit)) = self.dial(address).await else {
+            return;
         };
-        let is_forbidden = matches!(
-            error,
-            DialError::Refused {
-                reason: Reason::NotAllowed,
-                ..
-            }
-        );
-        let host = match &outgoing.destination.shown {
-            Target::Host { host, .. } => Some(host.to_string()),
-            Target::Address(_) => Some(address.ip())
-                .filter(|ip| !ip.is_loopback())
-                .map(|ip| ip.to_string()),
-            Target::Unix(_) | Target::Service(_) => None,
+        target.relay(client).await;
+    }
+
+    /// Reports a failure to the developer.
+    async fn dial(&self, address: SocketAddr) -> Option<(DialledTarget, SemaphorePermit<'_>)> {
+        let (way, permit) = (self.names.lock().way(address), self.permits.try_acquire());
+        let Way::Agent(destination) = way? else {
+            let permit = permit.ok()?;
+            let server = SystemNetwork.connect(address).await.ok()?;
+            return Some((DialledTarget::Host(server), permit));
         };
-        let remedy = host
-            .filter(|_| is_forbidden)
-            .map_or_else(String::new, |host| {
-                format!(
-                    "; to reach it from this host instead, start the session with --local {host}"
-                )
-            });
-        outgoing.refused(address, error.reason(), format!("{error}{remedy}"));
+        let outgoing = self.outgoing(address, destination);
+        let Ok(permit) = permit else {
+            let message = format!(
+                "{CONNECTIONS_MAX} connections of the session are open, which is the limit"
+            );
+            outgoing.refused(address, "overloaded", message);
+            return None;
+        };
+        let dialled = outgoing.dial_ahead().await;
+        let stream = dialled
+            .inspect_err(|error| report(&outgoing, address, error))
+            .ok()?;
+        Some((DialledTarget::Agent(outgoing, Box::new(stream)), permit))
     }
 
     fn outgoing(&self, address: SocketAddr, destination: Destination) -> Arc<Outgoing> {
@@ -132,6 +158,53 @@ impl RemoteConnections {
         all.insert(address, outgoing.clone());
         outgoing
     }
+}
+
+impl DialledTarget {
+    /// After an error, both ends get a reset.
+    async fn relay(self, client: Box<dyn Socket>) {
+        match self {
+            Self::Agent(outgoing, stream) => {
+                let _ = Box::pin(outgoing.relay(client, Some(*stream))).await;
+            }
+            Self::Host(server) => {
+                let _ = forward::sockets(client, server).await;
+            }
+        }
+    }
+
+    /// Ends the stream as a client's reset does, so that the agent does not wait for it to resume.
+    async fn abort(self) {
+        if let Self::Agent(_, stream) = self {
+            let (client, transfer) = pipe::through(|far| stream.forward(far));
+            client.set_reset_on_close(true);
+            drop(client);
+            let _ = tokio::time::timeout(ABORT_TIMEOUT, transfer).await;
+        }
+    }
+}
+
+fn report(outgoing: &Outgoing, address: SocketAddr, error: &DialError) {
+    let is_forbidden = matches!(
+        error,
+        DialError::Refused {
+            reason: Reason::NotAllowed,
+            ..
+        }
+    );
+    let host = match &outgoing.destination.shown {
+        Target::Host { host, .. } => Some(host.to_string()),
+        Target::Address(_) => Some(address.ip())
+            .filter(|ip| !ip.is_loopback())
+            .map(|ip| ip.to_string()),
+        Target::Unix(_) | Target::Service(_) => None,
+    };
+    let remedy = host
+        .filter(|_| is_forbidden)
+        .map_or_else(String::new, |host| {
+            format!("; to reach it from this host instead, start the session with --local {host}")
+        });
+    outgoing.refused(address, error.reason(), format!("{error}{remedy}"));
 }
 
 fn original_destination(stream: &TcpStream, peer: SocketAddr) -> io::Result<Option<SocketAddr>> {

@@ -40,7 +40,7 @@ impl Side {
 #[derive(Debug, Clone)]
 pub(crate) struct Sides {
     /// The session's directory.
-    directory: Arc<Path>,
+    pub(super) directory: Arc<Path>,
     forwarded: Arc<Mutex<ForwardedPorts>>,
 }
 
