@@ -88,6 +88,8 @@ agent:
     enabled: false
     # Also requests without the session's flag, and whole connections.
     interceptAll: false
+    # Lets sessions close the quiet connections from before an intercept, which can cut the requests of others.
+    closeEarlier: false
     # none, read or write
     volumes: read
   # Keep the memory limit above quic.buffer_bytes_max, which is 256MiB unless `config` sets it.

@@ -87,6 +87,7 @@ class Chart(unittest.TestCase):
             ("agent.join --access ops --who user:a", "agent.access.enabled=true,agent.access.group=ops,agent.who={user:a}"),
             ("agent.join --develop a --develop b --secrets-for user:a", "agent.develop={a,b},agent.secretsFor={user:a}"),
             (tap, TAP),
+            (f"{tap} --close-earlier", f"{TAP},agent.tap.closeEarlier=true"),
             (f"{tap} --volumes none", f"{TAP},agent.tap.volumes=none"),
             (f"{tap} --volumes write --intercept-all", f"{TAP},agent.tap.volumes=write,agent.tap.interceptAll=true"),
             ("agent.join --secret prod", "agent.secret=prod"),

@@ -121,6 +121,26 @@ class Attachment(Case):
 
 
 class Intercepts(Case):
+    def test_earlier_connection_is_closed_on_request(self):
+        refused = installation.user("dev-carol").attempt("mesh session exec writer/web --intercept 8080 --close-earlier -- true")
+        self.assertIn("needs workload.close_earlier", refused.stderr)
+        earlier = caller(keep_alive=True)
+        self.addCleanup(earlier.connection.close)
+        self.assertEqual(earlier.call(), "application")
+        with self.developer("carol", options="--close-earlier") as carol:
+            self.wait_for_taps(carol)
+            earlier.headers = {"X-Mesh-Session": carol.flag}
+            eventually(lambda: self.assertEqual(earlier.call(), "carol"))
+
+    def test_service_without_a_ready_pod_is_reported(self):
+        self.addCleanup(operator.run, f"{KUBECTL} delete pod,service broken --now")
+        operator.run(f"""
+            {KUBECTL} run broken --image busybox:stable --port 8080 --expose --command -- false
+            {KUBECTL} wait pod/broken --for jsonpath={{.status.phase}}=Running --timeout 2m
+        """)
+        with self.developer("carol", "broken") as carol:
+            carol.session.wait_for("until a pod is ready")
+
     def test_new_pods_get_a_tap(self):
         self.addCleanup(self.change, "scale --replicas 3")
         with self.developer("carol") as carol, self.developer("dave") as dave:

@@ -59,6 +59,9 @@ pod_volumes = {{ toJson $agent.tap.volumes }}
 {{- if $agent.tap.interceptAll }}
 intercept_all = true
 {{- end }}
+{{- if $agent.tap.closeEarlier }}
+close_earlier = true
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if $agent.access.enabled }}

@@ -8,6 +8,7 @@
 //! | `agents.rs`, `routes.rs` | the tap's end of a channel; the plans of all channels, by port |
 //! | `connection.rs`, `application.rs` | one redirected connection, and its socket to the application |
 //! | `redirect.rs`, `sockets.rs` | the rules in the kernel; the pod's TCP sockets |
+//! | `earlier.rs`, `diagnostics.rs` | which connections from before a redirect it closes; the kernel's interface for that |
 
 #[cfg(target_os = "linux")]
 mod agents;
@@ -16,6 +17,10 @@ mod application;
 pub(super) mod channel;
 #[cfg(target_os = "linux")]
 mod connection;
+#[cfg(target_os = "linux")]
+mod diagnostics;
+#[cfg(target_os = "linux")]
+mod earlier;
 #[cfg(target_os = "linux")]
 mod load;
 pub(super) mod plan;

@@ -165,6 +165,7 @@ impl SessionIntercepts {
             all,
             copy,
             expose,
+            close_earlier: spec.close_earlier,
         };
         let declares_http = !workload
             .services
@@ -175,6 +176,7 @@ impl SessionIntercepts {
             uri: query.uri(if expose { &context.workload } else { &service }),
             serial: self.last_serial,
             kind: spec.kind.clone(),
+            close_earlier: spec.close_earlier,
             // A tap finds requests on a port that does not declare HTTP.
             is_http: declares_http || !query.takes_connections(),
             declares_http,
@@ -241,6 +243,7 @@ struct Intercept {
     context: Arc<InterceptContext>,
     serial: u32,
     kind: InterceptKind,
+    close_earlier: bool,
     uri: String,
     /// The name as the developer has written it.
     requested: ServiceName,
@@ -430,6 +433,7 @@ impl Intercept {
             kind: self.kind.redacted(),
             agents,
             earlier_connections,
+            close_earlier: self.close_earlier,
         }
     }
 }

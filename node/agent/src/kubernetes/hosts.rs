@@ -18,6 +18,7 @@ pub(super) struct Host<'a> {
     pub(super) pod: Option<&'a str>,
     pub(super) cluster_ip: Option<IpAddr>,
     pub(super) selector: &'a BTreeMap<String, String>,
+    pub(super) uses_unready_pods: bool,
     /// `None` if the Service has no ports, and none were found for it.
     pub(super) ports: Option<Vec<HostPort<'a>>>,
     /// Whether this is a pod, or a Service without ports of its own.
@@ -69,6 +70,7 @@ pub(super) fn hosts<'a>(all: &'a Namespaces, namespaces: &'a [NodeName]) -> Vec<
                 pod,
                 cluster_ip: spec.cluster_ip.parse().ok(),
                 selector: &spec.selector,
+                uses_unready_pods: spec.publish_not_ready_addresses,
                 ports,
                 is_derived: pod.is_some() || spec.ports.is_empty(),
             };

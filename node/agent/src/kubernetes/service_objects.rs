@@ -80,6 +80,7 @@ pub(super) struct ServiceSpec {
     /// `None` for a headless Service, and empty for an external name.
     #[serde(rename = "clusterIP")]
     pub(super) cluster_ip: String,
+    pub(super) publish_not_ready_addresses: bool,
     pub(super) external_name: String,
     pub(super) ports: Vec<Port>,
     pub(super) selector: BTreeMap<String, String>,

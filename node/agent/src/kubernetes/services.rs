@@ -176,6 +176,7 @@ impl Selection<'_> {
                     .cloned()
                     .unwrap_or(PortReference::Number(port.number)),
                 is_http: port.protocol == Protocol::Http,
+                uses_unready_pods: host.uses_unready_pods,
             }),
             in_sessions: WorkloadService {
                 name: name.clone(),

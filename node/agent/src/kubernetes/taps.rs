@@ -49,6 +49,8 @@ pub(crate) struct TapTarget {
     /// The number or the name of the pods' port.
     pub(super) port: PortReference,
     pub(super) is_http: bool,
+    /// Whether the Service also sends connections to pods that are not ready.
+    pub(super) uses_unready_pods: bool,
 }
 
 impl TapTarget {

@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -125,6 +125,13 @@ struct Event<T> {
     object: T,
 }
 
+enum WatchEvent<T> {
+    Changed(T),
+    Deleted(T),
+    Error(Status),
+    Other,
+}
+
 /// The object of an `ERROR` event.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -234,20 +241,34 @@ async fn apply_events<T: Watched>(
         if limited.read_until(b'\n', &mut line).await? == 0 {
             return Ok(());
         }
-        let Event::<T> { r#type, object } = parse(&line)?;
-        match r#type.as_str() {
-            "ADDED" | "MODIFIED" => all.edit(|known| {
+        match parse_event::<T>(&line)? {
+            WatchEvent::Changed(object) => all.edit(|known| {
                 let has_changed = known.by_name.get(object.name()) != Some(&object);
                 known.by_name.insert(object.name().to_owned(), object);
                 count = known.by_name.len();
                 has_changed
             }),
-            "DELETED" => all.edit(|known| known.by_name.remove(object.name()).is_some()),
-            "ERROR" => return end_of_watch(client, &parse::<Event<Status>>(&line)?.object),
-            _ => {}
+            WatchEvent::Deleted(object) => {
+                all.edit(|known| known.by_name.remove(object.name()).is_some());
+            }
+            WatchEvent::Error(status) => return end_of_watch(client, &status),
+            WatchEvent::Other => {}
         }
     }
     Err(too_many::<T>(client))
+}
+
+/// Reads the type first, because it decides the kind of the object.
+fn parse_event<T: DeserializeOwned + Default>(
+    line: &[u8],
+) -> Result<WatchEvent<T>, KubernetesError> {
+    let event = parse::<Event<IgnoredAny>>(line)?;
+    Ok(match event.r#type.as_str() {
+        "ADDED" | "MODIFIED" => WatchEvent::Changed(parse::<Event<T>>(line)?.object),
+        "DELETED" => WatchEvent::Deleted(parse::<Event<T>>(line)?.object),
+        "ERROR" => WatchEvent::Error(parse::<Event<Status>>(line)?.object),
+        _ => WatchEvent::Other,
+    })
 }
 
 fn end_of_watch(client: Client<'_>, status: &Status) -> Result<(), KubernetesError> {
@@ -270,4 +291,20 @@ fn too_many<T: Watched>(client: Client<'_>) -> KubernetesError {
         client.namespace,
         T::PLURAL
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_event_need_not_fit_the_watched_kind() {
+        // As in a pod, `status` must be an object.
+        type Object = BTreeMap<String, BTreeMap<String, String>>;
+        let line = br#"{"type":"ERROR","object":{"metadata":{},"status":"Failure","code":410}}"#;
+        assert!(matches!(
+            parse_event::<Object>(line),
+            Ok(WatchEvent::Error(Status { code: 410, .. }))
+        ));
+    }
 }

@@ -32,7 +32,7 @@ const LOG_TARGET: &str = "node::agent::tap::agents";
 /// How long a request waits for the agent, which waits for the session.
 const AGENT_TIMEOUT: Duration = ANSWER_TIMEOUT.saturating_add(Duration::from_secs(1));
 
-type ChannelPlan = (Arc<Channel>, Arc<Plan>);
+pub(super) type ChannelPlan = (Arc<Channel>, Arc<Plan>);
 
 /// The channels that have a plan, by the order of their start.
 #[derive(Default)]
@@ -42,6 +42,7 @@ pub(super) struct Channels {
 }
 
 pub(super) struct Channel {
+    pub(super) number: u64,
     agent: SendRequest<Bytes>,
     streams: TrackedExecutor,
     pub(super) status: watch::Sender<Status>,
@@ -87,6 +88,7 @@ impl Channels {
             .handshake(socket);
         let (agent, mut connection) = handshake.await.map_err(io::Error::other)?;
         let channel = Arc::new(Channel {
+            number,
             agent,
             streams,
             status: watch::Sender::default(),

@@ -38,6 +38,9 @@ pub(crate) struct Plan {
     pub(crate) memory_bytes: Option<u64>,
     /// By id, the oldest first.
     pub(crate) intercepts: Vec<(u64, ReverseQuery)>,
+    /// The ids of those for which the tap closes the quiet earlier connections, once for each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) close_earlier: Vec<u64>,
 }
 
 impl Plan {

@@ -1,6 +1,6 @@
 //! Keeps the kernel's rules equal to the plans, and decides when a tap ends.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::agents::{Channel, RemoteSession};
+use super::agents::{Channel, ChannelPlan, RemoteSession};
+use super::earlier::Sweep;
 use super::plan::{Plan, Status};
 use super::process::Tap;
 use super::redirect::{PORT_TIMEOUT, Redirect};
@@ -33,6 +34,8 @@ pub(super) struct Reconciler<'a> {
     redirect: Option<Redirect>,
     /// The ports that `redirect` has had.
     used: BTreeSet<u16>,
+    /// By channel and intercept. Finished ones remain, so that they do not start again.
+    sweeps: BTreeMap<(u64, u64), Sweep>,
 }
 
 impl<'a> Reconciler<'a> {
@@ -43,6 +46,7 @@ impl<'a> Reconciler<'a> {
             gateways: sockets::gateways(),
             redirect: None,
             used: BTreeSet::new(),
+            sweeps: BTreeMap::new(),
         }
     }
 
@@ -50,7 +54,7 @@ impl<'a> Reconciler<'a> {
     pub(super) async fn maintain(mut self, terminated: &CancellationToken) {
         let (mut was_unused, mut application_ended) = (false, None);
         loop {
-            let sockets = self.read_sockets().await;
+            let sockets = PodSockets::read(self.port).await;
             let is_unused = self.renew(&sockets);
             let is_ending = terminated.is_cancelled();
             if is_ending {
@@ -87,12 +91,6 @@ impl<'a> Reconciler<'a> {
         }
     }
 
-    async fn read_sockets(&self) -> io::Result<PodSockets> {
-        let port = self.port;
-        #[expect(clippy::disallowed_methods, reason = "the list of a busy pod is long")]
-        tokio::task::spawn_blocking(move || PodSockets::read(port)).await?
-    }
-
     /// Applies the plans, and reports to their agents. Returns whether the kernel's rules serve nothing.
     fn renew(&mut self, sockets: &io::Result<PodSockets>) -> bool {
         let (plans, none) = (self.tap.channels.newest_first(), PodSockets::default());
@@ -118,9 +116,10 @@ impl<'a> Reconciler<'a> {
         self.tap.routes.replace(routes);
         let redirected = self.redirect_ports(&ports);
         let failure = sockets.as_ref().err().or(redirected.as_ref().err());
+        self.update_sweeps(&plans, |port| failure.is_none() && ports.contains(&port));
         for ((channel, plan), mut status) in plans.iter().zip(statuses) {
             let port = plan.port;
-            status.earlier = known.direct.get(&port).copied().unwrap_or(0);
+            status.earlier = known.direct.get(&port).map_or(0, BTreeSet::len) as u64;
             status.failure = failure.map(ToString::to_string);
             if let Some(excess) = &excess {
                 status.problem = Some(format!(
@@ -128,12 +127,34 @@ impl<'a> Reconciler<'a> {
                 ));
             } else if !known.listening.contains(&port) {
                 status.problem = Some(format!("the application does not listen on port {port}"));
+            } else if status.earlier > 0 && status.problem.is_none() {
+                let mut ids = plan.close_earlier.iter();
+                status.problem =
+                    ids.find_map(|id| self.sweeps.get(&(channel.number, *id))?.failure());
             }
             channel
                 .status
                 .send_if_modified(|last| std::mem::replace(last, status.clone()) != status);
         }
         ports.is_empty() && !known.has_clients && load.connections == 0
+    }
+
+    /// A sweep runs only while its port is redirected, because clients would otherwise miss the tap again.
+    fn update_sweeps(&mut self, plans: &[ChannelPlan], is_redirected: impl Fn(u16) -> bool) {
+        let mut previous = std::mem::take(&mut self.sweeps);
+        for (channel, plan) in plans {
+            for id in &plan.close_earlier {
+                let key = (channel.number, *id);
+                if let Some(mut sweep) = previous.remove(&key) {
+                    if !is_redirected(plan.port) {
+                        sweep.stop();
+                    }
+                    self.sweeps.insert(key, sweep);
+                } else if is_redirected(plan.port) {
+                    self.sweeps.insert(key, Sweep::start(self.port, plan.port));
+                }
+            }
+        }
     }
 
     fn add(

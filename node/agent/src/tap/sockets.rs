@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use procfs::net::TcpState;
 
+use super::diagnostics::AddressPair;
 use super::redirect::translated_port;
 
 /// A TCP socket: its own address, that of its peer, and its state.
@@ -20,7 +21,7 @@ pub(super) struct PodSockets {
     /// By port, the sockets inside the pod that connect to it, with those that have recently closed.
     pub(super) inside: BTreeMap<u16, usize>,
     /// By port, the connections from outside the pod that have not passed the tap.
-    pub(super) direct: BTreeMap<u16, u64>,
+    pub(super) direct: BTreeMap<u16, BTreeSet<AddressPair>>,
     /// Whether a client of the tap still needs the kernel's rules, also after the tap has closed its socket.
     pub(super) has_clients: bool,
     /// Whether one of them has not received all bytes.
@@ -28,8 +29,12 @@ pub(super) struct PodSockets {
 }
 
 impl PodSockets {
-    /// It blocks.
-    pub(super) fn read(tap_port: u16) -> io::Result<Self> {
+    pub(super) async fn read(tap_port: u16) -> io::Result<Self> {
+        #[expect(clippy::disallowed_methods, reason = "the list of a busy pod is long")]
+        tokio::task::spawn_blocking(move || Self::read_blocking(tap_port)).await?
+    }
+
+    fn read_blocking(tap_port: u16) -> io::Result<Self> {
         let ipv4 = procfs::net::tcp().map_err(io::Error::other)?;
         // The kernel may lack IPv6.
         let all = Vec::from_iter(
@@ -75,7 +80,11 @@ impl PodSockets {
                 && ip(local) != ip(peer)
                 && !from_inside.contains(&(port, peer.port()))
             {
-                *sockets.direct.entry(port).or_default() += 1;
+                sockets
+                    .direct
+                    .entry(port)
+                    .or_default()
+                    .insert((*local, *peer));
             }
         }
         sockets
@@ -130,7 +139,7 @@ mod tests {
         };
         let sockets = read(TcpState::FinWait1);
         assert_eq!(sockets.listening, [80].into());
-        assert_eq!((sockets.direct[&80], sockets.inside[&80]), (1, 1));
+        assert_eq!((sockets.direct[&80].len(), sockets.inside[&80]), (1, 1));
         assert!(sockets.has_clients);
         assert!(!read(TcpState::TimeWait).has_clients);
     }

@@ -119,6 +119,7 @@ impl Developer {
         name: &ServiceName,
         query: ReverseQuery,
     ) -> Result<(ReverseConnection, Coverage), RequestError> {
+        let close_earlier = query.close_earlier;
         let (rule, intercepts) = (self.rule(name, query)?, &self.agent.intercepts);
         let source = match self.authorize(&rule) {
             Err(RequestError(StatusCode::NOT_FOUND, _))
@@ -130,6 +131,11 @@ impl Developer {
             checked => checked,
         }?;
         let Source::Taps(target) = &source else {
+            if close_earlier {
+                return Err(bad_request(format!(
+                    "{name} is not intercepted by a tap in Kubernetes: leave out --close-earlier"
+                )));
+            }
             let coverage = Coverage {
                 earlier: intercepts.unsplit_count(name) as u64,
                 warning: None,
@@ -141,7 +147,15 @@ impl Developer {
             .await
             .map_err(|refusal| self.tap_error(name, refusal))?;
         // Now with the pods.
+        if close_earlier {
+            pods.check_closing(&self.agent, target, &rule)
+                .map_err(|refusal| self.tap_error(name, refusal))?;
+        }
         let connection = self.register(&rule, self.authorize(&rule)?.port())?;
+        let id = connection.intercept.id;
+        if close_earlier && pods.close_earlier(&self.agent, id) {
+            tracing::info!(target: "audit", who = %self.user, action = %"intercept", service = %name, id, "closing earlier connections");
+        }
         match pods
             .coverage(&self.agent, target, &connection.intercept)
             .await

@@ -118,7 +118,7 @@ impl Developer {
             .any(|found| found.name == *name);
         let message = match (is_found, has_tap) {
             (true, false) => format!(
-                "{agent} found {name} in Kubernetes: to intercept it, set kubernetes.tap or add a [[service]], and workload.intercept at {agent}"
+                "{agent} found {name} in Kubernetes: to intercept it, use `mesh kube install --tap` (Helm: agent.tap.enabled), or set kubernetes.tap or add a [[service]], and workload.intercept at {agent}"
             ),
             (true, true) => format!(
                 "{name} has no selector, or is one pod of a Service: intercept a Service that selects pods"

@@ -196,6 +196,9 @@ pub struct ReverseQuery {
     pub copy: bool,
     #[serde(default)]
     pub expose: bool,
+    /// Not a part of the rule. Left out unless set, because version 0.2.0 rejects it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub close_earlier: bool,
 }
 
 impl From<&InterceptRule> for ReverseQuery {
@@ -208,6 +211,7 @@ impl From<&InterceptRule> for ReverseQuery {
             all: rule.all,
             copy: rule.copy,
             expose: rule.expose,
+            close_earlier: false,
         }
     }
 }

@@ -19,6 +19,9 @@ pub struct InterceptSpec {
     pub kind: InterceptKind,
     /// A process with which the intercept ends.
     pub owner_pid: Option<u32>,
+    /// Whether taps close the quiet connections from before the intercept.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub close_earlier: bool,
 }
 
 impl InterceptSpec {
@@ -88,6 +91,9 @@ pub struct InterceptInfo {
     pub agents: Vec<String>,
     /// The number of connections to the service that it does not apply to yet.
     pub earlier_connections: u64,
+    /// See [`InterceptSpec::close_earlier`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub close_earlier: bool,
 }
 
 #[cfg(test)]

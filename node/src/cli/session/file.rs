@@ -170,6 +170,10 @@ fn rights(args: &StartVerbArgs, sets_identity: bool) -> Vec<&'static str> {
             "all (receives the requests of other users)",
         ),
         (
+            specs.iter().any(|spec| spec.close_earlier),
+            "close_earlier (closes the connections of other users)",
+        ),
+        (
             specs.iter().any(|spec| spec.kind.is_exposed()),
             "expose (opens your port to the mesh)",
         ),
@@ -243,7 +247,7 @@ fn parse(words: &[String]) -> Result<FileArgs, clap::Error> {
 
 fn describe(error: &clap::Error) -> String {
     if error.kind() == ErrorKind::MissingRequiredArgument {
-        return "header, path, all and copy need an intercept: add a line such as intercept = 8080"
+        return "close_earlier, header, path, all and copy need an intercept: add a line such as intercept = 8080"
             .into();
     }
     error.source().map_or_else(

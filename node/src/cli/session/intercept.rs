@@ -83,6 +83,10 @@ struct RequestOptions {
     /// Receive copies of the requests; the original answers them.
     #[arg(long, requires = "intercept")]
     copy: bool,
+    /// In Kubernetes, close the quiet connections from before the intercept, such as those of an ingress controller.
+    /// This can cut a waiting request of any caller.
+    #[arg(long, requires = "intercept")]
+    close_earlier: bool,
 }
 
 impl RequestOptions {
@@ -94,6 +98,7 @@ impl RequestOptions {
                 all: self.all,
                 copy: self.copy,
             }),
+            close_earlier: self.close_earlier,
             ..spec.clone()
         }
     }

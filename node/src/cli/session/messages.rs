@@ -230,6 +230,11 @@ pub(super) fn intercept_text(intercept: &InterceptInfo, session: &SessionInfo) -
         text += &format!(
             "\n  earlier connections: {earlier_connections}; their requests still reach the original, unless the caller reconnects"
         );
+        text += if intercept.close_earlier {
+            "\n  the tap closes those that are quiet in the intercept's first 10 s"
+        } else {
+            "\n  with a tap in Kubernetes, --close-earlier closes the quiet ones, which can cut a waiting request"
+        };
     }
     text
 }

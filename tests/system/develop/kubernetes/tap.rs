@@ -66,6 +66,20 @@ closes = [send(other, pause, method, "") for pause, method in [(0, "GET"), (1.5,
 print(f"unused: {unused}, closes: {any(closes)}, done")
 "#;
 
+/// Has an idle connection, and one with a download that it reads only after the first was reset.
+const EARLIER_CLIENTS: &str = r#"
+import socket
+idle, busy = (socket.create_connection(("10.98.0.2", 8080), 60) for _ in range(2))
+idle.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+busy.sendall(b"GET /large HTTP/1.0\r\n\r\n")
+assert b"pod" in idle.recv(999) and busy.recv(1)
+print("connected")
+try:
+    idle.recv(1)
+except ConnectionResetError:
+    print("reset, and received", busy.makefile("rb").read().count(0), "bytes")
+"#;
+
 const POD: &str = "pod 10.98.0.1";
 
 struct Cluster {
@@ -91,7 +105,7 @@ impl Cluster {
         let pod = json!({
             "metadata": {"name": "web-1", "uid": "1", "ownerReferences": [{"controller": true, "kind": "ReplicaSet", "name": "web-5d8f"}]},
             "spec": {"containers": [{"name": "web", "ports": [{"name": "main", "containerPort": 8080}]}]},
-            "status": {"phase": "Running", "hostIP": "10.98.0.1"},
+            "status": {"phase": "Running", "hostIP": "10.98.0.1", "conditions": [{"type": "Ready", "status": "True"}]},
         });
         edit("objects.json", &|objects| {
             objects["pods"] = json!({"items": [pod]});
@@ -239,6 +253,31 @@ fn a_tap_splits_requests_for_one_session_after_another() -> Result {
     cluster.signal_tap("TERM")?;
     cluster.sh("eventually '! ip netns exec web-1 nft list tables | grep .'")?;
     Ok(())
+}
+
+#[test]
+fn quiet_earlier_connections_close_only_if_requested_and_permitted() -> Result {
+    let mut cluster = Cluster::with("http")?;
+    let intercept = "mesh session exec a1/web --intercept shop=3000 --close-earlier -- true";
+    cluster
+        .office
+        .laptop
+        .exits(DEV, intercept, 125, "needs workload.close_earlier")?;
+    cluster.office.reconfigure(
+        "intercept = ['*']",
+        "intercept = ['*']\nclose_earlier = true",
+    )?;
+    cluster.sh("head -c 20000000 /dev/zero >/tmp/large")?;
+    let mut earlier = cluster.script(EARLIER_CLIENTS, "connected")?;
+    let (mut bob, _) = cluster.developer("bob", 3001, "")?;
+    bob.wait_for_log("--close-earlier closes the quiet ones")?;
+    let mut later = cluster.client("later")?;
+    assert!(!earlier.log().contains("reset"), "{}", earlier.log());
+
+    let (_alice, flag) = cluster.developer("alice", 3000, "--close-earlier")?;
+    earlier.wait_for_log("reset, and received 20000000 bytes")?;
+    cluster.sh(&format!("echo {flag} >/tmp/later"))?;
+    later.wait_for_log("2: alice")
 }
 
 #[test]

@@ -191,6 +191,7 @@ fn writing_and_unflagged_requests_need_their_options() -> Result {
         (" --volumes none", "none", false),
         (" --volumes write", "write", false),
         (" --intercept-all", "read", true),
+        (" --close-earlier", "read", false),
     ] {
         let (manifests, notes) =
             install(&dir, &format!("agent.join --develop shop --tap{option}"))?;
@@ -199,6 +200,7 @@ fn writing_and_unflagged_requests_need_their_options() -> Result {
         assert!(has("tap = true") && has(r#"intercept = ["*"]"#), "{config}");
         assert!(has(&format!(r#"pod_volumes = "{volumes}""#)), "{config}");
         assert_eq!(has("intercept_all = true"), takes_all, "{config}");
+        assert_eq!(has("close_earlier = true"), option == " --close-earlier");
         let (reads, writes) = (volumes != "none", volumes == "write");
         assert_eq!(notes.contains("users of --who can read"), reads, "{notes}");
         let policy: Value = manifests.get("ValidatingAdmissionPolicy", "mesh-agent-tap")?;

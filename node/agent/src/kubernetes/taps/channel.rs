@@ -58,11 +58,12 @@ impl Assignment {
 }
 
 /// What the agent knows of a tap.
+#[derive(Default)]
 pub(super) struct TapState {
     /// Without a channel, the result of the last attempt.
     pub(super) status: Status,
-    /// Since when the tap has no channel, and why, if an attempt has failed that may succeed later.
-    pub(super) connecting: Option<(Instant, Option<String>)>,
+    /// Why the tap has no channel, if an attempt has failed that may succeed later.
+    pub(super) retrying: Option<String>,
 }
 
 #[derive(Clone)]
@@ -82,13 +83,9 @@ impl PodChannel {
         uid: String,
         assignment: watch::Receiver<Assignment>,
     ) -> Self {
-        let state = TapState {
-            status: Status::default(),
-            connecting: Some((Instant::now(), None)),
-        };
         service
             .state
-            .send_modify(|all| drop(all.insert(uid.clone(), state)));
+            .send_modify(|all| drop(all.insert(uid.clone(), TapState::default())));
         Self {
             agent,
             service,
@@ -124,16 +121,12 @@ impl PodChannel {
                 logged.clone_from(&why);
             }
             self.update(|state| {
-                let since = state
-                    .connecting
-                    .take()
-                    .map_or_else(Instant::now, |(since, _)| since);
-                state.status = Status::default();
+                *state = TapState::default();
                 if is_final {
                     (state.status.intercepts, state.status.failure) =
                         (assignment.plan.ids(), Some(why));
                 } else {
-                    state.connecting = Some((since, Some(why)));
+                    state.retrying = Some(why);
                 }
             });
             let _ = timeout(
@@ -245,7 +238,7 @@ impl PodChannel {
             self.update(|state| {
                 *state = TapState {
                     status,
-                    connecting: None,
+                    retrying: None,
                 }
             });
             std::future::ready(Ok(()))

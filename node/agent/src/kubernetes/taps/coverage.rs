@@ -6,7 +6,7 @@ use mesh_proto::intercept::InterceptRule;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::channel::TapState;
-use super::pod::{Pod, Rights};
+use super::pod::{FALLBACK, Pod, Rights};
 use super::service::{PODS_MAX, TapStates, with_rights};
 use super::{TapTarget, TappedService};
 use crate::AgentContext;
@@ -15,9 +15,6 @@ use crate::intercepts::Intercept;
 /// The longest wait for the list of pods, and then for their taps. Sessions wait 10 s for both.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const START_TIMEOUT: Duration = Duration::from_secs(7);
-
-/// How long a later pod may be without its tap before sessions get a warning.
-const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// Why an intercept does not start.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,7 +40,7 @@ pub(crate) struct Coverage {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum AtPod {
     Active { earlier: u64 },
-    Starting { is_late: bool, why: String },
+    Starting(String),
     Hindered(String),
     Failed(String),
 }
@@ -66,10 +63,31 @@ impl TappedService {
         target: &TapTarget,
         rule: &InterceptRule,
     ) -> Result<(), TapRefusal> {
+        self.check_any_pod(agent, target, |pod, rights| pod.permits(rights, rule))
+    }
+
+    /// The same for closing earlier connections.
+    pub(crate) fn check_closing(
+        &self,
+        agent: &AgentContext,
+        target: &TapTarget,
+        rule: &InterceptRule,
+    ) -> Result<(), TapRefusal> {
+        self.check_any_pod(agent, target, |pod, rights| {
+            pod.permits_closing(rights, rule)
+        })
+    }
+
+    fn check_any_pod(
+        &self,
+        agent: &AgentContext,
+        target: &TapTarget,
+        check: impl Fn(&Pod, &Rights<'_>) -> Result<(), String>,
+    ) -> Result<(), TapRefusal> {
         with_rights(agent, target, |rights| {
             let (pods, mut denial) = (self.pods.borrow(), Ok(()));
             for pod in pods.by_name.values() {
-                denial = pod.permits(rights, rule);
+                denial = check(pod, rights);
                 if denial.is_ok() {
                     break;
                 }
@@ -88,17 +106,18 @@ impl TappedService {
         let deadline = intercept.started + START_TIMEOUT;
         let (is_new, mut state) = (Instant::now() < deadline, self.state.subscribe());
         loop {
-            let pods = with_rights(agent, target, |rights| {
+            let (pods, has_endpoint) = with_rights(agent, target, |rights| {
                 let (pods, state) = (self.pods.borrow(), state.borrow_and_update());
                 let serving = pods.by_name.values().filter(|pod| pod.is_serving());
                 let at = |pod: &Pod| at_pod(pod, rights, &state, intercept.id, &intercept.rule);
-                Vec::from_iter(serving.map(|pod| (pod.metadata.name.clone(), at(pod))))
+                let states =
+                    Vec::from_iter(serving.map(|pod| (pod.metadata.name.clone(), at(pod))));
+                let has_endpoint = pods.by_name.values().any(|pod| pod.is_endpoint(target));
+                (states, has_endpoint)
             });
-            let is_starting = pods
-                .iter()
-                .any(|(_, at)| matches!(at, AtPod::Starting { .. }));
+            let is_starting = pods.iter().any(|(_, at)| matches!(at, AtPod::Starting(_)));
             if !(is_new && is_starting) || timeout_at(deadline, state.changed()).await.is_err() {
-                return summarize(&pods, is_new);
+                return summarize(&pods, is_new, has_endpoint);
             }
         }
     }
@@ -117,18 +136,14 @@ fn at_pod(
     {
         return AtPod::Failed(why);
     }
-    let starting = |is_late, why: Option<&String>| AtPod::Starting {
-        is_late,
-        why: why.map_or_else(|| "the tap is still starting".into(), Clone::clone),
-    };
     match state.get(&pod.metadata.uid) {
         None if state.len() >= PODS_MAX => {
             AtPod::Failed(format!("only {PODS_MAX} pods of a Service get a tap"))
         }
         Some(TapState {
-            connecting: Some((since, why)),
+            retrying: Some(why),
             ..
-        }) => starting(since.elapsed() >= WARN_AFTER, why.as_ref()),
+        }) => AtPod::Starting(why.clone()),
         Some(TapState { status, .. }) if status.intercepts.contains(&id) => {
             match (&status.failure, &status.problem) {
                 (Some(why), _) => AtPod::Failed(why.clone()),
@@ -138,11 +153,16 @@ fn at_pod(
                 },
             }
         }
-        None | Some(_) => starting(false, None),
+        None | Some(_) => AtPod::Starting("the tap is still starting".into()),
     }
 }
 
-pub(super) fn summarize(pods: &[(String, AtPod)], is_new: bool) -> Result<Coverage, TapRefusal> {
+/// Sessions report the end of a warning as full coverage, so every pod without an active tap causes one.
+pub(super) fn summarize(
+    pods: &[(String, AtPod)],
+    is_new: bool,
+    has_endpoint: bool,
+) -> Result<Coverage, TapRefusal> {
     if let Some((_, AtPod::Failed(why))) = pods.first()
         && is_new
         && pods.iter().all(|(_, at)| matches!(at, AtPod::Failed(_)))
@@ -155,21 +175,23 @@ pub(super) fn summarize(pods: &[(String, AtPod)], is_new: bool) -> Result<Covera
             AtPod::Active { earlier } => {
                 coverage.earlier = coverage.earlier.saturating_add(*earlier);
             }
-            AtPod::Starting { is_late: false, .. } if !is_new => {}
-            AtPod::Starting { why, .. } | AtPod::Hindered(why) | AtPod::Failed(why) => {
+            AtPod::Starting(why) | AtPod::Hindered(why) | AtPod::Failed(why) => {
                 missing.push((pod, why));
             }
         }
     }
-    coverage.warning = match missing.first() {
-        Some((pod, why)) => Some(format!(
-            "misses {} of {} pods, such as {pod}: {why}",
-            missing.len(),
-            pods.len()
-        )),
-        None => pods
-            .is_empty()
-            .then(|| "has no running pod; it will cover those that start".into()),
+    coverage.warning = if has_endpoint {
+        missing.first().map(|(pod, why)| {
+            format!(
+                "misses {} of {} pods, such as {pod}: {why}",
+                missing.len(),
+                pods.len()
+            )
+        })
+    } else {
+        Some(format!(
+            "gets no requests from the Service until a pod is ready: repair, roll back or scale up the workload (see `kubectl get pods`), or {FALLBACK}"
+        ))
     };
     Ok(coverage)
 }

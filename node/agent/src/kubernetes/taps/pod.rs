@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_core::api::workload::WorkloadName;
-use mesh_core::config::{NameOrAny, SessionsConfig, WorkloadKind};
+use mesh_core::config::{NameOrAny, SessionsConfig, WorkloadConfig, WorkloadKind};
 use mesh_proto::backoff::Backoff;
 use mesh_proto::intercept::InterceptRule;
 use mesh_proto::principal::Principal;
@@ -106,12 +106,41 @@ impl Pod {
         self.status.phase == "Running" && !self.is_ending()
     }
 
+    /// Whether the Service sends it new connections now.
+    pub(super) fn is_endpoint(&self, target: &TapTarget) -> bool {
+        self.is_serving() && (target.uses_unready_pods || self.status.conditions.is_true("Ready"))
+    }
+
     pub(super) fn is_ending(&self) -> bool {
         self.metadata.deletion_timestamp.is_some()
     }
 
     /// Checks the rights in the table of the pod's own workload, because a Service may select the pods of several.
     pub(super) fn permits(&self, rights: &Rights<'_>, rule: &InterceptRule) -> Result<(), String> {
+        self.permitting_table(rights, rule).map(|_| ())
+    }
+
+    /// Like [`Self::permits`], for an intercept that also closes earlier connections.
+    pub(super) fn permits_closing(
+        &self,
+        rights: &Rights<'_>,
+        rule: &InterceptRule,
+    ) -> Result<(), String> {
+        if self.permitting_table(rights, rule)?.close_earlier {
+            return Ok(());
+        }
+        let (kind, name) = self.workload();
+        Err(format!(
+            "--close-earlier needs workload.close_earlier for the {} {name}, which `mesh kube install --close-earlier` sets",
+            kind.as_str()
+        ))
+    }
+
+    fn permitting_table<'a>(
+        &self,
+        rights: &Rights<'a>,
+        rule: &InterceptRule,
+    ) -> Result<&'a WorkloadConfig, String> {
         let Rights {
             sessions,
             target,
@@ -144,7 +173,7 @@ impl Pod {
             None => "workload.who",
             Some(table) if !target.is_listed_in(sessions, table) => "workload.intercept",
             Some(table) if rule.all && !table.intercept_all => "workload.intercept_all",
-            Some(_) => return Ok(()),
+            Some(table) => return Ok(table),
         };
         Err(format!(
             "{user} needs {key} for the {} {name}",
@@ -179,6 +208,7 @@ impl Pod {
             probes: Probes::default(),
             memory_bytes: self.memory_limit(),
             intercepts: Vec::new(),
+            close_earlier: Vec::new(),
         };
         for container in self.containers() {
             for probe in [

@@ -1,6 +1,6 @@
 //! Follows the pods of one Service, and keeps a channel to the tap of each that an intercept covers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -25,6 +25,8 @@ pub(super) const PODS_MAX: usize = 256;
 pub(crate) struct TappedService {
     pub(super) state: watch::Sender<TapStates>,
     pub(super) pods: watch::Sender<Collection<Pod>>,
+    /// The ids of the intercepts that close earlier connections.
+    closing: watch::Sender<BTreeSet<u64>>,
 }
 
 /// By the uid of their pod.
@@ -34,6 +36,14 @@ pub(super) type TapStates = BTreeMap<String, TapState>;
 type Channels = BTreeMap<String, (watch::Sender<Assignment>, Tasks)>;
 
 impl TappedService {
+    /// Has the taps close earlier connections for an intercept, where it may. Returns `false` for a repeated call.
+    pub(crate) fn close_earlier(&self, agent: &AgentContext, id: u64) -> bool {
+        self.closing.send_if_modified(|ids| {
+            ids.retain(|other| agent.intercepts.get(*other).is_some());
+            ids.insert(id)
+        })
+    }
+
     /// Never completes. Channels outlast a change of the Service, because open requests use them.
     pub(super) async fn run(self: Arc<Self>, agent: Arc<AgentContext>, name: ServiceName) {
         let (mut services, mut reloads) =
@@ -52,7 +62,10 @@ impl TappedService {
             };
             let Some(target) = &target else {
                 for (assignment, _) in channels.values() {
-                    assignment.send_modify(|assignment| assignment.plan.intercepts.clear());
+                    assignment.send_modify(|assignment| {
+                        assignment.plan.intercepts.clear();
+                        assignment.plan.close_earlier.clear();
+                    });
                 }
                 changed.await;
                 continue;
@@ -86,9 +99,10 @@ impl TappedService {
         channels: &mut Channels,
     ) -> Infallible {
         let (mut intercepts, mut reloads) = (agent.intercepts.changes(), agent.config.changes());
-        let mut pods = self.pods.subscribe();
+        let (mut pods, mut closing) = (self.pods.subscribe(), self.closing.subscribe());
         loop {
-            let assignments = assignments(agent, target, &pods.borrow_and_update());
+            let closing_ids = closing.borrow_and_update().clone();
+            let assignments = assignments(agent, target, &pods.borrow_and_update(), &closing_ids);
             channels.retain(|uid, _| assignments.contains_key(uid));
             for (uid, assignment) in assignments {
                 if let Some((current, _)) = channels.get(&uid) {
@@ -116,6 +130,7 @@ impl TappedService {
                 () = reloads.changed() => {}
                 () = intercepts.changed() => {}
                 _ = pods.changed() => {}
+                _ = closing.changed() => {}
             }
         }
     }
@@ -126,6 +141,7 @@ fn assignments(
     agent: &AgentContext,
     target: &TapTarget,
     pods: &Collection<Pod>,
+    closing_ids: &BTreeSet<u64>,
 ) -> BTreeMap<String, Assignment> {
     let mut intercepts = agent.intercepts.all();
     intercepts.retain(|intercept| !intercept.rule.expose && intercept.rule.service == target.name);
@@ -138,6 +154,13 @@ fn assignments(
                 .filter(|it| pod.permits(rights, &it.rule).is_ok());
             plan.intercepts = permitted
                 .map(|it| (it.id, ReverseQuery::from(&it.rule)))
+                .collect();
+            plan.close_earlier = intercepts
+                .iter()
+                .filter(|it| {
+                    closing_ids.contains(&it.id) && pod.permits_closing(rights, &it.rule).is_ok()
+                })
+                .map(|it| it.id)
                 .collect();
             let assignment = Assignment {
                 pod: pod.metadata.name.clone(),

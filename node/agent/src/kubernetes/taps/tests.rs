@@ -23,6 +23,7 @@ name = "pay"
 who = ["user:alice"]
 intercept = ["*"]
 intercept_all = true
+close_earlier = true
 [[workload]]
 name = "db"
 kind = "StatefulSet"
@@ -38,6 +39,7 @@ fn target(namespace: &str, port: Value) -> TapTarget {
         selector: BTreeMap::new(),
         port: serde_json::from_value(port).unwrap(),
         is_http: false,
+        uses_unready_pods: false,
     }
 }
 
@@ -243,17 +245,9 @@ fn a_pod_has_a_memory_limit_if_all_its_containers_do() {
 fn a_session_learns_of_each_pod_that_its_intercept_misses() {
     let active = || AtPod::Active { earlier: 2 };
     let failed = || AtPod::Failed("no".into());
-    let starting = |is_late| AtPod::Starting {
-        is_late,
-        why: "soon".into(),
-    };
+    let starting = || AtPod::Starting("soon".into());
     for (pods, is_new, expected) in [
         (vec![active(), active()], true, Ok((4, ""))),
-        (
-            vec![],
-            true,
-            Ok((0, "has no running pod; it will cover those that start")),
-        ),
         (
             vec![active(), failed()],
             true,
@@ -270,13 +264,12 @@ fn a_session_learns_of_each_pod_that_its_intercept_misses() {
             Ok((0, "misses 1 of 1 pods, such as 0: no")),
         ),
         (
-            vec![starting(false)],
+            vec![starting()],
             true,
             Ok((0, "misses 1 of 1 pods, such as 0: soon")),
         ),
-        (vec![starting(false)], false, Ok((0, ""))),
         (
-            vec![starting(true)],
+            vec![starting()],
             false,
             Ok((0, "misses 1 of 1 pods, such as 0: soon")),
         ),
@@ -287,10 +280,57 @@ fn a_session_learns_of_each_pod_that_its_intercept_misses() {
                 .map(|(index, at)| (index.to_string(), at)),
         );
         let summary =
-            summarize(&pods, is_new).map(|it| (it.earlier, it.warning.unwrap_or_default()));
+            summarize(&pods, is_new, true).map(|it| (it.earlier, it.warning.unwrap_or_default()));
         assert_eq!(
             summary,
             expected.map(|(earlier, warning)| (earlier, warning.to_owned()))
         );
+    }
+}
+
+#[test]
+fn a_session_learns_that_no_pod_is_ready() {
+    for (ready, uses_unready_pods, expected) in [
+        ("True", false, true),
+        ("False", false, false),
+        ("False", true, true),
+    ] {
+        let status =
+            json!({"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]});
+        let target = TapTarget {
+            uses_unready_pods,
+            ..target("shop", 80.into())
+        };
+        assert_eq!(
+            pod(json!({"status": status})).is_endpoint(&target),
+            expected
+        );
+    }
+    for pods in [
+        vec![],
+        vec![("web-1".to_owned(), AtPod::Active { earlier: 0 })],
+    ] {
+        let warning = summarize(&pods, true, false).unwrap().warning.unwrap();
+        assert!(warning.contains("until a pod is ready"), "{warning}");
+        assert_eq!(mesh_proto::wire::clean_message(&warning), warning);
+    }
+}
+
+#[test]
+fn closing_connections_needs_the_right_of_the_pods_own_workload() {
+    let (config, target) = (Files::new().agent(CONFIG), target("shop", 80.into()));
+    let rights = Rights {
+        sessions: &config.sessions,
+        target: &target,
+        own_namespace: "own",
+    };
+    for (name, flag, expected) in [
+        ("pay", "alice-00000000", true),
+        ("pay", "bob-00000000", false),
+        ("web", "alice-00000000", false),
+    ] {
+        let rule = InterceptRule::new(target.name.clone(), flag.parse().unwrap());
+        let permitted = pod(json!({"metadata": {"name": name}})).permits_closing(&rights, &rule);
+        assert_eq!(permitted.is_ok(), expected, "{name} {flag}");
     }
 }

@@ -50,7 +50,7 @@ impl VolumeOffer<'_> {
             |path: &PathBuf| path.starts_with(&volume.mount) || volume.mount.starts_with(path);
         let mounts = table.volumes.iter().map(|own| &own.mount);
         Some(if sessions.kubernetes.tap_image.is_none() {
-            "a volume of the pod needs kubernetes.tap at the agent".into()
+            "a volume of the pod needs kubernetes.tap at the agent, which `mesh kube install --tap` sets".into()
         } else if table.pod_volumes == PodVolumeAccess::None {
             "workload.pod_volumes is \"none\" at the agent".into()
         } else if table.volumes.iter().any(|own| own.name == volume.name) {

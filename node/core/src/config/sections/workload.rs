@@ -85,6 +85,10 @@ settings! {
             name("a service name").list().at_most(SERVICES_MAX, "name each service once").example(r#"["web"]"#).live(),
         /// Whether developers may also intercept requests without their flag, and services that are not `http`.
         intercept_all: bool = false => boolean().live(),
+        /// Whether an intercept may close the quiet connections that a pod accepted before it.
+        ///
+        /// It needs `kubernetes.tap`, and can cut the requests of other callers.
+        close_earlier: bool = false => boolean().live(),
         /// Whether a developer may announce a local port as the service `WORKLOAD-USER`.
         expose: bool = false => boolean().live(),
     }

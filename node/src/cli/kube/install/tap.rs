@@ -20,6 +20,9 @@ pub(super) struct TapArgs {
     /// Let sessions also intercept requests without their flag, and whole connections.
     #[arg(long, requires = "tap")]
     intercept_all: bool,
+    /// Let sessions close the quiet connections from before an intercept, which can cut the requests of others.
+    #[arg(long, requires = "tap")]
+    close_earlier: bool,
     /// The access of all users of --who to those volumes.
     #[arg(long, value_name = "ACCESS", default_value = "read", requires = "tap")]
     volumes: VolumeAccess,
@@ -46,6 +49,9 @@ impl TapArgs {
         workload["intercept"] = json!(["*"]);
         if self.intercept_all {
             workload["intercept_all"] = true.into();
+        }
+        if self.close_earlier {
+            workload["close_earlier"] = true.into();
         }
         workload["pod_volumes"] = json!(self.volumes);
     }
