@@ -2,6 +2,7 @@
 
 mod container;
 mod environment;
+mod flags;
 mod host_names;
 mod inspector;
 mod intercept_lifecycle;

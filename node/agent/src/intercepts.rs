@@ -28,6 +28,9 @@ pub(super) use self::reverse_connection::ReverseConnection;
 pub(super) use self::reverse_connection_pool::{ConnectError, Intercept};
 use crate::metrics::AgentMetrics;
 
+/// The greatest difference between two serials that count as those of one session.
+const SERIAL_DISTANCE_MAX: u32 = 4096;
+
 type Table = InterceptTable<Arc<Intercept>>;
 
 /// All intercepts of an agent.
@@ -251,6 +254,11 @@ pub(super) fn select_request<T: Clone, B>(
         .collect();
     let path = request_target::readable(uri.path());
     table.select(service, &path, &headers).cloned()
+}
+
+/// Sessions share their user's flag, but each counts its serials from a random number.
+fn is_same_session(one: &InterceptRule, other: &InterceptRule) -> bool {
+    one.flag == other.flag && one.serial.abs_diff(other.serial) <= SERIAL_DISTANCE_MAX
 }
 
 /// Returns the action in the audit log.

@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `recorder.rs`, `outgoing.rs` | relay and record connections; add the flag to outgoing requests |
+//! | `undeclared.rs` | recognizes HTTP on ports that declare no protocol |
 //! | `recorded.rs` | bodies and sockets that report their bytes |
 //! | `store.rs` | the entries and their limits |
 //! | `api.rs`, `page/` | the routes and the page |
@@ -17,6 +18,7 @@ mod recorded;
 mod recorder;
 mod replay;
 mod store;
+mod undeclared;
 mod view;
 
 use std::io;

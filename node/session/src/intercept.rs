@@ -16,7 +16,9 @@ use mesh_core::api::workload::{ReverseQuery, Workload};
 use mesh_io::tasks::Tasks;
 use mesh_proto::intercept::Flag;
 use mesh_proto::name::{NodeName, ServiceName};
+use mesh_quic::random::Random;
 use procfs::process::Process;
+use rand::Rng as _;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -60,6 +62,8 @@ pub(super) struct SessionIntercepts {
     context: Arc<InterceptContext>,
     all: Vec<Arc<Intercept>>,
     last_serial: u32,
+    /// Random, and added to the serials that agents get, because other sessions have the same flag.
+    serial_offset: u32,
     tasks: Tasks,
 }
 
@@ -69,6 +73,7 @@ impl SessionIntercepts {
             context: Arc::new(context),
             all: Vec::new(),
             last_serial: 0,
+            serial_offset: Random::system().generator().random(),
             tasks: Tasks::new("intercept"),
         }
     }
@@ -159,7 +164,7 @@ impl SessionIntercepts {
         } = spec.kind.clone().into();
         let query = ReverseQuery {
             flag: context.flag.clone(),
-            serial: self.last_serial,
+            serial: self.serial_offset.wrapping_add(self.last_serial),
             header,
             path,
             all,

@@ -11,6 +11,7 @@
 //! | `network/` | the network of a namespace: real addresses, DNS, and the ports of localhost |
 //! | `agents.rs` | finds the agents of a pattern |
 //! | `intercept/` | intercepts and exposed ports, with their reverse connections |
+//! | `flag.rs` | stores the flag of each identity |
 //! | `local_port.rs` | connects to the developer's program |
 //! | `inspect/` | the inspector |
 //! | `hosts.rs` | the session's block in a hosts file |
@@ -49,6 +50,7 @@ mod empty_dirs;
 pub mod environment;
 pub mod export;
 mod files;
+pub mod flag;
 pub mod holds;
 pub mod host_names;
 mod hosts;

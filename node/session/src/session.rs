@@ -10,9 +10,6 @@ use futures_util::future::OptionFuture;
 use mesh_core::api::workload::{Workload, WorkloadName};
 use mesh_io::tasks::{Tasks, or_pending, sleep_until};
 use mesh_io::throttle::Throttle;
-use mesh_proto::intercept::Flag;
-use mesh_quic::random::Random;
-use rand::Rng as _;
 use tokio::net::UnixListener;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -113,11 +110,8 @@ impl Session {
             mode == Mode::Namespace || routes.remote.is_empty(),
             "--remote needs a network namespace: see `mesh session doctor`, and leave out --names"
         );
+        let flag = super::flag::load_or_create(&api.credentials)?;
         let directory = SessionDir::create()?;
-        let flag = Flag::new(
-            &api.credentials.identity().name,
-            Random::system().generator().random(),
-        );
         let inspector =
             Inspector::start(&flag, &format!("{}/{workload}", api.agent), &reserved_ports)?;
         let (warn, warnings) = mpsc::channel(WARNINGS_MAX);

@@ -4,6 +4,7 @@ mod background;
 mod env;
 mod exec;
 mod file;
+mod flag;
 mod intercept;
 mod manage;
 mod messages;
@@ -67,6 +68,8 @@ enum SessionVerb {
     Env(env::EnvArgs),
     /// Send requests to a service to your own port, until the running session ends.
     Intercept(intercept::InterceptArgs),
+    /// Print your flag, the value of X-Mesh-Session that selects your intercepts.
+    Flag(flag::FlagArgs),
     /// Make your own port a service of the agent, until the running session ends.
     Expose(intercept::ExposeArgs),
     /// Mount a volume on a directory of this host, until the running session ends.
@@ -103,6 +106,7 @@ pub(super) fn run(args: &SessionArgs) -> Result<(), CliError> {
         SessionVerb::Start(args) => block_on(start::run(args.clone(), options.clone())),
         SessionVerb::Env(args) => block_on(env::run(args, options)),
         SessionVerb::Intercept(args) => block_on(intercept::intercept(args, options)),
+        SessionVerb::Flag(args) => block_on(flag::run(args, options)),
         SessionVerb::Expose(args) => block_on(intercept::expose(args, options)),
         SessionVerb::Mount(args) => block_on(mount::run(args, options)),
         SessionVerb::List => block_on(manage::list(options.json)),

@@ -71,7 +71,7 @@ impl ReverseConnection {
             }
             Err(_) => self
                 .registry
-                .missed(|rule| rule.flag == self.intercept.rule.flag),
+                .missed(|rule| super::is_same_session(rule, &self.intercept.rule)),
         }
         Some(socket)
     }

@@ -43,6 +43,8 @@ pub(super) struct HostPort<'a> {
     /// Pods do not change it, because a grant for a name must not move to another port.
     pub(super) label: Option<u16>,
     pub(super) protocol: Protocol,
+    /// Whether the protocol is `tcp` only by default.
+    pub(super) may_be_http: bool,
 }
 
 /// Returns the hosts of the namespaces that have been listed, in the order of `namespaces`, the derived ones last.
@@ -128,6 +130,8 @@ impl<'a> Index<'a> {
                 target: port.target_port.as_ref(),
                 label: has_several.then_some(declared),
                 protocol: protocol(port),
+                may_be_http: protocol(port) == Protocol::Tcp
+                    && declared_protocol(port) != Some("tcp"),
             })
         });
         (!ports.is_empty()).then(|| found.collect())
@@ -160,12 +164,14 @@ fn target(external_name: &str) -> Option<(&str, &str)> {
     })
 }
 
-fn protocol(port: &Port) -> Protocol {
-    let declared = port
-        .app_protocol
+fn declared_protocol(port: &Port) -> Option<&str> {
+    port.app_protocol
         .as_deref()
-        .or_else(|| port.name.split('-').next());
-    match declared {
+        .or_else(|| port.name.split('-').next())
+}
+
+fn protocol(port: &Port) -> Protocol {
+    match declared_protocol(port) {
         _ if port.protocol == "UDP" => Protocol::UDP,
         Some("http" | "kubernetes.io/h2c" | "kubernetes.io/ws") => Protocol::Http,
         Some("https" | "kubernetes.io/wss") => Protocol::Https,

@@ -312,6 +312,7 @@ fn services(
             port,
             names,
             is_http: service.protocol == Protocol::Http,
+            may_be_http: false,
             address_port: service.address_port(),
             address: service.address_port().map(|_| service.address.to_string()),
             same_host_as: None,

@@ -155,6 +155,9 @@ pub struct WorkloadService {
     pub names: Vec<String>,
     #[serde(default)]
     pub is_http: bool,
+    /// Whether its protocol is unknown, so that a session looks for HTTP on each connection.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_be_http: bool,
     /// The port on which the original listens.
     pub address_port: Option<u16>,
     /// The original, if it has a host and a port.

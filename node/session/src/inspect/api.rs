@@ -13,6 +13,7 @@ use axum::{Json, Router};
 use http::{HeaderValue, StatusCode, header};
 use mesh_io::http::page::{CSS, DOM, HTML, ICON, JS, PageFile, file_response};
 use mesh_io::http::web;
+use mesh_quic::random::Random;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -47,6 +48,7 @@ pub(super) fn routes(recorder: Recorder, workload: &str) -> Router {
         .layer(middleware::from_fn(guard))
         .with_state(InspectorApi {
             recorder,
+            instance: u64::from_le_bytes(Random::system().bytes()),
             workload: workload.into(),
             replays: Arc::new(Semaphore::new(REPLAYS_MAX)),
         })
@@ -55,6 +57,8 @@ pub(super) fn routes(recorder: Recorder, workload: &str) -> Router {
 #[derive(Clone)]
 struct InspectorApi {
     recorder: Recorder,
+    /// Begins each revision, because the next session gets the same port.
+    instance: u64,
     workload: Arc<str>,
     replays: Arc<Semaphore>,
 }
@@ -127,8 +131,7 @@ async fn list(
 ) -> Result<Response, InspectorError> {
     let query = query.map_err(InspectorError::invalid)?;
     let (list, flag) = (api.recorder.store.list(), &api.recorder.flag);
-    // With the flag, because the next session gets the same port.
-    let revision = format!("{flag}.{}", list.revision);
+    let revision = format!("{:x}.{}", api.instance, list.revision);
     if query.unless.as_ref() == Some(&revision) {
         return Ok(StatusCode::NO_CONTENT.into_response());
     }

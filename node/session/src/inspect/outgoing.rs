@@ -45,6 +45,8 @@ pub(crate) struct Destination {
     /// Its host and port for the commands of the session.
     pub(crate) address: String,
     pub(crate) is_http: bool,
+    /// See [`WorkloadService::may_be_http`].
+    pub(crate) may_be_http: bool,
     /// Its forms, because a grant or an allow rule may cover only one of them. At least one.
     pub(crate) targets: Vec<Target>,
 }
@@ -56,6 +58,7 @@ impl From<&WorkloadService> for Destination {
             shown: Target::Service(service.name.clone()),
             address: format!("{}:{}", service.name, service.port),
             is_http: service.is_http,
+            may_be_http: service.may_be_http,
             targets: vec![Target::Service(service.name.clone())],
         }
     }
@@ -99,14 +102,20 @@ impl Outgoing {
         ahead: Option<UserStream>,
     ) -> Result<(), DialError> {
         let (recorder, route) = (&self.context.recorder, self.route());
-        if route.is_http {
+        if route.is_http || self.destination.may_be_http {
             // The dial gets no early data, because the first request must pass the relay too.
             let dialled = self.stream(ahead, None).await;
             let stream =
                 dialled.inspect_err(|error| recorder.failed(&route, &error.to_string()))?;
             let (target, transfer) = pipe::through(|far| stream.forward(far));
-            let serving =
-                recorder.serve_http(&route, self.destination.address.clone(), client, target);
+            let address = self.destination.address.clone();
+            let serving = if route.is_http {
+                recorder.serve_http(&route, address, client, target).boxed()
+            } else {
+                recorder
+                    .serve_undeclared(&route, address, client, target)
+                    .boxed()
+            };
             tokio::join!(serving, transfer.map(|ended| self.report_end(&ended)));
             return Ok(());
         }

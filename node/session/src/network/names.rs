@@ -243,6 +243,7 @@ impl Names {
             address: shown.to_string(),
             shown,
             is_http: false,
+            may_be_http: false,
             targets,
         };
         let mut forms = destination.targets.iter().enumerate();
@@ -283,6 +284,7 @@ mod tests {
             port: 80,
             names: vec!["db-0.db".into()],
             is_http: false,
+            may_be_http: false,
             address_port: None,
             address: Some("db-0.db.shop.svc.test:80".into()),
             same_host_as: None,
@@ -341,6 +343,7 @@ mod tests {
             port: 1,
             names: Vec::new(),
             is_http: false,
+            may_be_http: false,
             address_port: None,
             address: Some(address.into()),
             same_host_as: None,

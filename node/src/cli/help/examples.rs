@@ -126,6 +126,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh session mount data ./data --stop",
     ]),
     ("mesh session list", &["mesh session list --json"]),
+    ("mesh session flag", &["mesh session flag --replace"]),
     ("mesh session close", &["mesh session close --all"]),
     ("mesh session doctor", &["mesh session doctor"]),
     ("mesh status", &[

@@ -102,7 +102,7 @@ fn logins() -> Logins {
     Logins::of_home(home())
 }
 
-fn identity(options: &SessionOptions) -> Result<UserIdentity, CliError> {
+pub(super) fn identity(options: &SessionOptions) -> Result<UserIdentity, CliError> {
     UserIdentity::select(options.identity.as_deref(), &logins(), "session")
 }
 

@@ -104,9 +104,10 @@ function show() {
 async function refresh() {
   const response = await call(`?unless=${session.revision}`);
   if (response.status === 204) return;
-  const previous = session.flag;
+  const instance = () => session.revision.split(".")[0];
+  const previous = instance();
   session = await response.json();
-  if (previous && previous !== session.flag) location.replace("#");
+  if (previous && previous !== instance()) location.replace("#");
   document.title = `${session.workload} · Inspector`;
   setText(byId("workload"), session.workload);
   setText(byId("flag"), `X-Mesh-Session: ${session.flag}`);
