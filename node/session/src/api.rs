@@ -111,7 +111,7 @@ impl WorkloadApi {
     }
 
     /// Returns the dial of a service of the agent.
-    fn dial_request(&self, service: ServiceName) -> Result<Request> {
+    pub(super) fn dial_request(&self, service: ServiceName) -> Result<Request> {
         Ok(Request {
             agent: self.agent.as_str().parse()?,
             target: Target::Service(service),

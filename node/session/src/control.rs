@@ -77,6 +77,9 @@ pub struct SessionInfo {
     /// Only in a network namespace.
     #[serde(default)]
     pub routing: Option<super::network::RoutingInfo>,
+    /// The URL of the Kubernetes API, with `--kube-api`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kube_api: Option<String>,
 }
 
 /// The response to each request: all that is needed to start a command in the session.

@@ -19,6 +19,7 @@
 //! | `files.rs`, `session_files.rs` | where files of a workload may appear; creates and updates them |
 //! | `empty_dirs.rs` | the `emptyDir` volumes of a pod |
 //! | `service_links.rs` | names in place of the cluster addresses that do not lead to the agent |
+//! | `kube_api/` | the Kubernetes API for in-cluster clients, as the user |
 //! | `volume/` | mounts volumes with sshfs, and relays its requests |
 //! | `isolation.rs` | selects the mode, owns its processes, and names missing requirements |
 //! | `namespace/` | the mode "network namespace" |
@@ -57,6 +58,7 @@ mod hosts;
 mod inspect;
 pub mod intercept;
 pub mod isolation;
+mod kube_api;
 mod listener;
 mod local_port;
 pub mod namespace;

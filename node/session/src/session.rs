@@ -21,6 +21,7 @@ use super::hosts::{HostsFile, OtherEntries};
 use super::inspect::{Inspector, OutgoingContext};
 use super::intercept::{InterceptContext, InterceptSpec, SessionIntercepts};
 use super::isolation::{Isolation, Mode};
+use super::kube_api::KubeApi;
 use super::namespace::Namespaces;
 use super::network::{self, NetworkPlan, RouteOptions, RouteSelector, SessionNetwork, Sides};
 use super::service_links;
@@ -59,6 +60,8 @@ pub struct SessionPlan {
     pub routes: RouteOptions,
     /// Whether volumes are writable where the workload permits it.
     pub write: bool,
+    /// Whether in-cluster clients reach the Kubernetes API as the user.
+    pub wants_kube_api: bool,
     /// Notified when the user's client has moved to another proxy.
     pub moved: Arc<Notify>,
 }
@@ -83,6 +86,8 @@ pub struct Session {
     network: Option<SessionNetwork>,
     /// The ports of `--local localhost:PORT`.
     local_ports: Vec<u16>,
+    wants_kube_api: bool,
+    kube_api: Option<KubeApi>,
     _inspector: Inspector,
     intercepts: SessionIntercepts,
     volumes: SessionVolumes,
@@ -104,6 +109,7 @@ impl Session {
             routes,
             moved,
             write,
+            wants_kube_api,
         } = plan;
         let mode = isolation.mode();
         ensure!(
@@ -175,6 +181,7 @@ impl Session {
             intercepts: Vec::new(),
             agent_intercepts: Vec::new(),
             routing: None,
+            kube_api: None,
         };
         Ok(Self {
             state: SessionState {
@@ -188,6 +195,8 @@ impl Session {
             network_plan,
             network: None,
             local_ports,
+            wants_kube_api,
+            kube_api: None,
             _inspector: inspector,
             intercepts,
             warnings,
@@ -227,10 +236,16 @@ impl Session {
             Mode::Container => self.directory.record(&Change::HostsBlock)?,
         }
         self.state.workload = self.adapted(first);
+        if self.wants_kube_api {
+            self.start_kube_api().await?;
+        }
         let volumes = self
             .volumes
             .plan(&self.state.workload.volumes, self.state.info.isolation);
         self.update_files().await?;
+        if let Some(kube_api) = &self.kube_api {
+            kube_api.describe(&mut self.state.info)?;
+        }
         self.volumes
             .start(volumes, &self.directory, self.isolation.namespaces())
             .await;
@@ -299,6 +314,16 @@ impl Session {
         );
         let ended = self.isolation.end(&self.directory.id).await;
         ended.and(self.directory.undo().await)
+    }
+
+    async fn start_kube_api(&mut self) -> Result<()> {
+        let (mode, ports) = (self.isolation.mode(), self.own_ports());
+        let (directory, rejected) = (&self.directory.path, self.services.rejected.clone());
+        let kube_api = KubeApi::start(&self.api, mode, directory, &ports, rejected).await?;
+        kube_api.add_to(&mut self.state.workload);
+        self.files.own.clone_from(&kube_api.files);
+        self.kube_api = Some(kube_api);
+        Ok(())
     }
 
     async fn update_workload(
@@ -428,10 +453,11 @@ impl Session {
         let SessionState { info, workload, .. } = &mut self.state;
         let id = &self.directory.id;
         let origin = format!("{} {}", info.agent, info.certificate);
+        let of_api = String::from_iter(self.kube_api.iter().map(|it| it.hosts_entries(&origin)));
         let mut update = async || {
             let hosts = OtherEntries::read(id, &origin, info.isolation);
             (info.services, info.warnings) = self.services.update(workload, hosts).await?;
-            anyhow::Ok(hosts_entries(&info.services, &origin))
+            anyhow::Ok(hosts_entries(&info.services, &origin) + of_api.as_str())
         };
         match &mut self.isolation {
             Isolation::PendingNamespace => bail!("the session has not started"),
@@ -488,6 +514,9 @@ impl Session {
         service_links::use_names(&mut workload, |ip| {
             is_remote.as_ref().is_some_and(|is_remote| is_remote(ip))
         });
+        if let Some(kube_api) = &self.kube_api {
+            kube_api.add_to(&mut workload);
+        }
         workload
     }
 }

@@ -29,6 +29,8 @@ const PRIVATE_MODE: u32 = 0o600;
 pub(super) struct SessionFiles {
     api: WorkloadApi,
     workload: WorkloadName,
+    /// The files that come from the session instead of the agent. They are created only at the start.
+    pub(super) own: BTreeMap<PathBuf, Bytes>,
     is_started: bool,
     empty_dirs: EmptyDirs,
     /// Of the latest [`FileSet`].
@@ -68,6 +70,7 @@ impl SessionFiles {
         Self {
             api,
             workload,
+            own: BTreeMap::new(),
             is_started: false,
             empty_dirs: EmptyDirs::default(),
             serial: 0,
@@ -109,9 +112,7 @@ impl SessionFiles {
         let outdated = self.outdated(workload, mode);
         let mut fetched = Vec::new();
         for chunk in outdated.chunks(CONCURRENT_FETCHES_MAX) {
-            let fetches = chunk
-                .iter()
-                .map(|(path, _)| self.api.file(&self.workload, path));
+            let fetches = chunk.iter().map(|(path, _)| self.content(path));
             let contents = try_join_all(fetches).await?;
             for ((path, place), content) in chunk.iter().cloned().zip(contents) {
                 if versions
@@ -244,9 +245,20 @@ impl SessionFiles {
             .collect();
     }
 
+    async fn content(&self, path: &Path) -> Result<Bytes> {
+        match self.own.get(path) {
+            Some(content) => Ok(content.clone()),
+            None => self.api.file(&self.workload, path).await,
+        }
+    }
+
     /// Returns the files to fetch, each with its place.
     fn outdated(&mut self, workload: &Workload, mode: Mode) -> Vec<(PathBuf, PathBuf)> {
-        let copied_once = workload.files.iter().filter(|_| !self.is_started);
+        let copied_once = workload
+            .files
+            .iter()
+            .chain(self.own.keys())
+            .filter(|_| !self.is_started);
         let paths: BTreeSet<_> = copied_once.chain(workload.file_versions.keys()).collect();
         let mut outdated = Vec::new();
         for path in paths {

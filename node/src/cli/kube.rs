@@ -3,7 +3,7 @@
 mod credential;
 mod install;
 mod kubeconfig;
-mod login;
+pub(super) mod login;
 
 use std::path::PathBuf;
 

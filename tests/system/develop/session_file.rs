@@ -59,6 +59,14 @@ fn session_file_supplies_the_options_of_start() -> Result {
 }
 
 #[test]
+fn kube_api_needs_access_to_kubernetes() -> Result {
+    let office = Office::start()?;
+    let command = format!("{START} a1/web --kube-api");
+    (office.laptop).exits(DEV, &command, 1, "cannot use --kube-api: ")?;
+    Ok(())
+}
+
+#[test]
 fn errors_of_a_session_file_name_the_line() -> Result {
     let shared = tempfile::tempdir()?;
     let laptop = Host::boot("laptop", shared.path())?;
@@ -99,6 +107,7 @@ fn session_file_gains_no_rights_without_trust() -> Result {
     let laptop = &office.laptop;
     for (key, value) in [
         ("write", "true"),
+        ("kube_api", "true"),
         ("intercept", "9229"),
         ("all", "true\nintercept = 80"),
         ("expose", "22"),

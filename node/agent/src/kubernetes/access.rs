@@ -8,14 +8,14 @@ mod impersonation;
 use std::io;
 use std::sync::Arc;
 
-use http::header::{CONTENT_TYPE, UPGRADE, WARNING};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
+use http::header::UPGRADE;
+use http::{Method, Request, Response, StatusCode, Version};
 use mesh_core::api::kube;
 use mesh_core::link::denied;
 use mesh_core::link::quic::TunnelStream;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::hop_by_hop;
-use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream, full};
+use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream};
 use mesh_io::net::{Socket, pipe};
 use mesh_io::slots::ApplicationId;
 use mesh_proto::principal::Principal;
@@ -143,11 +143,7 @@ impl Handler for ApiRelay {
         };
         let forwarded = self.forward(request, target).await;
         let response = forwarded.unwrap_or_else(|Refusal { status, message }| {
-            let mut response = Response::new(full(kube::status(status, &message)));
-            *response.status_mut() = status;
-            let headers = response.headers_mut();
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-            headers.extend(kube::warning(&message).map(|warning| (WARNING, warning)));
+            let response = kube::refusal(status, &message);
             audit.why = Some(message);
             response
         });

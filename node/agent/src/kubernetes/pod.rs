@@ -1,5 +1,6 @@
 //! Reads the variables, files and volumes that a workload's container has. Each is either delivered, or named as withheld.
 
+mod account;
 mod downward;
 mod files;
 mod find;
@@ -121,6 +122,7 @@ async fn read_container(
         "Kubernetes does not report a Dockerfile's ENV: set them in your shell or in workload.env"
             .into(),
     );
+    account::add_namespace(&mut contents, view);
     if named.is_none() && containers.len() > 1 {
         let why = format!(
             "the session has the first of {}; workload.container selects another",

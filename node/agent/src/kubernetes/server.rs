@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
+pub(super) use mesh_core::api::kube::SERVICE_ACCOUNT;
 use mesh_core::config::input::read_bounded;
 use mesh_io::http::fetch;
 use mesh_io::net::{Socket, connector};
@@ -19,9 +20,6 @@ use rustls_pki_types::pem::PemObject as _;
 use tokio_rustls::TlsConnector;
 
 use crate::AgentContext;
-
-/// Where Kubernetes mounts the credentials of a pod. It replaces them regularly, so each request reads them.
-pub(super) const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// The largest file of the service account, in bytes.
 const CREDENTIAL_BYTES_MAX: u64 = 1 << 20;
@@ -34,7 +32,7 @@ pub(super) async fn connect(agent: &AgentContext) -> anyhow::Result<Box<dyn Sock
         .with_context(|| format!("cannot reach the API server at {server}"))
 }
 
-/// Sets `Host`, and `Authorization` with the agent's own token.
+/// Sets `Host`, and `Authorization` with the agent's own token. Kubernetes replaces it, so each request reads it.
 pub(super) fn authorize(headers: &mut HeaderMap) -> anyhow::Result<()> {
     headers.insert(header::HOST, address()?.parse()?);
     let bearer = [b"Bearer ", credential("token")?.trim_ascii()].concat();

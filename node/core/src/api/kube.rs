@@ -1,6 +1,8 @@
 //! `service:kube`, through which users reach the Kubernetes API of an agent's cluster.
 
-use http::StatusCode;
+use http::header::{CONTENT_TYPE, WARNING};
+use http::{HeaderValue, Response, StatusCode};
+use mesh_io::http::transparent::{RelayBody, full};
 use mesh_proto::target::Target;
 use serde_json::json;
 
@@ -9,6 +11,9 @@ pub const SERVICE: &str = "kube";
 
 /// Precedes each user and group in Kubernetes, so that no config can name an identity of the cluster itself.
 pub const NAME_PREFIX: &str = "mesh:";
+
+/// The directory in which the programs of a pod find their namespace and their credentials.
+pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// Whether `target` is `service:kube`.
 pub fn is_target(target: &Target) -> bool {
@@ -31,10 +36,20 @@ pub fn status(code: StatusCode, message: &str) -> String {
 }
 
 /// Returns the same refusal as the value of `Warning`. During discovery, kubectl prints that field and ignores the body.
-pub fn warning(message: &str) -> Option<http::HeaderValue> {
+pub fn warning(message: &str) -> Option<HeaderValue> {
     let text = message.replace(char::is_control, " ");
     let text = text.replace('\\', "\\\\").replace('"', "\\\"");
     format!("299 - \"{text}\"").try_into().ok()
+}
+
+/// Returns a response with the refusal in both forms.
+pub fn refusal(code: StatusCode, message: &str) -> Response<RelayBody> {
+    let mut response = Response::new(full(status(code, message)));
+    *response.status_mut() = code;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.extend(warning(message).map(|warning| (WARNING, warning)));
+    response
 }
 
 /// The remedy for a text that [`ingress_url`] rejects.

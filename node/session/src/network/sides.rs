@@ -118,7 +118,7 @@ impl Sides {
         Ok(net::adopt(stream, address))
     }
 
-    pub(super) async fn listen(&self, side: Side, address: SocketAddr) -> io::Result<TcpListener> {
+    pub(crate) async fn listen(&self, side: Side, address: SocketAddr) -> io::Result<TcpListener> {
         let socket = self.socket(side, address, Type::STREAM).await?;
         socket.set_reuse_address(true)?;
         socket.bind(&address.into())?;

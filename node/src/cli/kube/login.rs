@@ -147,7 +147,10 @@ async fn find_server(
 }
 
 /// Requests a path that Kubernetes permits to all users, so that only the mesh or the impersonation can fail.
-async fn check_access(client: &UserClient, agent: &NodeName) -> Result<(), String> {
+pub(in crate::cli) async fn check_access(
+    client: &UserClient,
+    agent: &NodeName,
+) -> Result<(), String> {
     let request = Request {
         agent: agent.clone().into(),
         target: Target::Service(SERVICE.parse().map_err(|error| format!("{error}"))?),

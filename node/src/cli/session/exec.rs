@@ -143,7 +143,9 @@ async fn enter(
             .as_ref()
             .map_or(&[][..], |routing| &routing.options);
         let mut options = args.start.routes.words().into_iter();
-        if let Some(missing) = options.find(|option| !routed.contains(option)) {
+        let lacks_api = args.start.kube_api && state.info.kube_api.is_none();
+        let missing = options.find(|option| !routed.contains(option));
+        if let Some(missing) = missing.as_deref().or(lacks_api.then_some("--kube-api")) {
             bail!(
                 "session {} runs without {missing}: close it, and start it with that option",
                 state.info.id

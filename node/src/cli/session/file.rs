@@ -158,6 +158,10 @@ fn rights(args: &StartVerbArgs, sets_identity: bool) -> Vec<&'static str> {
         (args.names, "names (changes /etc/hosts)"),
         (args.start.write, "write (changes remote volumes)"),
         (
+            args.start.kube_api,
+            "kube_api (gives programs your rights in Kubernetes)",
+        ),
+        (
             !args.start.routes.remote.is_empty(),
             "remote (sends further traffic to the agent)",
         ),

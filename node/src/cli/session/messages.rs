@@ -177,7 +177,9 @@ pub(super) fn traffic_text(session: &SessionInfo) -> String {
         .iter()
         .map(|intercept| intercept_text(intercept, session) + "\n");
     let volumes = session.volumes.iter().map(super::mount::volume_text);
+    let api_text = |url: &String| format!("Kubernetes API: {url}, with your rights\n");
     volumes
+        .chain(session.kube_api.iter().map(api_text))
         .chain(intercepts)
         .chain([format!("inspector: {}", session.inspector)])
         .collect()

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
+use mesh_proto::wire::clean_message;
 use mesh_session::environment::VariableFilter;
 use mesh_session::holds::{Holds, SessionFailure};
 use mesh_session::host_names::HostNames;
@@ -20,6 +21,7 @@ use super::intercept::InterceptOptions;
 use super::messages::Messages;
 use super::target::{MeshClient, WorkloadRef};
 use crate::cli::forward::output::Output;
+use crate::cli::kube::login::check_access;
 use crate::cli::{CliError, open_files};
 
 /// The limit of open files that a session requests: it has a listener for each service.
@@ -36,7 +38,7 @@ pub(super) struct StartVerbArgs {
     /// Give the names to all your programs on this machine, through /etc/hosts. Needs `sudo -E`.
     #[arg(long)]
     pub(super) names: bool,
-    /// Permit identity, intercept, expose, names, write, remote and local with ./mesh-session.toml, until it changes.
+    /// Permit identity, intercept, expose, names, write, kube_api, remote and local with ./mesh-session.toml, until it changes.
     #[arg(long, conflicts_with = "workload")]
     trust: bool,
 }
@@ -50,6 +52,9 @@ pub(super) struct StartArgs {
     /// Mount volumes writable, where the workload permits it.
     #[arg(long)]
     pub(super) write: bool,
+    /// Let programs with the in-cluster configuration use the Kubernetes API, with all your rights in kubectl.
+    #[arg(long)]
+    pub(super) kube_api: bool,
     #[command(flatten)]
     pub(super) intercepts: InterceptOptions,
     #[command(flatten)]
@@ -61,6 +66,7 @@ impl StartArgs {
         let Self {
             reserve_port,
             write,
+            kube_api,
             intercepts,
             routes,
         } = defaults;
@@ -68,6 +74,7 @@ impl StartArgs {
         self.routes.local.extend(routes.local);
         self.reserve_port.extend(reserve_port);
         self.write |= write;
+        self.kube_api |= kube_api;
         self.intercepts.add_defaults(intercepts);
     }
 }
@@ -187,14 +194,23 @@ pub(super) async fn with_session<T>(
         Err(error) => return finish(holds, Err(error)).await,
     };
     let outcome = Box::pin(async {
+        let api = signals.interrupt(mesh.select(workload)).await?;
+        if args.kube_api {
+            let check = async {
+                let checked = Box::pin(check_access(&mesh.client, &api.agent)).await;
+                checked.map_err(|why| anyhow!("cannot use --kube-api: {}", clean_message(&why)))
+            };
+            signals.interrupt(check).await?;
+        }
         let session = Session::new(SessionPlan {
-            api: signals.interrupt(mesh.select(workload)).await?,
+            api,
             workload: workload.name.clone(),
             pattern: mesh.pattern(workload),
             isolation: Isolation::select(host_names).await?,
             reserved_ports,
             routes: args.routes.clone(),
             write: args.write,
+            wants_kube_api: args.kube_api,
             moved: mesh.moved.clone(),
         })?;
         let listening = holds.listen(session.directory());

@@ -123,7 +123,7 @@ fn parts(volume: &Volume) -> &[Volume] {
 
 /// Returns the volume of a mount, or the reason why all of it is withheld.
 fn volume<'a>(view: PodView<'a>, mount: &VolumeMount) -> Result<&'a Volume, String> {
-    // The other files there would make client libraries look for the token.
+    // Its `ca.crt` would make client libraries look for the token.
     if Path::new(&mount.mount_path) == Path::new(SERVICE_ACCOUNT) {
         return Err(TOKEN_WITHHELD.into());
     }
