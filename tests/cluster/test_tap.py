@@ -141,6 +141,19 @@ class Intercepts(Case):
         with self.developer("carol", "broken") as carol:
             carol.session.wait_for("until a pod is ready")
 
+    def test_tap_that_never_starts_is_not_reported_as_active(self):
+        restart = "; ".join(f"kubectl -n mesh-writer rollout {verb} deployment/mesh-agent" for verb in ("restart", "status"))
+        self.addCleanup(operator.run, f"{KUBECTL} delete pod,service stuck --now; kubectl apply -f writer.yaml; {restart}")
+        operator.run(f"""
+            sed '/ image: /!s|{installation.IMAGE}|&-missing|' writer.yaml | kubectl apply -f -
+            {KUBECTL} run stuck --image busybox:stable --port 8080 --expose --command -- httpd -f -p 8080
+            {restart}
+            {KUBECTL} wait pod/stuck --for condition=Ready --timeout 2m
+        """)
+        result = installation.user("dev-carol").attempt("mesh session exec writer/web --intercept stuck=8080 -- sleep 20")
+        self.assertIn("-missing", result.stderr)
+        self.assertNotIn("covers all pods", result.stderr)
+
     def test_new_pods_get_a_tap(self):
         self.addCleanup(self.change, "scale --replicas 3")
         with self.developer("carol") as carol, self.developer("dave") as dave:

@@ -1,15 +1,18 @@
 //! Gives a session a private, writable directory for each `emptyDir` of a pod.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, lchown};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
 use mesh_core::api::workload::{Workload, is_file_path};
+use nix::libc::O_DIRECTORY;
+use serde::{Deserialize, Serialize};
 
-use super::isolation::{Isolation, sudo_user};
+use super::isolation::{Isolation, Mode, sudo_user};
 use super::undo_journal::{Change, SessionDir};
 use super::{files, volume};
 
@@ -23,10 +26,29 @@ pub(super) fn accept(workload: &mut Workload) {
     }
 }
 
+/// Distinguishes a directory from a later one with the same path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct DirectoryId {
+    inode: u64,
+    created: Option<SystemTime>,
+}
+
+impl DirectoryId {
+    fn of(path: &Path) -> io::Result<Self> {
+        let metadata = path.symlink_metadata()?;
+        Ok(Self {
+            inode: metadata.ino(),
+            created: metadata.created().ok(),
+        })
+    }
+}
+
 #[derive(Default)]
 pub(super) struct EmptyDirs {
     /// They stay until the session ends, because commands may use them.
     created: Vec<PathBuf>,
+    /// Locks on existing directories, which may belong to another session of the container.
+    borrowed: Vec<File>,
     /// Each with the reason.
     pub(super) withheld: BTreeMap<PathBuf, String>,
 }
@@ -59,10 +81,14 @@ impl EmptyDirs {
         session: &SessionDir,
     ) -> Result<()> {
         ensure!(
-            self.created.len() < DIRECTORIES_MAX,
+            self.created.len() + self.borrowed.len() < DIRECTORIES_MAX,
             "a session has at most {DIRECTORIES_MAX} mounts of an emptyDir"
         );
         ensure!(is_file_path(source), "has a subPath that is not valid");
+        if isolation.mode() == Mode::Container {
+            self.borrowed
+                .extend(open(path).ok().filter(|it| it.try_lock_shared().is_ok()));
+        }
         let place = files::place_of_pod(path, isolation.mode()).map_err(anyhow::Error::msg)?;
         if let Some(namespaces) = isolation.namespaces() {
             namespaces
@@ -70,10 +96,8 @@ impl EmptyDirs {
                 .await?;
         } else {
             volume::create_directory(place.parent().unwrap_or(&place), session)?;
-            session.record(&Change::Directory(place.clone()))?;
             DirBuilder::new().mode(0o700).create(&place)?;
-            // Only now is it certain that all content will be the session's.
-            session.record(&Change::EmptyDir(place.clone()))?;
+            session.record(&Change::EmptyDir(place.clone(), DirectoryId::of(&place)?))?;
             lchown(&place, sudo_user(), None)?;
         }
         self.created.push(path.into());
@@ -81,8 +105,12 @@ impl EmptyDirs {
     }
 }
 
-/// Removes a directory outside the namespaces with its content, but never the files of a volume in it.
-pub(super) fn remove(path: &Path) -> io::Result<()> {
+/// Removes a directory outside the namespaces with its content, but never the files of a volume in it. It stays if
+/// it has been replaced, or if another session uses it.
+pub(super) fn remove(path: &Path, id: &DirectoryId) -> io::Result<()> {
+    if DirectoryId::of(path)? != *id || open(path)?.try_lock().is_err() {
+        return Ok(());
+    }
     // The table escapes these characters.
     let escaped = ['\\', ' ', '\t', '\n']
         .into_iter()
@@ -96,4 +124,35 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
         return Err(io::Error::other(format!("unmount {point} first")));
     }
     fs::remove_dir_all(path)
+}
+
+fn open(directory: &Path) -> io::Result<File> {
+    File::options()
+        .read(true)
+        .custom_flags(O_DIRECTORY)
+        .open(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replaced_and_shared_directories_stay() {
+        let root = tempfile::tempdir().unwrap();
+        let [path, moved] = ["data", "moved"].map(|name| root.path().join(name));
+        fs::create_dir_all(path.join("upload")).unwrap();
+        let id = DirectoryId::of(&path).unwrap();
+        fs::rename(&path, &moved).unwrap();
+        fs::create_dir(&path).unwrap();
+        let other_session = open(&moved).unwrap();
+        other_session.lock_shared().unwrap();
+        for path in [&path, &moved] {
+            remove(path, &id).unwrap();
+            assert!(path.exists());
+        }
+        other_session.unlock().unwrap();
+        remove(&moved, &id).unwrap();
+        assert!(!moved.exists());
+    }
 }

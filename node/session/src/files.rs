@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as
 use std::path::{Path, PathBuf};
 
 use certs::atomic::{self, Durability, FileAccess};
+use mesh_core::api::kube::SERVICE_ACCOUNT;
 use mesh_core::api::workload::is_file_path;
 use nix::unistd::{AccessFlags, Uid, access};
 
@@ -46,7 +47,7 @@ const TOOL_CONFIGS: &[&str] = &[
 /// Like [`place`], but stricter: anyone who can edit a manifest chooses the path and the mode.
 pub(super) fn place_of_pod(path: &Path, mode: Mode) -> Result<PathBuf, String> {
     let resolved = place(path, mode)?;
-    let text = resolved.to_string_lossy();
+    let text = format!("{}/", resolved.display());
     if TOOL_CONFIGS.iter().any(|start| text.starts_with(start)) {
         return Err("configures the tools of this machine".into());
     }
@@ -97,6 +98,13 @@ pub(super) fn place(path: &Path, mode: Mode) -> Result<PathBuf, String> {
     // In a namespace, the directory that receives a file accepts no other new entries.
     if mode == Mode::Namespace && is_for_writing(&directory) {
         return Err(format!("your programs write to {}", directory.display()));
+    }
+    // Almost every pod has these files. They replace only the link, so that `/run` keeps following the host.
+    if mode == Mode::Namespace
+        && ancestor == Path::new("/var/run")
+        && path.starts_with(SERVICE_ACCOUNT)
+    {
+        return Ok(path.into());
     }
     Ok(resolved)
 }

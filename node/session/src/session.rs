@@ -1,11 +1,13 @@
 //! Starts a session, applies changes of its workload, and ends it.
 
+mod local;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use futures_util::future::OptionFuture;
 use mesh_core::api::workload::{Workload, WorkloadName};
 use mesh_io::tasks::{Tasks, or_pending, sleep_until};
@@ -17,15 +19,13 @@ use tokio::time::Instant;
 use super::api::WorkloadApi;
 use super::control::{self, ControlRequest, SessionInfo, SessionState};
 use super::export::ExportFile;
-use super::hosts::{HostsFile, OtherEntries};
 use super::inspect::{Inspector, OutgoingContext};
 use super::intercept::{InterceptContext, InterceptSpec, SessionIntercepts};
 use super::isolation::{Isolation, Mode};
 use super::kube_api::KubeApi;
 use super::namespace::Namespaces;
-use super::network::{self, NetworkPlan, RouteOptions, RouteSelector, SessionNetwork, Sides};
-use super::service_links;
-use super::services::{LocalServices, avoid_dns_for_udp, hosts_entries};
+use super::network::{NetworkPlan, RouteOptions, RouteSelector, SessionNetwork, Sides};
+use super::services::LocalServices;
 use super::session_files::SessionFiles;
 use super::undo_journal::{Change, SessionDir};
 use super::updates::{differs_only_in_intercepts, follow};
@@ -316,16 +316,6 @@ impl Session {
         ended.and(self.directory.undo().await)
     }
 
-    async fn start_kube_api(&mut self) -> Result<()> {
-        let (mode, ports) = (self.isolation.mode(), self.own_ports());
-        let (directory, rejected) = (&self.directory.path, self.services.rejected.clone());
-        let kube_api = KubeApi::start(&self.api, mode, directory, &ports, rejected).await?;
-        kube_api.add_to(&mut self.state.workload);
-        self.files.own.clone_from(&kube_api.files);
-        self.kube_api = Some(kube_api);
-        Ok(())
-    }
-
     async fn update_workload(
         &mut self,
         update: Result<Workload>,
@@ -419,104 +409,5 @@ impl Session {
         outcome = outcome.and(self.update_files().await);
         *retry_at = outcome.is_err().then(|| Instant::now() + RETRY_PAUSE);
         outcome.map(|()| report(SessionEvent::Changed(&self.state)))
-    }
-
-    async fn update_services(&mut self) -> Result<()> {
-        self.update_names().await?;
-        let mut expected = self.own_ports();
-        let SessionState { info, workload, .. } = &mut self.state;
-        expected.extend(&self.local_ports);
-        expected.extend(
-            info.routing
-                .iter()
-                .flat_map(|routing| &routing.sidecar_ports),
-        );
-        info.warnings.extend(network::variables::warnings(
-            &workload.variables,
-            &expected,
-            info.routing.is_some(),
-        ));
-        Ok(())
-    }
-
-    /// Returns the ports on which the developer's program may listen in place of the workload.
-    fn own_ports(&self) -> Vec<u16> {
-        let services = self.state.workload.services.iter();
-        let own = services.filter(|service| service.name == self.workload.name);
-        own.filter_map(|service| service.address_port)
-            .chain(self.services.reserved_ports.iter().copied())
-            .collect()
-    }
-
-    async fn update_names(&mut self) -> Result<()> {
-        let own_ports = self.own_ports();
-        let SessionState { info, workload, .. } = &mut self.state;
-        let id = &self.directory.id;
-        let origin = format!("{} {}", info.agent, info.certificate);
-        let of_api = String::from_iter(self.kube_api.iter().map(|it| it.hosts_entries(&origin)));
-        let mut update = async || {
-            let hosts = OtherEntries::read(id, &origin, info.isolation);
-            (info.services, info.warnings) = self.services.update(workload, hosts).await?;
-            anyhow::Ok(hosts_entries(&info.services, &origin) + of_api.as_str())
-        };
-        match &mut self.isolation {
-            Isolation::PendingNamespace => bail!("the session has not started"),
-            Isolation::Namespace(namespaces) => {
-                let entries = update().await?;
-                let network = self
-                    .network
-                    .as_ref()
-                    .context("the session has not started")?;
-                let (redirects, routing) =
-                    network.update(workload, &info.services, &own_ports).await;
-                let entries = entries + network.set_pod_names(workload).as_str();
-                namespaces
-                    .set_network(redirects, entries, workload.search_domains.clone())
-                    .await?;
-                network.applied(info.routing.insert(routing));
-                info.warnings.extend(network.syn_warning.clone());
-                Ok(())
-            }
-            // Both lock first, so that two sessions do not choose the same addresses.
-            Isolation::Host(names) => {
-                names.lock(id).await?;
-                match update().await {
-                    Ok(_) => names.set_services(&info.services, &origin).await,
-                    Err(error) => names.unlock().await.and(Err(error)),
-                }
-            }
-            Isolation::Container => {
-                let file = HostsFile::lock().await.context("cannot lock /etc/hosts")?;
-                let entries = update().await?;
-                file.set_block(id, &entries)
-                    .context("cannot change /etc/hosts")
-            }
-        }
-    }
-
-    async fn update_files(&mut self) -> Result<()> {
-        let SessionState { info, workload, .. } = &mut self.state;
-        let outcome = Box::pin(
-            self.files
-                .update(workload, &mut self.isolation, &self.directory),
-        )
-        .await;
-        self.files.describe(info);
-        outcome
-    }
-
-    /// Adapts the services and variables to the network of the session.
-    fn adapted(&self, mut workload: Workload) -> Workload {
-        super::empty_dirs::accept(&mut workload);
-        super::hosts::accept_aliases(&mut workload, self.isolation.mode());
-        avoid_dns_for_udp(&mut workload);
-        let is_remote = self.network.as_ref().map(SessionNetwork::remote_addresses);
-        service_links::use_names(&mut workload, |ip| {
-            is_remote.as_ref().is_some_and(|is_remote| is_remote(ip))
-        });
-        if let Some(kube_api) = &self.kube_api {
-            kube_api.add_to(&mut workload);
-        }
-        workload
     }
 }

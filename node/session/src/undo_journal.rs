@@ -32,7 +32,7 @@ pub(super) enum Change {
     VariablesFile(PathBuf),
     Directory(PathBuf),
     /// It is removed with its content.
-    EmptyDir(PathBuf),
+    EmptyDir(PathBuf, empty_dirs::DirectoryId),
     /// A volume. `source` identifies it in the table of mounts.
     Mount {
         path: PathBuf,
@@ -103,7 +103,7 @@ impl SessionDir {
             },
         )
         .await;
-        let (mut kept, mut outcome) = (Vec::new(), Ok(()));
+        let (mut kept, mut outcome) = (Vec::<PathBuf>::new(), Ok(()));
         for change in changes {
             let (result, path) = match change {
                 Change::HostsBlock => (
@@ -118,7 +118,10 @@ impl SessionDir {
                 }
                 Change::VariablesFile(path) => (export::remove(&path), path),
                 Change::Mount { path, source } => (volume::unmount(&path, &source).await, path),
-                Change::EmptyDir(path) => (empty_dirs::remove(&path), path),
+                Change::EmptyDir(path, _) if kept.iter().any(|file| file.starts_with(&path)) => {
+                    continue;
+                }
+                Change::EmptyDir(path, id) => (empty_dirs::remove(&path, &id), path),
                 Change::Directory(path) => (fs::remove_dir(&path), path),
                 Change::File { path, sha256 } if is_changed(&path, &sha256) => {
                     // A file has one entry for each of its versions.

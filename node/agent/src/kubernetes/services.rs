@@ -183,9 +183,8 @@ impl Selection<'_> {
                 port: port.number,
                 names: Vec::new(),
                 is_http: port.protocol == Protocol::Http,
-                // An external name may lead to a third party, which must not learn flags.
-                may_be_http: port.may_be_http
-                    && (host.cluster_ip.is_some() || !host.selector.is_empty()),
+                // A Service without a selector may lead to a third party, which must not learn flags.
+                may_be_http: port.may_be_http && !host.selector.is_empty(),
                 address_port: Some(port.number),
                 address: Some(address.to_string()),
                 same_host_as: port.label.map(|_| self.name(host, None)).transpose()?,

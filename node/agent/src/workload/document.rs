@@ -95,6 +95,7 @@ pub(super) fn read(
     super::resolve::add_settings(
         &mut document,
         agent,
+        sessions,
         discovered.namespace.as_ref(),
         &discovered.pod,
     );

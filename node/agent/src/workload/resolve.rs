@@ -8,7 +8,7 @@ use axum::extract::{Path, Query, State};
 use http::StatusCode;
 use mesh_core::api::workload::names::{NameQuery, RecordKind, covers, is_localhost};
 use mesh_core::api::workload::{HOST_ALIASES, Workload};
-use mesh_core::config::AgentConfig;
+use mesh_core::config::{AgentConfig, SessionsConfig};
 use mesh_io::dns::{self, Transport};
 use mesh_io::net::Network;
 use mesh_proto::name::NodeName;
@@ -49,6 +49,7 @@ pub(super) fn patterns(agent: &AgentConfig) -> impl Iterator<Item = String> {
 pub(super) fn add_settings(
     document: &mut Workload,
     agent: &AgentConfig,
+    sessions: &SessionsConfig,
     namespace: Option<&NodeName>,
     pod: &PodContents,
 ) {
@@ -80,9 +81,17 @@ pub(super) fn add_settings(
         let why = format!("agent.allow does not cover {}", uncovered.join(" or "));
         document.withheld.insert("dnsConfig".into(), why);
     }
-    if !pod.host_aliases.is_empty() {
-        document.host_aliases.clone_from(&pod.host_aliases);
-        let names = Vec::from_iter(pod.host_aliases.keys().map(String::as_str)).join(", ");
+    document.host_aliases.clone_from(&pod.host_aliases);
+    // The config overrides the pod.
+    for name in agent
+        .services
+        .iter()
+        .flat_map(|service| sessions.host_names(&service.name))
+    {
+        document.host_aliases.remove(&name);
+    }
+    if !document.host_aliases.is_empty() {
+        let names = Vec::from_iter(document.host_aliases.keys().map(String::as_str)).join(", ");
         let why = format!(
             "need a session after 0.2.0 with a network namespace; otherwise {names} must be in service.aliases or your /etc/hosts"
         );

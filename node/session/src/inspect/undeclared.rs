@@ -74,9 +74,13 @@ async fn first_bytes(
     Ok((request, greeting))
 }
 
-/// The preface of HTTP/2 has the form of a request line too.
+/// The preface of HTTP/2 has the form of a request line too. Requests to an HTTP proxy do not count, because it
+/// would pass the flag to third parties.
 fn has_request_line(first: &[u8]) -> bool {
-    may_be_http(first) && first.windows(6).any(|part| part == b" HTTP/")
+    let target = first.split(|byte| *byte == b' ').nth(1);
+    may_be_http(first)
+        && matches!(target, Some([b'/' | b'*', ..]))
+        && first.windows(6).any(|part| part == b" HTTP/")
 }
 
 #[cfg(test)]
@@ -97,6 +101,8 @@ mod tests {
         for first in [
             "",
             "ruok",
+            "GET http://example.com/ HTTP/1.1\r\n",
+            "CONNECT example.com:443 HTTP/1.1\r\n",
             "GET /key",
             "OPTIONS * RTSP/1.0\r\n",
             "SET a HTTP/b\r\n",

@@ -106,6 +106,8 @@ pub(super) struct FileMounts {
     staging: PathBuf,
     /// The replaced directories, by their new device.
     replaced: BTreeMap<u64, PathBuf>,
+    /// The links that have become directories, with their former targets.
+    expanded_links: Vec<(PathBuf, PathBuf)>,
     /// Has the content of all `emptyDir` volumes.
     scratch: PathBuf,
     /// Set once `scratch` is mounted.
@@ -120,6 +122,7 @@ impl FileMounts {
             replaced: BTreeMap::new(),
             scratch: directory.join("scratch"),
             scratch_device: None,
+            expanded_links: Vec::new(),
             is_sealed: false,
         }
     }
@@ -176,12 +179,20 @@ impl FileMounts {
     fn replace_ancestor(&mut self, path: &Path) -> Result<()> {
         let directory = files::existing_ancestor(path);
         let device = directory.metadata()?.dev();
-        if !self.replaced.contains_key(&device) && self.scratch_device != Some(device) {
-            self.replace(directory)
-                .with_context(|| format!("cannot mount the session's {}", directory.display()))?;
-            self.replaced
-                .insert(directory.metadata()?.dev(), directory.into());
+        if self.replaced.contains_key(&device) || self.scratch_device == Some(device) {
+            return Ok(());
         }
+        if let Some(parent) = directory.parent().filter(|_| directory.is_symlink()) {
+            self.replace_ancestor(parent)?;
+            self.expanded_links
+                .push((directory.into(), directory.canonicalize()?));
+            fs::remove_file(directory)?;
+            return Ok(fs::create_dir(directory)?);
+        }
+        self.replace(directory)
+            .with_context(|| format!("cannot mount the session's {}", directory.display()))?;
+        self.replaced
+            .insert(directory.metadata()?.dev(), directory.into());
         Ok(())
     }
 
@@ -189,6 +200,10 @@ impl FileMounts {
     pub(super) fn seal(&mut self) -> io::Result<()> {
         if std::mem::replace(&mut self.is_sealed, true) {
             return Ok(());
+        }
+        // Only now, because the target may have gained files too.
+        for (directory, target) in &self.expanded_links {
+            link_entries(target, directory)?;
         }
         self.replaced
             .values()
@@ -218,6 +233,20 @@ impl FileMounts {
         umount2(".", MntFlags::MNT_DETACH)?;
         std::env::set_current_dir("/")
     }
+}
+
+/// Adds links to the entries of `source`, and merges directories that exist in both.
+fn link_entries(source: &Path, directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(source)? {
+        let entry = entry?;
+        let link = directory.join(entry.file_name());
+        if !link.exists() {
+            symlink(entry.path(), link)?;
+        } else if link.is_dir() && entry.path().is_dir() {
+            link_entries(&entry.path(), &link)?;
+        }
+    }
+    Ok(())
 }
 
 fn mount_memory(path: &Path) -> io::Result<()> {

@@ -226,10 +226,9 @@ impl NameServer {
         let answering = cached.get_or_try_init(|| async {
             let _permit = self.agent_queries.acquire().await?;
             let servers = self.names.lock().servers.clone();
-            let message = if servers.is_empty() {
-                self.api.resolve(&self.workload, &query).await?
-            } else {
-                Box::pin(pod_servers::resolve(&self.api, servers, &query)).await?
+            let message = match Box::pin(pod_servers::resolve(&self.api, servers, &query)).await? {
+                Some(message) => message,
+                None => self.api.resolve(&self.workload, &query).await?,
             };
             anyhow::Ok((message, Instant::now()))
         });

@@ -192,13 +192,29 @@ fn an_empty_dir_is_private_and_hides_nothing() -> Result {
 }
 
 #[test]
+fn the_namespace_file_hides_no_socket_of_a_restarted_daemon() -> Result {
+    let (office, _server) = start()?;
+    let laptop = &office.laptop;
+    laptop.sh(ROOT, "echo old >/run/daemon")?;
+    let _session = laptop.start(DEV, "mesh session start a1/db", "isolation: ")?;
+    laptop.sh(
+        ROOT,
+        "rm /run/daemon; echo new | tee /run/daemon /run/later",
+    )?;
+    let script =
+        "cat /var/run/daemon /run/later /var/run/secrets/kubernetes.io/serviceaccount/namespace";
+    assert_eq!(laptop.sh(DEV, &in_db(script))?, "new\nnew\nshop");
+    Ok(())
+}
+
+#[test]
 fn names_of_a_pod_apply_within_the_allow_list() -> Result {
     let (mut office, _server) = start()?;
     office
         .remote
         .sh(ROOT, "ip address add 10.77.0.1/32 dev lo")?;
     let dnsmasq = "dnsmasq -d -C/dev/null -R -h -z -a127.0.0.1 -a10.77.0.1 --host-record=pg.corp.test,10.77.0.7";
-    let _dns = office.remote.start(ROOT, dnsmasq, "started")?;
+    let dns = office.remote.start(ROOT, dnsmasq, "started")?;
     office.reconfigure("allow = [", "allow = ['*.corp.test:*', ")?;
     let laptop = &office.laptop;
     let in_legacy = |script: &str| in_session(script).replace("a1/web", "a1/legacy");
@@ -211,6 +227,14 @@ fn names_of_a_pod_apply_within_the_allow_list() -> Result {
     assert_eq!(laptop.sh(DEV, &script)?, "refused");
     office.reconfigure("allow = [", "allow = ['10.77.0.1:53', ")?;
     assert_eq!(office.laptop.sh(DEV, &script)?, "10.77.0.7");
+    // Without a usable server of the pod, the agent resolves.
+    drop(dns);
+    office
+        .remote
+        .sh(ROOT, "echo 10.77.0.8 other.corp.test >>/etc/hosts")?;
+    office
+        .laptop
+        .sh(DEV, &in_legacy("getent ahostsv4 other.corp.test"))?;
     Ok(())
 }
 

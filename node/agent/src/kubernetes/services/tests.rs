@@ -205,16 +205,16 @@ fn services_precede_pods_at_the_limit() {
 
 #[test]
 fn sessions_look_for_http_only_on_undeclared_ports_of_the_cluster() {
-    for (name, cluster_ip, expected) in [
-        ("", "10.96.0.9", true),
-        ("grpc", "10.96.0.9", true),
-        ("tcp-admin", "10.96.0.9", false),
-        ("https", "10.96.0.9", false),
-        // An external name.
-        ("", "", false),
+    let (pods, none) = (json!({"app": "web"}), json!({}));
+    for (name, selector, expected) in [
+        ("", &pods, true),
+        ("grpc", &pods, true),
+        ("tcp-admin", &pods, false),
+        ("https", &pods, false),
+        ("", &none, false),
     ] {
         let port = json!({"name": name, "protocol": "TCP", "port": 80});
-        let spec = json!({"clusterIP": cluster_ip, "ports": [port]});
+        let spec = json!({"clusterIP": "10.96.0.9", "selector": selector, "ports": [port]});
         let answers = json!({"services": {"items": [{"metadata": {"name": "web"}, "spec": spec}]}});
         let (services, _) = selected(&[("shop", answers)], ALL, "");
         assert_eq!(services[0].in_sessions.may_be_http, expected, "{spec}");

@@ -3,10 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use mesh_core::api::workload::names::{NameQuery, RecordKind};
-use mesh_core::user::Request;
+use mesh_core::user::{DialError, Request};
 use mesh_io::dns;
 use mesh_proto::target::Target;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
@@ -21,24 +21,30 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for the orderly end of a stream, so that access logs do not show it as cut.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
-/// Returns the answer of the first server that has one, in the form of [`WorkloadApi::resolve`].
+/// Returns the answer of the first server that has one, in the form of [`WorkloadApi::resolve`]. Returns `None`
+/// if there is no server that this user can dial.
 pub(super) async fn resolve(
     api: &WorkloadApi,
     servers: Vec<IpAddr>,
     query: &NameQuery,
-) -> Result<Bytes> {
+) -> Result<Option<Bytes>> {
     let kind = match query.kind {
         RecordKind::Address => TYPE::A,
         RecordKind::Srv => TYPE::SRV,
         RecordKind::Txt => TYPE::TXT,
     };
-    let message = question(&query.name, kind)?;
-    let mut result = Err(anyhow!("the pod has no name server"));
+    let mut result = Ok(None);
     for server in servers {
+        let message = question(&query.name, kind)?;
         let response = timeout(SERVER_TIMEOUT, Box::pin(exchange(api, server, &message))).await;
+        if let Ok(Err(error)) = &response
+            && matches!(error.downcast_ref(), Some(DialError::Refused { .. }))
+        {
+            continue;
+        }
         result = response
             .unwrap_or_else(|elapsed| Err(elapsed.into()))
-            .and_then(|response| answers(&response, kind))
+            .and_then(|response| answers(&response, kind).map(Some))
             .with_context(|| format!("the name server {server} of the pod's dnsConfig has failed"));
         if result.is_ok() {
             break;
