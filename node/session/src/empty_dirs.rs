@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use mesh_core::api::workload::{Workload, is_file_path};
 use nix::libc::O_DIRECTORY;
 use serde::{Deserialize, Serialize};
@@ -47,7 +47,7 @@ impl DirectoryId {
 pub(super) struct EmptyDirs {
     /// They stay until the session ends, because commands may use them.
     created: Vec<PathBuf>,
-    /// Locks on existing directories, which may belong to another session of the container.
+    /// Locks on existing directories, which may belong to another session.
     borrowed: Vec<File>,
     /// Each with the reason.
     pub(super) withheld: BTreeMap<PathBuf, String>,
@@ -85,23 +85,31 @@ impl EmptyDirs {
             "a session has at most {DIRECTORIES_MAX} mounts of an emptyDir"
         );
         ensure!(is_file_path(source), "has a subPath that is not valid");
-        if isolation.mode() == Mode::Container {
-            self.borrowed
-                .extend(open(path).ok().filter(|it| it.try_lock_shared().is_ok()));
-        }
-        let place = files::place_of_pod(path, isolation.mode()).map_err(anyhow::Error::msg)?;
+        let mode = isolation.mode();
+        let place = match files::place_of_pod(path, mode) {
+            Ok(place) if mode == Mode::Namespace => place,
+            Err(why) if mode == Mode::Host => bail!(why),
+            // A namespace does not replace a directory such as /tmp, so it needs a real mount point there.
+            Ok(_) | Err(_) => self.create_on_host(path, session)?,
+        };
         if let Some(namespaces) = isolation.namespaces() {
             namespaces
                 .add_empty_dir(&place, source.strip_prefix("/")?)
                 .await?;
-        } else {
-            volume::create_directory(place.parent().unwrap_or(&place), session)?;
-            DirBuilder::new().mode(0o700).create(&place)?;
-            session.record(&Change::EmptyDir(place.clone(), DirectoryId::of(&place)?))?;
-            lchown(&place, sudo_user(), None)?;
         }
         self.created.push(path.into());
         Ok(())
+    }
+
+    fn create_on_host(&mut self, path: &Path, session: &SessionDir) -> Result<PathBuf> {
+        self.borrowed
+            .extend(open(path).ok().filter(|it| it.try_lock_shared().is_ok()));
+        let place = files::place_of_pod(path, Mode::Container).map_err(anyhow::Error::msg)?;
+        volume::create_directory(place.parent().unwrap_or(&place), session)?;
+        DirBuilder::new().mode(0o700).create(&place)?;
+        session.record(&Change::EmptyDir(place.clone(), DirectoryId::of(&place)?))?;
+        lchown(&place, sudo_user(), None)?;
+        Ok(place)
     }
 }
 

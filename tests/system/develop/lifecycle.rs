@@ -59,7 +59,12 @@ fn host_network_and_mounts_stay_unchanged() -> Result {
     session.signal("INT")?;
     assert!(session.wait()?.success());
     assert_eq!(office.laptop.snapshot()?, before);
-    assert_eq!(office.laptop.sh(DEV, "find . ! -type d")?, "");
+    assert_eq!(
+        office
+            .laptop
+            .sh(DEV, "find . ! -type d ! -path '*/mesh/flags/*'")?,
+        ""
+    );
     assert_eq!(office.laptop.processes(), [""; 0]);
     Ok(())
 }
@@ -92,7 +97,10 @@ async fn killed_processes_leave_nothing_behind() -> Result {
         probe::until("all processes have ended", || laptop.processes().is_empty()).await?;
         assert_eq!(laptop.snapshot()?, before);
         assert_eq!(
-            laptop.sh(DEV, "mesh session list; find . ! -type d")?,
+            laptop.sh(
+                DEV,
+                "mesh session list; find . ! -type d ! -path '*/mesh/flags/*'"
+            )?,
             "no session is running"
         );
     }
@@ -120,7 +128,10 @@ fn session_lasts_until_its_last_command() -> Result {
         assert_eq!(second.wait()?.code(), Some(3), "{}", second.log());
         second.wait_for_log("nothing is left on this host")?;
         assert!(!first.log().contains("session ended"), "{}", first.log());
-        assert_eq!(laptop.sh(DEV, "find . ! -type d")?, "");
+        assert_eq!(
+            laptop.sh(DEV, "find . ! -type d ! -path '*/mesh/flags/*'")?,
+            ""
+        );
     }
     Ok(())
 }

@@ -90,7 +90,7 @@ impl Outgoing {
         dialled.inspect_err(|error| {
             self.context
                 .recorder
-                .failed(&self.route(), &error.to_string())
+                .failed(&self.route(), &error.to_string());
         })
     }
 

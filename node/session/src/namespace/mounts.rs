@@ -160,7 +160,7 @@ impl FileMounts {
         Ok(fs::create_dir_all(path)?)
     }
 
-    /// Creates `path`, and mounts the directory `source` of the scratch space on it.
+    /// Creates `path` unless it exists, and mounts the directory `source` of the scratch space on it.
     pub(super) fn add_empty_dir(&mut self, path: &Path, source: &Path) -> Result<()> {
         if self.scratch_device.is_none() {
             mount_memory(&self.scratch)?;
@@ -168,11 +168,11 @@ impl FileMounts {
         }
         let source = self.scratch.join(source);
         fs::create_dir_all(&source)?;
-        ensure!(
-            !self.is_sealed || !path.exists(),
-            "is new: restart the session"
-        );
-        self.change(path, || fs::create_dir_all(path))?;
+        if path.exists() {
+            ensure!(!self.is_sealed, "is new: restart the session");
+        } else {
+            self.change(path, || fs::create_dir_all(path))?;
+        }
         Ok(attach(&source, path, MsFlags::MS_BIND)?)
     }
 

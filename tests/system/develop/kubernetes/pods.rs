@@ -180,7 +180,7 @@ fn containers_keep_secrets_private_and_remove_updated_files() -> Result {
 fn an_empty_dir_is_private_and_hides_nothing() -> Result {
     let (office, _server) = start()?;
     let script = in_db(
-        "test ! -e /scratch/logs/a; touch /scratch/logs/a; test -e /scratch/all/logs/a; grep -q info /scratch/all/level; test -e /shared/objects.json",
+        "test ! -e /scratch/logs/a; touch /scratch/logs/a; test -e /scratch/all/logs/a; test -e /tmp/pod-cache/a; touch /tmp/own; grep -q info /scratch/all/level; test -e /shared/objects.json",
     );
     for message in [
         "/shared (exists on this machine",
@@ -188,7 +188,13 @@ fn an_empty_dir_is_private_and_hides_nothing() -> Result {
     ] {
         office.laptop.exits(DEV, &script, 0, message)?;
     }
-    office.laptop.sh(DEV, "test ! -e /scratch").map(drop)
+    office
+        .laptop
+        .sh(
+            DEV,
+            "test ! -e /scratch; test ! -e /tmp/pod-cache; rm /tmp/own",
+        )
+        .map(drop)
 }
 
 #[test]
@@ -196,14 +202,17 @@ fn the_namespace_file_hides_no_socket_of_a_restarted_daemon() -> Result {
     let (office, _server) = start()?;
     let laptop = &office.laptop;
     laptop.sh(ROOT, "echo old >/run/daemon")?;
-    let _session = laptop.start(DEV, "mesh session start a1/db", "isolation: ")?;
+    let _session = laptop.start(DEV, "mesh session start a1/bare", "isolation: ")?;
     laptop.sh(
         ROOT,
         "rm /run/daemon; echo new | tee /run/daemon /run/later",
     )?;
     let script =
         "cat /var/run/daemon /run/later /var/run/secrets/kubernetes.io/serviceaccount/namespace";
-    assert_eq!(laptop.sh(DEV, &in_db(script))?, "new\nnew\nshop");
+    let script = format!("mesh session exec a1/bare -- {script}");
+    assert_eq!(laptop.sh(DEV, &script)?, "new\nnew\nshop");
+    let script = "mesh session exec a1/sidecar -- ls /var/run/secrets";
+    assert_eq!(laptop.sh(DEV, script)?, "kubernetes.io\nother");
     Ok(())
 }
 

@@ -53,6 +53,17 @@ statefulsets/db: &db
               - { name: scratch, mountPath: /scratch/logs, subPath: logs }
               - { name: config, mountPath: /scratch/all/level, subPath: LEVEL }
               - { name: scratch, mountPath: /shared }
+              - { name: scratch, mountPath: /tmp/pod-cache, subPath: logs }
+deployments/sidecar:
+  metadata: { name: sidecar }
+  spec:
+    template:
+      spec:
+        volumes: [{ name: scratch, emptyDir: {} }]
+        containers: [{ name: main, volumeMounts: [{ name: scratch, mountPath: /var/run/secrets/other }] }]
+deployments/bare:
+  metadata: { name: bare }
+  spec: { template: { spec: { containers: [{ name: main }] } } }
 pods/legacy:
   metadata: { name: legacy }
   spec:
