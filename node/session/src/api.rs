@@ -155,8 +155,9 @@ impl WorkloadApi {
     fn parse(&self, json: &[u8]) -> Result<Workload> {
         let agent = &self.agent;
         // The parser's error could quote a secret.
-        let workload: Workload = serde_json::from_slice(json)
+        let mut workload: Workload = serde_json::from_slice(json)
             .map_err(|_| anyhow!("cannot parse the workload from {agent}: upgrade this program"))?;
+        workload.file_versions.append(&mut workload.account_files);
         ensure!(
             workload.all_services().count() <= SERVICES_MAX && workload.files.len() <= FILES_MAX,
             "{agent} sent more than {SERVICES_MAX} services or {FILES_MAX} files"

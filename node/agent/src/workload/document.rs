@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use certs::decode_text;
+use mesh_core::api::kube::SERVICE_ACCOUNT;
 use mesh_core::api::workload::paths::PathResolver;
 use mesh_core::api::workload::{
     VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService, WorkloadVolume,
@@ -194,9 +195,12 @@ fn add_pod_files(
             withhold(path, needs_right);
             continue;
         }
-        document
-            .file_versions
-            .insert(path.clone(), file.version.clone());
+        let versions = if path.starts_with(SERVICE_ACCOUNT) {
+            &mut document.account_files
+        } else {
+            &mut document.file_versions
+        };
+        versions.insert(path.clone(), file.version.clone());
     }
 }
 

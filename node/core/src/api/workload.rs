@@ -82,6 +82,10 @@ pub struct Workload {
     /// The files of a pod. They are not in `files`, because a session fails if it cannot create one of those.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub file_versions: BTreeMap<PathBuf, FileVersion>,
+    /// Further entries for `file_versions`, in the directory of the service account. For them, a session of version
+    /// 0.2.0 would replace `/run`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub account_files: BTreeMap<PathBuf, FileVersion>,
     /// The directories whose files in `file_versions` change together.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub file_sets: Vec<PathBuf>,
