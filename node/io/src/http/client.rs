@@ -42,9 +42,10 @@ where
         .max_headers(HEADERS_MAX)
         .preserve_header_case(true)
         .title_case_headers(true)
-        // Old and embedded servers send both.
+        // Old and embedded servers send all three, and browsers accept them. NUL and a bare CR remain errors.
         .allow_spaces_after_header_name_in_responses(true)
         .allow_obsolete_multiline_headers_in_responses(true)
+        .ignore_invalid_headers_in_responses(true)
         .handshake(TokioIo::new(io))
         .await?;
     let (running, ended) = oneshot::channel();

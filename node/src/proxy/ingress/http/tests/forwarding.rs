@@ -76,6 +76,28 @@ async fn header_names_keep_their_case() {
     mesh.stop().await;
 }
 
+/// Some devices send such lines, and browsers ignore them.
+#[tokio::test]
+async fn invalid_header_lines_of_a_response_are_dropped() {
+    let mesh = Mesh::start().await;
+    let target = Target::start(|mut stream, _| async move {
+        read_until(&mut stream, "\r\n\r\n").await;
+        let answer = "HTTP/1.1 200 OK\r\nodd=1\r\nX odd: 2\r\nContent-Length: 2\r\n\r\nok";
+        stream.write_all(answer.as_bytes()).await.unwrap();
+    })
+    .await;
+    let request = format!(
+        "GET /client/a1/http/{}/ HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
+        target.addr, mesh.ingress
+    );
+    let mut stream = mesh.connect().await;
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let answer = read_all(&mut stream).await.unwrap();
+    assert!(answer.ends_with("\r\n\r\nok"), "{answer}");
+    assert!(!answer.contains("odd"), "{answer}");
+    mesh.stop().await;
+}
+
 /// URLs as people and old programs write them, pipelined on one connection.
 #[tokio::test]
 async fn urls_reach_the_target_byte_by_byte() {
