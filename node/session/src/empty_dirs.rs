@@ -1,9 +1,9 @@
 //! Gives a session a private, writable directory for each `emptyDir` of a pod.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -47,8 +47,8 @@ impl DirectoryId {
 pub(super) struct EmptyDirs {
     /// They stay until the session ends, because commands may use them.
     created: Vec<PathBuf>,
-    /// Locks on existing directories, which may belong to another session.
-    borrowed: Vec<File>,
+    /// Shared locks on the directories outside the namespaces, which keep other sessions from removing them.
+    locks: Vec<File>,
     /// Each with the reason.
     pub(super) withheld: BTreeMap<PathBuf, String>,
 }
@@ -81,7 +81,7 @@ impl EmptyDirs {
         session: &SessionDir,
     ) -> Result<()> {
         ensure!(
-            self.created.len() + self.borrowed.len() < DIRECTORIES_MAX,
+            self.created.len() < DIRECTORIES_MAX,
             "a session has at most {DIRECTORIES_MAX} mounts of an emptyDir"
         );
         ensure!(is_file_path(source), "has a subPath that is not valid");
@@ -90,7 +90,7 @@ impl EmptyDirs {
             Ok(place) if mode == Mode::Namespace => place,
             Err(why) if mode == Mode::Host => bail!(why),
             // A namespace does not replace a directory such as /tmp, so it needs a real mount point there.
-            Ok(_) | Err(_) => self.create_on_host(path, session)?,
+            Ok(_) | Err(_) => self.create_on_host(path, mode, session)?,
         };
         if let Some(namespaces) = isolation.namespaces() {
             namespaces
@@ -101,22 +101,43 @@ impl EmptyDirs {
         Ok(())
     }
 
-    fn create_on_host(&mut self, path: &Path, session: &SessionDir) -> Result<PathBuf> {
-        self.borrowed
-            .extend(open(path).ok().filter(|it| it.try_lock_shared().is_ok()));
-        let place = files::place_of_pod(path, Mode::Container).map_err(anyhow::Error::msg)?;
-        volume::create_directory(place.parent().unwrap_or(&place), session)?;
-        DirBuilder::new().mode(0o700).create(&place)?;
-        session.record(&Change::EmptyDir(place.clone(), DirectoryId::of(&place)?))?;
-        lchown(&place, sudo_user(), None)?;
-        Ok(place)
+    /// Sessions share such a directory, and the last one removes it. A namespace only mounts on it, so any content
+    /// belongs to the developer.
+    fn create_on_host(&mut self, path: &Path, mode: Mode, session: &SessionDir) -> Result<PathBuf> {
+        let hides_files = mode == Mode::Namespace
+            && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some());
+        let of_others = path
+            .canonicalize()
+            .map(|place| session.directory_changes_of_others(&place))
+            .unwrap_or_default();
+        if hides_files || of_others.is_empty() {
+            let place = files::place_of_pod(path, Mode::Container).map_err(anyhow::Error::msg)?;
+            volume::create_directory(&place, session)?;
+            fs::set_permissions(&place, Permissions::from_mode(0o700))?;
+            lchown(&place, sudo_user(), None)?;
+            if mode == Mode::Container {
+                session.record(&Change::EmptyDir(place.clone(), DirectoryId::of(&place)?))?;
+            }
+        }
+        let lock = open(path)?;
+        lock.try_lock_shared()?;
+        self.locks.push(lock);
+        for change in &of_others {
+            session.record(change)?;
+        }
+        Ok(path.canonicalize()?)
     }
 }
 
-/// Removes a directory outside the namespaces with its content, but never the files of a volume in it. It stays if
-/// it has been replaced, or if another session uses it.
+/// Returns whether a session uses `path` as an `emptyDir`. Removing it would also detach that session's mount.
+pub(super) fn is_in_use(path: &Path) -> bool {
+    open(path).is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock)))
+}
+
+/// Removes a directory of a container with its content, but never the files of a volume in it. It stays if it has
+/// been replaced, or if another session uses it.
 pub(super) fn remove(path: &Path, id: &DirectoryId) -> io::Result<()> {
-    if DirectoryId::of(path)? != *id || open(path)?.try_lock().is_err() {
+    if DirectoryId::of(path)? != *id || is_in_use(path) {
         return Ok(());
     }
     // The table escapes these characters.

@@ -313,6 +313,8 @@ impl Session {
             OptionFuture::from(self.network.map(|network| network.shutdown(FLUSH_GRACE)))
         );
         let ended = self.isolation.end(&self.directory.id).await;
+        // Its locks would keep the directories.
+        drop(self.files);
         ended.and(self.directory.undo().await)
     }
 

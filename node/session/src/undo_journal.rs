@@ -82,15 +82,27 @@ impl SessionDir {
         .with_context(|| format!("cannot write {}", path.display()))
     }
 
+    /// Returns the changes by which another session has created `directory`, in their order. There are none if no
+    /// session has.
+    pub(super) fn directory_changes_of_others(&self, directory: &Path) -> Vec<Change> {
+        let sessions = fs::read_dir(self.path.join("..")).into_iter().flatten();
+        for other in sessions.flatten().filter(|it| it.file_name() != *self.id) {
+            let mut changes = read_changes(&other.path());
+            changes.retain(|change| {
+                matches!(change, Change::Directory(path) | Change::EmptyDir(path, _) if path == directory)
+            });
+            if !changes.is_empty() {
+                changes.reverse();
+                return changes;
+            }
+        }
+        Vec::new()
+    }
+
     /// Ends the session's commands, undoes its changes and removes the directory. Returns the files that stay. After
     /// an error, the next verb tries again.
     pub(super) async fn undo(self) -> Result<Vec<PathBuf>> {
-        let journal = fs::read(self.path.join(JOURNAL)).unwrap_or_default();
-        // An incomplete last line describes a change that was not made.
-        let changes: Vec<Change> = journal
-            .rsplit(|byte| *byte == b'\n')
-            .filter_map(|line| serde_json::from_slice(line).ok())
-            .collect();
+        let changes = read_changes(&self.path);
         let shares_network = changes
             .iter()
             .any(|change| matches!(change, Change::HostsBlock | Change::HostNames));
@@ -122,6 +134,7 @@ impl SessionDir {
                     continue;
                 }
                 Change::EmptyDir(path, id) => (empty_dirs::remove(&path, &id), path),
+                Change::Directory(path) if empty_dirs::is_in_use(&path) => continue,
                 Change::Directory(path) => (fs::remove_dir(&path), path),
                 Change::File { path, sha256 } if is_changed(&path, &sha256) => {
                     // A file has one entry for each of its versions.
@@ -196,6 +209,15 @@ pub fn lock_starts() -> Result<File> {
                 root.display()
             )
         })
+}
+
+/// Returns the changes of a session, the latest first. An incomplete last line describes one that was not made.
+fn read_changes(session: &Path) -> Vec<Change> {
+    let journal = fs::read(session.join(JOURNAL)).unwrap_or_default();
+    journal
+        .rsplit(|byte| *byte == b'\n')
+        .filter_map(|line| serde_json::from_slice(line).ok())
+        .collect()
 }
 
 pub(super) fn is_changed(path: &Path, original: &str) -> bool {
