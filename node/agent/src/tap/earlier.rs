@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mesh_io::tasks::Tasks;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::diagnostics::{AddressPair, SocketActivity, SocketDiagnostics};
 use super::sockets::PodSockets;
@@ -17,7 +17,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The silence after which a connection is quiet, if the application has sent the last bytes.
 const SILENCE_AFTER_RESPONSE: Duration = Duration::from_millis(200);
-/// The same if the client has. It may wait for a response, but idle connections of HTTP/2 look the same.
+/// The same in the second half of a sweep, because an ingress controller under steady load never pauses for long.
+const SHORT_SILENCE_AFTER_RESPONSE: Duration = Duration::from_millis(10);
+/// The same if the client has sent the last bytes. It may wait for a response, but idle connections of HTTP/2 look the same.
 const SILENCE_AFTER_REQUEST: Duration = Duration::from_secs(5);
 
 /// Closes the earlier connections of one port for one intercept. Dropping it stops that.
@@ -35,11 +37,13 @@ impl Sweep {
         );
         let reported = failure.clone();
         task.spawn(async move {
-            if let Ok(Err(error)) = timeout(SWEEP_DURATION, close_quiet(tap_port, port)).await {
-                let _ = reported.set(format!(
+            let _ = reported.set(match timeout(SWEEP_DURATION, close_quiet(tap_port, port)).await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => format!(
                     "cannot close earlier connections: {error}: reload their clients, or use a kernel with CONFIG_INET_DIAG_DESTROY"
-                ));
-            }
+                ),
+                Err(_) => "earlier connections were never quiet, and remain open: reload their clients".into(),
+            });
         });
         Self {
             task: Some(task),
@@ -62,10 +66,11 @@ async fn close_quiet(tap_port: u16, port: u16) -> io::Result<()> {
     let mut remaining = direct_connections(tap_port, port).await?;
     remaining.retain(|pair| first.contains(pair));
     let kernel = SocketDiagnostics::open()?;
+    let began = Instant::now();
     while !remaining.is_empty() {
         for pair in std::mem::take(&mut remaining) {
             if let Some(activity) = kernel.activity(pair)? {
-                if is_quiet(&activity) {
+                if is_quiet(&activity, began.elapsed()) {
                     kernel.reset(pair, activity.cookie)?;
                 } else {
                     remaining.insert(pair);
@@ -84,11 +89,13 @@ async fn direct_connections(tap_port: u16, port: u16) -> io::Result<BTreeSet<Add
     Ok(sockets.direct.remove(&port).unwrap_or_default())
 }
 
-fn is_quiet(activity: &SocketActivity) -> bool {
-    let is_silent = if activity.since_sent <= activity.since_received {
+fn is_quiet(activity: &SocketActivity, sweep_age: Duration) -> bool {
+    let is_silent = if activity.since_sent > activity.since_received {
+        activity.since_received >= SILENCE_AFTER_REQUEST
+    } else if sweep_age < SWEEP_DURATION / 2 {
         activity.since_sent >= SILENCE_AFTER_RESPONSE
     } else {
-        activity.since_received >= SILENCE_AFTER_REQUEST
+        activity.since_sent >= SHORT_SILENCE_AFTER_RESPONSE
     };
     is_silent && !activity.has_queued_bytes
 }
@@ -100,12 +107,13 @@ mod tests {
     #[test]
     fn transfers_and_recent_requests_are_not_quiet() {
         for (case, sent_ms, received_ms, has_queued_bytes, expected) in [
-            ("answered", 300, 310, false, true),
-            ("answered at once", 300, 300, false, true),
-            ("download", 10, 9000, false, false),
-            ("stalled download", 8000, 9000, true, false),
-            ("waiting request", 9000, 3000, false, false),
-            ("idle HTTP/2", 9000, 8990, false, true),
+            ("answered", 300, 310, false, [true, true]),
+            ("answered at once", 300, 300, false, [true, true]),
+            ("steady requests", 20, 22, false, [false, true]),
+            ("download", 4, 9000, false, [false, false]),
+            ("stalled download", 8000, 9000, true, [false, false]),
+            ("waiting request", 9000, 3000, false, [false, false]),
+            ("idle HTTP/2", 9000, 8990, false, [true, true]),
         ] {
             let activity = SocketActivity {
                 cookie: [0; 8],
@@ -113,7 +121,8 @@ mod tests {
                 since_sent: Duration::from_millis(sent_ms),
                 since_received: Duration::from_millis(received_ms),
             };
-            assert_eq!(is_quiet(&activity), expected, "{case}");
+            let ages = [Duration::ZERO, SWEEP_DURATION];
+            assert_eq!(ages.map(|age| is_quiet(&activity, age)), expected, "{case}");
         }
     }
 }

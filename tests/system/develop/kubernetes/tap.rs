@@ -80,6 +80,22 @@ except ConnectionResetError:
     print("reset, and received", busy.makefile("rb").read().count(0), "bytes")
 "#;
 
+/// Has a download that it never reads, and a connection with twenty requests a second.
+const BUSY_CLIENTS: &str = r#"
+import socket, time
+steady, stalled = (socket.create_connection(("10.98.0.2", 8080), 60) for _ in range(2))
+stalled.sendall(b"GET /large HTTP/1.0\r\n\r\n")
+print("connected")
+try:
+    while True:
+        steady.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+        assert steady.recv(999)
+        time.sleep(0.05)
+except ConnectionError:
+    print("the steady client was reset")
+time.sleep(300)
+"#;
+
 const POD: &str = "pod 10.98.0.1";
 
 struct Cluster {
@@ -281,6 +297,19 @@ fn quiet_earlier_connections_close_only_if_requested_and_permitted() -> Result {
 }
 
 #[test]
+fn earlier_connections_under_steady_load_close_and_busy_ones_are_reported() -> Result {
+    let mut cluster = Cluster::with("http")?;
+    let permitted = "intercept = ['*']\nclose_earlier = true";
+    cluster.office.reconfigure("intercept = ['*']", permitted)?;
+    cluster.sh("head -c 20000000 /dev/zero >/tmp/large")?;
+    let mut clients = cluster.script(BUSY_CLIENTS, "connected")?;
+    let (mut alice, _) = cluster.developer("alice", 3000, "--close-earlier")?;
+    clients.wait_for_log("the steady client was reset")?;
+    alice.wait_for_log("were never quiet, and remain open")?;
+    Ok(())
+}
+
+#[test]
 fn the_application_outlives_its_tap_and_the_agent() -> Result {
     let cluster = Cluster::start()?;
     let (_alice, flag) = cluster.developer("alice", 3000, "")?;
@@ -396,5 +425,8 @@ fn a_refused_tap_names_the_cause_and_the_fallback() -> Result {
         intercept,
         125,
         "user:alice needs workload.intercept for the Deployment web",
-    )
+    )?;
+    let office = &mut cluster.office;
+    office.reconfigure("tap = true\ntap_image = 'mesh'", "")?;
+    (office.laptop).exits(DEV, intercept, 125, "use `mesh kube install --tap`")
 }
