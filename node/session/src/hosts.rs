@@ -8,7 +8,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
-use mesh_core::api::workload::{HOST_ALIASES, Workload};
+use mesh_core::api::workload::{DNS_SETTINGS, HOST_ALIASES, Workload};
 
 use super::isolation::Mode;
 
@@ -21,12 +21,13 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 /// Follows the first marker if the file had no line end before the block.
 const ADDED_LINE_END: &str = " (added a line end)";
 
-/// Prepares a workload for a mode that applies its host aliases. As in a pod, they precede the names of services.
-pub(super) fn accept_aliases(workload: &mut Workload, mode: Mode) {
-    let aliases = &workload.host_aliases;
-    if mode != Mode::Namespace || aliases.is_empty() {
+/// Prepares a workload for a mode that applies its name settings. As in a pod, aliases precede the names of services.
+pub(super) fn accept_pod_names(workload: &mut Workload, mode: Mode) {
+    if mode != Mode::Namespace {
         return;
     }
+    let aliases = &workload.host_aliases;
+    workload.withheld.remove(DNS_SETTINGS);
     workload.withheld.remove(HOST_ALIASES);
     for service in workload
         .services

@@ -29,8 +29,12 @@ impl Mode {
             Self::Namespace => {
                 "network namespace; only commands of this session can use these names"
             }
-            Self::Host => "host; all your programs on this machine can use these names",
-            Self::Container => "container; all your programs in this container can use these names",
+            Self::Host => {
+                "host; all your programs on this machine can use these names, and connect succeeds even if a service is down"
+            }
+            Self::Container => {
+                "container; all your programs in this container can use these names, and connect succeeds even if a service is down"
+            }
         }
     }
 }

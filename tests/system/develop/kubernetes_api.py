@@ -37,6 +37,9 @@ class Handler(BaseHTTPRequestHandler):
             print(verb, path, file=requests)
         if self.headers["Authorization"] != "Bearer " + Path("token").read_text().strip():
             return self.send_error(401)
+        if prefix == "/version":
+            self.send_response(204)
+            return self.end_headers()
         postponed = Path("postponed").read_text().split() if Path("postponed").exists() else []
         if path in postponed:
             Path("postponed").unlink()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::extract::{Path, Query, State};
 use http::StatusCode;
 use mesh_core::api::workload::names::{NameQuery, RecordKind, covers, is_localhost};
-use mesh_core::api::workload::{HOST_ALIASES, Workload};
+use mesh_core::api::workload::{DNS_SETTINGS, HOST_ALIASES, Workload};
 use mesh_core::config::{AgentConfig, SessionsConfig};
 use mesh_io::dns::{self, Transport};
 use mesh_io::net::Network;
@@ -80,6 +80,10 @@ pub(super) fn add_settings(
     if !uncovered.is_empty() {
         let why = format!("agent.allow does not cover {}", uncovered.join(" or "));
         document.withheld.insert("dnsConfig".into(), why);
+    }
+    if pod.has_own_dns || !pod.search_domains.is_empty() {
+        let why = "the pod's dnsConfig needs a session after 0.2.0 with a network namespace";
+        document.withheld.insert(DNS_SETTINGS.into(), why.into());
     }
     document.host_aliases.clone_from(&pod.host_aliases);
     // The config overrides the pod.

@@ -52,6 +52,9 @@ pub const VARIABLES_BYTES_MAX: usize = 1 << 20;
 /// The key of [`Workload::host_aliases`] in [`Workload::withheld`].
 pub const HOST_ALIASES: &str = "hostAliases";
 
+/// The key of a pod's own search domains and name servers in [`Workload::withheld`].
+pub const DNS_SETTINGS: &str = "DNS settings";
+
 /// The most volumes of a workload.
 pub const VOLUMES_MAX: usize = 16;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt as _;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderValue, Method, Version};
 use hyper::rt::Executor as _;
 use mesh_core::api::workload::WorkloadService;
 use mesh_core::user::{DialError, Event, Request, UserDialer, UserStream};
@@ -226,6 +226,12 @@ impl Outgoing {
     }
 }
 
+/// Returns whether an HTTP proxy would pass the request on, and with it a flag, perhaps to a third party.
+pub(super) fn is_for_proxy<B>(request: &http::Request<B>) -> bool {
+    request.method() == Method::CONNECT
+        || (request.version() < Version::HTTP_2 && request.uri().authority().is_some())
+}
+
 /// Adds `flag` to the baggage, unless that has a flag. The result is one field, because many servers read only one.
 pub(super) fn add_flag(headers: &mut HeaderMap, flag: &str) {
     let fields: Vec<_> = headers
@@ -257,6 +263,20 @@ pub(super) fn add_flag(headers: &mut HeaderMap, flag: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn requests_for_a_proxy_are_recognized() {
+        for (method, uri, version, expected) in [
+            ("GET", "/", Version::HTTP_11, false),
+            ("GET", "http://example.com/", Version::HTTP_2, false),
+            ("GET", "http://example.com/", Version::HTTP_11, true),
+            ("CONNECT", "example.com:443", Version::HTTP_2, true),
+        ] {
+            let request = http::Request::builder().method(method).uri(uri);
+            let request = request.version(version).body(()).unwrap();
+            assert_eq!(is_for_proxy(&request), expected, "{request:?}");
+        }
+    }
 
     #[test]
     fn flag_joins_the_baggage_once() {

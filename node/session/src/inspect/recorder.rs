@@ -113,7 +113,7 @@ impl Handler for RecordingHandler {
         mut request: Request<RelayBody>,
         target: &Upstream,
     ) -> io::Result<Response<RelayBody>> {
-        if self.route.direction == Direction::Outgoing {
+        if self.route.direction == Direction::Outgoing && !outgoing::is_for_proxy(&request) {
             outgoing::add_flag(request.headers_mut(), self.recorder.flag.as_str());
         }
         let recording = self.recorder.store.begin(&self.route);

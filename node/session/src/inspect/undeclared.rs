@@ -74,8 +74,7 @@ async fn first_bytes(
     Ok((request, greeting))
 }
 
-/// The preface of HTTP/2 has the form of a request line too. Requests to an HTTP proxy do not count, because it
-/// would pass the flag to third parties.
+/// The preface of HTTP/2 has the form of a request line too. Requests to an HTTP proxy pass unchanged.
 fn has_request_line(first: &[u8]) -> bool {
     let target = first.split(|byte| *byte == b' ').nth(1);
     may_be_http(first)

@@ -110,7 +110,7 @@ impl Session {
     /// Adapts the services and variables to the network of the session.
     pub(super) fn adapted(&self, mut workload: Workload) -> Workload {
         empty_dirs::accept(&mut workload);
-        hosts::accept_aliases(&mut workload, self.isolation.mode());
+        hosts::accept_pod_names(&mut workload, self.isolation.mode());
         avoid_dns_for_udp(&mut workload);
         let is_remote = self.network.as_ref().map(SessionNetwork::remote_addresses);
         service_links::use_names(&mut workload, |ip| {

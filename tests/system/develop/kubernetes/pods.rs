@@ -7,7 +7,7 @@ use mesh_harness::binary::Process;
 use serde_json::{Value, json};
 
 use super::super::container::DOCKER;
-use super::super::support::{DEV, Office, ROOT, in_session};
+use super::super::support::{DEV, OTHER, Office, ROOT, in_session};
 use super::IN_POD;
 
 const TABLES: &str = r#"
@@ -158,6 +158,8 @@ fn containers_keep_secrets_private_and_remove_updated_files() -> Result {
     laptop.sh(ROOT, "mkdir -p /run/project/.git")?;
     let mut session = laptop.start(DOCKER, "mesh session start a1/db", "isolation: container")?;
     session.wait_for_log("/run/project/KEY (is in the Git repository /run/project")?;
+    let legacy = "mesh session exec a1/legacy -- true";
+    laptop.exits(DOCKER, legacy, 0, "the pod's dnsConfig needs a session")?;
     let script = "stat -c %a /etc/app/LEVEL /keys/app/KEY";
     assert_eq!(laptop.sh(DOCKER, script)?, "644\n400");
     office
@@ -174,6 +176,26 @@ fn containers_keep_secrets_private_and_remove_updated_files() -> Result {
             "test ! -e /etc/app; test ! -e /keys; test ! -e /scratch",
         )
         .map(drop)
+}
+
+#[test]
+fn other_accounts_of_a_container_cannot_reach_the_api() -> Result {
+    let (mut office, _server) = start()?;
+    let access = "[[kubernetes.access]]\nwho = ['user:alice']\ngroups = ['devs']\n[[service]]";
+    office.reconfigure(
+        "[[service]]\nname = \"web\"",
+        &format!("{access}\nname = 'web'"),
+    )?;
+    let laptop = &office.laptop;
+    laptop.sh(ROOT, "rm /dev/net/tun /usr/bin/pasta; cp /etc/hosts /run/hosts; mount --bind /run/hosts /etc/hosts")?;
+    let command = "mesh session start a1/db --kube-api";
+    let mut session = laptop.start(DOCKER, command, "isolation: container")?;
+    let status = "curl -sk -o /dev/null -w '%{http_code}' https://kubernetes.default/api || :";
+    assert_eq!(laptop.sh(DOCKER, status)?, "401");
+    assert_eq!(laptop.sh(OTHER, status)?, "000");
+    session.wait_for_log("rejected a connection of another user")?;
+    let token = "cat /var/run/secrets/kubernetes.io/serviceaccount/token";
+    laptop.exits(OTHER, token, 1, "Permission denied")
 }
 
 #[test]
@@ -195,6 +217,33 @@ fn an_empty_dir_is_private_and_hides_nothing() -> Result {
             "test ! -e /scratch; test ! -e /tmp/pod-cache; rm /tmp/own",
         )
         .map(drop)
+}
+
+#[test]
+fn sessions_share_a_mount_point_and_delete_no_local_file() -> Result {
+    let (office, _server) = start()?;
+    let laptop = &office.laptop;
+    let _first = laptop.start(DEV, "mesh session start a1/db", "isolation: ")?;
+    let _second = laptop.start(
+        DEV,
+        &format!("env {BOB} mesh session start a1/db"),
+        "isolation: ",
+    )?;
+    let as_bob = |script: &str| laptop.sh(DEV, &format!("{BOB} {}", in_db(script)));
+    as_bob("touch /tmp/pod-cache/of-bob")?;
+    laptop.sh(DEV, &in_db("test ! -e /tmp/pod-cache/of-bob"))?;
+    laptop.sh(
+        DEV,
+        "mesh session close a1/db; test ! -e /tmp/pod-cache/of-bob",
+    )?;
+    as_bob("test -e /tmp/pod-cache/of-bob")?;
+    laptop.sh(DEV, "mesh session close --all; test ! -e /tmp/pod-cache")?;
+
+    let _third = laptop.start(DEV, "mesh session start a1/db", "isolation: ")?;
+    let script =
+        "echo mine >/tmp/pod-cache/local; mesh session close --all >&2; cat /tmp/pod-cache/local";
+    assert_eq!(laptop.sh(DEV, script)?, "mine");
+    Ok(())
 }
 
 #[test]
