@@ -27,7 +27,7 @@
 //! | `find.rs` | queries all peers whether they hold an agent |
 //! | `record.rs` | the metrics and the access log of dials |
 //! | `journal.rs` | records the hops that a dial tried, for `mesh explain` |
-//! | `tunnel_path.rs` | how long data takes between this proxy and the agent of a stream |
+//! | `stream_route.rs` | the hop of an open stream, and how long data takes to its agent |
 //! | `stream_waits.rs` | the dials that wait for a stream |
 //! | `trace.rs` | trace ids, which all nodes on the path of a dial log |
 
@@ -46,10 +46,10 @@ mod record;
 mod request;
 mod search;
 mod signer;
+mod stream_route;
 mod stream_waits;
 mod successor;
 mod trace;
-mod tunnel_path;
 mod usage;
 mod verdict;
 
@@ -67,7 +67,6 @@ use tokio::time::Instant;
 use self::candidates::Chooser;
 pub(super) use self::candidates::Condition;
 pub(super) use self::destination::{AllowedBy, Destination};
-pub(super) use self::failover::StreamRoute;
 use self::find::PeerLookups;
 pub(super) use self::hop::NextHop;
 pub(super) use self::inbound::InboundStream;
@@ -76,9 +75,9 @@ use self::notice::NoticeLimits;
 pub(super) use self::request::{DialEntry, DialScope, Refusal};
 pub use self::request::{DialError, DialRequest};
 use self::search::Search;
+pub(super) use self::stream_route::StreamRoute;
 pub(super) use self::stream_waits::StreamWaits;
 use self::trace::Traces;
-pub(super) use self::tunnel_path::TunnelPath;
 use self::usage::AgentUsage;
 pub(super) use self::usage::LoadGuard;
 pub(super) use self::verdict::{FlowVerdict, on_verdict};

@@ -14,10 +14,9 @@ use mesh_proto::wire::Refused;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
-use super::failover::StreamRoute;
 use super::flow::DialledFlow;
 use super::record::record_end;
-use super::{DialRequest, Refusal, Router};
+use super::{DialRequest, Refusal, Router, StreamRoute};
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::{DirectStream, Stream};
 use crate::proxy::streams::StreamPath;

@@ -17,8 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::candidates::Condition;
 use super::hop::NextHop;
-use super::{DialError, DialRequest, DialScope, Router, TunnelPath};
-use crate::proxy::stream::Stream;
+use super::{DialError, DialRequest, DialScope, Router, StreamRoute};
 
 /// The longest wait for the answers on other hops, after which newer ones are asked too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,52 +25,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most other agents of a pattern that are asked.
 const OTHER_AGENTS_MAX: usize = 3;
 
-/// The hop of an open stream, and its agent. A socket of this proxy has neither.
-#[derive(Debug, Clone, Default)]
-pub(in crate::proxy) struct StreamRoute(Option<(NextHop, AgentName)>);
-
-impl StreamRoute {
-    /// Returns the path of `stream`, whose route this is.
-    pub(in crate::proxy) fn path(&self, stream: &Stream) -> TunnelPath {
-        TunnelPath::new(self.0.as_ref().map(|(hop, _)| hop.clone()), stream)
-    }
-
-    pub(in crate::proxy) fn is_silent(&self) -> bool {
-        self.0
-            .as_ref()
-            .is_some_and(|(hop, agent)| hop.is_silent(agent))
-    }
-
-    /// Waits until the silence ends or `time` has passed. Returns whether it lasts.
-    pub(in crate::proxy) async fn stays_silent_for(&self, time: Duration) -> bool {
-        let ended = async {
-            while self.is_silent() {
-                sleep(LOOK_INTERVAL).await;
-            }
-        };
-        timeout(time, ended).await.is_err()
-    }
-}
-
 impl Router {
-    /// Returns the route of the stream that `request` has opened.
-    pub(in crate::proxy) fn route_of(&self, request: &DialRequest, stream: &Stream) -> StreamRoute {
-        let agent = self.resolve(&request.agent).and_then(|it| it.name());
-        let (Stream::Tunnel(stream), Some(agent)) = (stream, agent) else {
-            return StreamRoute::default();
-        };
-        let here = self.directory.connections.of(&agent);
-        let peers = std::iter::once_with(|| self.links.including_superfluous()).flatten();
-        let mut hops = here
-            .into_iter()
-            .map(NextHop::Agent)
-            .chain(peers.map(NextHop::Peer));
-        StreamRoute(
-            hops.find(|hop| stream.is_on(hop.connection()))
-                .zip(Some(agent)),
-        )
-    }
-
     /// Completes when `route` is silent and `request` would find a better one. Returns an error if that leads to one of the
     /// `others`, and not to the same agent.
     pub(in crate::proxy) async fn superseded(
@@ -81,7 +35,7 @@ impl Router {
         scope: DialScope,
         others: Option<&AgentSelector>,
     ) -> Option<DialError> {
-        let Some((hop, agent)) = &route.0 else {
+        let Some((hop, agent)) = &route.hop else {
             return pending().await;
         };
         // A peer to which the agent returns moves flows and resumable streams itself, but cannot repeat a request.

@@ -10,9 +10,9 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::target::DialTarget;
 use tokio::time::Instant;
 
-use super::failover::StreamRoute;
 use super::{
-    Destination, DialError, DialRequest, DialScope, FlowVerdict, LoadGuard, Router, on_verdict,
+    Destination, DialError, DialRequest, DialScope, FlowVerdict, LoadGuard, Router, StreamRoute,
+    on_verdict,
 };
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::Stream;

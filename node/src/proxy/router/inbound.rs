@@ -259,8 +259,7 @@ impl InboundStream<'_> {
                         None => (Opened::default(), false),
                     };
                 if is_from_proxy {
-                    let path = router.route_of(&request, &tunnel).path(&tunnel);
-                    opened = opened.with_report(path.report(&tunnel));
+                    opened = opened.with_report(router.route_of(&request, &tunnel).report(&tunnel));
                 }
                 if !answer(&mut send, &Answer::Opened(opened)).await {
                     return;

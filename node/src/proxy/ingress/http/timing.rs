@@ -8,14 +8,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::proxy::request_times::RequestTimes;
-use crate::proxy::router::TunnelPath;
+use crate::proxy::router::StreamRoute;
 use crate::proxy::stream::Stream;
 
 #[derive(Debug, Default)]
 pub(super) struct RequestTimer {
     times: RequestTimes,
-    /// When the current attempt has sent the request, and over which path.
-    sent: Option<(Instant, TunnelPath)>,
+    /// When the current attempt has sent the request, and over which route.
+    sent: Option<(Instant, StreamRoute)>,
     /// How long this attempt has waited for the client's body, without the current wait.
     client_time: Duration,
     waits_for_client_since: Option<Instant>,
@@ -54,8 +54,8 @@ impl RequestTimer {
         self.sent = None;
     }
 
-    pub(super) fn sending(&mut self, path: &TunnelPath) {
-        self.sent = Some((Instant::now(), path.clone()));
+    pub(super) fn sending(&mut self, route: &StreamRoute) {
+        self.sent = Some((Instant::now(), route.clone()));
         (self.client_time, self.waits_for_client_since) = (Duration::ZERO, None);
     }
 
@@ -76,13 +76,13 @@ impl RequestTimer {
     ) -> RequestTimes {
         self.body_polled(true);
         let now = Instant::now();
-        if let Some((sent_at, path)) = self.sent.take() {
+        if let Some((sent_at, route)) = self.sent.take() {
             let time = (now - sent_at).saturating_sub(self.client_time);
-            match path.upload_time(body_bytes) {
-                _ if !has_response && path.is_down() => self.times.tunnel += time,
+            match route.upload_time(body_bytes) {
+                _ if !has_response && route.is_down() => self.times.tunnel += time,
                 // The link also works while the client pauses.
                 Some(upload) => {
-                    self.add(time, path.rtt() + upload.saturating_sub(self.client_time));
+                    self.add(time, route.rtt() + upload.saturating_sub(self.client_time));
                 }
                 None => self.times.undivided = time,
             }

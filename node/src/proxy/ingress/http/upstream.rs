@@ -364,7 +364,7 @@ impl Upstream {
         if key.scheme == Scheme::Http {
             return Ok(Either::Left(tunnel));
         }
-        let rtt = self.router.route_of(request, &tunnel).path(&tunnel).rtt();
+        let rtt = self.router.route_of(request, &tunnel).rtt();
         let began = Instant::now();
         let stream = Box::pin(self.start_tls(tunnel, key, protocols, request, until)).await?;
         let is_tls12 =

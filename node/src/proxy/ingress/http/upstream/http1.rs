@@ -27,7 +27,7 @@ use super::{
     Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route, Upstream, is_repeatable,
     repetition, stream_of,
 };
-use crate::proxy::router::{DialError, DialRequest, DialVersion, Router, StreamRoute, TunnelPath};
+use crate::proxy::router::{DialError, DialRequest, DialVersion, Router, StreamRoute};
 
 /// The maximum number of authenticated connections for one connection of a user.
 const RESERVED_CONNECTIONS_MAX: usize = 16;
@@ -45,7 +45,6 @@ pub(super) struct Connection {
     key: PoolKey,
     dial_version: DialVersion,
     route: StreamRoute,
-    path: TunnelPath,
     opened: Instant,
     /// The trace of the request for which it was dialled.
     dialled_by: TraceContext,
@@ -255,7 +254,7 @@ impl Upstream {
         }
         // An upload that is given up must free its stream although the target does not read.
         let upload = (!request.body().is_end_stream()).then(|| connection.cut.clone().drop_guard());
-        delivery.access.timer.lock().sending(&connection.path);
+        delivery.access.timer.lock().sending(&connection.route);
         let sent_at = Instant::now();
         let mut sent = pin!(connection.sender.try_send_request(request));
         let response = tokio::select! {
@@ -310,7 +309,6 @@ impl Upstream {
             .dial(delivery, &[b"http/1.1"], opened + dial.deadline)
             .await?;
         let route = self.router.route_of(dial, stream_of(&transport));
-        let path = route.path(stream_of(&transport));
         let is_single_use = stream_of(&transport).is_single_use();
         let meter = Arc::downgrade(stream_of(&transport).meter());
         let home = self.idle.shards.home_of(stream_of(&transport));
@@ -332,7 +330,6 @@ impl Upstream {
             key: key.clone(),
             dial_version,
             route,
-            path,
             opened,
             dialled_by: dial.trace,
             is_single_use,

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::{
     Delivery, DeliveryError, Pool, RequestBody, Transport, Upstream, repetition, stream_of,
 };
-use crate::proxy::router::{DialError, DialVersion, Router, StreamRoute, TunnelPath};
+use crate::proxy::router::{DialError, DialVersion, Router, StreamRoute};
 
 /// A connection, or its dial. The pool has one handle, and each request has one until the head of its response.
 #[derive(Debug, Clone)]
@@ -37,7 +37,6 @@ struct Http2Connection {
 struct DialledSender {
     requests: Http2Sender,
     route: StreamRoute,
-    path: TunnelPath,
     dialled_by: TraceContext,
     is_single_use: bool,
 }
@@ -115,7 +114,7 @@ impl Upstream {
                 continue;
             }
             delivery.access.set_dial_trace(sender.dialled_by);
-            delivery.access.timer.lock().sending(&sender.path);
+            delivery.access.timer.lock().sending(&sender.route);
             let mut repeated = repetition(&request, delivery.access);
             let SendFailure { error, unprocessed } = tokio::select! {
                 biased;
@@ -194,20 +193,18 @@ impl Upstream {
             return Err(unsupported());
         }
         let route = self.router.route_of(dial, stream_of(&transport));
-        let path = route.path(stream_of(&transport));
         let is_single_use = stream_of(&transport).is_single_use();
         let idle = IdleTimer::new(self.notes.idle_limit(key), began.elapsed());
         let connected = Instant::now();
         let started =
             tokio::time::timeout_at(until, Http2Sender::start(transport, idle, &self.executor))
                 .await;
-        let rtt = path.rtt();
+        let rtt = route.rtt();
         delivery.access.timer.lock().add(connected.elapsed(), rtt);
         match started {
             Ok(Some(requests)) => Ok(DialledSender {
                 requests,
                 route,
-path,
                 dialled_by: dial.trace,
                 is_single_use,
             }),

@@ -1,28 +1,43 @@
-//! Estimates how long data takes between this proxy and the agent of a stream.
+//! The route of an open stream: whether it is silent, and how long data takes between this proxy and the agent.
 
 use std::time::Duration;
 
+use mesh_proto::name::AgentName;
+use mesh_proto::silence::LOOK_INTERVAL;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::measured::{DialReport, OnwardPath};
+use tokio::time::{sleep, timeout};
 
-use super::NextHop;
+use super::{DialRequest, NextHop, Router};
 use crate::proxy::stream::Stream;
 
 /// An upload up to this size needs about one round trip, whatever the rate.
 const SMALL_UPLOAD_BYTES: u64 = 16 << 10;
 
-/// The path of a stream. Its first hop is measured continuously, and the others when the stream was dialled.
+/// The route of a stream. Its first hop is measured continuously, and the others when the stream was dialled.
 #[derive(Debug, Clone, Default)]
-pub(in crate::proxy) struct TunnelPath {
-    /// `None` for a socket of this proxy.
-    hop: Option<NextHop>,
+pub(in crate::proxy) struct StreamRoute {
+    /// The first hop, and the agent. A socket of this proxy has neither.
+    pub(super) hop: Option<(NextHop, AgentName)>,
     /// `None` if the first hop ends at the agent.
     onward_rtt: Option<Duration>,
     onward_bytes_per_second: Option<u32>,
 }
 
-impl TunnelPath {
-    pub(super) fn new(hop: Option<NextHop>, stream: &Stream) -> Self {
+impl Router {
+    /// Returns the route of the stream that `request` has opened.
+    pub(in crate::proxy) fn route_of(&self, request: &DialRequest, stream: &Stream) -> StreamRoute {
+        let agent = self.resolve(&request.agent).and_then(|it| it.name());
+        let (Stream::Tunnel(tunnel), Some(agent)) = (stream, agent) else {
+            return StreamRoute::default();
+        };
+        let here = self.directory.connections.of(&agent);
+        let peers = std::iter::once_with(|| self.links.including_superfluous()).flatten();
+        let hop = here
+            .into_iter()
+            .map(NextHop::Agent)
+            .chain(peers.map(NextHop::Peer))
+            .find(|hop| tunnel.is_on(hop.connection()));
         let (took, report) = stream.meter().dial();
         let to_proxy = hop.as_ref().filter(|hop| hop.leads_to_proxy());
         let onward_rtt = to_proxy.map(|hop| match report.onward {
@@ -30,29 +45,47 @@ impl TunnelPath {
             // An older proxy reports nothing, but the dial has crossed the same path.
             None => took.saturating_sub(report.connect_time + hop.rtt()),
         });
-        Self {
-            hop,
+        StreamRoute {
+            hop: hop.zip(Some(agent)),
             onward_rtt,
             onward_bytes_per_second: report
                 .onward
                 .and_then(|it| it.link.to_agent.bytes_per_second),
         }
     }
+}
+
+impl StreamRoute {
+    pub(in crate::proxy) fn is_silent(&self) -> bool {
+        self.hop
+            .as_ref()
+            .is_some_and(|(hop, agent)| hop.is_silent(agent))
+    }
+
+    /// Waits until the silence ends or `time` has passed. Returns whether it lasts.
+    pub(in crate::proxy) async fn stays_silent_for(&self, time: Duration) -> bool {
+        let ended = async {
+            while self.is_silent() {
+                sleep(LOOK_INTERVAL).await;
+            }
+        };
+        timeout(time, ended).await.is_err()
+    }
 
     /// The round-trip time to the agent.
     pub(in crate::proxy) fn rtt(&self) -> Duration {
-        self.hop.as_ref().map_or(Duration::ZERO, NextHop::rtt) + self.onward_rtt.unwrap_or_default()
+        self.first_hop().map_or(Duration::ZERO, NextHop::rtt) + self.onward_rtt.unwrap_or_default()
     }
 
     /// Whether no packets arrive on the first hop.
     pub(in crate::proxy) fn is_down(&self) -> bool {
-        let connection = self.hop.as_ref().map(NextHop::connection);
+        let connection = self.first_hop().map(NextHop::connection);
         connection.is_some_and(|it| it.is_silent() || !it.is_open())
     }
 
     /// The time that the slowest hop needs for `bytes`; `None` if its rate is unknown.
     pub(in crate::proxy) fn upload_time(&self, bytes: u64) -> Option<Duration> {
-        let Some(hop) = self.hop.as_ref().filter(|_| bytes > SMALL_UPLOAD_BYTES) else {
+        let Some(hop) = self.first_hop().filter(|_| bytes > SMALL_UPLOAD_BYTES) else {
             return Some(Duration::ZERO);
         };
         if hop.connection().transport() != PacketTransport::Udp {
@@ -70,10 +103,10 @@ impl TunnelPath {
         Duration::from_secs(bytes).checked_div(rate)
     }
 
-    /// Returns the measurements from this proxy to the target of `stream`, whose path this is.
+    /// Returns the measurements from this proxy to the target of `stream`, whose route this is.
     pub(in crate::proxy) fn report(&self, stream: &Stream) -> DialReport {
         let (_, report) = stream.meter().dial();
-        let link = match &self.hop {
+        let link = match self.first_hop() {
             Some(NextHop::Agent(connection)) if self.onward_rtt.is_none() => {
                 Some(connection.link())
             }
@@ -84,5 +117,9 @@ impl TunnelPath {
             link,
         });
         DialReport { onward, ..report }
+    }
+
+    fn first_hop(&self) -> Option<&NextHop> {
+        self.hop.as_ref().map(|(hop, _)| hop)
     }
 }
