@@ -166,17 +166,13 @@ impl Observer {
             .into_iter()
             .map(|known| {
                 let profile = known.profile;
+                let link = self.links.best(&profile.name);
                 PeerFields {
-                    config_differs: self
-                        .links
-                        .best(&profile.name)
+                    connection: link.as_deref().map(peer_connection),
+                    config_differs: link
                         .filter(|_| profile.group == self.settings.config().group)
                         .map(|link| link.config_differences(self.settings.config_digests()))
                         .unwrap_or_default(),
-                    connection: self
-                        .links
-                        .best(&profile.name)
-                        .map(|link| peer_connection(&link)),
                     routes: self
                         .directory
                         .agent_routes
