@@ -70,7 +70,7 @@ pub struct DialRequest {
     /// An origin's offer of a resumable stream, or its request to resume one.
     pub(in crate::proxy) resumption: Option<Arc<Resumption>>,
     /// Whether another agent is tried if this dial fails.
-    pub(super) has_alternatives: bool,
+    pub(in crate::proxy) has_alternatives: bool,
     /// Held for the life of the stream.
     pub(super) load: Option<LoadGuard>,
 }
@@ -102,10 +102,6 @@ impl DialRequest {
             has_alternatives: false,
             load: None,
         }
-    }
-
-    pub(in crate::proxy) const fn has_alternatives(&self) -> bool {
-        self.has_alternatives
     }
 
     /// The address of the client that caused the dial.

@@ -191,7 +191,7 @@ impl Upstream {
             let delivery = Delivery {
                 key,
                 dial: &attempt.request,
-                others: attempt.request.has_alternatives().then_some(agents),
+                others: attempt.request.has_alternatives.then_some(agents),
                 reserved,
                 access,
             };
