@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::api::admin_api::{Explanation, StepState};
-use mesh_core::config::AgentSelector;
+use mesh_core::config::{AgentSelector, SiteScheme};
 use mesh_proto::name::{AgentRef, ServiceName};
 use mesh_proto::principal::Principal;
 use mesh_proto::target::{DialTarget, IpProtocol, Target};
@@ -21,7 +21,7 @@ use self::query::Subject;
 pub(crate) use self::query::{BadRequest, ExplainQuery};
 use self::suggestions::similar;
 use super::Observer;
-use super::explain_backend::HttpsTarget;
+use super::explain_backend::ServedSite;
 use super::steps::Steps;
 use crate::proxy::Phase;
 use crate::proxy::router::{Destination, DialRequest, Journal};
@@ -44,13 +44,12 @@ impl Observer {
             .clone()
             .unwrap_or_else(|| self.default_principal());
         self.explain_phase(&mut steps);
-        let (mut site, mut https) = (None, None);
+        let mut served = None;
         let (agents, target) = match query.subject {
             Subject::Agents(agents) => (Some(agents), query.target),
             Subject::Url(url) => match self.explain_site(&mut steps, &url, query.principal) {
-                Some((found, backend, of_site, https_target)) => {
-                    site = Some(Box::new(found));
-                    https = https_target;
+                Some((found, backend, of_site)) => {
+                    served = Some(Box::new(found));
                     principal = of_site;
                     (
                         Some(backend.agents),
@@ -86,12 +85,12 @@ impl Observer {
                 &agents,
                 &target,
                 &principal,
-                https.as_ref(),
+                served.as_deref(),
             )
             .await;
         }
-        if let Some(site) = site.filter(|_| explanation.reachable) {
-            self.explain_time(&mut steps, &site);
+        if let Some(served) = served.filter(|_| explanation.reachable) {
+            self.explain_time(&mut steps, &served.site);
         }
         explanation.steps = steps.0;
         explanation
@@ -105,8 +104,9 @@ impl Observer {
         agents: &AgentSelector,
         DialTarget { protocol, target }: &DialTarget,
         principal: &Principal,
-        https: Option<&HttpsTarget>,
+        served: Option<&ServedSite>,
     ) {
+        let https = served.filter(|it| it.site.scheme == SiteScheme::Https);
         let names_target = explanation.target.is_some();
         let attempts = self.router.candidates(agents, target, principal, None);
         let mut attempts = attempts.with_protocol(*protocol).probing(DEADLINE_MAX);

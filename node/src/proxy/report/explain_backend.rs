@@ -5,9 +5,7 @@ use std::net::SocketAddr;
 
 use http::Uri;
 use mesh_core::api::admin_api::StepState;
-use mesh_core::config::{
-    AuthSpec, Authorities, Backend, IngressSpec, Site, SiteScheme, TargetIdentity,
-};
+use mesh_core::config::{AuthSpec, Authorities, Backend, IngressSpec, Site, SiteScheme};
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
@@ -50,11 +48,11 @@ impl SiteUrl {
     }
 }
 
-/// What an ingress verifies in the handshake with the target of a site.
+/// The site of a URL, and the `upstream_ca` of the ingress that serves it.
 #[derive(Debug)]
-pub(super) struct HttpsTarget {
-    pub(super) identity: TargetIdentity,
-    pub(super) authorities: Option<Authorities>,
+pub(super) struct ServedSite {
+    pub(super) site: Site,
+    pub(super) upstream_ca: Option<Authorities>,
 }
 
 impl Observer {
@@ -64,7 +62,7 @@ impl Observer {
         steps: &mut Steps,
         url: &SiteUrl,
         principal: Option<Principal>,
-    ) -> Option<(Site, Backend, Principal, Option<HttpsTarget>)> {
+    ) -> Option<(ServedSite, Backend, Principal)> {
         let config = self.settings.config();
         let found = config.sites.lookup(&url.host).and_then(|name| {
             let site = name.for_path(&url.path)?;
@@ -89,11 +87,8 @@ impl Observer {
             steps.add_message("site", StepState::Warning, message);
         }
         let principal = principal.unwrap_or_else(|| Principal::Ingress(address.to_string()));
-        let https = (site.scheme == SiteScheme::Https).then_some(HttpsTarget {
-            identity: site.target_identity.clone(),
-            authorities: ingress.upstream_ca,
-        });
-        Some((site, backend, principal, https))
+        let upstream_ca = ingress.upstream_ca;
+        Some((ServedSite { site, upstream_ca }, backend, principal))
     }
 
     /// Selects the ingress that fits the URL best. A load balancer in front may change the port and terminate TLS.

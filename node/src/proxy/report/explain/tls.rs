@@ -10,7 +10,7 @@ use super::dial::close_stream;
 use crate::proxy::ingress::TargetConfigs;
 use crate::proxy::ingress::target_tls::{self, HandshakeFailure};
 use crate::proxy::report::Observer;
-use crate::proxy::report::explain_backend::HttpsTarget;
+use crate::proxy::report::explain_backend::ServedSite;
 use crate::proxy::report::steps::Steps;
 use crate::proxy::router::{DialError, DialRequest, DialScope};
 
@@ -20,12 +20,12 @@ impl Observer {
         &self,
         steps: &mut Steps,
         request: &DialRequest,
-        target: &HttpsTarget,
+        served: &ServedSite,
         until: Instant,
     ) -> Result<(), DialError> {
-        let pins = target.identity.pins.as_deref();
+        let pins = served.site.target_identity.pins.as_deref();
         let failure = self
-            .find_tls_failure(request, target, pins, until)
+            .find_tls_failure(request, served, pins, until)
             .await
             .inspect_err(|error| steps.add_message("tls", StepState::Blocked, &error.message))?;
         let Some(mut failure) = failure else {
@@ -41,7 +41,7 @@ impl Observer {
         // An empty list rejects each key, with an error that names it.
         if failure.is_about_certificate()
             && let Ok(Some(rejection)) = self
-                .find_tls_failure(request, target, Some(&[]), until)
+                .find_tls_failure(request, served, Some(&[]), until)
                 .await
         {
             failure = rejection;
@@ -62,14 +62,14 @@ impl Observer {
     async fn find_tls_failure(
         &self,
         request: &DialRequest,
-        target: &HttpsTarget,
+        served: &ServedSite,
         pins: Option<&[KeyPin]>,
         until: Instant,
     ) -> Result<Option<HandshakeFailure>, DialError> {
-        let names = target_tls::server_names(&request.target, &target.identity.name)
+        let names = target_tls::server_names(&request.target, &served.site.target_identity.name)
             .map_err(|why| request.error(Reason::BadTarget, why))?;
         let config = TargetConfigs::new(&self.system_tls, &self.env.clock)
-            .get(target.authorities.as_ref())
+            .get(served.upstream_ca.as_ref())
             .map_err(|why| request.error(Reason::Internal, why))?;
         let connector = target_tls::with_pins(TlsConnector::from(config), pins);
         let mut errors = Vec::new();
