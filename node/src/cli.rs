@@ -79,6 +79,14 @@ impl CliError {
     }
 }
 
+fn usage(error: impl std::fmt::Display) -> CliError {
+    CliError::Usage(error.to_string())
+}
+
+fn failed(error: impl std::fmt::Display) -> CliError {
+    CliError::Failed(error.to_string())
+}
+
 /// A mesh of reverse tunnels over QUIC: reach services behind NAT and firewalls.
 #[derive(Debug, Parser)]
 #[command(

@@ -21,7 +21,7 @@ use mesh_proto::name::{Cluster, NodeName};
 
 use self::lifetime::LifetimeArgs;
 use super::print::print;
-use super::{CliError, program};
+use super::{CliError, failed, program, usage};
 
 /// Arguments of `mesh certs`.
 #[derive(Debug, Args)]
@@ -396,14 +396,6 @@ fn csr_error(error: CsrError) -> CliError {
     } else {
         failed(error)
     }
-}
-
-fn usage(error: impl std::fmt::Display) -> CliError {
-    CliError::Usage(error.to_string())
-}
-
-fn failed(error: impl std::fmt::Display) -> CliError {
-    CliError::Failed(error.to_string())
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ mod plan;
 mod site;
 mod templates;
 
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -17,7 +16,7 @@ use nix::sys::stat::{Mode, umask};
 use self::host::Host;
 use self::plan::{Plan, PlannedPort};
 use super::print::print;
-use super::{CliError, doctor};
+use super::{CliError, doctor, failed, usage};
 
 /// Arguments of `mesh setup`.
 #[derive(Debug, Args)]
@@ -124,12 +123,4 @@ fn check_config(path: &Path, files: &ConfigFiles) -> Result<Vec<String>, CliErro
     config::load_from(&sources(path), files, ReplacedCertificates::default())
         .map(|loaded| loaded.warnings)
         .map_err(|errors| usage(format!("the resulting configuration is invalid:\n{errors}")))
-}
-
-fn usage(error: impl Display) -> CliError {
-    CliError::Usage(error.to_string())
-}
-
-fn failed(error: impl Display) -> CliError {
-    CliError::Failed(error.to_string())
 }

@@ -17,9 +17,9 @@ use mesh_proto::principal::Principal;
 use serde_json::{Value, json};
 
 use self::tap::TapArgs;
-use crate::cli::CliError;
 use crate::cli::print::{print, remark};
 use crate::cli::private_output::keep_private;
+use crate::cli::{CliError, failed};
 
 /// The name of the agent's Secret without --secret, as in `secret.yaml`.
 const SECRET: &str = "mesh-agent";
@@ -69,7 +69,6 @@ pub(super) fn run(args: &InstallArgs) -> Result<(), CliError> {
         .is_some_and(|credentials| credentials.enrolment().is_some());
     args.check(enrols)
         .map_err(|why| CliError::Usage(why.into()))?;
-    let failed = |error: toml::ser::Error| CliError::Failed(error.to_string());
     let secret = match file.filter(|_| args.secret.is_none()) {
         Some(file) => {
             keep_private("add | kubectl apply -f -", "choose a file that you own")?;
