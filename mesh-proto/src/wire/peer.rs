@@ -82,54 +82,63 @@ const GRANTS: u16 = 6;
 /// The tag in a [`PeerHello`] or [`PeerChanged`] of the digest of the sender's sites.
 const SITES: u16 = 7;
 
+/// Declares the methods for the digests that both [`PeerHello`] and [`PeerChanged`] carry.
+macro_rules! digest_accessors {
+    () => {
+        /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
+        #[must_use]
+        pub fn with_certificate(mut self, hash: [u8; 32]) -> Self {
+            ext::set(&mut self.ext, CERTIFICATE, &hash);
+            self
+        }
+
+        /// The hash of the sender's current certificate, if the frame reports it.
+        #[must_use]
+        pub fn certificate(&self) -> Option<[u8; 32]> {
+            ext::get_array(&self.ext, CERTIFICATE)
+        }
+
+        /// Adds the digest of the sender's deny list.
+        #[must_use]
+        pub fn with_deny_list(mut self, digest: [u8; 32]) -> Self {
+            ext::set(&mut self.ext, DENY_LIST, &digest);
+            self
+        }
+
+        /// The digest of the sender's deny list, if the frame reports it.
+        #[must_use]
+        pub fn deny_list(&self) -> Option<[u8; 32]> {
+            ext::get_array(&self.ext, DENY_LIST)
+        }
+
+        /// Adds the digests of the sender's grants and sites.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn with_config_digests(mut self, [grants, sites]: [[u8; 32]; 2]) -> Self {
+            ext::set(&mut self.ext, GRANTS, &grants);
+            ext::set(&mut self.ext, SITES, &sites);
+            self
+        }
+
+        /// The digests of the sender's grants and sites, if the frame reports both.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn config_digests(&self) -> Option<[[u8; 32]; 2]> {
+            Some([
+                ext::get_array(&self.ext, GRANTS)?,
+                ext::get_array(&self.ext, SITES)?,
+            ])
+        }
+    };
+}
+
 impl PeerHello {
-    /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
-    #[must_use]
-    pub fn with_certificate(mut self, hash: [u8; 32]) -> Self {
-        ext::set(&mut self.ext, CERTIFICATE, &hash);
-        self
-    }
-
-    /// The hash of the sender's current certificate, if the frame reports it.
-    #[must_use]
-    pub fn certificate(&self) -> Option<[u8; 32]> {
-        ext::get_array(&self.ext, CERTIFICATE)
-    }
-
-    /// Adds the digest of the sender's deny list.
-    #[must_use]
-    pub fn with_deny_list(mut self, digest: [u8; 32]) -> Self {
-        ext::set(&mut self.ext, DENY_LIST, &digest);
-        self
-    }
-
-    /// The digest of the sender's deny list, if the frame reports it.
-    #[must_use]
-    pub fn deny_list(&self) -> Option<[u8; 32]> {
-        ext::get_array(&self.ext, DENY_LIST)
-    }
-
-    /// Adds the digests of the sender's grants and sites.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_config_digests(mut self, [grants, sites]: [[u8; 32]; 2]) -> Self {
-        ext::set(&mut self.ext, GRANTS, &grants);
-        ext::set(&mut self.ext, SITES, &sites);
-        self
-    }
-
-    /// The digests of the sender's grants and sites, if the frame reports both.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn config_digests(&self) -> Option<[[u8; 32]; 2]> {
-        Some([
-            ext::get_array(&self.ext, GRANTS)?,
-            ext::get_array(&self.ext, SITES)?,
-        ])
-    }
+    digest_accessors!();
 }
 
 impl PeerChanged {
+    digest_accessors!();
+
     /// Reports all services of an agent that fail their health checks. An empty list withdraws an earlier one.
     #[must_use]
     pub fn of_failing(profile: Profile, agent: &AgentName, services: &[ServiceName]) -> Self {
@@ -167,51 +176,6 @@ impl PeerChanged {
     pub fn silence(&self) -> Option<(AgentName, bool)> {
         let (state, name) = ext::get(&self.ext, SILENCE)?.split_first()?;
         Some((std::str::from_utf8(name).ok()?.parse().ok()?, *state == 1))
-    }
-
-    /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
-    #[must_use]
-    pub fn with_certificate(mut self, hash: [u8; 32]) -> Self {
-        ext::set(&mut self.ext, CERTIFICATE, &hash);
-        self
-    }
-
-    /// The hash of the sender's current certificate, if the frame reports it.
-    #[must_use]
-    pub fn certificate(&self) -> Option<[u8; 32]> {
-        ext::get_array(&self.ext, CERTIFICATE)
-    }
-
-    /// Adds the digest of the sender's deny list.
-    #[must_use]
-    pub fn with_deny_list(mut self, digest: [u8; 32]) -> Self {
-        ext::set(&mut self.ext, DENY_LIST, &digest);
-        self
-    }
-
-    /// The digest of the sender's deny list, if the frame reports it.
-    #[must_use]
-    pub fn deny_list(&self) -> Option<[u8; 32]> {
-        ext::get_array(&self.ext, DENY_LIST)
-    }
-
-    /// Adds the digests of the sender's grants and sites.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_config_digests(mut self, [grants, sites]: [[u8; 32]; 2]) -> Self {
-        ext::set(&mut self.ext, GRANTS, &grants);
-        ext::set(&mut self.ext, SITES, &sites);
-        self
-    }
-
-    /// The digests of the sender's grants and sites, if the frame reports both.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn config_digests(&self) -> Option<[[u8; 32]; 2]> {
-        Some([
-            ext::get_array(&self.ext, GRANTS)?,
-            ext::get_array(&self.ext, SITES)?,
-        ])
     }
 
     /// Reports that the config of agents connected to the sender has changed, and thus possibly their answers to
