@@ -18,7 +18,7 @@ use mesh_proto::wire::measured::LinkQuality;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
-use self::bbr::BbrFactory;
+use self::bbr::Bbr;
 use self::quality::QualityMeter;
 use self::rate::DeliveryRate;
 
@@ -71,12 +71,7 @@ pub enum Algorithm {
 
 /// Returns the factory for the controllers of connections.
 pub(super) fn factory(congestion: Algorithm) -> Arc<dyn ControllerFactory + Send + Sync> {
-    let inner: Arc<dyn ControllerFactory + Send + Sync> = match congestion {
-        Algorithm::Cubic => Arc::new(CubicConfig::default()),
-        Algorithm::Tolerant | Algorithm::Bbr => Arc::new(BbrFactory),
-    };
     Arc::new(GovernorConfig {
-        inner,
         is_cubic: congestion == Algorithm::Cubic,
     })
 }
@@ -189,14 +184,18 @@ impl Controller for Unlimited {
 }
 
 struct GovernorConfig {
-    inner: Arc<dyn ControllerFactory + Send + Sync>,
     is_cubic: bool,
 }
 
 impl ControllerFactory for GovernorConfig {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
+        let inner: Box<dyn Controller> = if self.is_cubic {
+            Arc::new(CubicConfig::default()).build(now, current_mtu)
+        } else {
+            Box::new(Bbr::new(now, current_mtu.into()))
+        };
         Box::new(Governor {
-            inner: self.inner.clone().build(now, current_mtu),
+            inner,
             mtu: current_mtu.into(),
             min_rtt: None,
             is_cubic: self.is_cubic,

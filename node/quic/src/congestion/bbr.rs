@@ -23,10 +23,9 @@ mod path;
 mod round;
 
 use std::any::Any;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics};
+use quinn::congestion::{Controller, ControllerMetrics};
 use quinn_proto::RttEstimator;
 
 use self::ceiling::Ceiling;
@@ -94,18 +93,9 @@ const LATE_FACTOR: f64 = 1.25;
 const OUTDATED_AFTER: Duration = Duration::from_millis(800);
 const OUTDATED_AFTER_RTTS: u32 = 3;
 
-/// Creates a [`Bbr`] for each path.
-pub(super) struct BbrFactory;
-
-impl ControllerFactory for BbrFactory {
-    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
-        Box::new(Bbr::new(now, mtu.into()))
-    }
-}
-
 /// The controller. All sizes are in bytes.
 #[derive(Debug, Clone, Copy)]
-struct Bbr {
+pub(super) struct Bbr {
     mtu: f64,
     /// The window, and what it would be without a drain.
     window: u64,
@@ -153,7 +143,7 @@ impl Search {
 }
 
 impl Bbr {
-    fn new(now: Instant, mtu: f64) -> Self {
+    pub(super) fn new(now: Instant, mtu: f64) -> Self {
         Self {
             mtu,
             window: INITIAL_WINDOW_BYTES,
