@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use super::{IngressSpec, Site};
+use crate::api::workload::names::is_localhost;
 use crate::config::checker::Checker;
 use crate::config::key::full_key;
 use crate::config::values::is_loopback;
@@ -66,8 +67,4 @@ impl Site {
     pub(in crate::config) fn may_be_ordered(&self) -> bool {
         !is_localhost(&self.name) || matches!(self.ingresses, SiteIngresses::Named(_))
     }
-}
-
-fn is_localhost(name: &str) -> bool {
-    name.rsplit('.').next() == Some("localhost")
 }
