@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use mesh_io::net::Socket;
 use mesh_io::net::rewound::Rewound;
+use mesh_io::net::tls::HANDSHAKE_RECORD;
 use mesh_proto::name::Cluster;
 use mesh_proto::target::Target;
 use tokio::io::AsyncReadExt as _;
@@ -34,9 +35,6 @@ use crate::config::{AgentSelector, GatewayProtocol};
 
 /// The time for a SOCKS handshake or the first HTTP head, including the wait for its first byte.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The type of the record with which a TLS client begins.
-const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The decisions for one connection of a client.
 pub trait Gateway: Send + Sync + 'static {
@@ -130,7 +128,7 @@ fn detect(
         4 => "SOCKS4",
         5 => "SOCKS5",
         b'A'..=b'Z' => "HTTP",
-        TLS_HANDSHAKE => "TLS",
+        HANDSHAKE_RECORD => "TLS",
         _ => "an unknown protocol",
     };
     let remedy = match (serves(socks5), serves(connect)) {
