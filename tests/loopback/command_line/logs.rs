@@ -14,6 +14,8 @@ use mesh_harness::http::{Client, get};
 use mesh_harness::services::{Service, echoes};
 use mesh_harness::{Result, probe, web};
 use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 /// Returns the lines of a log, each of which must be a JSON object.
 fn json(process: &Process) -> Result<Vec<Value>> {
@@ -363,5 +365,33 @@ fn a_mistyped_filter_starts_with_a_warning() -> Result {
     let config = site.proxy_config("0s", "5s", "[log]\nlevel = \"info;access=off\"\n");
     let mut proxy = site.start("proxy", &config)?;
     proxy.wait_for_log("log.level: \"info;access\" is read as a target")?;
+    Ok(())
+}
+
+/// A health check that only connects to a port with TLS is not logged, but an invalid handshake is.
+#[tokio::test]
+async fn health_checks_of_tls_ports_are_not_logged() -> Result {
+    const FAILED: &str = "TLS with a user failed";
+    let site = Site::new()?;
+    let tcp = free_port()?;
+    let tls = "tls = { cert = 'proxy-1.pem', key = 'proxy-1.key' }\n";
+    let more = format!(
+        "{tls}[[ingress]]\nkind = 'tcp'\nlisten = '{tcp}'\nagent = 'a1'\ntarget = '127.0.0.1:1'\n{tls}"
+    );
+    let mut proxy = site.start("proxy", &site.proxy_config("0s", "10s", &more))?;
+    proxy.wait_for_log("proxy started")?;
+    for sent in ["", "GET / HTTP/1.1\r\n\r\n"] {
+        for address in [site.http, tcp] {
+            let mut client = TcpStream::connect(address).await?;
+            client.write_all(sent.as_bytes()).await?;
+            // The proxy may already have reset the connection.
+            let _ = client.shutdown().await;
+            let _ = client.read_to_end(&mut Vec::new()).await;
+        }
+    }
+    proxy.signal("TERM")?;
+    proxy.wait()?;
+    let log = proxy.log();
+    ensure!(log.matches(FAILED).count() == 2, "{log}");
     Ok(())
 }

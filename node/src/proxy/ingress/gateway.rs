@@ -20,7 +20,7 @@ use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::tls::{ClientTls, ONLY_USERS};
+use super::tls::{ClientTls, ONLY_USERS, has_client_left};
 use super::{Ingress, IngressError, ServeConnection, shards, tcp};
 use crate::proxy::Stream;
 
@@ -69,6 +69,7 @@ impl ServeConnection for Server {
         }
         let (socket, tls) = match ingress.accept_tls(socket).await {
             Ok(accepted) => accepted,
+            Err(error) if has_client_left(&error) => return,
             Err(error) => {
                 return self.report(peer, &GatewayError::Handshake(format!("TLS: {error}")));
             }

@@ -69,7 +69,7 @@ use self::notice::LastRequest;
 use self::open_requests::OpenRequests;
 use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
-use super::tls::ClientTls;
+use super::tls::{ClientTls, has_client_left};
 use super::{Ingress, IngressError, ServeConnection, shards};
 
 /// Serves HTTP on an `http` or `sites` ingress.
@@ -243,6 +243,7 @@ impl ServeConnection for Server {
         let peer = socket.peer_addr();
         let (socket, tls) = match self.ingress.accept_tls(socket).await {
             Ok(accepted) => accepted,
+            Err(error) if has_client_left(&error) => return,
             Err(error) => {
                 tracing::info!(listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
                 return;

@@ -10,7 +10,7 @@ use mesh_io::net::rewound::Rewound;
 use tokio::io::AsyncWriteExt as _;
 
 use super::client_hello::{self, Opening};
-use super::tls::ClientTls;
+use super::tls::{ClientTls, has_client_left};
 use super::{Ingress, IngressError, ServeConnection, http, shards, tcp};
 
 /// The response to plain HTTP on a port with TLS. Clients would report a TLS alert as a malformed response.
@@ -172,6 +172,7 @@ impl ServeConnection for Server {
                 .await;
             }
             Ok(None) => {}
+            Err(error) if has_client_left(&error) => {}
             Err(error) => {
                 tracing::info!(listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
             }

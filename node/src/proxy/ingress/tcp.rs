@@ -11,7 +11,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
-use super::tls::{ClientTls, ONLY_USERS};
+use super::tls::{ClientTls, ONLY_USERS, has_client_left};
 use super::{Ingress, IngressError, ServeConnection, proxy_protocol};
 use crate::proxy::site_health::Outcome;
 
@@ -64,6 +64,7 @@ impl ServeConnection for Server {
                     () = forward_to(&self.ingress, None, &backend, socket, identity) => {}
                 }
             }
+            Err(error) if has_client_left(&error) => {}
             Err(error) => {
                 tracing::info!(listen = %self.ingress.name, ?peer, %error, "TLS with a user failed");
             }

@@ -24,6 +24,14 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The reason for which `auth.users` refuses a client.
 pub(super) const ONLY_USERS: &str = "this ingress admits only users of its cluster: present a certificate of `mesh certs bundle user NAME`";
 
+/// Whether a handshake failed only because the client closed or reset its connection, as health checks do.
+pub(super) fn has_client_left(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+    )
+}
+
 /// The result of a client's handshake. The default is that of a client without a certificate, or without TLS.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ClientTls {
