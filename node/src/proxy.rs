@@ -41,6 +41,7 @@
 //! All of it happens within `drain_deadline`, plus about three seconds to close connections:
 //!
 //! 1. During `drain_notice`, the proxy serves everything, but `/readyz` fails and users with a certificate are notified.
+//!    If no other proxy serves, this phase lasts until the earlier streams have ended, or the deadline is near.
 //!    `mesh drain --cancel` can end the drain only in this phase.
 //! 2. Ingresses close, and new dials of users are refused. Peers and agents are notified. An agent connects to another
 //!    proxy before it leaves; until then, peers can still dial it through this proxy.
@@ -156,6 +157,12 @@ const ALPNS: [&[u8]; 3] = [ALPN_AGENT, ALPN_PEER, ALPN_USER];
 
 /// Time for gossip to announce that this proxy leaves.
 const LEAVE_GRACE: Duration = Duration::from_millis(20);
+
+/// How long before its deadline the only proxy stops accepting clients, so that short requests can complete.
+const LAST_CLIENTS_BEFORE: Duration = Duration::from_secs(1);
+
+/// How often the only proxy checks whether its notice can end.
+const NOTICE_POLL: Duration = Duration::from_millis(100);
 
 /// A running proxy. Dropping it cuts all streams at once; [`Proxy::shutdown`] drains it first.
 #[derive(Debug)]
@@ -304,8 +311,10 @@ impl Proxy {
         self.drain_deadline = deadline;
     }
 
-    /// The first phase of a drain: the proxy serves everything for `drain_notice`, while `/readyz` fails. If the
-    /// caller drops this future, it must call [`Proxy::cancel_notice`] or [`Proxy::shutdown`] next.
+    /// The first phase of a drain: the proxy serves everything for `drain_notice`, while `/readyz` fails. If no
+    /// other proxy serves, a notice that is not zero lasts until the streams that were open at its start have ended, at
+    /// most until a second before the deadline. If the caller drops this future, it must call
+    /// [`Proxy::cancel_notice`] or [`Proxy::shutdown`] next.
     pub async fn notice(&mut self) {
         let config = self.settings.config();
         let deadline = self.drain_deadline.unwrap_or(config.common.drain_deadline);
@@ -321,6 +330,17 @@ impl Proxy {
             }
         };
         tokio::time::sleep_until(since + notice).await;
+        if notice.is_zero() {
+            return;
+        }
+        // Clients have no other proxy, and the next process cannot bind the ports while this one waits for streams.
+        let latest = since + deadline.saturating_sub(LAST_CLIENTS_BEFORE);
+        while Instant::now() < latest
+            && !self.mesh.others_serve()
+            && self.router.streams.any_open_since(since)
+        {
+            tokio::time::sleep_until(latest.min(Instant::now() + NOTICE_POLL)).await;
+        }
     }
 
     /// Cancels the notice: the proxy is ready again, unless it has not joined yet.

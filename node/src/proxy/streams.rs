@@ -10,6 +10,7 @@ use mesh_core::link::quic::stall::StreamClient;
 use mesh_core::observe::metrics::{StreamMeter, StreamTotals};
 use mesh_proto::name::{AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
+use mesh_proto::target::IpProtocol;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -144,6 +145,13 @@ impl Streams {
             after = page.last()?.0;
             Some(page)
         })
+    }
+
+    /// Whether a stream that was open at `time` is still open. UDP flows do not count, because a drain ends idle ones.
+    pub(super) fn any_open_since(&self, time: Instant) -> bool {
+        self.pages()
+            .flatten()
+            .any(|(_, stream)| stream.since <= time && stream.request.protocol == IpProtocol::Tcp)
     }
 
     /// The bytes per second to and from the target.

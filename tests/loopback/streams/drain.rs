@@ -111,6 +111,48 @@ async fn drain_lets_a_download_end() -> Result {
     Ok(())
 }
 
+/// After `drain_notice`, the only proxy accepts clients until the streams that were open before have ended.
+#[tokio::test]
+async fn the_only_proxy_serves_while_it_waits_for_streams() -> Result {
+    const NOTICE: Duration = Duration::from_millis(50);
+    let echo = Service::echo().await?;
+    let ingress = tcp_ingress("a1", &echo.rule())?;
+    let pair = Pair::start_with(
+        &[echo.rule()],
+        |config| {
+            config.ingresses = vec![ingress];
+            config.drain_notice = NOTICE;
+            config.common.drain_deadline = LONG;
+        },
+        |_| {},
+    )
+    .await?;
+    let Pair { proxy, agent, .. } = pair;
+    let address = proxy.ingress(0)?;
+    let mut readiness = proxy.as_proxy()?.readiness();
+    let mut earlier = TcpStream::connect(address).await?;
+    ping_pong(&mut earlier, 1).await?;
+
+    let mut leaving = JoinSet::new();
+    leaving.spawn(proxy.stop());
+    readiness.wait_for(|phase| *phase != Phase::Serving).await?;
+    let draining = readiness.wait_for(|phase| *phase == Phase::Draining);
+    let is_serving = tokio::time::timeout(NOTICE * 10, draining).await.is_err();
+    ensure!(is_serving, "the proxy closed its ingress");
+    let mut later = TcpStream::connect(address).await?;
+    ping_pong(&mut later, 1).await?;
+
+    // A later stream does not prolong the notice, but may finish.
+    drop(earlier);
+    probe::until("the notice ends", || *readiness.borrow() == Phase::Draining).await?;
+    ping_pong(&mut later, 1).await?;
+    drop(later);
+    let cut = leaving.join_next().await.context("no proxy")??;
+    ensure!(cut == 0, "{cut} streams were cut");
+    drop(agent);
+    Ok(())
+}
+
 /// When the proxy or the agent reaches its drain deadline, it interrupts and counts the open streams, and their
 /// readers get an error.
 #[tokio::test]
