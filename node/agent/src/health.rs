@@ -137,6 +137,7 @@ async fn check(
     let node = format!("the agent {}", context.name);
     let targets = Targets {
         network: &context.network,
+        random: &context.random,
         allow: &config.allow,
         services: &[],
         workloads: &config.sessions.workloads,

@@ -3,6 +3,8 @@
 //! A name is resolved once, and only addresses that passed the check are dialled. A resolver that changes its
 //! answer can therefore not bypass the check.
 
+mod restart;
+
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use mesh_proto::allow::AllowList;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{HostName, IpProtocol, Target};
 use mesh_proto::wire::Refused;
+use mesh_quic::random::Random;
 use tokio::time::Instant;
 
 use crate::api::workload::paths::{PathResolver, run_blocking};
@@ -28,6 +31,7 @@ const ADDRESSES_MAX: usize = 16;
 #[derive(Debug, Clone, Copy)]
 pub struct Targets<'a> {
     pub network: &'a Arc<dyn Network>,
+    pub random: &'a Random,
     pub allow: &'a AllowList,
     pub services: &'a [ServiceConfig],
     /// Their developers may be able to replace a Unix socket with a link.
@@ -54,7 +58,7 @@ impl Targets<'_> {
         let target = self.resolve_service(IpProtocol::Tcp, target)?;
         match target {
             Target::Address(address) if self.allow.permits_address(*address) => {
-                let connected = self.network.connect(*address).await;
+                let connected = self.connect_tcp(*address).await;
                 connected.map_err(|error| self.failed(&target.to_string(), &error))
             }
             Target::Unix(path) if self.allow.permits_unix(path) => {
@@ -144,6 +148,10 @@ impl Targets<'_> {
             .ok_or_else(|| self.failed(&target.to_string(), &failure))?;
         let route = RouteWatch::new(Arc::clone(self.network), host, remotes);
         Ok(TargetEnd::new(first, sockets.next(), route))
+    }
+
+    async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Socket>> {
+        restart::with_restarts(address.ip(), self.random, || self.network.connect(address)).await
     }
 
     async fn connect_unix(&self, path: &Path) -> io::Result<Box<dyn Socket>> {
@@ -241,7 +249,7 @@ impl Targets<'_> {
         let mut addresses = Alternating::default();
         addresses.add(allowed);
         let attempt = |address| async move {
-            tokio::time::timeout_at(until, self.network.connect(address))
+            tokio::time::timeout_at(until, self.connect_tcp(address))
                 .await
                 .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
                 .map_err(|error| self.failed(&format!("{target} ({address})"), &error))

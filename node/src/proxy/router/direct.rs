@@ -6,7 +6,6 @@ use std::sync::Arc;
 use mesh_core::link::flow::{FlowAddresses, FlowEnd as _};
 use mesh_core::link::targets::Targets;
 use mesh_core::observe::metrics::StreamMeter;
-use mesh_io::net::Network;
 use mesh_proto::allow::AllowList;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -16,7 +15,7 @@ use tokio::time::Instant;
 
 use super::flow::DialledFlow;
 use super::record::record_end;
-use super::{DialRequest, Refusal, Router, StreamRoute};
+use super::{DialRequest, Environment, Refusal, Router, StreamRoute};
 use crate::proxy::metrics::Path;
 use crate::proxy::stream::{DirectStream, Stream};
 use crate::proxy::streams::StreamPath;
@@ -77,7 +76,7 @@ impl Router {
         addresses: &FlowAddresses,
     ) -> bool {
         self.direct_rules(&request.principal)
-            .targets(&self.env.network)
+            .targets(&self.env)
             .permits_flow(&request.target, addresses)
     }
 
@@ -124,7 +123,7 @@ impl Router {
         connect: impl AsyncFnOnce(&Targets<'_>) -> Result<T, Refused>,
     ) -> Result<T, Refusal> {
         let rules = self.direct_rules(&request.principal);
-        let (targets, node) = (rules.targets(&self.env.network), &rules.node);
+        let (targets, node) = (rules.targets(&self.env), &rules.node);
         match tokio::time::timeout(request.deadline, connect(&targets)).await {
             Ok(connected) => {
                 connected.map_err(|refused| Refusal::new(refused.reason, refused.message))
@@ -150,9 +149,10 @@ struct DirectRules {
 }
 
 impl DirectRules {
-    fn targets<'a>(&'a self, network: &'a Arc<dyn Network>) -> Targets<'a> {
+    fn targets<'a>(&'a self, env: &'a Environment) -> Targets<'a> {
         Targets {
-            network,
+            network: &env.network,
+            random: &env.random,
             allow: &self.allow,
             services: &[],
             workloads: &[],
