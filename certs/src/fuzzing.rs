@@ -41,6 +41,7 @@ fuzz_target!(
     ],
     |data: &[u8]| {
         let certificate = CertificateDer::from(data);
+        std::hint::black_box(crate::pinned::public_key(&certificate).is_ok());
         let identity = Identity::from_certificate(&certificate).ok();
         assert!(Enrolment::of(&certificate).is_none() || identity.is_none());
         let Ok(inspection) = Inspection::from_der(&certificate) else {

@@ -110,7 +110,9 @@ impl ServerCertVerifier for PinVerifier {
 }
 
 /// The parser of rustls would reject certificates of version 1, and those with unknown critical extensions.
-fn public_key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
+pub(crate) fn public_key(
+    certificate: &CertificateDer<'_>,
+) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
     let parsed = parse(certificate).map_err(|_| CertificateError::BadEncoding)?;
     let key = parsed.public_key();
     if matches!(key.parsed(), Ok(PublicKey::RSA(rsa)) if rsa.modulus.len() * 8 < RSA_BITS_MIN) {

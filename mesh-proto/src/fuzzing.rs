@@ -73,8 +73,13 @@ pub fn open(data: &[u8]) {
     frames::<Open>(data);
     frames::<PeerOpening>(data);
     for opening in frames::<Opening>(data) {
-        if let (_, Open::Dial(dial)) = opening.into_parts() {
+        let (_, open) = opening.into_parts();
+        if let Open::Find(find) = &open {
+            black_box((find.instance(), find.checks_path()));
+        }
+        if let Open::Dial(dial) = open {
             black_box((dial.client(), dial.application(), dial.is_probe()));
+            black_box((dial.refused_attempt(), dial.previous_certificate()));
             assert_offer_round_trips(dial);
         }
     }
@@ -86,6 +91,7 @@ pub fn answer(data: &[u8]) {
     for answer in frames::<Answer>(data) {
         if let Answer::Opened(opened) = answer {
             black_box((opened.flow(), opened.clock()));
+            black_box((opened.report(), opened.has_checked_path()));
             assert_answers_round_trip(&opened);
         }
     }
@@ -93,7 +99,14 @@ pub fn answer(data: &[u8]) {
 
 /// A control stream from an agent to a proxy.
 pub fn agent(data: &[u8]) {
-    frames::<AgentFrame>(data);
+    for frame in frames::<AgentFrame>(data) {
+        match frame {
+            AgentFrame::Hello(hello) => _ = black_box(hello.streams_max()),
+            AgentFrame::Services(services) => _ = black_box(services.failing()),
+            AgentFrame::Connections(connections) => _ = black_box(connections.quality()),
+            AgentFrame::Leaving(_) => {}
+        }
+    }
 }
 
 /// A control stream from a proxy to an agent.
@@ -106,11 +119,15 @@ pub fn peer(data: &[u8]) {
     for frame in frames::<PeerFrame>(data) {
         match frame {
             PeerFrame::Hello(hello) => {
-                black_box((hello.certificate(), hello.deny_list()));
+                black_box((
+                    hello.certificate(),
+                    hello.deny_list(),
+                    hello.config_digests(),
+                ));
             }
             PeerFrame::Changed(changed) => {
                 black_box((changed.certificate(), changed.deny_list()));
-                black_box(changed.reconfigured_agents());
+                black_box((changed.reconfigured_agents(), changed.config_digests()));
                 black_box((changed.silence(), changed.failing()));
             }
             PeerFrame::TakenForDead(dead) => {

@@ -89,6 +89,18 @@ pub fn split_assignment(text: &str) -> Option<(&str, &str)> {
     None
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    suggested_section,
+    [
+        r#"no grant: add to the config of every proxy: [[grant]] who = ["a\"", "b"], may = "c" (by p1)"#
+    ],
+    |text: &str| {
+        let content = |text: &str| text.replace(|it: char| it == ',' || it.is_whitespace(), "");
+        assert_eq!(content(&with_toml_sections(text)), content(text));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

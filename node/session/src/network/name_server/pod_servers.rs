@@ -95,3 +95,18 @@ fn answers(response: &[u8], kind: TYPE) -> Result<Bytes> {
         .retain(|record| record.rdata.type_code() == kind);
     Ok(reply.build_bytes_vec_compressed()?.into())
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    pod_dns_response,
+    [b"\0\0\x81\x80\0\0\0\x01\0\0\0\0\x02db\0\0\x01\0\x01\0\0\0\x05\0\x04\x0a\0\0\x07"],
+    |data: &[u8]| {
+        for kind in [TYPE::A, TYPE::SRV, TYPE::TXT] {
+            if let Ok(reply) = answers(data, kind)
+                && let Ok(reply) = Packet::parse(&reply)
+            {
+                assert!(reply.answers.iter().all(|it| it.rdata.type_code() == kind));
+            }
+        }
+    }
+);
