@@ -181,7 +181,7 @@ fn add_pod_files(
         }
         withhold(
             path,
-            "an emptyDir exists only in a session, of a version after 0.2.0",
+            "an emptyDir exists only in a session of version 0.3.0 or later",
         );
         document.empty_dirs.insert(path.clone(), source.clone());
     }

@@ -82,7 +82,7 @@ pub(super) fn add_settings(
         document.withheld.insert("dnsConfig".into(), why);
     }
     if pod.has_own_dns || !pod.search_domains.is_empty() {
-        let why = "the pod's dnsConfig needs a session after 0.2.0 with a network namespace";
+        let why = "the pod's dnsConfig needs a session of version 0.3.0 or later with a network namespace";
         document.withheld.insert(DNS_SETTINGS.into(), why.into());
     }
     document.host_aliases.clone_from(&pod.host_aliases);
@@ -97,7 +97,7 @@ pub(super) fn add_settings(
     if !document.host_aliases.is_empty() {
         let names = Vec::from_iter(document.host_aliases.keys().map(String::as_str)).join(", ");
         let why = format!(
-            "need a session after 0.2.0 with a network namespace; otherwise {names} must be in service.aliases or your /etc/hosts"
+            "need a session of version 0.3.0 or later with a network namespace; otherwise {names} must be in service.aliases or your /etc/hosts"
         );
         document.withheld.insert(HOST_ALIASES.into(), why);
     }
