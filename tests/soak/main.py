@@ -1,0 +1,217 @@
+"""Upgrades a fleet under load, and then damages it in rounds until the time is up. tests/soak/run starts this."""
+
+import argparse
+import itertools
+import os
+import shutil
+import signal
+import sys
+import threading
+import time
+import traceback
+from collections import Counter
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from time import monotonic
+
+import network
+import traffic
+from fleet import (
+    AGENTS,
+    BOBS_GRANT,
+    LEGACY_SERVICE,
+    PROXIES,
+    TOKEN,
+    USERS,
+    Fleet,
+    run,
+    until,
+)
+from verdict import Fault, growth, judge_attempt
+
+# Longer than quic.idle_timeout, and than a stream waits for a new path.
+OUTAGE_S = 30
+HUNG_REQUESTS = 300
+# The remaining life of the certificates that the nodes must renew.
+EXPIRY_S = 90
+# The time without traffic in which the nodes close idle connections and UDP flows.
+QUIET_S = 80
+COMPLAINTS_MAX = 50
+
+
+class Soak:
+    def __init__(self, released):
+        self.began, self.began_utc = monotonic(), time.time()
+        self.fleet = Fleet(released)
+        self.clients = list(traffic.clients())
+        self.faults = []
+        self.has_traffic = threading.Event()
+
+    def clock(self, moment):
+        """Returns a time as the logs of the nodes show it."""
+        return time.strftime("%T", time.gmtime(self.began_utc + moment - self.began))
+
+    def start(self):
+        self.fleet.start()
+        self.fleet.until_connected()
+        with self.fault("the fleet starts", *PROXIES, *USERS):
+            self.has_traffic.set()
+            for client in self.clients:
+                threading.Thread(target=client.run, args=(self.has_traffic,), daemon=True).start()
+
+    @contextmanager
+    def fault(self, name, *victims, is_abrupt=False):
+        """Records a fault, which lasts until the block has ended and all clients work again."""
+        fault = Fault(name, set(victims), monotonic(), is_abrupt=is_abrupt)
+        print(self.clock(fault.began), name)
+        self.faults.append(fault)
+        yield fault
+        self.fleet.until_connected()
+        missing = {victim for it in self.faults if it is not fault and it.ended > monotonic() for victim in it.victims}
+        since, waiting = monotonic(), [client for client in self.clients if not client.needs & missing]
+
+        def all_work():
+            waiting[:] = [client for client in waiting if not client.has_succeeded_since(since)]
+            return not waiting
+
+        until(lambda: f"these work: {[(client.name, client.attempts[-1:]) for client in waiting]}", all_work)
+        fault.ended = monotonic()
+
+    def roll_out(self, verb, binary):
+        for name in *PROXIES, *AGENTS, *USERS:
+            # An agent stays reachable, and loses only its open streams.
+            with self.fault(f"{name} is {verb}", f"the process of {name}" if name in AGENTS else name):
+                self.fleet.switch(name, binary)
+
+    def kill_host(self, host):
+        with self.fault(f"{host} dies", host, is_abrupt=True):
+            self.fleet.power_off(host)
+            time.sleep(OUTAGE_S)
+            self.fleet.power_on(host)
+
+    def hang_application(self):
+        application = self.fleet.applications["web-1", "fragile"]
+        with self.fault("an application hangs", "the fragile site"), ExitStack() as connections:
+            application.send_signal(signal.SIGSTOP)
+            for _, proxy in zip(range(HUNG_REQUESTS), itertools.cycle(PROXIES)):
+                connection = connections.enter_context(traffic.connect(proxy, 80))
+                connection.sendall(b"GET /small HTTP/1.1\r\nHost: fragile.test\r\n\r\n")
+            time.sleep(traffic.TIMEOUT_S)
+            application.send_signal(signal.SIGCONT)
+
+    @contextmanager
+    def without_rights(self):
+        """Removes a grant, a token and a service, and denies a user."""
+        fleet, removed = self.fleet, "# removed\n"
+        edits = [(name, "node.toml", BOBS_GRANT) for name in PROXIES]
+        edits += [(name, "tokens", f"ci:{TOKEN}\n") for name in PROXIES]
+        edits += [("db", "node.toml", LEGACY_SERVICE)]
+        rights = "the right of bob", "the right of carol", "the token", "the legacy service"
+        with self.fault("rights are removed", *rights) as fault:
+            for name, file, text in edits:
+                fleet.rewrite(name, file, text, removed)
+            run(fleet.binaries["alice"], "certs", "deny", "user:carol", "--identity", "alice/alice.join")
+            confirmed = monotonic()
+            try:
+                yield
+            finally:
+                fault.forbidden = confirmed, monotonic()
+            for name, file, text in edits:
+                fleet.rewrite(name, file, removed, text)
+            for name in *PROXIES, "signer":
+                fleet.rewrite(name, "denied", "user:carol", "")
+            # A forward may end when its user is denied.
+            fleet.processes["carol"].kill()
+            fleet.processes["carol"].wait()
+            fleet.start_process("carol")
+
+    def renew_certificates(self):
+        with self.fault("certificates renew"):
+            expiry, files = monotonic() + EXPIRY_S, {}
+            for name in *PROXIES, *AGENTS:
+                self.fleet.issue(name, days=1, age_s=24 * 3600 - EXPIRY_S)
+                file = Path(name, f"{name}.join")
+                files[file] = file.read_text()
+            for file, issued in files.items():
+                until(f"{file} is renewed", lambda file=file, issued=issued: file.read_text() != issued)
+            time.sleep(max(0, expiry + 5 - monotonic()))
+
+    def idle_usage(self):
+        self.has_traffic.clear()
+        time.sleep(QUIET_S)
+        return self.fleet.usage()
+
+    def run(self, current, seconds):
+        """Returns complaints about the use of memory and descriptors."""
+        self.start()
+        self.roll_out("upgraded", current)
+        self.roll_out("rolled back", self.fleet.released)
+        self.roll_out("upgraded again", current)
+        # The level includes the buffers that a first peak of requests leaves.
+        self.hang_application()
+        before = self.idle_usage()
+        self.has_traffic.set()
+        # One proxy and the signer never die, so that a slow leak has the whole run to show.
+        for agent in itertools.cycle(["web-1", "web-2", "db"]):
+            with self.without_rights():
+                proxy = self.fleet.proxy_of("db")
+                self.kill_host(proxy if proxy != "p3" else "p1")
+                self.kill_host(agent)
+            self.hang_application()
+            self.renew_certificates()
+            if monotonic() - self.began > seconds:
+                break
+        after = self.idle_usage()
+        for name, (memory_kib, descriptors) in after.items():
+            print(f"{name}: {before[name][0]} to {memory_kib} KiB, {before[name][1]} to {descriptors} descriptors")
+        return growth(before, after)
+
+    def judge_attempts(self):
+        """Prints the failures by their cause, and returns complaints."""
+        complaints, causes = [], Counter()
+        for client in self.clients:
+            for attempt in client.attempts:
+                cause, complaint = judge_attempt(client, attempt, self.faults)
+                if cause:
+                    kind = "needed what was missing" if cause.victims & client.needs else "were under way"
+                    causes[cause.name, kind] += 1
+                if complaint:
+                    complaints.append(f"{self.clock(attempt.began)} to {self.clock(attempt.ended)}: {client.name} {complaint}")
+        for (name, kind), count in causes.items():
+            print(f"{name}: {count} failed attempts {kind}")
+        print(f"{sum(len(client.attempts) for client in self.clients)} attempts in {monotonic() - self.began:.0f} s")
+        return sorted(complaints)
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="tests/soak/run", description=__doc__)
+    parser.add_argument("--minutes", type=float, default=30, help="no round begins later, except the first")
+    parser.add_argument("--seed", type=int, default=1, help="of the links' jitter and loss")
+    for option in "--current", "--released", "--directory":
+        parser.add_argument(option, required=True, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    shutil.rmtree(options.directory, ignore_errors=True)
+    os.makedirs(options.directory)
+    os.chdir(options.directory)
+    for name in [name for name in os.environ if name.startswith("MESH_") or name.lower().endswith("_proxy")]:
+        del os.environ[name]
+    # Hides the account's logins.
+    os.environ["XDG_CONFIG_HOME"] = options.directory
+    # A build beside the run must not change its binary.
+    current = shutil.copy(options.current, f"{options.directory}/mesh")
+
+    network.start(options.seed)
+    soak = Soak(options.released)
+    try:
+        complaints = soak.run(current, options.minutes * 60)
+    except (OSError, RuntimeError):
+        complaints = [traceback.format_exc()]
+    complaints += soak.judge_attempts()
+    for complaint in complaints[:COMPLAINTS_MAX]:
+        print(complaint)
+    print(f"{len(complaints)} complaints; the logs are in {options.directory}")
+    sys.exit(1 if complaints else 0)
+
+
+if __name__ == "__main__":
+    main()
