@@ -1,20 +1,21 @@
 name: Release checks
 
 on:
-  # GitHub applies no filter of paths to tags.
   push:
     branches: [main]
-    tags: ["**"]
     paths: &paths
       - deploy/**
       - "**/Cargo.toml"
       - Cargo.lock
       - tests/release
+      - tests/released
       - tests/system/release/**
       - .github/**
   pull_request:
     paths: *paths
   workflow_dispatch:
+  # For publish.yml.
+  workflow_call:
 
 permissions:
   contents: read
@@ -27,6 +28,10 @@ jobs:
   release:
     runs-on: ubuntu-24.04
     timeout-minutes: 150
+    env:
+      # The maintainer of the Debian packages.
+      DEBFULLNAME: ${{ vars.DEBFULLNAME }}
+      DEBEMAIL: ${{ vars.DEBEMAIL }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -40,3 +45,9 @@ jobs:
       - uses: ./.github/actions/as-root
         with:
           run: tests/release
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: target/dist
+          if-no-files-found: error
+          retention-days: 7

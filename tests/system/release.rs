@@ -9,5 +9,6 @@ mod dist;
 mod login;
 mod mixed_fleet;
 mod pods;
+mod publish;
 mod sources;
 mod version;
