@@ -89,6 +89,7 @@ impl EmptyDirs {
         let place = match files::place_of_pod(path, mode) {
             Ok(place) if mode == Mode::Namespace => place,
             Err(why) if mode == Mode::Host => bail!(why),
+            Err(_) if mode == Mode::Namespace && self.contains(path) => path.into(),
             // A namespace does not replace a directory such as /tmp, so it needs a real mount point there.
             Ok(_) | Err(_) => self.create_on_host(path, mode, session)?,
         };
@@ -101,16 +102,24 @@ impl EmptyDirs {
         Ok(())
     }
 
+    fn contains(&self, path: &Path) -> bool {
+        is_file_path(path) && self.created.iter().any(|outer| path.starts_with(outer))
+    }
+
     /// Sessions share such a directory, and the last one removes it. A namespace only mounts on it, so any content
     /// belongs to the developer.
     fn create_on_host(&mut self, path: &Path, mode: Mode, session: &SessionDir) -> Result<PathBuf> {
-        let hides_files = mode == Mode::Namespace
-            && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some());
         let of_others = path
             .canonicalize()
             .map(|place| session.directory_changes_of_others(&place))
             .unwrap_or_default();
-        if hides_files || of_others.is_empty() {
+        let is_shared = if mode == Mode::Namespace {
+            !of_others.is_empty() && fs::read_dir(path)?.next().is_none()
+        } else {
+            // Other directories of a session may be the mount points of its volumes.
+            (of_others.iter()).any(|change| matches!(change, Change::EmptyDir(..)))
+        };
+        if !is_shared {
             let place = files::place_of_pod(path, Mode::Container).map_err(anyhow::Error::msg)?;
             volume::create_directory(&place, session)?;
             fs::set_permissions(&place, Permissions::from_mode(0o700))?;

@@ -54,6 +54,7 @@ statefulsets/db: &db
               - { name: config, mountPath: /scratch/all/level, subPath: LEVEL }
               - { name: scratch, mountPath: /shared }
               - { name: scratch, mountPath: /tmp/pod-cache, subPath: logs }
+              - { name: scratch, mountPath: /tmp/pod-cache/inner, subPath: inner }
 deployments/sidecar:
   metadata: { name: sidecar }
   spec:
