@@ -1,7 +1,7 @@
-//! Replaces unanswered connection attempts to a nearby target, each after a random delay.
+//! Replaces unanswered connection attempts to a target on this host, each after a random delay.
 //!
 //! A server with a full listen queue drops SYNs. The kernel would retransmit those of a burst all at the same time, and
-//! overflow the queue again after each of its growing delays.
+//! overflow the queue again after each of its growing delays. For another host, a missing answer may just be late.
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 const DELAY_MIN: Duration = Duration::from_millis(400);
 const SPREAD: Duration = Duration::from_millis(500);
 
-/// The most attempts that are replaced. The next one has no limit, so that a very long path still connects.
+/// The most attempts that are replaced. The kernel retransmits the next one.
 const RESTARTS_MAX: usize = 6;
 
 pub(super) async fn with_restarts<F: Future>(
@@ -24,11 +24,7 @@ pub(super) async fn with_restarts<F: Future>(
     random: &Random,
     attempt: impl Fn() -> F,
 ) -> F::Output {
-    let is_nearby = match ip.to_canonical() {
-        IpAddr::V4(ip) => ip.is_loopback() || ip.is_private(),
-        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unique_local(),
-    };
-    if is_nearby {
+    if ip.to_canonical().is_loopback() {
         for _ in 0..RESTARTS_MAX {
             tokio::select! {
                 biased;
@@ -80,12 +76,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_slow_attempts_to_nearby_addresses_restart() {
+    async fn only_slow_attempts_to_this_host_restart() {
         for (ip, delay_ms, expected) in [
             ("127.0.0.1", 300, 1),
             ("::1", 2000, RESTARTS_MAX + 1),
-            ("172.17.0.2", 2000, RESTARTS_MAX + 1),
-            ("192.0.2.1", 2000, 1),
+            ("10.0.0.2", 2000, 1),
         ] {
             let starts = attempts(ip, delay_ms, &Random::seeded(1)).await;
             assert_eq!(starts.len(), expected, "{ip}");
