@@ -227,7 +227,7 @@ class Fleet:
 
     def metric(self, name, metric):
         lines = (self.admin(name, "/metrics") or "").splitlines()
-        return sum(float(line.split()[-1]) for line in lines if line.replace("{", " ").startswith(f"{metric} "))
+        return sum(float(line.split()[-1]) for line in lines if line.startswith((metric + " ", metric + "{")))
 
     def until_connected(self):
         for name in PROXIES:

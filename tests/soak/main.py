@@ -11,6 +11,7 @@ import time
 import traceback
 from collections import Counter
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from time import monotonic
 
@@ -60,9 +61,9 @@ class Soak:
                 threading.Thread(target=client.run, args=(self.has_traffic,), daemon=True).start()
 
     @contextmanager
-    def fault(self, name, *victims, is_abrupt=False):
+    def fault(self, name, *victims, **kind):
         """Records a fault, which lasts until the block has ended and all clients work again."""
-        fault = Fault(name, set(victims), monotonic(), is_abrupt=is_abrupt)
+        fault = Fault(name, set(victims), monotonic(), **kind)
         print(self.clock(fault.began), name)
         self.faults.append(fault)
         yield fault
@@ -80,7 +81,8 @@ class Soak:
     def roll_out(self, verb, binary):
         for name in *PROXIES, *AGENTS, *USERS:
             # An agent stays reachable, and loses only its open streams.
-            with self.fault(f"{name} is {verb}", f"the process of {name}" if name in AGENTS else name):
+            victim = f"the process of {name}" if name in AGENTS else name
+            with self.fault(f"{name} is {verb}", victim, is_graceful=name in PROXIES):
                 self.fleet.switch(name, binary)
 
     def kill_host(self, host):
@@ -89,6 +91,18 @@ class Soak:
             time.sleep(OUTAGE_S)
             self.fleet.power_on(host)
 
+    def kill_proxy(self, survivor):
+        """Kills the proxy that carries the resumable streams, unless that is `survivor`."""
+        proxy = self.fleet.proxy_of("db")
+        if proxy == survivor:
+            self.kill_host(min(set(PROXIES) - {survivor}))
+            return
+        resumptions = partial(self.fleet.metric, "db", 'mesh_agent_resumptions_total{result="ok"}')
+        before = resumptions()
+        self.kill_host(proxy)
+        if resumptions() == before:
+            raise RuntimeError(f"no stream resumed when {proxy} died")
+
     def hang_application(self):
         application = self.fleet.applications["web-1", "fragile"]
         with self.fault("an application hangs", "the fragile site"), ExitStack() as connections:
@@ -96,7 +110,7 @@ class Soak:
             for _, proxy in zip(range(HUNG_REQUESTS), itertools.cycle(PROXIES)):
                 connection = connections.enter_context(traffic.connect(proxy, 80))
                 connection.sendall(b"GET /small HTTP/1.1\r\nHost: fragile.test\r\n\r\n")
-            time.sleep(traffic.TIMEOUT_S)
+            time.sleep(OUTAGE_S)
             application.send_signal(signal.SIGCONT)
 
     @contextmanager
@@ -151,11 +165,11 @@ class Soak:
         self.hang_application()
         before = self.idle_usage()
         self.has_traffic.set()
-        # One proxy and the signer never die, so that a slow leak has the whole run to show.
-        for agent in itertools.cycle(["web-1", "web-2", "db"]):
+        # One proxy and web-2 never die, so that a slow leak has the whole run to show.
+        survivor = max(set(PROXIES) - {self.fleet.proxy_of("db")})
+        for agent in itertools.cycle(["web-1", "db"]):
             with self.without_rights():
-                proxy = self.fleet.proxy_of("db")
-                self.kill_host(proxy if proxy != "p3" else "p1")
+                self.kill_proxy(survivor)
                 self.kill_host(agent)
             self.hang_application()
             self.renew_certificates()

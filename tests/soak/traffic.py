@@ -13,10 +13,11 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from fleet import PROXIES, TOKEN, USERS
+from fleet import AGENTS, PROXIES, TOKEN, USERS
 from network import ADDRESSES
 
-TIMEOUT_S = 40
+# Much shorter than the faults, so that a client which waits for their end fails.
+TIMEOUT_S = 12
 # A lost packet is no failure, so a UDP client repeats its request each second.
 UDP_TRIES = 6
 # No config file, so that the test does not depend on the account that runs it.
@@ -46,6 +47,11 @@ class Client:
     # Whether it uses one resumable stream for all attempts.
     is_resumable: bool = False
     attempts: list[Attempt] = field(default_factory=list)
+
+    def may_use(self, hosts):
+        """Any client's path can lead through any proxy, and a site with a pattern leads to any agent that matches."""
+        is_for_pattern = not self.needs & AGENTS.keys()
+        return any(host in PROXIES or (is_for_pattern and host.startswith("web-")) for host in hosts)
 
     def run(self, is_wanted):
         while is_wanted.wait():

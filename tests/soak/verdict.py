@@ -19,16 +19,20 @@ class Fault:
     victims: set[str]
     began: float
     ended: float = math.inf
-    # Whether it also cuts the requests that are under way, whichever hosts they need.
+    # Whether it also cuts the attempts that are under way through a victim, although their clients have other paths.
     is_abrupt: bool = False
+    # Whether the attempts that are under way must complete.
+    is_graceful: bool = False
     # The time from the nodes' confirmation that a right is removed until the test begins to restore it.
     forbidden: tuple[float, float] | None = None
 
     def explains(self, client, attempt):
         if attempt.ended < self.began or attempt.began > self.ended:
             return False
-        is_under_way = self.is_abrupt and not client.is_resumable and attempt.began < self.began + DETECTION_S
-        return is_under_way or bool(self.victims & client.needs)
+        if self.victims & client.needs:
+            return not self.is_graceful or attempt.began > self.began
+        is_under_way = attempt.began < self.began + DETECTION_S and client.may_use(self.victims)
+        return self.is_abrupt and is_under_way and not client.is_resumable
 
     def forbids(self, client, attempt):
         start, end = self.forbidden or (0, 0)
