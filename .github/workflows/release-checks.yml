@@ -27,7 +27,7 @@ concurrency:
 jobs:
   release:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 300
     env:
       # The maintainer of the Debian packages.
       DEBFULLNAME: ${{ vars.DEBFULLNAME }}
