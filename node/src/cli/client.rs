@@ -33,7 +33,7 @@ const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Args)]
 pub struct AdminArgs {
     /// The admin listener of the node: `http://HOST:PORT`, or `unix:PATH`; by default
-    /// http://127.0.0.1:7480, unless `mesh login` has selected a cluster. [env: MESH_ADMIN=]
+    /// http://127.0.0.1:7480. After `mesh login`, commands for the whole cluster use its proxies instead. [env: MESH_ADMIN=]
     #[arg(long, value_name = "URL", conflicts_with_all = ["proxy", "identity"])]
     admin: Option<String>,
     /// A file with the token that the listener requires: the token alone, or the tokens file of the node

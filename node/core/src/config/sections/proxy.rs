@@ -87,8 +87,8 @@ settings! {
             agents_file().named("expected_agents_file").live(),
         /// The directory that keeps the epoch and the QUIC keys across restarts.
         ///
-        /// With this directory, agents notice a restart of the proxy within `keepalive`; without it, only after
-        /// `idle_timeout`. The proxy creates it with mode 0700 and locks it against a second process. You can remove,
+        /// With this directory, agents end their old connections within `keepalive` after a restart; without it, only
+        /// after `idle_timeout`. The proxy creates it with mode 0700 and locks it against a second process. You can remove,
         /// restore or add it while the proxy is stopped. If it is not writable, the proxy still runs and `mesh status`
         /// shows the reason.
         state_dir: Option<PathBuf> = None => directory().optional(),
