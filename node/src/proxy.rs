@@ -41,7 +41,8 @@
 //! All of it happens within `drain_deadline`, plus about three seconds to close connections:
 //!
 //! 1. During `drain_notice`, the proxy serves everything, but `/readyz` fails and users with a certificate are notified.
-//!    If no other proxy serves, this phase lasts until the earlier streams have ended, or the deadline is near.
+//!    If no other proxy serves, users are notified only at its end, and it lasts until the earlier streams have ended
+//!    or the deadline is near.
 //!    `mesh drain --cancel` can end the drain only in this phase.
 //! 2. Ingresses close, and new dials of users are refused. Peers and agents are notified. An agent connects to another
 //!    proxy before it leaves; until then, peers can still dial it through this proxy.
@@ -325,7 +326,7 @@ impl Proxy {
                 tracing::info!(?notice, ?deadline, "draining");
                 let until = self.env.clock.unix_seconds() + deadline.as_secs();
                 self.env.node_metrics.set_draining(until);
-                self.lifecycle.begin_notice();
+                self.lifecycle.begin_notice(!self.mesh.others_serve());
                 *self.drain_since.insert(Instant::now())
             }
         };

@@ -47,6 +47,8 @@ pub(super) struct Lifecycle {
     phase: watch::Sender<Phase>,
     /// Only accessed under the write lock of `phase`.
     is_joined: AtomicBool,
+    /// Whether no other proxy served when the notice began.
+    is_only_proxy: AtomicBool,
     drain_until: OnceLock<Instant>,
 }
 
@@ -57,6 +59,7 @@ impl Lifecycle {
             cut: CancellationToken::new(),
             phase: watch::Sender::new(Phase::before_drain(is_joined)),
             is_joined: AtomicBool::new(is_joined),
+            is_only_proxy: AtomicBool::new(false),
             drain_until: OnceLock::new(),
         }
     }
@@ -85,7 +88,14 @@ impl Lifecycle {
         })
     }
 
-    pub(super) fn begin_notice(&self) {
+    /// Whether users should move to another proxy. Those of the only proxy have none, so they stay while it serves.
+    pub(super) fn sends_users_away(&self, phase: Phase) -> bool {
+        phase == Phase::Draining
+            || (phase == Phase::Notice && !self.is_only_proxy.load(Ordering::Acquire))
+    }
+
+    pub(super) fn begin_notice(&self, is_only_proxy: bool) {
+        self.is_only_proxy.store(is_only_proxy, Ordering::Release);
         self.phase.send_replace(Phase::Notice);
     }
 
@@ -134,7 +144,7 @@ mod tests {
             assert_eq!(running.phase(), expected);
 
             let leaving = Lifecycle::new(was_joined);
-            leaving.begin_notice();
+            leaving.begin_notice(false);
             assert!(!leaving.set_joined(is_joined));
             assert_eq!(leaving.phase(), Phase::Notice);
             leaving.cancel_notice();

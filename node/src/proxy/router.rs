@@ -226,6 +226,10 @@ impl Router {
         result.map_err(|why| Refusal::new(Reason::NotAllowed, why))
     }
 
+    pub(super) fn is_leaving(&self) -> bool {
+        self.lifecycle.phase().is_leaving()
+    }
+
     /// Decides whether this proxy makes a dial, and returns its destination.
     async fn admit(&self, request: &DialRequest, scope: DialScope) -> Result<Destination, Refusal> {
         // Dials that peers forward are still served, for agents that are connected only to this proxy.

@@ -179,7 +179,8 @@ impl UserServer {
             let message = "this connection has a control stream already";
             return inbound.refuse(Reason::Unsupported, message).await;
         }
-        if self.lifecycle.phase().is_leaving() {
+        let is_leaving = |phase: Phase| self.lifecycle.sends_users_away(phase);
+        if is_leaving(self.lifecycle.phase()) {
             let message = "this proxy is about to leave: connect to another one";
             return inbound.refuse(Reason::Draining, message).await;
         }
@@ -198,7 +199,7 @@ impl UserServer {
                 biased;
                 // Otherwise this task would keep the slot of a closed connection until the proxy ends.
                 _ = send.stopped() => return,
-                () = self.lifecycle.wait_for(Phase::is_leaving), if !is_drain_announced => {
+                () = self.lifecycle.wait_for(is_leaving), if !is_drain_announced => {
                     is_drain_announced = true;
                     let deadline = self.settings.config().common.drain_deadline;
                     frames::encode(&self.lifecycle.draining_frame(deadline))

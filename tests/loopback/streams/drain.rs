@@ -14,6 +14,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_USER, Answer, Dial, Open};
 use node::proxy::{DialerError, Phase};
+use node::user::{UserClient, UserConfig, UserParts};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -127,8 +128,8 @@ async fn the_only_proxy_serves_while_it_waits_for_streams() -> Result {
         |_| {},
     )
     .await?;
-    let Pair { proxy, agent, .. } = pair;
-    let address = proxy.ingress(0)?;
+    let Pair { pki, proxy, agent } = pair;
+    let (address, quic) = (proxy.ingress(0)?, proxy.quic_addr()?);
     let mut readiness = proxy.as_proxy()?.readiness();
     let mut earlier = TcpStream::connect(address).await?;
     ping_pong(&mut earlier, 1).await?;
@@ -141,6 +142,10 @@ async fn the_only_proxy_serves_while_it_waits_for_streams() -> Result {
     ensure!(is_serving, "the proxy closed its ingress");
     let mut later = TcpStream::connect(address).await?;
     ping_pong(&mut later, 1).await?;
+    let config = UserConfig::new(pki.issue(Kind::User, "alice")?, vec![quic.to_string()]);
+    let user = UserClient::start(config, UserParts::default())?;
+    user.connected().await?;
+    user.shutdown().await;
 
     // A later stream does not prolong the notice, but may finish.
     drop(earlier);

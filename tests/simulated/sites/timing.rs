@@ -95,6 +95,33 @@ fn time_is_divided_among_client_tunnel_and_application() -> Result {
 }
 
 #[test]
+fn an_idle_connection_to_a_target_delays_no_stop() -> Result {
+    let name = "an_idle_connection_to_a_target_delays_no_stop";
+    run(name, 1, async |world| {
+        let (proxies, agent) = start(world, 1, "127.0.0.1:81", Link::latency(MS)).await?;
+        let network = world.net().network(agent.into());
+        let listener = network.listen("127.0.0.1:81".parse()?)?;
+        let host = world.net().add_host("client");
+        let address = SocketAddr::new(world.net().ip(proxies[0]), 80);
+        let mut client = world.connect(host, address).await?;
+        let request = b"PUT / HTTP/1.1\r\nHost: app.example.com\r\nContent-Length: 1\r\n\r\n!";
+        client.write_all(request).await?;
+        let mut target = listener.accept().await?;
+        read_message(&mut target).await?;
+        let response = b"HTTP/1.1 200 OK\r\nKeep-Alive: timeout=60\r\nContent-Length: 1\r\n\r\n!";
+        target.write_all(response).await?;
+        read_message(&mut client).await?;
+
+        let began = tokio::time::Instant::now();
+        let closing = async move { drop(target.read_u8().await) };
+        tokio::join!(world.stop(proxies[0]), closing).0?;
+        // The notice has 5 s.
+        assert!(began.elapsed() < 7000 * MS, "{:?}", began.elapsed());
+        Ok(())
+    })
+}
+
+#[test]
 fn a_download_shows_loss_and_rate() -> Result {
     run("a_download_shows_loss_and_rate", 1, async |world| {
         let line = Link::latency(20 * MS).limited(8_000_000, 200_000);

@@ -139,6 +139,11 @@ fn a_draining_proxy_accepts_only_known_tokens() -> Result {
         1,
         async |world| {
             let (proxy, agent) = pair_without_udp(world).await?;
+            // Otherwise the only proxy would prolong its notice for the stream.
+            if let node::config::NodeConfig::Proxy(config) = world.config(proxy) {
+                config.drain_notice = std::time::Duration::ZERO;
+            }
+            world.reload(proxy)?;
             let stream = dial_echo(world, proxy, agent).await?;
             let drain = tokio::spawn(world.leave(proxy)?);
             world.run_for(6 * SECOND).await;

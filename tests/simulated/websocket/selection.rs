@@ -184,6 +184,7 @@ fn a_rejection_over_websocket_ends_the_attempt() -> Result {
     ] {
         run(name, 1, async |world| {
             let proxies = world.start_proxies_with(1, |_, plan| {
+                plan.config.drain_notice = std::time::Duration::ZERO;
                 if cause == "full" {
                     plan.config.common.quic.connections_max = 1;
                 }

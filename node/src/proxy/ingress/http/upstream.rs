@@ -331,9 +331,12 @@ impl Upstream {
 
     fn close_useless(&self) {
         let now = Instant::now();
-        let is_useless = |connection: &mut Connection| !connection.is_usable(&self.router);
+        // The notice of the only proxy would wait for them.
+        let is_leaving = self.router.is_leaving();
+        let is_useless =
+            |connection: &mut Connection| is_leaving || !connection.is_usable(&self.router);
         remove(&self.idle.pools, |pool| pool.sweep(now, is_useless));
-        let is_useless = |handle: &mut Http2Handle| !handle.is_usable(&self.router);
+        let is_useless = |handle: &mut Http2Handle| is_leaving || !handle.is_usable(&self.router);
         remove(&self.http2, |pool| pool.sweep(now, is_useless));
         if let Some(since) = now.checked_sub(SURPLUS_IDLE_MAX) {
             self.trim(since);
