@@ -13,8 +13,9 @@ import network
 from network import ADDRESSES
 
 PROXIES = ["p1", "p2", "p3"]
-# Each with the number of its connections. Requests for db pass between proxies.
-AGENTS = {"web-1": 3, "web-2": 2, "db": 1, "signer": 3}
+# Each with the number of its connections. Requests for db pass between proxies. web-2 uses WebSocket, so it connects to
+# all proxies: otherwise a descriptor would move from one to another.
+AGENTS = {"web-1": 2, "web-2": 3, "db": 1, "signer": 3}
 # Each with the local port of a `mesh forward` to db's echo service. alice also reaches ssh, at the next port.
 USERS = {"alice": 7001, "bob": 7011, "carol": 7021}
 TOKEN = "0f1e2d3c4b5a69788796a5b4"
