@@ -30,7 +30,8 @@ fn the_published_chart_names_an_image_that_runs() -> Result {
     let mut publish = Command::new(format!("{DEPLOY}/publish"));
     must_finish(publish.arg(place.to_uppercase()).arg(dist::dir()?))?;
     let script = format!(
-        "helm template oci://{place}/charts/mesh --plain-http --devel >manifests
+        "export XDG_CONFIG_HOME=$PWD XDG_CACHE_HOME=$PWD
+        helm template oci://{place}/charts/mesh --plain-http --devel >manifests
         image=$(grep -om1 '{place}/mesh:[^\"]*' manifests)
         skopeo copy --quiet --src-tls-verify=false docker://$image dir:image
         mkdir root
