@@ -88,9 +88,9 @@ settings! {
         /// The directory that keeps the epoch and the QUIC keys across restarts.
         ///
         /// With this directory, agents end their old connections within `keepalive` after a restart; without it, only
-        /// after `idle_timeout`. The proxy creates it with mode 0700 and locks it against a second process. You can remove,
-        /// restore or add it while the proxy is stopped. If it is not writable, the proxy still runs and `mesh status`
-        /// shows the reason.
+        /// after `idle_timeout`. The proxy creates it with mode 0700 and locks it against a second process. You can
+        /// remove, restore or add it while the proxy is stopped. If it is not writable, the proxy still runs and
+        /// `mesh status` shows the reason.
         state_dir: Option<PathBuf> = None => directory().optional(),
         /// The targets that this proxy dials itself, without an agent.
         ///
