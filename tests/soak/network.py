@@ -62,7 +62,9 @@ def set_connected(host, is_connected):
 
 def start(seed):
     """Creates the hosts, and returns the process that carries their packets. Call it before any thread starts."""
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=755", "soak", "/run"], check=True)
+    # faketime names its semaphores after process ids, which repeat in another namespace.
+    for directory in "/run", "/dev/shm":
+        subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=755", "soak", directory], check=True)
     devices = {}
     for host, address in ADDRESSES.items():
         device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
