@@ -1,38 +1,24 @@
 //! Streams that end without a new path: both sockets are reset.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
 use certs::Kind;
-use mesh_harness::sim::{World, run};
+use mesh_harness::sim::{World, run, settings};
 use mesh_harness::{Result, logs};
-use node::config::{self, Sources};
 
 use super::sockets::expect_reset;
 use super::support::{
     DETECTION, Fleet, MS, SECOND, TIMEOUT, detached_streams, expect_no_request_to_resume,
 };
 
-/// Starts a fleet with these timeouts. That of the agent can only be set in a file, which is written to `dir`.
-async fn with_timeouts(
-    world: &mut World,
-    dir: &Path,
-    origin: Duration,
-    agent: Duration,
-) -> Result<Fleet> {
-    world.pki().write(dir, Kind::Agent, "a-1")?;
+/// Starts a fleet with these timeouts. That of the agent can only be set in a file.
+async fn with_timeouts(world: &mut World, origin: Duration, agent: Duration) -> Result<Fleet> {
     let text = format!(
-        "role = \"agent\"\n[tls]\nca = \"ca.pem\"\ncert = \"a-1.pem\"\nkey = \"a-1.key\"\n\
-         [agent]\nproxies = [\"proxy.example.com:7443\"]\nresume_timeout = \"{}s\"\n",
+        "role = \"agent\"\n[agent]\nproxies = [\"proxy.example.com:7443\"]\nresume_timeout = \"{}s\"\n",
         agent.as_secs()
     );
-    std::fs::write(dir.join("agent.toml"), text)?;
-    let sources = Sources {
-        file: Some(dir.join("agent.toml")),
-        ..Sources::default()
-    };
-    let settings = config::load(&sources)?.into_settings();
+    let settings = settings(world, Kind::Agent, &text)?;
     let fleet = Fleet::start_with(world, 2, |plan| {
         plan.settings = settings.clone();
         Ok(())
@@ -46,9 +32,8 @@ async fn with_timeouts(
 fn the_shorter_timeout_resets_both_sockets() -> Result {
     let (name, shorter) = ("the_shorter_timeout_resets_both_sockets", 40 * SECOND);
     for (origin, agent) in [(shorter, TIMEOUT), (TIMEOUT, shorter)] {
-        let dir = tempfile::tempdir()?;
         run(name, 1, async |world| {
-            let fleet = with_timeouts(world, dir.path(), origin, agent).await?;
+            let fleet = with_timeouts(world, origin, agent).await?;
             let mut sockets = fleet.open().await?;
             for &proxy in &fleet.proxies {
                 world.kill(proxy);
@@ -69,9 +54,8 @@ fn the_shorter_timeout_resets_both_sockets() -> Result {
 fn a_timeout_of_zero_at_either_end_gives_plain_streams() -> Result {
     let name = "a_timeout_of_zero_at_either_end_gives_plain_streams";
     for (origin, agent) in [(Duration::ZERO, TIMEOUT), (TIMEOUT, Duration::ZERO)] {
-        let dir = tempfile::tempdir()?;
         run(name, 1, async |world| {
-            let fleet = with_timeouts(world, dir.path(), origin, agent).await?;
+            let fleet = with_timeouts(world, origin, agent).await?;
             let mut sockets = fleet.open().await?;
             world.kill(fleet.proxies[0]);
             sockets.expect_resets(DETECTION).await?;

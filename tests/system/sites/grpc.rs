@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use certs::Kind;
 use futures_util::stream;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -16,7 +17,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use mesh_harness::binary::free_port;
 use mesh_harness::programs::{command, run};
 use mesh_harness::{Result, sim};
-use node::config::{self, Sources};
 use node::net::{Listener, Network as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -123,18 +123,14 @@ pub(super) async fn one_site(
     world: &mut sim::World,
     target: &str,
 ) -> Result<(sim::NodeId, Box<dyn Listener>)> {
-    let files = Deployment::new()?;
-    files.write("proxy.toml", &format!(
-        "role = 'proxy'\nproxy.group = 'sim'\ntls = {{ ca = 'ca.pem', cert = 'proxy-1.pem', key = 'proxy-1.key' }}\n\
-         [[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:80'\nopen = true\n\
-         [[site]]\nname = 'api.test'\nagent = 'a-1'\ntarget = '{target}'\n"))?;
-    let sources = Sources {
-        file: Some(files.dir().join("proxy.toml")),
-        ..Sources::default()
-    };
+    let config = format!(
+        "role = 'proxy'\n[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:80'\nopen = true\n\
+         [[site]]\nname = 'api.test'\nagent = 'a-1'\ntarget = '{target}'\n"
+    );
+    let settings = sim::settings(world, Kind::Proxy, &config)?;
     let proxy = world
         .start_proxies_with(1, |_, plan| {
-            plan.settings = config::load(&sources)?.into_settings();
+            plan.settings = settings.clone();
             Ok(())
         })
         .await?[0];
