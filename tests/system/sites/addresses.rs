@@ -5,7 +5,7 @@ use mesh_harness::binary::free_port;
 use mesh_harness::{Result, probe, web};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::support::{Deployment, TLS, ingress, site};
+use super::support::{Deployment, TLS, ingress, site, tcp_port};
 use crate::real_nginx::Nginx;
 
 const OFFICE: &str = "allow_from = ['127.0.0.8/30', '192.0.2.0/24']";
@@ -68,11 +68,8 @@ async fn connections_are_admitted_by_the_address_of_their_client() -> Result {
         &format!("ssl_certificate {dir}/web.pem; ssl_certificate_key {dir}/web.key; return 200;"),
     )?;
     let (port, target) = (free_port()?, nginx.addr);
-    let tcp = |more| {
-        format!(
-            "[[ingress]]\nkind = 'tcp'\nlisten = '{port}'\nagent = 'a1'\ntarget = '{target}'\naccept_proxy = ['127.0.0.9']\n{more}\n"
-        )
-    };
+    let tcp =
+        |more| tcp_port(port, "a1", target) + &format!("accept_proxy = ['127.0.0.9']\n{more}\n");
     mesh.write("conf.d/tcp.toml", &tcp(OFFICE))?;
     mesh.start(&[
         ingress(mesh.secure, ""),

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::support::{Deployment, TLS, ingress, site};
+use super::support::{Deployment, TLS, ingress, site, tcp_port};
 
 const CLIENT_CA: &str = "auth = { client_ca = 'ca.pem' }";
 const HOST: &str = "app.example.localhost";
@@ -125,10 +125,7 @@ async fn a_final_end_cuts_users_of_ingresses_forwards_and_workloads() -> Result 
     let mut mesh = Deployment::new()?;
     mesh.pki.write(mesh.dir(), Kind::User, "alice")?;
     let secured = format!("{TLS}\n{CLIENT_CA}\n");
-    let port = format!(
-        "[[ingress]]\nkind = 'tcp'\nlisten = '{tcp}'\nagent = 'a1'\ntarget = '{}'\n{secured}",
-        target.addr
-    );
+    let port = tcp_port(tcp, "a1", target.addr) + &secured;
     let sites = ingress(mesh.secure, &secured) + &site("app", target.addr, "");
     mesh.start_proxy(&(port + &sites))?;
     // The workload API waits this long for a request.

@@ -12,14 +12,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use super::monitoring::{verb, wait_for_series, wait_for_status};
-use super::support::{Deployment, ingress, site};
-
-fn port(kind: &str, listen: SocketAddr, agent: &str, target: SocketAddr) -> String {
-    let prefix = if kind == "udp" { "udp:" } else { "" };
-    format!(
-        "[[ingress]]\nkind = '{kind}'\nlisten = '{listen}'\nagent = '{agent}'\ntarget = '{prefix}{target}'\n"
-    )
-}
+use super::support::{Deployment, ingress, site, tcp_port};
+use crate::udp::chain::ingress as udp_port;
 
 async fn start(mesh: &mut Deployment, tables: &[String]) -> Result<SocketAddr> {
     let admin = free_port()?;
@@ -45,8 +39,8 @@ async fn each_way_in_logs_its_client_while_open_and_at_the_end() -> Result {
     let tables = [
         ingress(mesh.plain, ""),
         site("shop", silent.addr, ""),
-        port("tcp", tcp, "a1.test.example.com", silent.addr),
-        port("udp", udp, "a1", sink.local_addr()?),
+        tcp_port(tcp, "a1.test.example.com", silent.addr),
+        udp_port(udp, sink.local_addr()?),
         gateway("socks5", socks),
         gateway("connect", connect),
     ];
@@ -101,8 +95,8 @@ async fn counted_bytes_equal_the_transfers() -> Result {
         ingress(mesh.plain, ""),
         site("shop", web.addr, ""),
         site("down", free_port()?, ""),
-        port("tcp", short, "a1", echo.addr),
-        port("tcp", long, "a1.test.example.com", echo.addr),
+        tcp_port(short, "a1", echo.addr),
+        tcp_port(long, "a1.test.example.com", echo.addr),
     ];
     let admin = start(&mut mesh, &tables).await?;
     echoes(short, &[0; 3000]).await?;
@@ -156,11 +150,11 @@ async fn broken_ports_are_problems_until_one_connection_succeeds() -> Result {
     let (tcp, udp, quiet) = (free_port()?, free_port()?, free_port()?);
     let (orphan, target) = (free_port()?, free_port()?);
     let tables = [
-        port("tcp", tcp, "a1", target),
-        port("udp", udp, "a1", target) + "idle_timeout = '1h'\n",
-        port("tcp", quiet, "a1", target) + "monitor = false\n",
+        tcp_port(tcp, "a1", target),
+        udp_port(udp, target) + "idle_timeout = '1h'\n",
+        tcp_port(quiet, "a1", target) + "monitor = false\n",
     ];
-    mesh.write("conf.d/orphan.toml", &port("tcp", orphan, "a2", target))?;
+    mesh.write("conf.d/orphan.toml", &tcp_port(orphan, "a2", target))?;
     let admin = start(&mut mesh, &tables).await?;
     let status = probe::eventually("two ports fail", || async {
         ensure!(echoes(tcp, b"x").await.is_err() && echoes(quiet, b"x").await.is_err());

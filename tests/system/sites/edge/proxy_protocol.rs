@@ -9,7 +9,7 @@ use mesh_harness::{Result, web};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::{PASSTHROUGH, assert_reset, exchange, wait_for_metric};
-use crate::sites::support::{Deployment, TLS, ingress, site};
+use crate::sites::support::{Deployment, TLS, ingress, site, tcp_port};
 
 const ACCEPT: &str = "accept_proxy = ['127.0.0.1/32']";
 
@@ -19,9 +19,7 @@ const CLIENT: &str = "127.0.0.77";
 const HEADER: &[u8] = b"PROXY TCP6 2001:db8::1 2001:db8::2 4711 443\r\n";
 
 fn tcp(listen: SocketAddr, target: SocketAddr, more: &str) -> String {
-    format!(
-        "[[ingress]]\nkind = 'tcp'\nlisten = '{listen}'\nagent = 'a1'\ntarget = '{target}'\n{more}\n"
-    )
+    tcp_port(listen, "a1", target) + more + "\n"
 }
 
 /// Starts an HTTPS server that answers with the client's address and the server's port in the PROXY header.
