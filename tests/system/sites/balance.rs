@@ -68,12 +68,7 @@ impl Shop {
 
     /// Returns all output of `mesh explain`, which must exit with `code`.
     fn explain(&self, args: &[&str], code: i32) -> Result<String> {
-        let admin = format!("http://{}", self.admin);
-        let args = [&["explain", "--admin", &admin], args].concat();
-        let output = binary::run(self.mesh.dir(), &args)?;
-        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
-        assert_eq!(output.status.code(), Some(code), "{text}");
-        Ok(text)
+        self.mesh.explain(self.admin, args, code)
     }
 
     async fn failovers(&self) -> Result<f64> {

@@ -72,7 +72,7 @@ async fn a_pin_admits_only_its_key_at_its_site() -> Result {
         ])?;
         let url = mesh.http("box", "/");
         mesh.curl(&url, &[])?.expect(200);
-        assert!(mesh.explain(admin, &url, 0)?.contains("pinned key"));
+        assert!(mesh.explain(admin, &[&url], 0)?.contains("pinned key"));
         for name in ["other", "none"] {
             let url = mesh.http(name, "/");
             let error = mesh.curl(&url, &[])?.expect(502).body;
@@ -82,7 +82,7 @@ async fn a_pin_admits_only_its_key_at_its_site() -> Result {
             );
             let public = mesh.curl(&url, &["-HX-Forwarded-For: 192.0.2.1"])?;
             assert!(!public.expect(502).body.contains("TLS"));
-            let steps = mesh.explain(admin, &url, 1)?;
+            let steps = mesh.explain(admin, &[&url], 1)?;
             assert!(
                 steps.contains(&format!("target_pins = [\"{pin}\"]")),
                 "{steps}"

@@ -175,10 +175,11 @@ impl Deployment {
         )
     }
 
-    /// Returns the output of `mesh explain` for a URL, which must exit with `code`.
-    pub(crate) fn explain(&self, admin: SocketAddr, url: &str, code: i32) -> Result<String> {
+    /// Returns the output of `mesh explain`, which must exit with `code`.
+    pub(crate) fn explain(&self, admin: SocketAddr, args: &[&str], code: i32) -> Result<String> {
         let admin = format!("http://{admin}");
-        let output = binary::run(self.dir(), &["explain", "--admin", &admin, url])?;
+        let args = [&["explain", "--admin", &admin], args].concat();
+        let output = binary::run(self.dir(), &args)?;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
         assert_eq!(output.status.code(), Some(code), "{text}");
         Ok(text)

@@ -16,17 +16,17 @@ async fn explain_shows_real_requests_and_the_link() -> Result {
         site("shop", target.addr, ""),
     ])?;
     let url = mesh.http("shop", "/");
-    let before = mesh.explain(admin, &url, 0)?;
+    let before = mesh.explain(admin, &[&url], 0)?;
     assert!(before.contains("-> request the URL"), "{before}");
 
     mesh.curl(&url, &[])?;
-    let after = mesh.explain(admin, &url, 0)?;
+    let after = mesh.explain(admin, &[&url], 0)?;
     for part in ["from the agent: loss", "ms, application ", "(1 request "] {
         assert!(after.contains(part), "{after}");
     }
     // The server needs three seconds for this body.
     mesh.curl(&mesh.http("shop", "/slow/500000"), &[])?;
-    let slow = mesh.explain(admin, &url, 0)?;
+    let slow = mesh.explain(admin, &[&url], 0)?;
     assert!(slow.contains("their bodies take long"), "{slow}");
     let (_, agents) = verb(admin, &["agents", "a1"])?;
     assert!(

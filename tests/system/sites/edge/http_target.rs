@@ -47,9 +47,9 @@ async fn only_named_http_targets_are_reached() -> Result {
         )?
         .expect(421);
 
-        mesh.explain(admin, &mesh.http("home", "/"), 0)?;
+        mesh.explain(admin, &[&mesh.http("home", "/")], 0)?;
         assert!(
-            mesh.explain(admin, &mesh.http("vault", "/"), 1)?
+            mesh.explain(admin, &[&mesh.http("vault", "/")], 1)?
                 .contains("http_target")
         );
         assert!(mesh.nodes[0].log().contains("no ingress serves it"));
