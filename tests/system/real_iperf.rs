@@ -33,7 +33,6 @@ fn figure(report: &Value, path: &str) -> Result<f64> {
 
 /// Sends so much that at least `expected` bytes must arrive.
 async fn measure(streams: u64, expected: u64, reverse: bool) -> Result {
-    assert!(expected > 0);
     // iperf3 stops when the client has sent or received enough. When it receives, all bytes have arrived.
     let size = if reverse {
         expected

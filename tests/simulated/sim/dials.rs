@@ -14,9 +14,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const MS: Duration = Duration::from_millis(1);
 
-/// The default deadline of an agent's dial.
-const DEADLINE: Duration = Duration::from_secs(10);
-
 /// Long enough that the deadline of a dial passes before the connection times out.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -134,7 +131,7 @@ fn a_silent_proxy_costs_a_second() -> Result {
         world.freeze(fleet.proxies[0]);
         let started = world.elapsed();
         echoes(dialer.dial("service:echo").await?, b"x").await?;
-        ensure!(world.elapsed() - started < DEADLINE.min(2_000 * MS));
+        ensure!(world.elapsed() - started < Duration::from_secs(2));
         ensure!(
             world.connections(fleet.agents[0]) == 2,
             "the agent has already disconnected"
