@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::sim::Balancing;
+use mesh_harness::sim::{Balancing, World};
 
 use crate::bad_mesh::support::{MINUTE, SECOND, gauge, scenario, to_count};
 
@@ -26,7 +26,7 @@ fn a_balancer_to_one_proxy_is_enough() -> Result {
         world
             .within(5 * SECOND, "all are held", |w| w.all_hold(&[agent], 3))
             .await?;
-        let attempts = |world: &mesh_harness::sim::World| -> Result<usize> {
+        let attempts = |world: &World| -> Result<usize> {
             Ok(to_count(
                 world.metrics(agent)?.sum("mesh_agent_connects_total"),
             ))

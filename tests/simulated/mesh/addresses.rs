@@ -2,12 +2,12 @@
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::sim::{Answer, Balancing, World, run};
+use mesh_harness::sim::{Answer, Balancing, NodeId, World, run};
 
 use crate::mesh::support::{SECOND, connected_agent_at, is_meshed, mesh, peers, reaches};
 
 /// Checks that the proxies are connected, and still know exactly each other a minute later.
-async fn stays_connected(world: &World, proxies: &[mesh_harness::sim::NodeId]) -> Result {
+async fn stays_connected(world: &World, proxies: &[NodeId]) -> Result {
     world
         .within(30 * SECOND, "the proxies are a mesh", |w| {
             is_meshed(w, proxies)

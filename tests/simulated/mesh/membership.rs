@@ -2,15 +2,11 @@
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::sim::{Link, World, run};
+use mesh_harness::sim::{Link, NodeId, World, run};
 
 use crate::mesh::support::{MS, SECOND, connected_agent_at, is_meshed, mesh, peers, reaches};
 
-fn state(
-    world: &World,
-    observer: mesh_harness::sim::NodeId,
-    of: mesh_harness::sim::NodeId,
-) -> String {
+fn state(world: &World, observer: NodeId, of: NodeId) -> String {
     let name = world.name(of).to_owned();
     peers(world, observer)
         .ok()

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
-use mesh_harness::sim::{Link, run};
+use mesh_harness::sim::{Link, World, run};
 use node::proxy::Phase;
 
 use crate::mesh::support::{MS, SECOND, agent_at, connected_agent_at, mesh, peers, reaches, route};
@@ -120,7 +120,7 @@ fn removed_peer_is_gone() -> Result {
         for _ in 0..5 {
             agents.push(connected_agent_at(world, proxies[0]).await?.0);
         }
-        let known = |w: &mesh_harness::sim::World| {
+        let known = |w: &World| {
             agents
                 .iter()
                 .filter(|agent| {

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use certs::Kind;
 use mesh_harness::Result;
-use mesh_harness::sim::settings;
-use mesh_harness::sim::{HostId, NodeId, Running, Service, World, run};
+use mesh_harness::sim::{HostId, NodeId, Running, Service, World, run, settings};
 use node::config::Settings;
 use node::net::Socket;
 use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use certs::Kind;
 use mesh_harness::binary::free_port;
-use mesh_harness::sim::settings;
 use mesh_harness::{Result, sim, web};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -78,7 +77,7 @@ fn errors_for_other_hosts_name_no_node() -> Result {
                 "role = 'proxy'\n[[ingress]]\n{keys}\nlisten = '0.0.0.0:80'\n{OPEN}\n\
                  [[site]]\nname = 'web'\nagent = 'hidden'\ntarget = 'hidden:80'"
             );
-            let config = settings(world, Kind::Proxy, &config)?;
+            let config = sim::settings(world, Kind::Proxy, &config)?;
             let proxies = world.start_proxies_with(1, |_, plan| {
                 plan.settings = config.clone();
                 Ok(())
