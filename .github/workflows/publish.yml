@@ -40,14 +40,18 @@ jobs:
         with:
           name: dist
           path: target/dist
-      # The runner's image has buildah, helm and gh.
+      # The runner's image has buildah, helm and gh. A second run must not replace the image of a complete release.
+      - run: test "$(gh release view "$GITHUB_REF_NAME" --json isDraft --jq .isDraft)" != false
       - run: sudo buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
       - run: sudo helm registry login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
       - run: sudo deploy/publish "ghcr.io/$GITHUB_REPOSITORY_OWNER"
+      - run: >-
+          printf 'The image is %s/mesh:%s, and the Helm chart is oci://%s/charts/mesh.\n'
+          "ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" "${GITHUB_REF_NAME#v}" "ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >target/notes.md
       # The changelog's links are relative to the repository.
       - run: >-
           deploy/notes "$GITHUB_REF_NAME" |
-          sed "s|](docs/|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/|g" >target/notes.md
+          sed "s|](docs/|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/|g" >>target/notes.md
       - run: >-
           gh release create "$GITHUB_REF_NAME" target/dist/* --verify-tag --notes-file target/notes.md
           --prerelease=${{ contains(github.ref_name, '-') }}

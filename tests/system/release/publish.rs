@@ -44,6 +44,10 @@ fn the_published_chart_names_an_image_that_runs() -> Result {
     assert_eq!(root.join("var/lib/mesh").metadata()?.uid(), USER);
     let packaged = fs::read(dist::unpack_archive()?.path().join("mesh"))?;
     ensure!(fs::read(root.join("usr/bin/mesh"))? == packaged);
+    for notice in ["LICENSE", "THIRD-PARTY-LICENSES"] {
+        let file = root.join("usr/share/doc/mesh").join(notice);
+        ensure!(file.is_file(), "the image lacks {notice}");
+    }
     let args = ["/usr/bin/mesh", "demo", "--check"].map(str::to_owned);
     run(&mut contained(&root, &[].into(), &args)?)?.must()?;
     Ok(())
