@@ -172,6 +172,7 @@ where
             let error = ready!(failure.poll(cx, || watch(io)));
             return Poll::Ready(Err(ForwardError::Socket(error)));
         }
+        failure.stop();
         Poll::Pending
     });
     let result = tokio::select! {

@@ -32,6 +32,8 @@ struct State {
     written: AtomicU64,
     fault: watch::Sender<Option<Fault>>,
     silent: AtomicBool,
+    /// Each future of [`Socket::broken`] holds a clone.
+    watches: Arc<()>,
 }
 
 impl TestNetwork {
@@ -45,6 +47,12 @@ impl TestNetwork {
     #[must_use]
     pub fn written(&self) -> u64 {
         self.0.written.load(Ordering::SeqCst)
+    }
+
+    /// Returns the number of sockets that the node watches for a failure, each with a second descriptor.
+    #[must_use]
+    pub fn watched(&self) -> usize {
+        Arc::strong_count(&self.0.watches) - 1
     }
 
     /// Breaks all current sockets of the node, and all new ones until [`Self::heal`].
@@ -198,7 +206,11 @@ impl Socket for TestSocket {
     }
 
     fn broken(&self) -> BoxFuture<'static, ()> {
-        self.socket.broken()
+        let (broken, counted) = (self.socket.broken(), self.state.watches.clone());
+        Box::pin(async move {
+            broken.await;
+            drop(counted);
+        })
     }
 
     fn sent(&self) -> BoxFuture<'static, ()> {

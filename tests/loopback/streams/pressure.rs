@@ -3,11 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use anyhow::ensure;
+use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::fleet::{Pair, tcp_ingress};
 use mesh_harness::logs;
 use mesh_harness::probe::{self, Metrics};
 use mesh_harness::services::Service;
+use node::user::forward::Forwarder;
+use node::user::{UserClient, UserConfig, UserParts};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -342,5 +345,42 @@ async fn buffer_budget_cuts_the_longest_stalled() -> Result {
     let budget = (3 * u64::from(WINDOW) + 4321).to_string();
     let lines = logs.lines_with(&["longest-stalled", &budget]);
     ensure!(!lines.is_empty(), "no log line reports the cut streams");
+    Ok(())
+}
+
+/// A node watches a socket with a second descriptor only while it does not read it.
+#[tokio::test]
+async fn a_pause_leaves_no_second_descriptor() -> Result {
+    let echo = Service::echo().await?;
+    let ingress = tcp_ingress("a1", &echo.rule())?;
+    let handled = Handled::start(
+        &[echo.rule()],
+        |config| config.ingresses = vec![ingress],
+        |_| {},
+    )
+    .await?;
+    let Pair { pki, proxy, .. } = &handled.pair;
+    let proxies = vec![proxy.quic_addr()?.to_string()];
+    let config = UserConfig::new(pki.issue(Kind::User, "alice")?, proxies);
+    let user = UserClient::start(config, UserParts::default())?;
+    let spec = format!("0:a1/{}", echo.rule()).parse()?;
+    let forwarder = Forwarder::start(&user, &handled.proxy_net, &[spec], 1)?;
+    let (plain, resumable) = (proxy.ingress(0)?, &forwarder.listening()[0].local);
+
+    let watched = || [handled.proxy_net.watched(), handled.agent_net.watched()];
+    for address in [plain.to_string(), resumable.to_string()] {
+        let (mut reader, mut writer) = TcpStream::connect(address).await?.into_split();
+        let mut written = 0;
+        loop {
+            tokio::select! {
+                paused = probe::until("both ends pause", || watched() == [1, 1]) => break paused?,
+                bytes = writer.write(body(MIB)) => written += bytes? as u64,
+            }
+        }
+        let mut echoed = (&mut reader).take(written);
+        tokio::io::copy(&mut echoed, &mut tokio::io::sink()).await?;
+        probe::until("both ends read again", || watched() == [0, 0]).await?;
+        ping_pong(&mut reader.reunite(writer)?, 1).await?;
+    }
     Ok(())
 }

@@ -35,7 +35,7 @@ pub(crate) struct FailureWatch {
 }
 
 impl FailureWatch {
-    /// `watch` returns [`Socket::broken`]. Do not poll again after the failure.
+    /// `watch` returns [`Socket::broken`]. After the failure, call [`Self::stop`] before you poll again.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -49,6 +49,11 @@ impl FailureWatch {
         }
         ready!(self.broken.get_or_insert_with(watch).as_mut().poll(cx));
         Poll::Ready(io::ErrorKind::ConnectionReset.into())
+    }
+
+    /// Call this when the socket is read again, because watching needs a second descriptor.
+    pub(crate) fn stop(&mut self) {
+        *self = Self::default();
     }
 }
 

@@ -203,7 +203,7 @@ impl UserIo {
             return Poll::Pending;
         };
         let error = ready!(failure.poll(cx, || self.socket.broken()));
-        *failure = FailureWatch::default();
+        failure.stop();
         Poll::Ready(Err(error))
     }
 
@@ -339,7 +339,7 @@ impl AsyncWrite for UserIo {
         if ended {
             this.state.unflushed.store(false, Ordering::Release);
             if let Some(failure) = &mut this.failure {
-                *failure = FailureWatch::default();
+                failure.stop();
             }
         } else if this.state.is_http1() && !this.is_reading {
             // hyper does not read while the target accepts no more of the body, or while it has the next request.

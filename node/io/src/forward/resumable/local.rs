@@ -34,7 +34,10 @@ impl LocalEnd {
     /// Reads once. Returns whether the stream has changed.
     pub(super) fn read(&mut self, cx: &mut Context<'_>, stream: &mut ResumableStream) -> bool {
         match poll_read_block(cx, &mut self.socket) {
-            Poll::Pending => return false,
+            Poll::Pending => {
+                self.watch.stop();
+                return false;
+            }
             Poll::Ready(Ok(chunk)) if chunk.is_empty() => stream.handle_socket_end(),
             Poll::Ready(Ok(chunk)) => stream.handle_socket_bytes(chunk),
             Poll::Ready(Err(error)) => {
