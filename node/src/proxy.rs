@@ -41,7 +41,7 @@
 //! All of it happens within `drain_deadline`, plus about three seconds to close connections:
 //!
 //! 1. During `drain_notice`, the proxy serves everything, but `/readyz` fails and users with a certificate are notified.
-//!    If no other proxy serves, users are notified only at its end, and it lasts until the earlier streams have ended
+//!    If no other proxy serves, users are notified only at its end, and it lasts until no long stream is open
 //!    or the deadline is near.
 //!    `mesh drain --cancel` can end the drain only in this phase.
 //! 2. Ingresses close, and new dials of users are refused. Peers and agents are notified. An agent connects to another
@@ -161,6 +161,9 @@ const LEAVE_GRACE: Duration = Duration::from_millis(20);
 
 /// How long before its deadline the only proxy stops accepting clients, so that short requests can complete.
 const LAST_CLIENTS_BEFORE: Duration = Duration::from_secs(1);
+
+/// While the only proxy has a stream that is older than this, its notice also waits for new streams.
+const SHORT_STREAM_MAX: Duration = Duration::from_secs(5);
 
 /// How often the only proxy checks whether its notice can end.
 const NOTICE_POLL: Duration = Duration::from_millis(100);
@@ -313,9 +316,9 @@ impl Proxy {
     }
 
     /// The first phase of a drain: the proxy serves everything for `drain_notice`, while `/readyz` fails. If no
-    /// other proxy serves, a notice that is not zero lasts until the streams that were open at its start have ended, at
-    /// most until a second before the deadline. If the caller drops this future, it must call
-    /// [`Proxy::cancel_notice`] or [`Proxy::shutdown`] next.
+    /// other proxy serves, a notice that is not zero continues while long streams are open, at most until a second
+    /// before the deadline. If the caller drops this future, it must call [`Proxy::cancel_notice`] or
+    /// [`Proxy::shutdown`] next.
     pub async fn notice(&mut self) {
         let config = self.settings.config();
         let deadline = self.drain_deadline.unwrap_or(config.common.drain_deadline);
@@ -336,11 +339,18 @@ impl Proxy {
         }
         // Clients have no other proxy, and the next process cannot bind the ports while this one waits for streams.
         let latest = since + deadline.saturating_sub(LAST_CLIENTS_BEFORE);
+        let (streams, mut opened_by) = (&self.router.streams, Instant::now());
         while Instant::now() < latest
             && !self.mesh.others_serve()
-            && self.router.streams.any_open_since(since)
+            && streams.any_open_since(opened_by)
         {
+            let long_since = Instant::now().checked_sub(SHORT_STREAM_MAX);
+            let has_long_stream = long_since.is_some_and(|time| streams.any_open_since(time));
             tokio::time::sleep_until(latest.min(Instant::now() + NOTICE_POLL)).await;
+            // When a long stream ends, its client may open the next one.
+            if has_long_stream {
+                opened_by = Instant::now();
+            }
         }
     }
 

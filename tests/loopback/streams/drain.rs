@@ -112,7 +112,7 @@ async fn drain_lets_a_download_end() -> Result {
     Ok(())
 }
 
-/// After `drain_notice`, the only proxy accepts clients until the streams that were open before have ended.
+/// After `drain_notice`, the only proxy accepts clients until its streams have ended.
 #[tokio::test]
 async fn the_only_proxy_serves_while_it_waits_for_streams() -> Result {
     const NOTICE: Duration = Duration::from_millis(50);
@@ -147,11 +147,7 @@ async fn the_only_proxy_serves_while_it_waits_for_streams() -> Result {
     user.connected().await?;
     user.shutdown().await;
 
-    // A later stream does not prolong the notice, but may finish.
-    drop(earlier);
-    probe::until("the notice ends", || *readiness.borrow() == Phase::Draining).await?;
-    ping_pong(&mut later, 1).await?;
-    drop(later);
+    drop((earlier, later));
     let cut = leaving.join_next().await.context("no proxy")??;
     ensure!(cut == 0, "{cut} streams were cut");
     drop(agent);
