@@ -26,7 +26,7 @@
 //! | [`secret`] | tables of tokens |
 //! | [`units`], `filter`, `role` | `"30s"` and `"4MiB"`, log filters, roles |
 //!
-//! To add a key, declare it in its file of `sections`. Then `BLESS=1 cargo nextest run config::` updates
+//! To add a key, declare it in its file of `sections`. Then `BLESS=1 cargo test config::` updates
 //! `docs/reference/config.md`, the examples that `mesh config init` writes, and the expected errors of the tests.
 
 mod annotate;
