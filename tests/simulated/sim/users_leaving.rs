@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::sim::{Link, Service, World, run};
+use node::config::NodeConfig;
 use node::proxy::Phase;
 use node::user::Event;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -165,6 +166,10 @@ fn the_only_proxy_serves_beside_long_streams() -> Result {
             1,
             async |world| {
                 let (proxies, _, echo, host) = fleet(world, 1).await?;
+                if let NodeConfig::Proxy(config) = world.config(proxies[0]) {
+                    config.drain_notice = 5 * SECOND;
+                }
+                world.reload(proxies[0])?;
                 let forward = format!("0:a-1/{}", echo.address);
                 let user = User::start(world, host, addresses(world, &proxies), &forward)?;
                 user.echoes(b"hello").await?;
