@@ -33,6 +33,10 @@ from verdict import Fault, growth, judge_attempt
 # Longer than quic.idle_timeout, and than a stream waits for a new path.
 OUTAGE_S = 30
 HUNG_REQUESTS = 300
+# A proxy's memory rises during its first three or four peaks of requests, and no further during the next eight.
+WARM_UP_PEAKS = 4
+PEAK_S = 6
+REPLACEMENT_S = 14
 # The remaining life of the certificates that the nodes must renew.
 EXPIRY_S = 90
 # The time without traffic in which the nodes close idle connections and UDP flows.
@@ -103,14 +107,14 @@ class Soak:
         if resumptions() == before:
             raise RuntimeError(f"no stream resumed when {proxy} died")
 
-    def hang_application(self):
+    def hang_application(self, seconds=OUTAGE_S):
         application = self.fleet.applications["web-1", "fragile"]
         with self.fault("an application hangs", "the fragile site"), ExitStack() as connections:
             application.send_signal(signal.SIGSTOP)
             for _, proxy in zip(range(HUNG_REQUESTS), itertools.cycle(PROXIES)):
                 connection = connections.enter_context(traffic.connect(proxy, 80))
                 connection.sendall(b"GET /small HTTP/1.1\r\nHost: fragile.test\r\n\r\n")
-            time.sleep(OUTAGE_S)
+            time.sleep(seconds)
             application.send_signal(signal.SIGCONT)
 
     @contextmanager
@@ -150,6 +154,15 @@ class Soak:
                 until(f"{file} is renewed", lambda file=file, issued=issued: file.read_text() != issued)
             time.sleep(max(0, expiry + 5 - monotonic()))
 
+    def warm_up(self):
+        """Brings the memory to its level: the allocator of each thread keeps a part of the peaks that it has seen."""
+        for _ in range(WARM_UP_PEAKS):
+            self.hang_application(PEAK_S)
+            # New certificates replace the connections, which then belong to other threads.
+            for name in *PROXIES, *AGENTS:
+                self.fleet.issue(name, days=30)
+            time.sleep(REPLACEMENT_S)
+
     def idle_usage(self):
         self.has_traffic.clear()
         time.sleep(QUIET_S)
@@ -161,8 +174,7 @@ class Soak:
         self.roll_out("upgraded", current)
         self.roll_out("rolled back", self.fleet.released)
         self.roll_out("upgraded again", current)
-        # The level includes the buffers that a first peak of requests leaves.
-        self.hang_application()
+        self.warm_up()
         before = self.idle_usage()
         self.has_traffic.set()
         # One proxy and web-2 never die, so that a slow leak has the whole run to show.
