@@ -48,6 +48,9 @@ pub(crate) struct CongestionArgs {
     /// The number of transfers during the small requests.
     #[arg(long, value_name = "N", default_value_t = 1)]
     streams: usize,
+    /// Skips the loads with two competing downloads.
+    #[arg(long)]
+    alone: bool,
     /// Writes all values to this file, as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -112,6 +115,9 @@ async fn measure(args: &CongestionArgs, machine: Machine) -> anyhow::Result<()> 
     let mut profiles = Profile::all();
     profiles.retain(|profile| is_selected(&args.link, profile.name));
     for load in args.loads.iter().copied() {
+        if args.alone && matches!(load, Load::Cubic | Load::Twin) {
+            continue;
+        }
         let mut table = Table::new();
         table.load_style(presets::ASCII_MARKDOWN);
         let names = candidates.iter().map(|candidate| candidate.name);
