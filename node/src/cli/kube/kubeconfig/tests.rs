@@ -85,6 +85,8 @@ fn unusable_files_are_rejected_without_a_quote() {
     for (text, name, expected) in [
         (OTHER, "work", "--context"),
         ("token: [secret\n", "prod", "not valid YAML"),
+        ("a: b\n[secret]: c\n", "prod", "not valid YAML at line 2"),
+        ("? ? ? secret\n", "prod", "not valid YAML"),
         ("secret", "prod", "not a kubeconfig"),
         ("kind: Secret", "prod", "not a kubeconfig"),
         ("users: secret", "prod", "`users` is not a list"),

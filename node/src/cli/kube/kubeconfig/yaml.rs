@@ -97,6 +97,10 @@ impl YamlLoader<'_> {
     fn mapping(&mut self, level: usize) -> Result<Map<String, Value>, YamlError> {
         let (mut entries, mut own_keys) = (Map::new(), BTreeSet::new());
         while let Some(key) = self.value(level)? {
+            // go-yaml rejects such a key too. As text, its escapes would double with each level of nesting.
+            if key.is_array() || key.is_object() {
+                return Err(YamlError::Syntax(self.line));
+            }
             let key = key.as_str().map_or_else(|| key.to_string(), str::to_owned);
             let value = self.value(level)?.unwrap_or_default();
             let is_merge = key == "<<";
