@@ -82,6 +82,26 @@ fn has_request_line(first: &[u8]) -> bool {
         && first.windows(6).any(|part| part == b" HTTP/")
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    request_line,
+    [
+        "\r\nGET /<a> HTTP/1.1\r\nHost: b\r\n\r\n",
+        "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+        "CONNECT a.test:443 HTTP/1.1\r\nContent-Length: 1\r\n\r\nb",
+        "GET /key\r\nSET a HTTP/b\r\n"
+    ],
+    |data: &[u8]| {
+        // More bytes never reverse a rejection.
+        assert!(may_be_http(&data[..data.len() / 2]) || !may_be_http(data));
+        if has_request_line(data) {
+            let mut lines = data.trim_ascii_start().split(|byte| *byte == b'\n');
+            let first = lines.next().unwrap_or_default();
+            assert!(first.windows(6).any(|part| part == b" HTTP/"));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
