@@ -162,9 +162,6 @@ const LEAVE_GRACE: Duration = Duration::from_millis(20);
 /// How long before its deadline the only proxy stops accepting clients, so that short requests can complete.
 const LAST_CLIENTS_BEFORE: Duration = Duration::from_secs(1);
 
-/// While the only proxy has a stream that is older than this, its notice also waits for new streams.
-const SHORT_STREAM_MAX: Duration = Duration::from_secs(5);
-
 /// How often the only proxy checks whether its notice can end.
 const NOTICE_POLL: Duration = Duration::from_millis(100);
 
@@ -339,12 +336,14 @@ impl Proxy {
         }
         // Clients have no other proxy, and the next process cannot bind the ports while this one waits for streams.
         let latest = since + deadline.saturating_sub(LAST_CLIENTS_BEFORE);
+        // With shorter streams, those that are open now can end, and then those that have opened meanwhile.
+        let short_max = (deadline - notice) / 2;
         let (streams, mut opened_by) = (&self.router.streams, Instant::now());
         while Instant::now() < latest
             && !self.mesh.others_serve()
             && streams.any_open_since(opened_by)
         {
-            let long_since = Instant::now().checked_sub(SHORT_STREAM_MAX);
+            let long_since = Instant::now().checked_sub(short_max);
             let has_long_stream = long_since.is_some_and(|time| streams.any_open_since(time));
             tokio::time::sleep_until(latest.min(Instant::now() + NOTICE_POLL)).await;
             // When a long stream ends, its client may open the next one.

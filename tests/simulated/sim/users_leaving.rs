@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
-use mesh_harness::sim::{Link, Service, World, run};
+use mesh_harness::sim::{Link, Service, World, echoes, run};
 use node::config::NodeConfig;
 use node::proxy::Phase;
 use node::user::Event;
@@ -160,7 +160,9 @@ fn a_disconnected_users_dial_ends_at_every_hop() -> Result {
 #[test]
 fn the_only_proxy_serves_beside_long_streams() -> Result {
     // The second after the signal at which the first stream opens, and the seconds after which the next replaces it.
-    for (start_s, life_s, still_serves) in [(2, 60, true), (0, 8, true), (0, 2, false)] {
+    for (start_s, life_s, still_serves) in
+        [(2, 60, true), (0, 14, true), (0, 10, false), (0, 2, false)]
+    {
         run(
             "the_only_proxy_serves_beside_long_streams",
             1,
@@ -187,7 +189,8 @@ fn the_only_proxy_serves_beside_long_streams() -> Result {
                     world.run_for(SECOND).await;
                 }
                 assert_eq!(serves(), still_serves, "streams of {life_s} s");
-                drop(open);
+                // The last stream works, also if the notice has ended since it opened.
+                echoes(open.context("no stream")?, b"the end").await?;
                 assert_eq!(left.await?, 0, "streams were cut");
                 user.stop().await;
                 Ok(())
