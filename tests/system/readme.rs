@@ -409,7 +409,7 @@ async fn demo_matches_readme() -> Result {
     share.signal("INT")?;
     assert!(share.wait()?.success(), "{}", share.log());
 
-    demo.signal("INT")?;
+    demo.signal("TERM")?;
     let status = demo.wait()?;
     assert!(status.success(), "{status}: {}", demo.log());
     // The demo removes its files.

@@ -54,7 +54,7 @@ pub struct DemoArgs {
     check: bool,
 }
 
-/// Runs the demo until Ctrl-C, or with `--check` until all requests were verified.
+/// Runs the demo until Ctrl-C or SIGTERM, or with `--check` until all requests were verified.
 ///
 /// # Errors
 /// If a part cannot start, or an answer is wrong.
@@ -67,16 +67,20 @@ pub fn run(args: &DemoArgs) -> Result<(), CliError> {
     })?;
     let failed = |error| CliError::Failed(format!("demo: {error:#}"));
     super::run::block_on(async {
+        let mut signals = super::run::Signals::new()?;
         let demo = Demo::start(args.check).await.map_err(failed)?;
         let outcome = if args.check {
-            demo.check().await.inspect_err(|error| {
+            let checked = tokio::select! {
+                checked = demo.check() => checked,
+                signal = signals.next() => Err(anyhow!("interrupted by {signal}")),
+            };
+            checked.inspect_err(|error| {
                 let _ = print(&format!("FAIL  {error:#}\n"));
             })
         } else {
             print(&demo.instructions())?;
-            tokio::signal::ctrl_c()
-                .await
-                .context("cannot listen for Ctrl-C")
+            signals.next().await;
+            Ok(())
         };
         demo.stop().await;
         outcome.map_err(failed)
