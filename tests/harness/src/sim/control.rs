@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::Duration;
 
 use super::balancer::{Balancer, Balancing};
 use super::dns::Answer;
@@ -247,11 +246,6 @@ impl SimNet {
     /// Sets the resolver's answer for a name.
     pub fn set_name(&self, name: &str, answer: Answer) {
         self.with(|state| state.names.set(name, answer));
-    }
-
-    /// Sets the delay of the resolver.
-    pub fn set_resolver_delay(&self, delay: Duration) {
-        self.with(|state| state.names.delay = delay);
     }
 
     /// Returns the number of queries for a name.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::time::Duration;
 
 /// The answer of the resolver for a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +23,6 @@ pub enum Answer {
 pub(super) struct Names {
     answers: BTreeMap<String, Answer>,
     questions: BTreeMap<String, usize>,
-    pub(super) delay: Duration,
 }
 
 impl Names {

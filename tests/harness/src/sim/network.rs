@@ -233,8 +233,6 @@ impl Network for HostNetwork {
             if let Ok(ip) = host.parse::<IpAddr>() {
                 return Ok(vec![SocketAddr::new(ip, port)]);
             }
-            let delay = self.net.with(|state| state.names.delay);
-            tokio::time::sleep(delay).await;
             match self.net.with(|state| state.names.resolve(host))? {
                 Some(addresses) => Ok(addresses
                     .into_iter()
