@@ -7,7 +7,7 @@ use mesh_harness::clusters::{A, B, trust, tunnel};
 use mesh_harness::http::get;
 use mesh_harness::pki::Pki;
 use mesh_harness::services::{Service, pattern};
-use mesh_harness::{Result, logs, probe, web};
+use mesh_harness::{Result, binary, logs, probe, web};
 use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::refusal::Reason;
 use node::config::ProxyConfig;
@@ -89,10 +89,7 @@ async fn across_with_a_hop_on_each_side() -> Result {
 #[tokio::test]
 async fn refusals_are_typed_and_say_who_refused() -> Result {
     let (echo, other) = (Service::echo().await?, Service::echo().await?);
-    let closed = {
-        let gone = Service::echo().await?;
-        gone.rule()
-    };
+    let closed = binary::free_port()?.to_string();
     let (a_pki, b_pki) = (Arc::new(Pki::new(A)?), Arc::new(Pki::new(B)?));
     let a = Site::start(&a_pki, 2, |_, config| {
         config.trust = vec![trust(&b_pki, &[])?];

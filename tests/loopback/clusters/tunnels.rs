@@ -169,10 +169,7 @@ async fn tunnel_moves_without_cutting_streams() -> Result {
         .await?;
     ping(&mut stream).await?;
 
-    let nowhere = {
-        let gone = std::net::UdpSocket::bind("127.0.0.1:0")?;
-        gone.local_addr()?
-    };
+    let nowhere = mesh_harness::binary::free_port()?;
     b.apply(&[tunnel(A, &[nowhere], 0)?])?;
     probe::eventually(
         "the new addresses fail, and the former connection stays",

@@ -123,10 +123,7 @@ async fn unreachable_targets_have_typed_errors() -> Result {
     network.fate("10.1.2.3:80".parse()?, Fate::Unreachable);
     network.fate("10.1.2.4:80".parse()?, Fate::Silence);
     network.name("meta.svc.local", &[&["169.254.169.254"]]);
-    let closed = {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-        listener.local_addr()?
-    };
+    let closed = mesh_harness::binary::free_port()?;
     let not_http = Service::start(|mut stream, _| async move {
         tokio::io::AsyncWriteExt::write_all(&mut stream, b"220 mail.example.com ESMTP\r\n").await?;
         std::future::pending().await

@@ -21,7 +21,7 @@ use mesh_core::link::hooks::{DialInfo, Hooks};
 use mesh_proto::allow::AllowList;
 use mesh_proto::principal::Principal;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::Agent;
@@ -29,6 +29,14 @@ use crate::proxy::{Proxy, ProxyParts};
 
 /// The timeout of each test step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Returns an address that refuses connections. The socket keeps other tests from listening there.
+fn closed_port() -> (TcpSocket, SocketAddr) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap();
+    (socket, address)
+}
 
 struct Mesh {
     authority: Authority,

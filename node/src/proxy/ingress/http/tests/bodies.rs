@@ -101,11 +101,7 @@ async fn continue_is_sent_after_the_target_was_reached() {
         "{answer}"
     );
 
-    let gone = TcpListener::bind(("127.0.0.1", 0))
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let (_reserved, gone) = closed_port();
     let answer = mesh.fetch(gone, head).await;
     assert!(
         answer.starts_with("HTTP/1.1 502"),

@@ -184,11 +184,7 @@ async fn a_disconnected_user_closes_the_target_connection() {
 #[tokio::test]
 async fn a_rejected_upload_gets_the_response() {
     let mesh = Mesh::start().await;
-    let gone = TcpListener::bind(("127.0.0.1", 0))
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let (_reserved, gone) = closed_port();
     for _ in 0..5 {
         let head = "PUT TARGET/ HTTP/1.1\r\nHOST\r\nContent-Length: 4194304\r\n\r\n";
         let mut stream = mesh.send(gone, head).await;

@@ -5,11 +5,7 @@ use super::*;
 #[tokio::test]
 async fn refusals_have_a_status_and_a_reason() {
     let mesh = Mesh::start().await;
-    let gone = TcpListener::bind(("127.0.0.1", 0))
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let (_reserved, gone) = closed_port();
     let garbage = Target::start(|mut stream, _| async move {
         stream.write_all(b"SSH-2.0-x\r\n").await.unwrap();
         let _ = read_all(&mut stream).await;
