@@ -1,5 +1,6 @@
 //! Log filters: a level or a list of directives, as in the config and on the command line.
 
+use regex_automata::dfa::dense;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -10,6 +11,9 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 /// The first words of the targets of a node.
 const OWN_TARGETS: [&str; 3] = ["access", "audit", "node"];
+
+/// The most memory for the automaton of one regular expression, in bytes.
+const PATTERN_BYTES_MAX: usize = 2 << 20;
 
 /// An invalid log filter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +44,7 @@ pub fn log_filter(text: &str) -> Result<EnvFilter, InvalidFilter> {
     } else {
         "warn,audit=info"
     };
-    let remedy = match EnvFilter::builder().parse(format!("{defaults},{directives}")) {
+    let remedy = match parse(&format!("{defaults},{directives}")) {
         Ok(_) if is_word && !is_level => match nearest(filter, LEVELS) {
             Some(meant) => format!("did you mean {meant:?}?"),
             None => format!(
@@ -57,6 +61,31 @@ pub fn log_filter(text: &str) -> Result<EnvFilter, InvalidFilter> {
         what: format!("{} is neither a level nor a filter", quoted(text)),
         remedy,
     })
+}
+
+/// Rejects the directives with which the parser of `tracing` would panic or not end.
+fn parse(directives: &str) -> Result<EnvFilter, String> {
+    for directive in directives.split(',') {
+        let has_fields = directive.contains('{');
+        // After a leading space, the parser cuts the text at the wrong offsets.
+        if directive.starts_with(char::is_whitespace) && (has_fields || !directive.is_ascii()) {
+            return Err("a space follows a comma".into());
+        }
+        if has_fields && directive.split(['=', '}']).skip(1).any(is_too_complex) {
+            return Err("the regular expression of a field is too complex".into());
+        }
+    }
+    let parsed = EnvFilter::builder().parse(directives);
+    parsed.map_err(|error| error.to_string())
+}
+
+/// `tracing` builds an automaton for the value of a field, whose size can grow exponentially.
+fn is_too_complex(pattern: &str) -> bool {
+    let limits = dense::Config::new()
+        .dfa_size_limit(Some(PATTERN_BYTES_MAX))
+        .determinize_size_limit(Some(PATTERN_BYTES_MAX));
+    let built = dense::Builder::new().configure(limits).build(pattern);
+    built.is_err_and(|error| error.is_size_limit_exceeded())
 }
 
 /// Returns a warning if a valid filter probably does not do what its author meant.
@@ -113,7 +142,11 @@ fn mistyped_target(directive: &str) -> Option<String> {
 #[cfg(any(test, mesh_fuzz))]
 fuzz_target!(
     log_directives,
-    ["info,node::quic=debug", "acess,off"],
+    [
+        "info,node::quic=debug",
+        "acess,off",
+        "[conn{a=b.*}], é=warn"
+    ],
     |text: &str| {
         std::hint::black_box((log_filter(text).is_ok(), log_filter_warning(text)));
         let directives = without_stray_off(text);
@@ -127,6 +160,24 @@ mod tests {
     use tracing_subscriber::layer::SubscriberExt as _;
 
     use super::*;
+
+    #[test]
+    fn directives_that_would_hang_or_panic_are_errors() {
+        let exponential = format!("[conn{{agent=a{}}}]=debug", ".".repeat(60));
+        for (filter, cause) in [
+            (exponential.as_str(), "too complex"),
+            ("info, é=debug", "a space follows a comma"),
+            ("info,\u{a0}access=off", "a space follows a comma"),
+            ("info, [conn{agent=a1}]", "a space follows a comma"),
+        ] {
+            let error = log_filter(filter).unwrap_err().to_string();
+            assert!(error.contains(cause), "{filter}: {error}");
+        }
+        for pattern in ["web-.*", "(web|db)-[0-9]+", "10.0.0.1:.*"] {
+            let filter = format!("info,[conn{{agent={pattern}}}]=debug");
+            assert_eq!(log_filter(&filter).err(), None);
+        }
+    }
 
     #[test]
     fn errors_and_audit_lines_stay_unless_they_are_turned_off() {
