@@ -14,7 +14,7 @@ use mesh_harness::sshd::Sshd;
 use mesh_harness::{Result, depth, probe, web};
 
 use super::support::{
-    Cluster, Hosts, Ports, SshSession, connect, file_server, metric, reaches, start,
+    Cluster, Hosts, Ports, SshSession, connect, file_server, metric, metrics, reaches, start,
     wait_for_metric,
 };
 use crate::real_nginx::Nginx;
@@ -154,12 +154,24 @@ impl BalancedMesh {
         assert_eq!(sha256.finish(), web::digest(bytes));
         session.close()?;
         assert!(metric(private, "mesh_websocket_reconnects_total")? >= 1.0);
-        assert_eq!(
-            metric(private, "mesh_agent_connects_total{result=\"ok\"}")?,
-            1.0
-        );
-        Ok(())
+        kept_its_connection(private, &agent).with_context(|| agent.log())
     }
+}
+
+/// Checks that the agent has lost no connection. If the TCP connection was missing for a second, the agent has opened
+/// a stand-in, and may have left one of the two.
+fn kept_its_connection(host: &Namespace, agent: &Process) -> Result {
+    let metrics = metrics(host)?;
+    let left = metrics.get("mesh_agent_disconnects_total{reason=\"left\"}")?;
+    let lost = metrics.sum("mesh_agent_disconnects_total") - left;
+    ensure!(lost == 0.0, "{lost} connections were lost");
+    let stand_ins = metrics.get("mesh_agent_connects_total{result=\"ok\"}")? - 1.0;
+    let silences = agent.log().matches("the proxy does not answer").count();
+    ensure!(
+        stand_ins <= f64::from(u32::try_from(silences)?),
+        "{stand_ins} more connections after {silences} silences"
+    );
+    Ok(())
 }
 
 #[tokio::test]

@@ -223,9 +223,13 @@ pub(super) fn get(host: &Namespace, url: &str) -> Result<String> {
     Ok(run(&mut host.moved(&curl))?.must()?.text())
 }
 
-/// Returns a metric of the node whose admin API is at 127.0.0.1:7480 on `host`.
+/// Returns the metrics of the node whose admin API is at 127.0.0.1:7480 on `host`.
+pub(super) fn metrics(host: &Namespace) -> Result<Metrics> {
+    Metrics::parse(&get(host, "http://127.0.0.1:7480/metrics")?)
+}
+
 pub(super) fn metric(host: &Namespace, series: &str) -> Result<f64> {
-    Metrics::parse(&get(host, "http://127.0.0.1:7480/metrics")?)?.get(series)
+    metrics(host)?.get(series)
 }
 
 pub(super) async fn wait_for_metric(host: &Namespace, series: &str, expected: f64) -> Result {
