@@ -305,6 +305,41 @@ pub(crate) fn first_real_use(mesh: &Path) -> Result {
     Ok(())
 }
 
+/// Waits for the demo's ports, which another demo on this machine may use for a while.
+async fn start_demo(dir: &Path) -> Result<Process> {
+    let start = || async {
+        for port in 8123..=8126 {
+            TcpListener::bind(("127.0.0.1", port)).with_context(|| format!("port {port}"))?;
+        }
+        let mut demo = Process::start(dir, &["demo"])?;
+        demo.wait_for_log("Ctrl-C ends it.")?;
+        Ok(demo)
+    };
+    let mut started = probe::eventually("the ports of the demo are free", start).await;
+    for _ in 0..4 {
+        if started.is_err() {
+            started = probe::eventually("the ports of the demo are free", start).await;
+        }
+    }
+    started
+}
+
+/// Checks that the demo exits successfully after `signal`, and removes its files.
+fn stop_demo(mut demo: Process, signal: &str) -> Result {
+    let shown = demo.log();
+    let files = shown
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("files        "))
+        .and_then(|line| line.split(' ').next())
+        .context("no directory")?;
+    assert!(Path::new(files).exists(), "{files}");
+    demo.signal(signal)?;
+    let status = demo.wait()?;
+    assert!(status.success(), "{status}: {}", demo.log());
+    assert!(!Path::new(files).exists(), "{files}");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn demo_matches_readme() -> Result {
     let _one = DEMO_LOCK.lock().await;
@@ -329,23 +364,8 @@ async fn demo_matches_readme() -> Result {
     );
     assert_eq!(tests[..], ["cargo test"]);
 
-    // Another demo on this machine may use the ports for a while.
     let dir = tempfile::tempdir()?;
-    let start = || async {
-        for port in 8123..=8126 {
-            TcpListener::bind(("127.0.0.1", port)).with_context(|| format!("port {port}"))?;
-        }
-        let mut demo = Process::start(dir.path(), &["demo"])?;
-        demo.wait_for_log("Ctrl-C ends it.")?;
-        Ok(demo)
-    };
-    let mut started = probe::eventually("the ports of the demo are free", start).await;
-    for _ in 0..4 {
-        if started.is_err() {
-            started = probe::eventually("the ports of the demo are free", start).await;
-        }
-    }
-    let mut demo = started?;
+    let demo = start_demo(dir.path()).await?;
     let shown = demo.log();
     let printed: Vec<_> = shown
         .lines()
@@ -409,18 +429,14 @@ async fn demo_matches_readme() -> Result {
     share.signal("INT")?;
     assert!(share.wait()?.success(), "{}", share.log());
 
-    demo.signal("TERM")?;
-    let status = demo.wait()?;
-    assert!(status.success(), "{status}: {}", demo.log());
-    // The demo removes its files.
-    let files = shown
-        .lines()
-        .find_map(|line| line.trim().strip_prefix("files        "));
-    let files = files
-        .and_then(|line| line.split(' ').next())
-        .context("no directory")?;
-    assert!(!Path::new(files).exists(), "{files}");
-    Ok(())
+    stop_demo(demo, "INT")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn demo_removes_its_files_after_sigterm() -> Result {
+    let _one = DEMO_LOCK.lock().await;
+    let dir = tempfile::tempdir()?;
+    stop_demo(start_demo(dir.path()).await?, "TERM")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
