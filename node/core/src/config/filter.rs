@@ -32,12 +32,12 @@ pub struct InvalidFilter {
 /// Also rejects a single word that is not a level, which `tracing` would accept as the name of a
 /// module.
 pub fn log_filter(text: &str) -> Result<EnvFilter, InvalidFilter> {
-    let filter = text.trim();
+    let filter = trim_directives(text);
     let is_level = LEVELS
         .iter()
-        .any(|level| level.eq_ignore_ascii_case(filter));
+        .any(|level| level.eq_ignore_ascii_case(&filter));
     let is_word = filter.chars().all(|c| c.is_ascii_alphabetic());
-    let directives = without_stray_off(filter);
+    let directives = without_stray_off(&filter);
     // A later directive replaces an earlier one for the same target.
     let defaults = if default_level(&directives) == Some(LevelFilter::OFF) {
         ""
@@ -45,7 +45,7 @@ pub fn log_filter(text: &str) -> Result<EnvFilter, InvalidFilter> {
         "warn,audit=info"
     };
     let remedy = match parse(&format!("{defaults},{directives}")) {
-        Ok(_) if is_word && !is_level => match nearest(filter, LEVELS) {
+        Ok(_) if is_word && !is_level => match nearest(&filter, LEVELS) {
             Some(meant) => format!("did you mean {meant:?}?"),
             None => format!(
                 "write one of {}, or a filter as in \"info,node::quic=debug\"",
@@ -63,17 +63,19 @@ pub fn log_filter(text: &str) -> Result<EnvFilter, InvalidFilter> {
     })
 }
 
-/// Rejects the directives with which the parser of `tracing` would panic or not end.
+/// Removes the spaces around each directive. With them, the parser of `tracing` misreads it or panics.
+fn trim_directives(text: &str) -> String {
+    Vec::from_iter(text.split(',').map(str::trim)).join(",")
+}
+
+/// Rejects the directives with which the parser of `tracing` would not end.
 fn parse(directives: &str) -> Result<EnvFilter, String> {
-    for directive in directives.split(',') {
-        let has_fields = directive.contains('{');
-        // After a leading space, the parser cuts the text at the wrong offsets.
-        if directive.starts_with(char::is_whitespace) && (has_fields || !directive.is_ascii()) {
-            return Err("a space follows a comma".into());
-        }
-        if has_fields && directive.split(['=', '}']).skip(1).any(is_too_complex) {
-            return Err("the regular expression of a field is too complex".into());
-        }
+    let mut values = directives
+        .split(',')
+        .filter(|directive| directive.contains('{'))
+        .flat_map(|directive| directive.split(['=', '}']).skip(1));
+    if values.any(is_too_complex) {
+        return Err("the regular expression of a field is too complex".into());
     }
     let parsed = EnvFilter::builder().parse(directives);
     parsed.map_err(|error| error.to_string())
@@ -90,9 +92,9 @@ fn is_too_complex(pattern: &str) -> bool {
 
 /// Returns a warning if a valid filter probably does not do what its author meant.
 pub fn log_filter_warning(text: &str) -> Option<String> {
-    let filter = text.trim();
+    let filter = trim_directives(text);
     let mut faults = Vec::from_iter(filter.split(',').find_map(mistyped_target));
-    let directives = without_stray_off(filter);
+    let directives = without_stray_off(&filter);
     if directives != filter {
         faults
             .push("\"off\" after a comma is ignored, because it would turn off all targets".into());
@@ -100,7 +102,12 @@ pub fn log_filter_warning(text: &str) -> Option<String> {
     if default_level(&directives).is_none() {
         faults.push("the filter has no level for other targets, so they log only warnings, errors and audit lines".into());
     }
-    (!faults.is_empty()).then(|| format!("{}: write a level and then targets, with commas and without spaces, as in \"info,access=off\"", faults.join("; ")))
+    (!faults.is_empty()).then(|| {
+        format!(
+            "{}: write a level and then targets, separated by commas, as in \"info,access=off\"",
+            faults.join("; ")
+        )
+    })
 }
 
 /// Removes each `off` that follows a level or a target without one, as in `info,access,off`: its comma should be `=`.
@@ -162,20 +169,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directives_that_would_hang_or_panic_are_errors() {
+    fn patterns_that_would_hang_are_errors() {
         let exponential = format!("[conn{{agent=a{}}}]=debug", ".".repeat(60));
-        for (filter, cause) in [
-            (exponential.as_str(), "too complex"),
-            ("info, é=debug", "a space follows a comma"),
-            ("info,\u{a0}access=off", "a space follows a comma"),
-            ("info, [conn{agent=a1}]", "a space follows a comma"),
-        ] {
-            let error = log_filter(filter).unwrap_err().to_string();
-            assert!(error.contains(cause), "{filter}: {error}");
-        }
+        let error = log_filter(&exponential).unwrap_err().to_string();
+        assert!(error.contains("too complex"), "{error}");
         for pattern in ["web-.*", "(web|db)-[0-9]+", "10.0.0.1:.*"] {
             let filter = format!("info,[conn{{agent={pattern}}}]=debug");
             assert_eq!(log_filter(&filter).err(), None);
+        }
+    }
+
+    #[test]
+    fn spaces_around_commas_change_nothing() {
+        for filter in [
+            "info,access=off",
+            "info,é=debug",
+            "info,[conn{agent=a1}]",
+            "info,access,off",
+        ] {
+            let read = |text: &str| {
+                let parsed = log_filter(text).unwrap();
+                (parsed.to_string(), log_filter_warning(text))
+            };
+            for comma in [", ", " ,", ",\u{a0}", ",\r\n\t"] {
+                let spaced = filter.replace(',', comma);
+                assert_eq!(read(&spaced), read(filter), "{spaced}");
+            }
         }
     }
 
@@ -194,7 +213,7 @@ mod tests {
             ("node::quic=debug", true, true, true),
             ("info;access=off", true, true, true),
             ("info access=off", true, true, true),
-            ("info ,access=off", true, true, true),
+            ("info , audit=off", true, false, false),
             ("inof,access=off", true, true, true),
             ("info,acess=off", true, true, true),
             ("info,node:quic=debug", true, true, true),
