@@ -116,3 +116,18 @@ fuzz_target!(
         }
     }
 );
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    kubeconfig_encoding,
+    [*b"a: \xc3\xbc", *b"\xff\xfea\0", *b"\xfe\xff\xd8\x3d\xde\0"],
+    |data: &[u8]| {
+        if let Ok(text) = decode(data.to_vec()) {
+            let utf16 = |unit: fn(u16) -> [u8; 2]| {
+                Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(unit))
+            };
+            let encodings = [u16::to_le_bytes, u16::to_be_bytes].map(utf16);
+            assert!(data == text.as_bytes() || encodings.iter().any(|bytes| bytes == data));
+        }
+    }
+);

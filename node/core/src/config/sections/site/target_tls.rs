@@ -94,3 +94,14 @@ pub(super) fn tls_name_of(host: &HeaderValue) -> Option<ServerName<'static>> {
         .try_into()
         .ok()
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    key_pin,
+    ["sha256//47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU="],
+    |text: &str| {
+        if let Ok(pin) = text.parse::<KeyPin>() {
+            assert_eq!(pin.to_string().parse(), Ok(pin));
+        }
+    }
+);
