@@ -336,7 +336,8 @@ impl Proxy {
         }
         // Clients have no other proxy, and the next process cannot bind the ports while this one waits for streams.
         let latest = since + deadline.saturating_sub(LAST_CLIENTS_BEFORE);
-        // With shorter streams, those that are open now can end, and then those that have opened meanwhile.
+        // A stream is short if two in a row end before the deadline: one that is open now, and one that opens just
+        // before that one ends.
         let short_max = (deadline - notice) / 2;
         let (streams, mut opened_by) = (&self.router.streams, Instant::now());
         while Instant::now() < latest
