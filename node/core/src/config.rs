@@ -81,6 +81,7 @@ pub use deny_list::{DenyEntry, DenyList};
 pub use errors::{ConfigError, ConfigErrors, Place, truncated};
 pub use files::{ConfigFiles, ConfigTexts, ReloadTrigger, is_same_place};
 pub use filter::log_filter_warning;
+pub(crate) use filter::log_filter_with_audit;
 pub use filter::{InvalidFilter, log_filter};
 pub use http_proxy::{HttpProxy, InvalidHttpProxy};
 pub use include::{files as included_files, is_included_name};

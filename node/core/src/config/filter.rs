@@ -12,8 +12,11 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// The first words of the targets of a node.
 const OWN_TARGETS: [&str; 3] = ["access", "audit", "node"];
 
-/// The most memory for the automaton of one regular expression, in bytes.
-const PATTERN_BYTES_MAX: usize = 2 << 20;
+/// The total length of the directives that have fields, in bytes.
+const FIELDS_BYTES_MAX: usize = 4 << 10;
+
+/// The total memory for the automata of a filter's regular expressions, in bytes.
+const AUTOMATA_BYTES_MAX: usize = 4 << 20;
 
 /// An invalid log filter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,31 +66,50 @@ pub fn log_filter(text: &str) -> Result<EnvFilter, InvalidFilter> {
     })
 }
 
+/// Like [`log_filter`], but the target `audit` stays enabled even if the filter names it.
+pub(crate) fn log_filter_with_audit(text: &str) -> Result<EnvFilter, InvalidFilter> {
+    // Errors must quote the text as it was written.
+    log_filter(text)?;
+    // A directive with fields would take precedence over the appended one.
+    let kept = text
+        .split(',')
+        .filter(|directive| !directive.trim().starts_with("audit["));
+    log_filter(&Vec::from_iter(kept.chain(["audit=info"])).join(","))
+}
+
 /// Removes the spaces around each directive. With them, the parser of `tracing` misreads it or panics.
 fn trim_directives(text: &str) -> String {
     Vec::from_iter(text.split(',').map(str::trim)).join(",")
 }
 
-/// Rejects the directives with which the parser of `tracing` would not end.
 fn parse(directives: &str) -> Result<EnvFilter, String> {
-    let mut values = directives
-        .split(',')
-        .filter(|directive| directive.contains('{'))
-        .flat_map(|directive| directive.split(['=', '}']).skip(1));
-    if values.any(is_too_complex) {
-        return Err("the regular expression of a field is too complex".into());
-    }
+    check_fields(directives)?;
     let parsed = EnvFilter::builder().parse(directives);
     parsed.map_err(|error| error.to_string())
 }
 
-/// `tracing` builds an automaton for the value of a field, whose size can grow exponentially.
-fn is_too_complex(pattern: &str) -> bool {
-    let limits = dense::Config::new()
-        .dfa_size_limit(Some(PATTERN_BYTES_MAX))
-        .determinize_size_limit(Some(PATTERN_BYTES_MAX));
-    let built = dense::Builder::new().configure(limits).build(pattern);
-    built.is_err_and(|error| error.is_size_limit_exceeded())
+/// Bounds the work of the parser. `tracing` builds an automaton for the value of each field, and its size can grow
+/// exponentially.
+fn check_fields(directives: &str) -> Result<(), &'static str> {
+    let with_fields = || directives.split(',').filter(|text| text.contains('{'));
+    if with_fields().map(str::len).sum::<usize>() > FIELDS_BYTES_MAX {
+        return Err("the directives with fields are longer than 4 KiB");
+    }
+    let mut bytes_left = AUTOMATA_BYTES_MAX;
+    for value in with_fields().flat_map(|directive| directive.split(['=', '}']).skip(1)) {
+        let limits = dense::Config::new()
+            .dfa_size_limit(Some(bytes_left))
+            .determinize_size_limit(Some(bytes_left));
+        match dense::Builder::new().configure(limits).build(value) {
+            Ok(automaton) => bytes_left = bytes_left.saturating_sub(automaton.memory_usage()),
+            Err(error) if error.is_size_limit_exceeded() => {
+                return Err("the regular expressions of the fields are too complex");
+            }
+            // `tracing` reports syntax errors.
+            Err(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Returns a warning if a valid filter probably does not do what its author meant.
@@ -168,14 +190,44 @@ mod tests {
 
     use super::*;
 
+    /// Returns whether errors and audit lines are logged.
+    fn enabled(filter: EnvFilter) -> (bool, bool) {
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
+            (
+                tracing::enabled!(target: "node::proxy", Level::ERROR),
+                tracing::event_enabled!(target: "audit", Level::INFO, who),
+            )
+        })
+    }
+
     #[test]
-    fn patterns_that_would_hang_are_errors() {
-        let exponential = format!("[conn{{agent=a{}}}]=debug", ".".repeat(60));
-        let error = log_filter(&exponential).unwrap_err().to_string();
-        assert!(error.contains("too complex"), "{error}");
+    fn filters_that_would_hang_are_errors() {
+        let filter = |pattern: &str, count| format!("[c{{agent={pattern}}}]=debug,").repeat(count);
+        for (pattern, count, cause) in [
+            (format!("a{}", ".".repeat(60)), 1, "too complex"),
+            (format!("a{}", ".".repeat(8)), 100, "too complex"),
+            (format!("({})*a", "|".repeat(5_000)), 1, "longer than 4 KiB"),
+        ] {
+            let error = log_filter(&filter(&pattern, count)).unwrap_err();
+            assert!(error.remedy.contains(cause), "{error}");
+        }
         for pattern in ["web-.*", "(web|db)-[0-9]+", "10.0.0.1:.*"] {
-            let filter = format!("info,[conn{{agent={pattern}}}]=debug");
-            assert_eq!(log_filter(&filter).err(), None);
+            assert_eq!(log_filter(&filter(pattern, 20)).err(), None);
+        }
+    }
+
+    #[test]
+    fn no_directive_turns_off_audit_lines_at_run_time() {
+        for filter in [
+            "off",
+            "info,audit=off",
+            "audit[{who}]=off",
+            "info, audit[{who}]=off",
+            "info,aud[{who}]=off",
+            "info,[{who}]=off",
+        ] {
+            let (_, has_audit) = enabled(log_filter_with_audit(filter).unwrap());
+            assert!(has_audit, "{filter}");
         }
     }
 
@@ -222,17 +274,12 @@ mod tests {
             ("audit=info,off", false, true, false),
             ("debug.", true, true, true),
             ("info,audit=off", true, false, false),
+            ("info,audit[{who}]=off", true, false, false),
             ("info,node=off", false, true, false),
             ("off,audit=info", false, true, false),
             ("off", false, false, false),
         ] {
-            let subscriber = tracing_subscriber::registry().with(log_filter(filter).unwrap());
-            let enabled = tracing::subscriber::with_default(subscriber, || {
-                (
-                    tracing::enabled!(target: "node::proxy", Level::ERROR),
-                    tracing::enabled!(target: "audit", Level::INFO),
-                )
-            });
+            let enabled = enabled(log_filter(filter).unwrap());
             assert_eq!(enabled, (has_errors, has_audit), "{filter}");
             assert_eq!(log_filter_warning(filter).is_some(), warns, "{filter}");
         }

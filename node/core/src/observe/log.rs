@@ -22,7 +22,7 @@ pub use self::queue::LineQueue;
 pub(crate) use self::recent::LastLines;
 use self::recent::{LineFormat, LogWriter};
 use crate::api::admin_api::LogLevel;
-use crate::config::{InvalidFilter, LogConfig, LogFormat, log_filter};
+use crate::config::{InvalidFilter, LogConfig, LogFormat, log_filter, log_filter_with_audit};
 use crate::observe::metrics::MetricsError;
 
 /// The target that operators name in `log.level`.
@@ -139,9 +139,7 @@ impl Log {
     /// # Errors
     /// Returns an error if `filter` is neither a level nor a filter.
     pub fn set(&self, filter: &str, duration: Option<Duration>) -> Result<(), LogError> {
-        log_filter(filter)?;
-        self.filter
-            .reload(log_filter(&format!("{},audit=info", filter.trim()))?)?;
+        self.filter.reload(log_filter_with_audit(filter)?)?;
         let until = duration.map(|duration| Instant::now() + duration);
         self.state
             .send_modify(|state| state.temporary = Some((filter.trim().to_owned(), until)));
