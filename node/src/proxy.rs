@@ -336,8 +336,8 @@ impl Proxy {
         }
         // Clients have no other proxy, and the next process cannot bind the ports while this one waits for streams.
         let latest = since + deadline.saturating_sub(LAST_CLIENTS_BEFORE);
-        // A stream is short if two in a row end before the deadline: one that is open now, and one that opens just
-        // before that one ends.
+        // Half of the remaining time, so that a short stream that is open now and one that opens just before its end
+        // both finish before the deadline.
         let short_max = (deadline - notice) / 2;
         let (streams, mut opened_by) = (&self.router.streams, Instant::now());
         while Instant::now() < latest
