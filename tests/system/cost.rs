@@ -2,8 +2,8 @@
 //! `tests/cost.toml`. These are counts and not times, so the result hardly depends on the machine and its load.
 //!
 //! ```sh
-//! cargo test --test system cost:: -- --nocapture    # print every number
-//! tests/cost --accept                                    # accept the measured numbers as the baseline
+//! tests/cost             # print every number
+//! tests/cost --accept    # accept the measured numbers as the baseline
 //! ```
 //!
 //! | module | subject |

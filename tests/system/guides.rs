@@ -7,7 +7,7 @@ use anyhow::ensure;
 use mesh_harness::programs::{Finished, command, run};
 use mesh_harness::{Result, binary};
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 macro_rules! pages {
     ($($name:ident: $page:literal,)*) => {

@@ -23,7 +23,7 @@ use tokio::sync::Mutex;
 static DEMO_LOCK: Mutex<()> = Mutex::const_new(());
 
 fn document(path: &str) -> Result<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     fs::read_to_string(root.join(path)).context(path.to_owned())
 }
 

@@ -309,7 +309,8 @@ impl Browser {
 /// Returns the directory that `MESH_PICTURES` names, from the root of the repository.
 #[must_use]
 pub fn pictures_directory() -> Option<PathBuf> {
-    Some(Path::new("..").join(std::env::var_os("MESH_PICTURES")?))
+    let repository = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
+    Some(repository.join(std::env::var_os("MESH_PICTURES")?))
 }
 
 /// Returns the Windows virtual-key code, which Chromium needs for keys without a text.

@@ -51,7 +51,7 @@ pub(crate) struct Baseline {
 impl Baseline {
     /// Reads the file of the repository.
     pub(crate) fn committed() -> Result<Self> {
-        let path = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/cost.toml"));
+        let path = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../cost.toml"));
         Ok(Self {
             text: std::fs::read_to_string(&path).with_context(|| path.display().to_string())?,
             accept_at: std::env::var_os(ACCEPT_VARIABLE).map(|_| path),

@@ -47,7 +47,7 @@ fn release_without_a_rust_target_fails_and_leaves_no_files() -> Result {
     }
     fs::create_dir_all(target.join("dist"))?;
     fs::write(target.join("dist/SHA256SUMS"), "of an earlier run")?;
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/release");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/release");
     let path = format!("{}:{}", bin.display(), std::env::var("PATH")?);
     let failed = run(Command::new(script)
         .args(["--arch", "aarch64"])

@@ -9,7 +9,7 @@ use mesh_harness::Result;
 
 /// The text of a document.
 pub(crate) fn document(path: &str) -> Result<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     fs::read_to_string(root.join(path)).context(path.to_owned())
 }
 

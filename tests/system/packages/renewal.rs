@@ -28,7 +28,7 @@ fn set_day(machine: &Machine, day: u32) -> Result {
 
 #[test]
 fn installed_nodes_restart_after_two_expiries() -> Result {
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/start/install.md");
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/start/install.md");
     let manual = fs::read_to_string(manual)?;
     let (_, section) = manual.split_once("### The signer").context("no section")?;
     let mut blocks = section.split("```\n").skip(1).step_by(2);

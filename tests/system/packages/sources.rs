@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 use mesh_harness::programs::{self, must_finish};
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 /// Each package contains all files that its sources include.
 #[test]
@@ -20,6 +20,8 @@ fn packages_contain_included_files() -> Result {
                 "--workspace",
                 "--exclude",
                 "mesh-tests",
+                "--exclude",
+                "mesh-system-tests",
                 "--exclude",
                 "mesh-harness",
                 "--exclude",

@@ -14,7 +14,7 @@ pub(crate) fn checkout() -> Result<TempDir> {
     let dir = tempfile::Builder::new()
         .prefix("mesh-checkout-")
         .tempdir()?;
-    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     copy(&repository.join("deploy"), &dir.path().join("deploy"))?;
     let release = dir.path().join("target/release");
     fs::create_dir_all(&release)?;
@@ -38,7 +38,7 @@ fn copy(from: &Path, to: &Path) -> Result {
 
 /// The exposure level of the unit in docs/start/install.md.
 fn documented_exposure() -> Result<String> {
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/start/install.md");
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/start/install.md");
     let text = fs::read_to_string(manual)?;
     let (_, after) = text
         .split_once("`systemd-analyze security` rates the unit ")
@@ -48,7 +48,7 @@ fn documented_exposure() -> Result<String> {
 
 /// Follows docs/start/install.md: the signer renews the join file in an agent's state directory.
 fn signer_renews_a_join_file(machine: &Machine, dir: &Path) -> Result {
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/start/install.md");
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/start/install.md");
     let text = fs::read_to_string(manual)?;
     let (_, section) = text.split_once("### The signer").context("no section")?;
     let authority = certs::Authority::load(&dir.join("certs"))?;

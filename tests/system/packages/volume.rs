@@ -39,7 +39,7 @@ const SESSION: &str =
 fn documented_drop_in_makes_a_volume_writable() -> Result {
     let manual = fs::read_to_string(concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../docs/start/install.md"
+        "/../../docs/start/install.md"
     ))?;
     let (_, section) = manual.split_once("### Volumes").context("no section")?;
     let drop_in = section

@@ -24,7 +24,7 @@ fn host() -> Result<Namespace> {
 }
 
 fn nginx_command(host: &Namespace, dir: &Path, file: &str) -> Result<Command> {
-    let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/nginx-balancer");
+    let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/nginx-balancer");
     let pid = dir.join("nginx.pid");
     let mut command = host.command("nginx")?;
     command

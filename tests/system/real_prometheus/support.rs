@@ -22,7 +22,9 @@ pub(crate) fn site_config(listen: SocketAddr) -> Result<String> {
 
 /// The path of a file of the repository.
 pub(crate) fn file(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(path)
 }
 
 /// The text of a file of the repository.

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::release::containers::{Container, Lan, Running};
 
-const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/docker");
+const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/docker");
 
 fn texts(value: &Value) -> Vec<String> {
     let list = value.as_array().into_iter().flatten();

@@ -22,7 +22,7 @@ pub(crate) const USER: u32 = 65532;
 /// Writes the image's files to `root`, as the Dockerfile does, with the static binary of the release's archive.
 fn install_image(root: &Path) -> Result {
     let archive = dist::unpack_archive()?;
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/docker/rootfs");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/docker/rootfs");
     run(Command::new(script)
         .arg(root)
         .env("MESH_BINARY", archive.path().join("mesh")))?

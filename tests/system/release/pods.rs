@@ -35,7 +35,7 @@ fn secrets() -> Result<TempDir> {
     manual::program(&bin.join("kubectl"), KUBECTL)?;
     let image = Container::new()?;
     std::os::unix::fs::symlink(image.at("usr/bin/mesh"), bin.join("mesh"))?;
-    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
+    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
     std::os::unix::fs::symlink(&deploy, dir.path().join("deploy"))?;
     let path = std::env::var("PATH").unwrap_or_default();
     for heading in ["## Proxies", "## Monitoring"] {

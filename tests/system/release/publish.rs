@@ -12,7 +12,7 @@ use mesh_harness::programs::{command, must_finish, run};
 use crate::release::containers::{USER, contained};
 use crate::release::dist;
 
-const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
+const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy");
 
 #[cfg_attr(feature = "release", test)]
 fn the_published_chart_names_an_image_that_runs() -> Result {

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::readme::first_real_use;
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 /// The build directory. Later runs reuse the crates of the registry.
 const SHARED: &str = env!("CARGO_TARGET_TMPDIR");

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::programs::{must_finish, with_cargo};
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 const FILES: [(&str, &str); 5] = [
     (".gitignore", "target\nCargo.lock\n"),

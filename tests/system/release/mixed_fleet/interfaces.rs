@@ -62,7 +62,7 @@ fn options(help: &str) -> Names {
 /// An operator follows a rollout by the versions. Between releases, the number is still that of the last one.
 #[cfg_attr(feature = "release", test)]
 fn a_new_release_has_a_new_version() -> Result {
-    let changelog = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../CHANGELOG.md"))?;
+    let changelog = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../CHANGELOG.md"))?;
     ensure!(
         changelog.contains("\n## Unreleased\n") || Released.number()? != Current.number()?,
         "set a new version in Cargo.toml, or begin a section \"Unreleased\" in CHANGELOG.md"

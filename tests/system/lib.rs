@@ -1,0 +1,2 @@
+//! An empty library, through which the feature `etcd` of `mesh-tests` enables that of this package. The tests are in
+//! `main.rs`.
