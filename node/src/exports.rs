@@ -3,6 +3,14 @@
 
 #![allow(deprecated, reason = "the paths are released")]
 
+/// The HTTP listeners of a node. Both serve health and metrics. The admin listener is for operators, and also serves
+/// the admin API and its page.
+pub mod admin {
+    #[deprecated(note = "use `DrainStateError`")]
+    pub use mesh_app::admin::DrainStateError as NotNow;
+    pub use mesh_app::admin::{AdminError, DrainAsk, DrainControl, DrainStateError};
+}
+
 /// The types of the admin API's requests and responses, which the command line prints.
 pub mod admin_api {
     pub use mesh_core::api::admin_api::{
@@ -29,6 +37,25 @@ pub mod agent {
     pub mod metrics {
         pub use mesh_agent::metrics::{AgentMetrics, ConnectResult};
     }
+}
+
+/// The composition root: starts a node with its settings, reloads it, and shuts it down in order.
+pub mod app {
+    pub use mesh_app::{
+        Bound, BuildError, EnrolError, Parts, ReloadError, Runtimes, build, build_extended,
+        build_with, enrol, start,
+    };
+}
+
+#[doc(hidden)]
+pub mod cli {
+    #[deprecated(since = "0.2.0", note = "renamed to `status`")]
+    pub use mesh_cli::status as inspect;
+    pub use mesh_cli::{
+        Cli, CliError, agents, as_typed, certs, client, completions, config, debug, demo, doctor,
+        drain, explain, forward, log, manual, parse, parse_with_version, print_error, run,
+        services, status, streams, tunnel,
+    };
 }
 
 /// The wall clock, for the validity of certificates. Timers use the monotonic clock, so that setting the wall
@@ -107,6 +134,48 @@ pub mod net {
         BoxFuture, FlowSocket, Listener, Network, Socket, SystemNetwork, UdpBinding, UdpPath,
         resolve_address,
     };
+}
+
+/// The proxy accepts agents and users, and connects users to the targets of agents.
+pub mod proxy {
+    #[deprecated(note = "use `InvalidQuery`")]
+    pub use mesh_proxy::InvalidQuery as BadAsk;
+    pub use mesh_proxy::{
+        AgentConnection, Dialer, DialerError, DirectStream, DisconnectReason, DrainReport,
+        InvalidQuery, Phase, Proxy, ProxyParts, Reports, StartError, Stream,
+    };
+
+    /// Listeners for users.
+    pub mod ingress {
+        pub use mesh_proxy::ingress::IngressError;
+    }
+
+    #[doc(hidden)]
+    pub mod metrics {
+        pub use mesh_proxy::{HandshakeRefusal, Path, ProxyMetrics};
+    }
+
+    /// Routes dial requests to connected streams.
+    pub mod router {
+        pub use mesh_proxy::router::{DialError, DialRequest};
+    }
+
+    /// Other names of [`AgentConnection`] and [`DisconnectReason`].
+    #[doc(hidden)]
+    pub mod session {
+        #[deprecated(note = "use `proxy::AgentConnection`")]
+        pub type Session = mesh_proxy::AgentConnection;
+        pub use mesh_proxy::DisconnectReason;
+        #[deprecated(note = "use `DisconnectReason`")]
+        pub use mesh_proxy::DisconnectReason as Ending;
+    }
+
+    /// Tunnels to other clusters.
+    pub mod tunnels {
+        #[doc(hidden)]
+        pub use mesh_proxy::tunnels::Tunnels;
+        pub use mesh_proxy::tunnels::{TunnelRunner, TunnelState};
+    }
 }
 
 /// The QUIC layer ([`mesh_quic`]), set up with a node's config, credentials and state directory.

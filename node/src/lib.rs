@@ -23,27 +23,17 @@
 //! | [`report`] | the same types with the fields of the first release |
 //! | [`store`] | stores for tunnel resources |
 
-#[cfg(any(test, mesh_fuzz))]
-#[macro_use]
-#[path = "../fuzz/target_macro.rs"]
-mod target_macro;
-
-pub mod admin;
-pub mod app;
-#[doc(hidden)]
-pub mod cli;
-mod compat;
-#[doc(hidden)]
-pub mod doctor;
 mod exports;
-pub mod proxy;
 
 pub use agent::Agent;
-pub use compat::report;
-#[doc(hidden)]
-pub use exports::forward;
 pub use exports::{
-    admin_api, agent, clock, config, hooks, log, metrics, net, quic, store, trust, user,
+    admin, admin_api, agent, app, clock, config, hooks, log, metrics, net, proxy, quic, store,
+    trust, user,
 };
+#[doc(hidden)]
+pub use exports::{cli, forward};
+#[doc(hidden)]
+pub use mesh_cli::checks as doctor;
+pub use mesh_proxy::released_reports as report;
 pub use mesh_quic::random;
 pub use proxy::Proxy;

@@ -69,9 +69,8 @@ fn sources(directory: &str) -> Vec<Source> {
 
 /// Reads the crates that have layers. The compiler checks the order of the crates.
 fn layered_sources() -> Vec<Source> {
-    let all = ["src", "core/src"].into_iter().flat_map(sources);
-    all.filter(|source| !["lib", "exports"].contains(&&*source.folder))
-        .collect()
+    let all = sources("core/src").into_iter();
+    all.filter(|source| source.folder != "lib").collect()
 }
 
 #[test]

@@ -10,8 +10,10 @@ use super::{Source, sources};
 const LIST: &str = "tests/layout/log_events.txt";
 
 /// The name of each crate that logs, and its directory in `node`.
-const CRATES: [(&str, &str); 6] = [
-    ("node", "src"),
+const CRATES: [(&str, &str); 8] = [
+    ("mesh_cli", "cli/src"),
+    ("mesh_app", "app/src"),
+    ("mesh_proxy", "proxy/src"),
     ("mesh_agent", "agent/src"),
     ("mesh_session", "session/src"),
     ("mesh_core", "core/src"),

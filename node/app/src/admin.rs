@@ -1,0 +1,319 @@
+//! The HTTP listeners of a node. Both serve health and metrics. The admin listener is for operators, and also serves
+//! the admin API and its page.
+
+mod acme;
+mod agents;
+mod api;
+mod bundle;
+mod deny;
+mod drain;
+mod error;
+mod events;
+mod guard;
+mod intercepts;
+mod log;
+mod mesh;
+mod node;
+mod page;
+mod rights;
+mod state;
+mod tunnels;
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
+
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Extension, Router};
+use mesh_core::config::{AdminListen, CommonConfig};
+use mesh_io::http::serve;
+use mesh_io::tasks::Tasks;
+use mesh_proxy::{Caller, Phase, Start};
+use prometheus::Registry;
+use tokio::net::{TcpListener, UnixListener};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::api::routes as api;
+#[allow(deprecated)]
+pub use self::drain::DrainAsk;
+pub use self::drain::{DrainControl, DrainStateError};
+pub(crate) use self::guard::AdminAuth;
+use self::guard::Guard;
+pub(crate) use self::page::routes as page;
+pub(crate) use self::state::{ApiState, Node};
+pub(crate) use mesh_io::http::serve::CLOSE_GRACE;
+
+const LOG_TARGET: &str = "node::admin";
+
+/// An error that prevents a listener from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum AdminError {
+    /// A TCP listener cannot be bound.
+    #[error("cannot listen on {address} ({key}): {error}")]
+    Bind {
+        /// The configured address.
+        address: SocketAddr,
+        /// The config key of the address.
+        key: &'static str,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// The Unix socket cannot be bound.
+    #[error("cannot listen on unix:{path} (admin.listen): {error}")]
+    Unix {
+        /// The path of the socket.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+}
+
+/// The source of the state that `/readyz` reports.
+#[derive(Debug, Clone)]
+pub enum Readiness {
+    /// A proxy is ready while it serves and is not superseded.
+    Proxy {
+        phase: watch::Receiver<Phase>,
+        start: watch::Receiver<Start>,
+        is_isolated: watch::Receiver<bool>,
+    },
+    /// An agent is ready while it has at least one connection.
+    Agent(watch::Receiver<usize>),
+}
+
+impl Readiness {
+    pub fn check(&self) -> Result<&'static str, &'static str> {
+        match self {
+            Self::Proxy { phase, start, .. } => match *phase.borrow() {
+                Phase::Joining | Phase::Serving if start.borrow().is_superseded() => {
+                    Err("superseded: peers know a later start of this proxy; see `mesh status`\n")
+                }
+                Phase::Serving => Ok("ready\n"),
+                Phase::Joining => Err("joining: the agents of all peers are not known yet\n"),
+                Phase::Notice | Phase::Draining => Err("draining\n"),
+            },
+            Self::Agent(connected) if *connected.borrow() > 0 => Ok("ready\n"),
+            Self::Agent(_) => Err("not connected to any proxy; see the log for the reason\n"),
+        }
+    }
+
+    /// Like [`Self::check`], and also fails while a proxy is isolated. Agents must still reach such a proxy.
+    fn check_for_users(&self) -> Result<&'static str, &'static str> {
+        let ready = self.check()?;
+        match self {
+            Self::Proxy { is_isolated, .. } if *is_isolated.borrow() => {
+                Err("isolated: no peer and no agent responds\n")
+            }
+            Self::Proxy { .. } | Self::Agent(_) => Ok(ready),
+        }
+    }
+
+    /// Whether the node may stay unready until another node changes its state.
+    pub fn depends_on_other_nodes(&self) -> bool {
+        match self {
+            Self::Proxy { start, .. } => start.borrow().is_superseded(),
+            Self::Agent(_) => true,
+        }
+    }
+
+    /// Completes when the state may have changed. Never completes after the node has stopped.
+    pub async fn changed(&mut self) {
+        let changed = match self {
+            Self::Proxy { phase, start, .. } => tokio::select! {
+                biased;
+                changed = phase.changed() => changed,
+                changed = start.changed() => changed,
+            },
+            Self::Agent(connected) => connected.changed().await,
+        };
+        if changed.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Listeners that are bound, but do not serve yet.
+#[derive(Debug)]
+pub(crate) struct Listeners {
+    metrics: Option<(TcpListener, SocketAddr)>,
+    admin: Option<AdminListener>,
+}
+
+#[derive(Debug)]
+enum AdminListener {
+    Tcp(TcpListener, SocketAddr, Guard),
+    Unix(UnixListener, SocketFile),
+}
+
+/// Removes the socket's file when it is dropped.
+#[derive(Debug)]
+struct SocketFile(PathBuf);
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Binds the configured listeners on `runtime`.
+pub(crate) async fn bind(config: &CommonConfig, runtime: &Handle) -> Result<Listeners, AdminError> {
+    let _entered = runtime.enter();
+    let metrics = match &config.metrics {
+        Some(metrics) => Some(bind_tcp(metrics.listen, "metrics.listen")?),
+        None => None,
+    };
+    let admin = match &config.admin {
+        Some(admin) => Some(match &admin.listen {
+            AdminListen::Tcp(address) => {
+                let (listener, address) = bind_tcp(*address, "admin.listen")?;
+                AdminListener::Tcp(listener, address, Guard::new(address, admin.auth.clone()))
+            }
+            AdminListen::Unix(path) => {
+                AdminListener::Unix(bind_unix(path)?, SocketFile(path.clone()))
+            }
+        }),
+        None => None,
+    };
+    Ok(Listeners { metrics, admin })
+}
+
+fn bind_tcp(
+    address: SocketAddr,
+    key: &'static str,
+) -> Result<(TcpListener, SocketAddr), AdminError> {
+    let bind = || {
+        let listener = std::net::TcpListener::bind(address)?;
+        listener.set_nonblocking(true)?;
+        let bound = listener.local_addr()?;
+        Ok((TcpListener::from_std(listener)?, bound))
+    };
+    bind().map_err(|error| AdminError::Bind {
+        address,
+        key,
+        error,
+    })
+}
+
+fn bind_unix(path: &Path) -> Result<UnixListener, AdminError> {
+    let bind = || {
+        // A killed process leaves its socket file behind. If a running process listens, the connection succeeds.
+        if std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
+            match std::os::unix::net::UnixStream::connect(path) {
+                Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
+                Err(_) => std::fs::remove_file(path)?,
+            }
+        }
+        let listener = UnixListener::bind(path)?;
+        // Only the owner of the file may connect, because every client of the socket is an operator.
+        std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
+        Ok(listener)
+    };
+    bind().map_err(|error| AdminError::Unix {
+        path: path.to_owned(),
+        error,
+    })
+}
+
+impl Listeners {
+    /// Whether there is an admin listener.
+    pub(crate) fn has_admin(&self) -> bool {
+        self.admin.is_some()
+    }
+
+    /// Whether there is a listener that serves metrics, as both do.
+    pub(crate) fn has_any(&self) -> bool {
+        self.metrics.is_some() || self.admin.is_some()
+    }
+
+    pub(crate) fn admin_addr(&self) -> Option<SocketAddr> {
+        match &self.admin {
+            Some(AdminListener::Tcp(_, address, _)) => Some(*address),
+            Some(AdminListener::Unix(..)) | None => None,
+        }
+    }
+
+    /// Returns the authentication of the admin listener, if that uses TCP.
+    pub(crate) fn auth(&self) -> Option<AdminAuth> {
+        match &self.admin {
+            Some(AdminListener::Tcp(_, _, guard)) => Some(guard.auth.clone()),
+            Some(AdminListener::Unix(..)) | None => None,
+        }
+    }
+
+    pub(crate) fn metrics_addr(&self) -> Option<SocketAddr> {
+        self.metrics.as_ref().map(|(_, address)| *address)
+    }
+
+    /// Serves until `stop` is cancelled.
+    pub(crate) fn serve(
+        self,
+        tasks: &mut Tasks,
+        runtime: &Handle,
+        registry: &Registry,
+        readiness: &Readiness,
+        api: Router,
+        stop: &CancellationToken,
+    ) {
+        let routes = routes(registry, readiness);
+        let all = routes.clone().merge(api);
+        if let Some((listener, _)) = self.metrics {
+            tasks.spawn_on(serve::serve(listener, routes, stop.clone()), runtime);
+        }
+        match self.admin {
+            Some(AdminListener::Tcp(listener, _, guard)) => {
+                let served = serve::serve(listener, guard.protect(all), stop.clone());
+                tasks.spawn_on(served, runtime);
+            }
+            Some(AdminListener::Unix(listener, file)) => {
+                // Every client that may open the socket's file is an operator.
+                let caller = Caller::Operator("admin socket".to_owned());
+                let served = serve::serve(listener, all.layer(Extension(caller)), stop.clone());
+                let served = async move {
+                    served.await;
+                    drop(file);
+                };
+                tasks.spawn_on(served, runtime);
+            }
+            None => {}
+        }
+    }
+}
+
+/// Returns the routes of both listeners.
+fn routes(registry: &Registry, readiness: &Readiness) -> Router {
+    let (registry, readiness) = (registry.clone(), readiness.clone());
+    let for_users = readiness.clone();
+    Router::new()
+        .route("/healthz", get(async || "ok\n"))
+        .route("/readyz", get(async move || health(readiness.check())))
+        .route(
+            "/readyz/users",
+            get(async move || health(for_users.check_for_users())),
+        )
+        .route("/metrics", get(async move || metrics(&registry)))
+}
+
+fn health(checked: Result<&'static str, &'static str>) -> Response {
+    match checked {
+        Ok(ready) => ready.into_response(),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
+    }
+}
+
+fn metrics(registry: &Registry) -> Response {
+    match mesh_core::observe::metrics::encode(registry) {
+        Ok(text) => {
+            let content_type = "text/plain; version=0.0.4; charset=utf-8";
+            ([(header::CONTENT_TYPE, content_type)], text).into_response()
+        }
+        Err(error) => {
+            tracing::error!(target: LOG_TARGET, %error, "cannot encode metrics: this is a defect of the program");
+            (StatusCode::INTERNAL_SERVER_ERROR, "cannot encode metrics\n").into_response()
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The handlers of `/api/v1/deny`.
+
+use std::collections::BTreeMap;
+
+use axum::extract::Query;
+use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use mesh_core::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope};
+use mesh_proto::grant::Permission;
+use mesh_proxy::Caller;
+use utoipa_axum::routes;
+
+use super::error::{ApiResult, ErrorResponse, bad_request};
+use super::state::{Api, Endpoints, Node};
+
+pub(super) fn endpoints() -> Endpoints {
+    vec![
+        (Permission::Admin, routes!(scope, add)),
+        (Permission::Admin, routes!(matches)),
+    ]
+}
+
+/// Lists the nodes that need a new entry of `tls.deny`.
+#[utoipa::path(
+    get, path = "/api/v1/deny", tag = "node", operation_id = "deny_scope",
+    responses((status = 200, description = "The nodes", body = DenyScope))
+)]
+async fn scope(api: Api) -> Json<DenyScope> {
+    Json(match &api.node {
+        Node::Proxy(proxy) => proxy.deny_scope(),
+        Node::Agent(agent) => DenyScope {
+            node: agent.status().name,
+            proxies: BTreeMap::new(),
+            signer: None,
+        },
+    })
+}
+
+/// Reports what an entry of `tls.deny` matches at this node, without adding it.
+#[utoipa::path(
+    get, path = "/api/v1/deny/matches", tag = "node", operation_id = "deny_matches",
+    params(DenyQuery),
+    responses((status = 200, description = "The matches", body = DenyMatches))
+)]
+async fn matches(
+    api: Api,
+    query: Result<Query<DenyQuery>, QueryRejection>,
+) -> ApiResult<Json<DenyMatches>> {
+    let entry = query?.0.entry;
+    let found = match &api.node {
+        Node::Proxy(proxy) => proxy.deny_matches(&entry).await,
+        Node::Agent(agent) => agent.deny_matches(&entry).await,
+    };
+    Ok(Json(found.map_err(bad_request)?))
+}
+
+/// Adds an entry to the file of `tls.deny`, at this node or at the signer.
+#[utoipa::path(
+    post, path = "/api/v1/deny", tag = "node", operation_id = "deny",
+    request_body = DenyRequest,
+    responses((status = 204, description = "The entry is stored and in force"))
+)]
+async fn add(
+    api: Api,
+    Extension(caller): Extension<Caller>,
+    request: Result<Json<DenyRequest>, JsonRejection>,
+) -> ApiResult<StatusCode> {
+    let (Json(request), who) = (request?, caller.to_string());
+    if request.signer {
+        let sent = api.proxy()?.deny_at_signer(&request, &who).await;
+        sent.map_err(|error| ErrorResponse(StatusCode::BAD_GATEWAY, error.to_string()))?;
+        return Ok(StatusCode::NO_CONTENT);
+    }
+    let added = match &api.node {
+        Node::Proxy(proxy) => proxy.deny(&request.entry, &who).await,
+        Node::Agent(agent) => agent.deny(&request.entry, &who).await,
+    };
+    added.map_err(|error| ErrorResponse(error.status(), error.to_string()))?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,197 @@
+//! Authenticates the clients of the admin listener over TCP.
+//!
+//! Pages of other sites must not reach the listener through an operator's browser. On a loopback address, `Host` and
+//! `Origin` must therefore be loopback names: DNS rebinding results in another `Host`, and a page of another site in
+//! another `Origin`.
+//!
+//! If the listener needs tokens, a browser shows its dialog for a name and a password, and the token is the password.
+//! The browser then sends it with all requests to the listener, including those that pages of other sites cause. A
+//! token as a password therefore permits only safe methods, which change nothing.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::middleware::{self, Next};
+use axum::response::{AppendHeaders, IntoResponse as _, Response};
+use futures_util::StreamExt as _;
+use mesh_core::config::IngressAuth;
+use mesh_io::http::web;
+use mesh_io::live::Live;
+use mesh_proxy::{Caller, LoginLog, RefusedLogin, Secret};
+
+/// The checks of a listener.
+#[derive(Debug, Clone)]
+pub(super) struct Guard {
+    address: SocketAddr,
+    pub(super) auth: AdminAuth,
+    refused_logins: Arc<LoginLog>,
+}
+
+/// The current authentication, which reloads replace.
+pub(crate) type AdminAuth = Arc<Live<IngressAuth>>;
+
+impl Guard {
+    pub(super) fn new(address: SocketAddr, auth: IngressAuth) -> Self {
+        Self {
+            address,
+            auth: Arc::new(Live::new(auth)),
+            refused_logins: Arc::new(LoginLog::new("admin")),
+        }
+    }
+
+    /// Adds the checks to `routes`.
+    pub(super) fn protect(self, routes: Router) -> Router {
+        routes.layer(middleware::from_fn_with_state(self, Self::check))
+    }
+
+    async fn check(State(guard): State<Self>, mut request: Request, next: Next) -> Response {
+        match guard.authenticate(request.method(), request.headers()) {
+            Ok(caller) => request.extensions_mut().insert(caller),
+            Err(response) => {
+                if response.status() == StatusCode::UNAUTHORIZED {
+                    guard.log_refusal(&request);
+                }
+                return *response;
+            }
+        };
+        let (method, headers) = (request.method().clone(), request.headers().clone());
+        let response = next.run(request).await;
+        let content_type = response.headers().get(header::CONTENT_TYPE);
+        if content_type.is_none_or(|it| it != "text/event-stream") {
+            return response;
+        }
+        // A viewer of events sends no further request that could be rejected.
+        let rejected = async move {
+            let mut changes = guard.auth.changes();
+            while guard.authenticate(&method, &headers).is_ok() {
+                changes.changed().await;
+            }
+        };
+        response.map(|body| Body::from_stream(body.into_data_stream().take_until(rejected)))
+    }
+
+    fn log_refusal(&self, request: &Request) {
+        let (method, headers) = (request.method(), request.headers());
+        let has_secret =
+            web::presented_token(headers).is_some() || password(method, headers).is_some();
+        let client = request.extensions().get::<ConnectInfo<SocketAddr>>();
+        self.refused_logins.record(&RefusedLogin {
+            secret: Secret::wrong_if(has_secret),
+            client: client.map(|client| client.0.ip()),
+            listen: &self.address,
+            site: None,
+            trace: None,
+        });
+    }
+
+    /// Returns the caller, or the response that rejects the request.
+    fn authenticate(&self, method: &Method, headers: &HeaderMap) -> Result<Caller, Box<Response>> {
+        if self.address.ip().is_loopback() && !web::is_same_site(headers, web::is_loopback_name) {
+            let message = "the Host and Origin of a request to this listener must be loopback names, such as localhost\n";
+            return Err(Box::new((StatusCode::FORBIDDEN, message).into_response()));
+        }
+        let auth = self.auth.now();
+        let IngressAuth::Tokens(tokens) = &*auth else {
+            return Ok(Caller::Operator("admin listener".to_owned()));
+        };
+        let presented = web::presented_token(headers);
+        let name = presented.and_then(|token| tokens.matches(token));
+        let name = name.or_else(|| tokens.matches(&password(method, headers)?));
+        if let Some(name) = name {
+            return Ok(Caller::Operator(format!("token:{name}")));
+        }
+        let message = "this listener needs a token of admin.auth.tokens_file: send it as `Authorization: Bearer`\n";
+        // The second challenge makes a browser show its dialog.
+        let challenges = AppendHeaders([
+            (
+                header::WWW_AUTHENTICATE,
+                web::bearer_challenge(presented.is_some()),
+            ),
+            (header::WWW_AUTHENTICATE, web::BASIC_CHALLENGE),
+        ]);
+        Err(Box::new(
+            (StatusCode::UNAUTHORIZED, challenges, message).into_response(),
+        ))
+    }
+}
+
+/// Returns the password of a browser, if it counts for `method`.
+fn password(method: &Method, headers: &HeaderMap) -> Option<Vec<u8>> {
+    web::browser_password(headers).filter(|_| method.is_safe())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use data_encoding::BASE64;
+    use mesh_core::config::TokenTable;
+
+    use super::*;
+
+    #[test]
+    fn pages_from_elsewhere_are_refused() {
+        let guard = Guard::new("127.0.0.1:7480".parse().unwrap(), IngressAuth::Open);
+        for (host, origin, status) in [
+            ("localhost:7480", None, None),
+            ("127.0.0.1:7480", Some("http://localhost:7480"), None),
+            ("[::1]:7480", None, None),
+            ("rebound.example.com", None, Some(403)),
+            (
+                "localhost:7480",
+                Some("https://evil.example.com"),
+                Some(403),
+            ),
+            ("localhost:7480", Some("null"), Some(403)),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::HOST, host.parse().unwrap());
+            if let Some(origin) = origin {
+                headers.insert(header::ORIGIN, origin.parse().unwrap());
+            }
+            let rejected = guard
+                .authenticate(&Method::GET, &headers)
+                .err()
+                .map(|response| response.status().as_u16());
+            assert_eq!(rejected, status, "{host} {origin:?}");
+        }
+    }
+
+    #[test]
+    fn tokens_are_asked_for() {
+        let tokens = TokenTable::from_text("ci:0123456789abcdef0123\n").unwrap();
+        let guard = Guard::new(
+            "192.0.2.1:7480".parse().unwrap(),
+            IngressAuth::Tokens(Arc::new(tokens)),
+        );
+        let password = |text: &str| format!("Basic {}", BASE64.encode(text.as_bytes()));
+        let valid = password("anybody:0123456789abcdef0123");
+        let as_name = password("0123456789abcdef0123:");
+        let alone = password("0123456789abcdef0123");
+        for (method, header, allowed) in [
+            (Method::GET, None, false),
+            (Method::PUT, Some("Bearer 0123456789abcdef0123"), true),
+            (Method::GET, Some("Bearer 0123456789abcdef0124"), false),
+            (Method::GET, Some(valid.as_str()), true),
+            // A page of another site could make the browser send this.
+            (Method::POST, Some(valid.as_str()), false),
+            (Method::GET, Some(as_name.as_str()), false),
+            (Method::GET, Some(alone.as_str()), false),
+            (Method::GET, Some("Basic ?"), false),
+            (Method::GET, Some("Basic"), false),
+        ] {
+            let mut headers = HeaderMap::new();
+            if let Some(header) = header {
+                headers.insert(header::AUTHORIZATION, header.parse().unwrap());
+            }
+            let caller = guard
+                .authenticate(&method, &headers)
+                .map(|caller| caller.to_string())
+                .ok();
+            assert_eq!(caller, allowed.then(|| "token:ci".to_owned()), "{header:?}");
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The handlers for the path of dials: `/api/v1/peers`, `routes`, `streams`, `traffic`, `explain`, `access` and `user-ingresses`.
+
+use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::extract::{Path, Query};
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use mesh_core::api::admin_api::{
+    AccessDecision, AccessRequest, ExplainRequest, Explanation, Peer, Route, StreamList,
+    StreamsQuery, TrafficQuery, TrafficTable, UserIngress,
+};
+use mesh_proto::grant::Permission;
+use mesh_proto::name::{AgentName, AgentRef};
+use mesh_proto::principal::Principal;
+use mesh_proxy::{AccessQuery, Caller, ExplainQuery, Observer, View};
+use utoipa_axum::routes;
+
+use super::error::{ApiResult, ErrorResponse, bad_request};
+use super::rights;
+use super::state::{Api, Endpoints};
+
+pub(super) fn endpoints() -> Endpoints {
+    vec![
+        (Permission::Read, routes!(peers)),
+        (Permission::Read, routes!(route)),
+        (Permission::Read, routes!(streams)),
+        (Permission::Read, routes!(traffic)),
+        (Permission::Read, routes!(explain)),
+        (Permission::Read, routes!(access)),
+        (Permission::Read, routes!(user_ingresses)),
+    ]
+}
+
+/// Lists the other proxies of the cluster.
+#[utoipa::path(
+    get, path = "/api/v1/peers", tag = "mesh", operation_id = "peers",
+    responses((status = 200, description = "The proxies, sorted by name", body = Vec<Peer>))
+)]
+async fn peers(api: Api) -> ApiResult<Json<Vec<Peer>>> {
+    Ok(Json(api.proxy()?.peers()))
+}
+
+/// Lists the proxies that an agent is connected to.
+#[utoipa::path(
+    get, path = "/api/v1/routes/{agent}", tag = "mesh", operation_id = "route",
+    params(("agent" = String, Path, description = "The agent, or a connected cluster")),
+    responses((status = 200, description = "The proxies; none if the agent is not connected", body = Route))
+)]
+async fn route(
+    api: Api,
+    Extension(view): Extension<View>,
+    Path(agent): Path<String>,
+) -> ApiResult<Json<Route>> {
+    let proxy = api.proxy()?;
+    let agent: AgentName = agent.parse().map_err(bad_request)?;
+    if let View::Own(user) = &view
+        && !proxy.shows(&view, &agent)
+    {
+        let action = format!("see {agent} without a grant to dial it");
+        return Err(rights::refusal(user, &action, Permission::Read));
+    }
+    let mut route = proxy.route(&agent);
+    proxy.limit_counts(&view, &mut route.holders);
+    Ok(Json(route))
+}
+
+/// Lists the ingresses that admit only users, which kubectl can use.
+#[utoipa::path(
+    get, path = "/api/v1/user-ingresses", tag = "mesh", operation_id = "user_ingresses",
+    responses((status = 200, description = "The ingresses, in the order of the config", body = Vec<UserIngress>))
+)]
+async fn user_ingresses(api: Api) -> ApiResult<Json<Vec<UserIngress>>> {
+    Ok(Json(api.proxy()?.user_ingresses()))
+}
+
+/// Lists the open streams of this proxy, with their traffic.
+#[utoipa::path(
+    get, path = "/api/v1/streams", tag = "streams", operation_id = "streams",
+    params(StreamsQuery),
+    responses((status = 200, description = "The streams, in the requested order", body = StreamList))
+)]
+async fn streams(
+    api: Api,
+    Extension(view): Extension<View>,
+    query: Result<Query<StreamsQuery>, QueryRejection>,
+) -> ApiResult<Json<StreamList>> {
+    Ok(Json(
+        api.proxy()?
+            .streams(&view, &query?.0)
+            .map_err(bad_request)?,
+    ))
+}
+
+/// Adds up the traffic of this proxy since its start, by agent, site, ingress or principal.
+#[utoipa::path(
+    get, path = "/api/v1/traffic", tag = "streams", operation_id = "traffic",
+    params(TrafficQuery),
+    responses((status = 200, description = "The totals, the busiest first", body = TrafficTable))
+)]
+async fn traffic(
+    api: Api,
+    query: Result<Query<TrafficQuery>, QueryRejection>,
+) -> ApiResult<Json<TrafficTable>> {
+    Ok(Json(api.proxy()?.traffic_table(&query?.0)))
+}
+
+/// Dials a target, and reports the result of each step.
+#[utoipa::path(
+    post, path = "/api/v1/explain", tag = "mesh", operation_id = "explain",
+    request_body = ExplainRequest,
+    responses((status = 200, description = "The result of each step", body = Explanation))
+)]
+async fn explain(
+    api: Api,
+    Extension(caller): Extension<Caller>,
+    Extension(view): Extension<View>,
+    request: Result<Json<ExplainRequest>, JsonRejection>,
+) -> ApiResult<Json<Explanation>> {
+    let proxy = api.proxy()?;
+    let Json(request) = request?;
+    let mut dial = ExplainQuery::try_from(&request).map_err(bad_request)?;
+    authorize_principal(proxy, &caller, &mut dial.principal)?;
+    // The explanation of anything else describes sites and other agents. That of a forbidden agent ends at the grants.
+    if let View::Own(user) = &view
+        && request.agent.parse::<AgentRef>().is_err()
+    {
+        let action = "check a URL, a service or a pattern instead of one agent";
+        return Err(rights::refusal(user, action, Permission::Read));
+    }
+    if let Some(principal) = &request.principal {
+        tracing::info!(
+            target: "audit", who = %caller, principal, agent = dial.subject(), dialled = request.target,
+            "a dial was checked on behalf of a principal"
+        );
+    }
+    Ok(Json(proxy.explain(dial, &caller).await))
+}
+
+/// Reports whether the config allows a dial, and by which grant. Dials nothing.
+#[utoipa::path(
+    post, path = "/api/v1/access", tag = "mesh", operation_id = "access",
+    request_body = AccessRequest,
+    responses((status = 200, description = "The decision and its reasons", body = AccessDecision))
+)]
+async fn access(
+    api: Api,
+    Extension(caller): Extension<Caller>,
+    request: Result<Json<AccessRequest>, JsonRejection>,
+) -> ApiResult<Json<AccessDecision>> {
+    let proxy = api.proxy()?;
+    let Json(request) = request?;
+    let mut query = AccessQuery::try_from(&request).map_err(bad_request)?;
+    authorize_principal(proxy, &caller, &mut query.principal)?;
+    if let Some(principal) = &request.principal {
+        tracing::info!(target: "audit", who = %caller, principal, agent = request.agent, dialled = request.target, "the grants of a principal were checked");
+    }
+    Ok(Json(proxy.explain_access(query)))
+}
+
+/// Makes a remote caller the default principal. Another one needs the right `admin`, because the answer reveals its
+/// grants, and a test dial uses them.
+fn authorize_principal(
+    proxy: &Observer,
+    caller: &Caller,
+    principal: &mut Option<Principal>,
+) -> ApiResult<()> {
+    if let Caller::Remote(user) = caller {
+        let principal = principal.get_or_insert_with(|| user.clone());
+        if principal != user && !proxy.may(user, Permission::Admin) {
+            let message = format!(
+                "{user} may not check a dial as {principal}: that requires the right `admin`"
+            );
+            return Err(ErrorResponse(StatusCode::FORBIDDEN, message));
+        }
+    }
+    Ok(())
+}

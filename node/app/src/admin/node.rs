@@ -1,0 +1,71 @@
+//! The handlers of `/api/v1/status` and `/api/v1/drain`.
+
+use std::time::Duration;
+
+use axum::extract::rejection::JsonRejection;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use mesh_core::api::admin_api::{DrainRequest, Status};
+use mesh_proto::grant::Permission;
+use mesh_proxy::Caller;
+use utoipa_axum::routes;
+
+use super::error::{ApiResult, ErrorResponse, bad_request};
+use super::state::{Api, Endpoints};
+
+/// The maximum deadline of a drain, as in the config.
+const DRAIN_DEADLINE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+pub(super) fn endpoints() -> Endpoints {
+    vec![
+        (Permission::Read, routes!(status)),
+        (Permission::Admin, routes!(begin_drain, cancel_drain)),
+    ]
+}
+
+/// Returns the state of the node, with its problems.
+#[utoipa::path(
+    get, path = "/api/v1/status", tag = "node", operation_id = "status",
+    responses((status = 200, description = "The state of the node", body = Status))
+)]
+async fn status(api: Api) -> Json<Status> {
+    Json(api.node.status())
+}
+
+/// Starts to drain the node.
+#[utoipa::path(
+    post, path = "/api/v1/drain", tag = "node", operation_id = "begin_drain",
+    request_body = DrainRequest,
+    responses((status = 202, description = "The drain was requested"))
+)]
+async fn begin_drain(
+    api: Api,
+    Extension(caller): Extension<Caller>,
+    request: Result<Json<DrainRequest>, JsonRejection>,
+) -> ApiResult<StatusCode> {
+    let deadline = match request?.deadline_seconds.map(Duration::try_from_secs_f64) {
+        None => None,
+        Some(Ok(deadline)) if deadline <= DRAIN_DEADLINE_MAX => Some(deadline),
+        Some(_) => return Err(bad_request("deadline_seconds must be between 0 and 86400")),
+    };
+    if api.drain.request(deadline).is_err() {
+        let message = "the node is already draining";
+        return Err(ErrorResponse(StatusCode::CONFLICT, message.into()));
+    }
+    tracing::info!(target: "audit", who = %caller, ?deadline, "a drain was requested");
+    Ok(StatusCode::ACCEPTED)
+}
+
+/// Cancels a drain during its notice.
+#[utoipa::path(
+    delete, path = "/api/v1/drain", tag = "node", operation_id = "cancel_drain",
+    responses((status = 204, description = "The drain was cancelled"))
+)]
+async fn cancel_drain(api: Api, Extension(caller): Extension<Caller>) -> ApiResult<StatusCode> {
+    if api.drain.cancel().is_err() {
+        let message = "there is no drain that can be cancelled: this is possible during proxy.drain_notice, if `mesh drain` started it";
+        return Err(ErrorResponse(StatusCode::CONFLICT, message.into()));
+    }
+    tracing::info!(target: "audit", who = %caller, "a drain was cancelled");
+    Ok(StatusCode::NO_CONTENT)
+}

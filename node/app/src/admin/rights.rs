@@ -1,0 +1,105 @@
+//! Checks the rights of callers.
+
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::middleware::Next;
+use axum::response::Response;
+use mesh_proto::grant::Permission;
+use mesh_proto::principal::Principal;
+use mesh_proxy::{Caller, View};
+
+use super::error::{ApiResult, ErrorResponse};
+use super::state::Node;
+
+/// The routes of the right `read` that also serve users without it. Their handlers apply the request's [`View`], or
+/// reveal nothing about other users and agents.
+const OWN_VIEW_ROUTES: [&str; 8] = [
+    "/api/v1/access",
+    "/api/v1/agents",
+    "/api/v1/explain",
+    "/api/v1/openapi.json",
+    "/api/v1/routes/{agent}",
+    "/api/v1/services",
+    "/api/v1/streams",
+    "/api/v1/user-ingresses",
+];
+
+/// Who may use a route.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Access {
+    permission: Permission,
+    has_own_view: bool,
+}
+
+impl Access {
+    pub(super) fn new(permission: Permission, route: &str) -> Self {
+        Self {
+            permission,
+            has_own_view: permission == Permission::Read && OWN_VIEW_ROUTES.contains(&route),
+        }
+    }
+
+    /// Returns the text for the API's document.
+    pub(super) fn describe(self) -> String {
+        let mut text = format!("Needs the right `{}`.", self.permission);
+        if self.has_own_view {
+            text += " A user without it gets an answer too, limited to their own streams and the agents that they may dial.";
+        }
+        text
+    }
+}
+
+/// Rejects a request whose caller does not have `access`, and adds the caller's [`View`] to the others.
+pub(super) async fn check(
+    State((node, access)): State<(Node, Access)>,
+    mut request: Request,
+    next: Next,
+) -> ApiResult<Response> {
+    let permission = access.permission;
+    let view = match (request.extensions().get::<Caller>(), &node) {
+        (Some(Caller::Operator(_)), _) => View::Everything,
+        (Some(Caller::Remote(principal)), Node::Proxy(proxy))
+            if proxy.may(principal, permission) =>
+        {
+            View::Everything
+        }
+        (Some(Caller::Remote(user @ Principal::User(_))), Node::Proxy(_))
+            if access.has_own_view =>
+        {
+            View::Own(user.clone())
+        }
+        (Some(Caller::Remote(principal)), _) => {
+            let action = match permission {
+                Permission::Read => "read the state of this proxy",
+                Permission::Tunnel => "change tunnels",
+                Permission::Admin => "operate this proxy",
+                Permission::Dial => "dial",
+            };
+            tracing::info!(target: "audit", who = %principal, right = %permission, path = request.uri().path(), "refused");
+            return Err(refusal(principal, action, permission));
+        }
+        // Each listener adds the caller to its requests.
+        (None, _) => {
+            return Err(ErrorResponse(
+                StatusCode::FORBIDDEN,
+                "the caller is unknown".into(),
+            ));
+        }
+    };
+    request.extensions_mut().insert(view);
+    Ok(next.run(request).await)
+}
+
+/// Returns the response to a principal that lacks `permission` for `action`.
+pub(super) fn refusal(
+    principal: &Principal,
+    action: &str,
+    permission: Permission,
+) -> ErrorResponse {
+    let message = format!(
+        "{principal} may not {action}: that requires the right `{permission}`; \
+         to allow it, add to the config of every proxy: \
+         [[grant]] who = [\"{principal}\"], may = [\"{permission}\"]"
+    );
+    ErrorResponse(StatusCode::FORBIDDEN, message)
+}

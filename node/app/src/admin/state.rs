@@ -1,0 +1,70 @@
+//! The parts of a node that the handlers of the admin API read and control.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use mesh_core::api::admin_api::{Problem, Status};
+use mesh_core::observe::log::Log;
+use mesh_io::live::Live;
+use mesh_proto::grant::Permission;
+use prometheus::Registry;
+use utoipa_axum::router::UtoipaMethodRouter;
+
+use super::drain::DrainControl;
+use super::error::{ApiResult, not_found};
+
+/// Extracts the state in a handler.
+pub(super) type Api = State<Arc<ApiState>>;
+
+/// Handlers, each with the permission that its callers need.
+pub(super) type Endpoints = Vec<(Permission, UtoipaMethodRouter<Arc<ApiState>>)>;
+
+/// The state that all handlers share.
+#[derive(Debug)]
+pub(crate) struct ApiState {
+    pub(crate) node: Node,
+    pub(crate) drain: DrainControl,
+    /// The log of the process; `None` if the node does not control it.
+    pub(crate) log: Option<Log>,
+    pub(crate) registry: Registry,
+    /// The config, without secrets.
+    pub(crate) config_text: Arc<Live<String>>,
+}
+
+impl ApiState {
+    pub(super) fn proxy(&self) -> ApiResult<&mesh_proxy::Observer> {
+        match &self.node {
+            Node::Proxy(proxy) => Ok(proxy),
+            Node::Agent(_) => Err(not_found(
+                "this node is an agent: send the request to a proxy",
+            )),
+        }
+    }
+}
+
+/// The node that the API reports on.
+#[derive(Debug, Clone)]
+pub(crate) enum Node {
+    /// A proxy.
+    Proxy(mesh_proxy::Observer),
+    /// An agent.
+    Agent(mesh_agent::Observer),
+}
+
+impl Node {
+    /// Returns the state of the node, with its problems.
+    pub(crate) fn status(&self) -> Status {
+        match self {
+            Self::Proxy(proxy) => proxy.status(),
+            Self::Agent(agent) => agent.status(),
+        }
+    }
+
+    /// Returns the current problems, the most severe first.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        match self {
+            Self::Proxy(proxy) => proxy.problems(),
+            Self::Agent(agent) => agent.problems(),
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Applies new settings to a running node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use certs::{Credentials, Identity};
+use mesh_core::config::{
+    AuthFile, AuthFiles, CommonConfig, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
+};
+use mesh_core::link::renewal::RenewalHistory;
+use mesh_core::observe::log::Log;
+use mesh_core::observe::problems::{LastReload, Rejection};
+use mesh_io::live::Live;
+
+use super::{Bound, Role};
+use crate::admin::AdminAuth;
+
+/// A reload was rejected. The node keeps its config.
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    /// The config is invalid.
+    #[error(transparent)]
+    Config(ConfigErrors),
+    /// The config is for the other role.
+    #[error("the role of a running node cannot change; restart it")]
+    Role,
+    /// The config's certificate is that of another node.
+    #[error(
+        "the identity of a running node cannot change, but the certificate is {is}, not {was}; restart it"
+    )]
+    Identity {
+        /// The identity of the running node.
+        was: Identity,
+        /// The identity in the config.
+        is: Identity,
+    },
+    /// The proxy cannot use the config's certificates.
+    #[error(transparent)]
+    Proxy(#[from] mesh_proxy::StartError),
+}
+
+impl ReloadError {
+    /// Returns the rejection that the admin API reports.
+    #[doc(hidden)]
+    pub fn rejection(&self) -> Rejection {
+        match self {
+            Self::Config(errors) => Rejection::from_errors(errors),
+            Self::Role | Self::Identity { .. } | Self::Proxy(_) => {
+                Rejection::from_message(self.to_string())
+            }
+        }
+    }
+}
+
+impl Bound {
+    /// Applies the settings that a running node can change. The others take effect at the next start. Open
+    /// connections continue, except those to peers that the new settings do not trust. An error changes nothing.
+    ///
+    /// # Errors
+    /// Returns a [`ReloadError`] if the settings do not fit the running node.
+    pub fn apply(&mut self, settings: Settings) -> Result<Reloaded, ReloadError> {
+        let credentials = settings.credentials().clone();
+        let reloaded = self.reload_handle().apply(settings)?;
+        self.supplied_credentials = credentials;
+        Ok(reloaded)
+    }
+
+    /// Records that new settings could not be loaded, so that the node's status and metrics show a failed reload until
+    /// [`Bound::apply`] succeeds. Returns the error of that reload.
+    pub fn reject(&self, errors: ConfigErrors) -> ReloadError {
+        self.reload_handle().reject(errors)
+    }
+
+    /// Replaces the text that [`Parts::config_text`](super::Parts::config_text) set.
+    pub fn set_config_text(&self, text: String) {
+        self.config_text.replace(text);
+    }
+
+    #[doc(hidden)]
+    pub fn reload_handle(&self) -> ReloadHandle {
+        ReloadHandle {
+            role: match &self.role {
+                Role::Proxy(proxy) => RoleHandle::Proxy(Box::new(proxy.reload_handle())),
+                Role::Agent(agent) => RoleHandle::Agent(agent.shared()),
+            },
+            admin_auth: self.admin_auth.clone(),
+            log: self.log.clone(),
+            config_text: self.config_text.clone(),
+        }
+    }
+}
+
+/// Applies settings to a node, also while [`Bound::notice`] or [`Bound::shutdown`] runs, because a drain may take hours.
+#[derive(Debug)]
+pub struct ReloadHandle {
+    role: RoleHandle,
+    admin_auth: Option<AdminAuth>,
+    log: Option<Log>,
+    pub config_text: Arc<Live<String>>,
+}
+
+#[derive(Debug)]
+enum RoleHandle {
+    Proxy(Box<mesh_proxy::ProxyReload>),
+    Agent(Arc<mesh_agent::AgentContext>),
+}
+
+impl ReloadHandle {
+    /// See [`Bound::apply`].
+    pub fn apply(&self, settings: Settings) -> Result<Reloaded, ReloadError> {
+        let result = self.apply_reload_keeping_renewal(settings);
+        if let Ok(reloaded) = &result {
+            self.last_reload()
+                .set_needs_restart(reloaded.needs_restart.clone());
+        }
+        self.reloaded(result.as_ref().map(|_| ()).map_err(ReloadError::rejection));
+        result
+    }
+
+    /// See [`Bound::reject`].
+    pub fn reject(&self, errors: ConfigErrors) -> ReloadError {
+        let error = ReloadError::Config(errors);
+        self.reloaded(Err(error.rejection()));
+        error
+    }
+
+    /// Applies a deny list, and nothing else.
+    pub fn replace_deny_list(&self, list: &Arc<DenyList>) {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => proxy.settings.revoke(list),
+            RoleHandle::Agent(agent) => agent.revoke(list),
+        }
+    }
+
+    /// Returns the files of the tokens and the authorities of clients that are in force.
+    pub fn auth_files(&self) -> BTreeSet<AuthFile> {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => proxy.settings.config().auth_files(),
+            RoleHandle::Agent(agent) => agent.config().auth_files(),
+        }
+    }
+
+    /// Limits these tokens and authorities to those that `files` contain.
+    pub fn limit_auth(&self, files: &AuthFiles) -> Result<(), ReloadError> {
+        // A renewal must not replace the credentials meanwhile.
+        let _renewals = self.renewals().lock();
+        match &self.role {
+            RoleHandle::Proxy(proxy) => proxy.limit_auth(files)?,
+            RoleHandle::Agent(agent) => agent.limit_auth(files),
+        }
+        self.update_admin_auth();
+        Ok(())
+    }
+
+    pub fn last_reload(&self) -> &LastReload {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => &proxy.settings.last_reload,
+            RoleHandle::Agent(agent) => &agent.last_reload,
+        }
+    }
+
+    pub fn renewals(&self) -> &RenewalHistory {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => &proxy.settings.renewals,
+            RoleHandle::Agent(agent) => &agent.renewals,
+        }
+    }
+
+    pub(super) fn credentials(&self) -> Arc<Credentials> {
+        self.common().credentials
+    }
+
+    pub(super) fn apply_reload(&self, settings: Settings) -> Result<Reloaded, ReloadError> {
+        let is = settings.credentials().identity();
+        let was = self.credentials().identity().clone();
+        if is.kind == was.kind && *is != was {
+            return Err(ReloadError::Identity {
+                was,
+                is: is.clone(),
+            });
+        }
+        let log_filter = settings.log().filter.clone();
+        let mut reloaded = match (&self.role, settings.0.into_role()) {
+            (RoleHandle::Proxy(proxy), RoleSpec::Proxy(spec)) => proxy.apply(*spec)?,
+            (RoleHandle::Agent(agent), RoleSpec::Agent(spec)) => agent.reload(*spec),
+            (RoleHandle::Proxy(_), RoleSpec::Agent(_))
+            | (RoleHandle::Agent(_), RoleSpec::Proxy(_)) => {
+                return Err(ReloadError::Role);
+            }
+        };
+        self.update_admin_auth();
+        match &self.log {
+            Some(log) => {
+                if let Err(error) = log.configure(&log_filter) {
+                    tracing::error!(target: "node::app", %error, "invalid log filter; keeping the previous one");
+                }
+            }
+            // The application owns the log.
+            None => reloaded.changed.retain(|key| key != "log.level"),
+        }
+        Ok(reloaded)
+    }
+
+    fn update_admin_auth(&self) {
+        if let (Some(auth), Some(admin)) = (&self.admin_auth, self.common().admin) {
+            auth.replace(admin.auth);
+        }
+    }
+
+    fn common(&self) -> CommonConfig {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => proxy.settings.config().common.clone(),
+            RoleHandle::Agent(agent) => agent.config().common.clone(),
+        }
+    }
+
+    /// Stores the result of a reload of the config.
+    fn reloaded(&self, result: Result<(), Rejection>) {
+        match &self.role {
+            RoleHandle::Proxy(proxy) => proxy.settings.reloaded(result),
+            RoleHandle::Agent(agent) => agent.reloaded(result),
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Checks the commands and the config that messages suggest. They are read from the sources, so that a new message is
+//! covered too.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use clap::error::{ContextKind, ErrorKind};
+use mesh_core::config::schema;
+use mesh_io::message::{split_assignment, with_toml_sections};
+use serde_json::Value;
+
+use super::parse;
+
+#[test]
+fn suggested_commands_parse() {
+    let mut lines = BTreeSet::new();
+    for message in messages() {
+        for start in ["`mesh ", "\"mesh ", "next: mesh ", "  mesh "] {
+            for rest in message.split(start).skip(1) {
+                let end = if start.starts_with('"') { '"' } else { '`' };
+                lines.insert(format!("mesh {}", rest.split([end, '\n']).next().unwrap()));
+            }
+        }
+    }
+    assert!(lines.len() > 60, "{lines:#?}");
+    lines.retain(|line| parse(line).is_err_and(|error| !is_incomplete(&error)));
+    assert!(lines.is_empty(), "{lines:#?}");
+}
+
+/// A message may name a command or a flag without its arguments.
+fn is_incomplete(error: &clap::Error) -> bool {
+    let value = error.get(ContextKind::InvalidValue);
+    value.is_some_and(|value| value.to_string().is_empty())
+        || matches!(
+            error.kind(),
+            ErrorKind::MissingRequiredArgument
+                | ErrorKind::DisplayHelp
+                | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+        )
+}
+
+#[test]
+fn suggested_config_is_toml_that_fits_the_schema() {
+    let schema = schema();
+    let (mut checked, mut faults) = (0, Vec::new());
+    for message in messages().iter().filter(|message| is_remedy(message)) {
+        let message = with_toml_sections(message);
+        let mut rest = message.as_str();
+        while let Some((before, value)) = rest.split_once(" = ") {
+            let prose = before.trim_end_matches(|c: char| c.is_alphanumeric() || "._-".contains(c));
+            let text = &rest[prose.len()..];
+            let (assignment, after) = if value.starts_with(['"', '[', '{']) {
+                split_assignment(text).unwrap_or((text, ""))
+            } else {
+                let after = value.trim_start_matches(char::is_alphanumeric);
+                text.split_at(text.len() - after.len())
+            };
+            rest = after;
+            let is_valid = toml::from_str::<Value>(assignment)
+                .is_ok_and(|value| fits_a_section(&value, &schema));
+            // TOML permits no key on the line of a header.
+            if !is_valid || prose.ends_with("] ") {
+                faults.push(format!("{assignment} in: {message}"));
+            }
+            checked += 1;
+        }
+    }
+    assert!(faults.is_empty(), "{faults:#?}");
+    assert!(checked > 40, "{checked}");
+}
+
+fn is_remedy(message: &str) -> bool {
+    // These describe the syntax of any key, mesh-session.toml, a filter of `ss`, or a header field.
+    let others = [
+        "write { ",
+        "write [{ ",
+        "write a1 = ",
+        "add a line such as",
+        "sport = ",
+        "charset = ",
+    ];
+    let verbs = [
+        "write ", "add ", "set ", "use ", "as in ", " or ", " with", "[[site]]",
+    ];
+    verbs.iter().any(|it| message.contains(it)) && !others.iter().any(|it| message.contains(it))
+}
+
+fn fits_a_section(value: &Value, schema: &Value) -> bool {
+    let table = schema.get("items").unwrap_or(schema);
+    let sections = table["properties"].as_object();
+    sections.is_some_and(|sections| {
+        fits(value, table) || sections.values().any(|it| fits_a_section(value, it))
+    })
+}
+
+/// Checks the keys, the types and the fixed words of a value.
+fn fits(value: &Value, schema: &Value) -> bool {
+    // A message writes a key of `[[service]]` as `service.protocol`.
+    let single = schema.get("items").unwrap_or(schema);
+    let has_type = |name: &str| single["type"].to_string().contains(name);
+    match value {
+        Value::Object(keys) => keys
+            .iter()
+            .all(|(key, value)| fits(value, &single["properties"][key])),
+        Value::Array(items) => {
+            schema.get("items").is_some() && items.iter().all(|item| fits(item, single))
+        }
+        Value::String(_) => single["enum"]
+            .as_array()
+            .map_or_else(|| has_type("string"), |words| words.contains(value)),
+        Value::Bool(_) => has_type("boolean"),
+        Value::Number(_) => has_type("integer"),
+        Value::Null => false,
+    }
+}
+
+/// Returns the string literals of the product's crates, with sample values for their placeholders.
+fn messages() -> Vec<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let mut unread = Vec::from(
+        [
+            "cli/src",
+            "app/src",
+            "proxy/src",
+            "io/src",
+            "core/src",
+            "session/src",
+            "agent/src",
+            "../certs/src",
+            "../mesh-proto/src",
+        ]
+        .map(|it| root.join(it)),
+    );
+    let mut messages = Vec::new();
+    while let Some(path) = unread.pop() {
+        if path.file_stem().is_some_and(|name| name == "tests") {
+            continue;
+        }
+        if path.is_dir() {
+            unread.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()));
+        } else if path.extension().is_some_and(|it| it == "rs") {
+            let text = fs::read_to_string(path).unwrap();
+            let code = text.split("\nmod tests {").next().unwrap();
+            messages.extend(literals(code).iter().map(|text| with_samples(text)));
+        }
+    }
+    messages
+}
+
+fn literals(code: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut rest = code;
+    while let Some(at) = rest.find(['"', '/', '\'', '#']) {
+        rest = &rest[at..];
+        if rest.starts_with("//") {
+            rest = rest.split_once('\n').unwrap_or_default().1;
+        } else if let Some(raw) = rest.strip_prefix("#\"") {
+            let (text, after) = raw.split_once("\"#").unwrap();
+            found.push(text.to_owned());
+            rest = after;
+        } else if rest.starts_with('"') {
+            let (quoted, after) = split_assignment(rest).unwrap_or(("\"\"", ""));
+            let lines = quoted[1..quoted.len() - 1].split("\\\n");
+            let text: String = lines.map(str::trim_start).collect();
+            found.push(text.replace("\\\"", "\"").replace("\\n", "\n"));
+            rest = after;
+        } else {
+            rest = rest.strip_prefix("'\"'").unwrap_or(&rest[1..]);
+        }
+    }
+    found
+}
+
+fn with_samples(text: &str) -> String {
+    let text = text
+        .replace("{{ ", "{ ")
+        .replace(" }}", " }")
+        .replace("CLUSTER", "{cluster}")
+        .replace("AGENT/WORKLOAD", "a1/web");
+    let mut parts = text.split('{');
+    let mut filled = parts.next().unwrap().to_owned();
+    for part in parts {
+        let (sample, rest) = match part.split_once('}').filter(|_| !part.starts_with(' ')) {
+            Some(("program", rest)) => ("mesh", rest),
+            Some(("cluster", rest)) => ("example.com", rest),
+            Some(("role", rest)) => ("agent", rest),
+            Some(("verb" | "command", rest)) => ("bundle", rest),
+            Some(("permission", rest)) => ("admin", rest),
+            Some(("arguments", rest)) => ("", rest),
+            Some((_, rest)) => ("a1", rest),
+            None => ("{", part),
+        };
+        filled.extend([sample, rest]);
+    }
+    filled
+}

@@ -1,0 +1,324 @@
+//! The directory `$XDG_CONFIG_HOME/mesh/logins`.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `CLUSTER.join` | the identity and its proxies |
+//! | `CLUSTER.signer` | the name of the signer, if `--signer` has set one |
+//! | `CLUSTER.renewal` | the time of the last attempt to renew; locked during an attempt |
+//! | `current` | the cluster that commands use |
+//!
+//! Readers need no lock, because files are replaced atomically. Writers lock the directory, as
+//! [`mesh_core::link::renewal::save`] does.
+
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use certs::atomic::{self, Durability, FileAccess};
+use certs::{Credentials, format_utc};
+use mesh_core::config::DEFAULT_SIGNER;
+use mesh_core::config::input::read_text;
+use mesh_core::config::join::JoinFile;
+use mesh_proto::name::{Cluster, NodeName};
+use nix::unistd::Uid;
+
+use super::file::{IdentityFileError, read_join};
+use crate::CliError;
+
+const DIRECTORY: &str = "mesh/logins";
+const CURRENT: &str = "current";
+
+/// The size limit of a file with one name.
+const NAME_BYTES_MAX: u64 = 1024;
+
+/// The most logins that are listed.
+const LOGINS_MAX: usize = 1024;
+
+const LOCK_ATTEMPTS_MAX: u32 = 100;
+const LOCK_RETRY: Duration = Duration::from_millis(100);
+
+/// The logins of a user.
+#[derive(Debug)]
+pub(crate) struct Logins {
+    /// `None` without a home directory.
+    directory: Option<PathBuf>,
+}
+
+/// The place of the login to one cluster. It need not exist.
+#[derive(Debug, Clone)]
+pub(crate) struct Login {
+    pub(crate) cluster: Cluster,
+    path: PathBuf,
+}
+
+/// The locked directory.
+pub(crate) struct LoginWriter {
+    directory: PathBuf,
+    _lock: File,
+}
+
+impl Logins {
+    /// The logins of the user of this process.
+    pub(crate) fn of_user() -> Self {
+        Self::of_home(std::env::home_dir())
+    }
+
+    /// The logins below `XDG_CONFIG_HOME`, or else below `home`.
+    pub(crate) fn of_home(home: Option<PathBuf>) -> Self {
+        let configured = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
+        let directory = [configured, home.map(|home| home.join(".config"))]
+            .into_iter()
+            .flatten()
+            .find(|path| path.is_absolute());
+        Self {
+            directory: directory.map(|directory| directory.join(DIRECTORY)),
+        }
+    }
+
+    pub(crate) fn of(&self, cluster: &Cluster) -> Option<Login> {
+        Some(Login::new(self.directory.as_ref()?, cluster))
+    }
+
+    /// The login that commands use. An inaccessible directory has none, because services often run with the `HOME`
+    /// of another user.
+    pub(crate) fn current(&self) -> Result<Option<Login>, CliError> {
+        let Some(directory) = &self.directory else {
+            return Ok(None);
+        };
+        let cluster = read_name(&directory.join(CURRENT), "run `mesh login --use CLUSTER`")?;
+        Ok(cluster
+            .map(|cluster| Login::new(directory, &cluster))
+            .filter(Login::exists))
+    }
+
+    /// All logins, sorted by cluster.
+    pub(crate) fn all(&self) -> Result<Vec<Login>, CliError> {
+        let Some(directory) = self.directory.as_ref().filter(|path| path.exists()) else {
+            return Ok(Vec::new());
+        };
+        let entries = fs::read_dir(directory).map_err(|error| failed("read", directory, &error))?;
+        let mut all: Vec<_> = entries
+            .filter_map(|entry| Login::at(&entry.ok()?.path()))
+            .take(LOGINS_MAX)
+            .collect();
+        all.sort_by(|one, other| one.cluster.cmp(&other.cluster));
+        Ok(all)
+    }
+
+    /// Creates the directory, restricts it to its owner, and locks it.
+    pub(crate) async fn write(&self) -> Result<LoginWriter, CliError> {
+        let directory = self.directory.clone().ok_or_else(|| {
+            CliError::Failed("no directory for logins: set HOME or XDG_CONFIG_HOME".into())
+        })?;
+        reject_sudo(&directory)?;
+        let open = || {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&directory)?;
+            let opened = File::open(&directory)?;
+            if opened.metadata()?.mode() & 0o077 != 0 {
+                opened.set_permissions(Permissions::from_mode(0o700))?;
+            }
+            io::Result::Ok(opened)
+        };
+        let lock = open().map_err(|error| failed("create", &directory, &error))?;
+        for _ in 0..LOCK_ATTEMPTS_MAX {
+            // Some network file systems cannot lock directories.
+            if !matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+                let writer = LoginWriter {
+                    directory,
+                    _lock: lock,
+                };
+                writer.remove_unfinished_files();
+                return Ok(writer);
+            }
+            tokio::time::sleep(LOCK_RETRY).await;
+        }
+        Err(CliError::Failed(format!(
+            "another process has locked {}: try again when it has ended",
+            directory.display()
+        )))
+    }
+}
+
+impl Login {
+    fn new(directory: &Path, cluster: &Cluster) -> Self {
+        Self {
+            cluster: cluster.clone(),
+            path: directory.join(format!("{cluster}.join")),
+        }
+    }
+
+    /// Recognizes a login by its path, so that the lines of `mesh ssh-config` work in any environment.
+    pub(crate) fn at(path: &Path) -> Option<Self> {
+        let directory = path.parent().filter(|parent| parent.ends_with(DIRECTORY))?;
+        let cluster = path.file_name()?.to_str()?.strip_suffix(".join")?;
+        Some(Self::new(directory, &cluster.parse().ok()?))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.path.symlink_metadata().is_ok()
+    }
+
+    /// The error for a login that does not exist.
+    pub(crate) fn missing(&self) -> CliError {
+        CliError::Usage(format!(
+            "not logged in to {}: run `mesh login FILE`, or see `mesh login --list`",
+            self.cluster
+        ))
+    }
+
+    /// The error for a login whose file has an invalid content.
+    pub(super) fn damaged(&self) -> CliError {
+        CliError::Usage(format!(
+            "the login to {cluster} is damaged ({}): run `mesh login FILE` again, or `mesh logout {cluster}`",
+            self.path.display(),
+            cluster = self.cluster
+        ))
+    }
+
+    /// Returns the file and its credentials, which may have expired.
+    pub(crate) fn read(&self) -> Result<(JoinFile, Credentials), IdentityFileError> {
+        read_join(&self.path)
+    }
+
+    /// The agent that renews the certificate.
+    pub(crate) fn signer(&self) -> Result<NodeName, CliError> {
+        match read_name(&self.signer_path(), "remove the file")? {
+            Some(name) => Ok(name),
+            None => DEFAULT_SIGNER
+                .parse()
+                .map_err(|error| CliError::Failed(format!("{error}"))),
+        }
+    }
+
+    pub(super) fn attempt_path(&self) -> PathBuf {
+        self.path.with_extension("renewal")
+    }
+
+    fn signer_path(&self) -> PathBuf {
+        self.path.with_extension("signer")
+    }
+}
+
+impl LoginWriter {
+    pub(crate) fn login(&self, cluster: &Cluster) -> Login {
+        Login::new(&self.directory, cluster)
+    }
+
+    /// Creates or replaces the login to the cluster of `credentials`.
+    pub(crate) fn store(
+        &self,
+        file: &JoinFile,
+        credentials: &Credentials,
+        signer: Option<&NodeName>,
+    ) -> Result<(), CliError> {
+        let login = self.login(&credentials.identity().cluster);
+        let comment = format!(
+            "{} until {}.\nThis file contains a private key. Keep it readable only by its owner (chmod 600).",
+            credentials.identity(),
+            format_utc(credentials.not_after()),
+        );
+        let text = file
+            .to_text(&comment)
+            .map_err(|error| CliError::Failed(error.to_string()))?;
+        if let Some(signer) = signer {
+            self.replace(&login.signer_path(), &format!("{signer}\n"))?;
+        }
+        self.replace(&login.attempt_path(), "")?;
+        self.replace(&login.path, &text)
+    }
+
+    /// Makes commands use this login.
+    pub(crate) fn select(&self, login: &Login) -> Result<(), CliError> {
+        self.replace(
+            &self.directory.join(CURRENT),
+            &format!("{}\n", login.cluster),
+        )
+    }
+
+    /// Removes a login. No other one becomes current, so that commands never change their cluster unnoticed.
+    pub(crate) fn remove(&self, login: &Login) -> Result<(), CliError> {
+        let current = self.directory.join(CURRENT);
+        // A damaged selection is removed too, because it fails every command.
+        let selected = read_name::<Cluster>(&current, "").ok().flatten();
+        let is_current = selected.is_none_or(|cluster| cluster == login.cluster);
+        let files = [
+            login.path.clone(),
+            login.signer_path(),
+            login.attempt_path(),
+        ];
+        for path in files.into_iter().chain(is_current.then_some(current)) {
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(failed("remove", &path, &error));
+                }
+                Ok(()) | Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a file with mode 0600. After a crash or an error, it has its previous or its new content.
+    fn replace(&self, path: &Path, text: &str) -> Result<(), CliError> {
+        atomic::write(path, text.as_bytes(), FileAccess::Private, Durability::Full)
+            .map_err(|error| failed("write", path, &error))
+    }
+
+    /// A crash during a write leaves a temporary file, which can contain a key.
+    fn remove_unfinished_files(&self) {
+        for entry in fs::read_dir(&self.directory)
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            if entry.file_name().as_encoded_bytes().starts_with(b".tmp") {
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+    }
+}
+
+/// Reads a file with one name; `None` if it does not exist or its directory is inaccessible.
+fn read_name<T: std::str::FromStr>(path: &Path, remedy: &str) -> Result<Option<T>, CliError> {
+    if !path.exists() {
+        return Ok(None);
+    }
+    let invalid = |what: &str| CliError::Usage(format!("{} {what}: {remedy}", path.display()));
+    let text = read_text(path, NAME_BYTES_MAX).map_err(|error| invalid(&error.what))?;
+    let name = text.trim().parse();
+    name.map(Some)
+        .map_err(|_| invalid("contains no valid name"))
+}
+
+/// `sudo -E` keeps `HOME`, and the user could not read the files that root creates there.
+fn reject_sudo(directory: &Path) -> Result<(), CliError> {
+    let existing = directory.ancestors().find_map(|path| path.metadata().ok());
+    let owner = existing
+        .map(|metadata| metadata.uid())
+        .filter(|uid| *uid != 0);
+    let caller = std::env::var("SUDO_UID")
+        .ok()
+        .and_then(|uid| uid.parse().ok());
+    if Uid::effective().is_root() && owner.is_some() && owner == caller {
+        return Err(CliError::Usage(format!(
+            "{} belongs to the user who ran sudo: run this command without sudo",
+            directory.display()
+        )));
+    }
+    Ok(())
+}
+
+fn failed(action: &str, path: &Path, error: &io::Error) -> CliError {
+    CliError::Failed(format!(
+        "cannot {action} {}: {error}; check its permissions and the free space, or set XDG_CONFIG_HOME",
+        path.display()
+    ))
+}

@@ -1,0 +1,220 @@
+//! The command line: one file for each verb or group of verbs.
+
+#![allow(
+    rustdoc::broken_intra_doc_links,
+    rustdoc::invalid_html_tags,
+    reason = "the comments of arguments are their help, with forms such as HOST[:PORT]"
+)]
+
+#[cfg(any(test, mesh_fuzz))]
+#[macro_use]
+#[path = "../../fuzz/target_macro.rs"]
+mod target_macro;
+
+pub mod agents;
+pub mod certs;
+pub mod checks;
+pub mod client;
+pub mod completions;
+pub mod config;
+mod connection;
+pub mod debug;
+pub mod demo;
+pub mod doctor;
+pub mod drain;
+mod enrol;
+pub mod explain;
+pub mod forward;
+mod hangup;
+mod help;
+mod identity;
+mod kube;
+pub mod log;
+mod login;
+pub mod manual;
+mod open_files;
+mod output;
+mod print;
+mod private_output;
+mod program;
+mod progress;
+mod reload;
+pub mod run;
+pub mod services;
+#[cfg_attr(not(target_os = "linux"), path = "session/unsupported.rs")]
+mod session;
+mod setup;
+mod share;
+mod ssh_config;
+pub mod status;
+pub mod streams;
+mod supervisor;
+mod table;
+mod tap;
+pub mod tunnel;
+mod watch;
+
+use std::process::ExitCode;
+
+use clap::{FromArgMatches as _, Parser, Subcommand};
+
+pub use self::output::print_error;
+pub use self::program::as_typed;
+
+/// The failure of a verb; the variant determines the exit code.
+#[derive(Debug, thiserror::Error)]
+pub enum CliError {
+    /// Wrong usage or configuration: exit code 2.
+    #[error("{0}")]
+    Usage(String),
+    /// The verb failed: exit code 1.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl CliError {
+    /// The exit code of the process.
+    #[must_use]
+    pub fn exit_code(&self) -> ExitCode {
+        match self {
+            Self::Usage(_) => ExitCode::from(2),
+            Self::Failed(_) => ExitCode::from(1),
+        }
+    }
+}
+
+fn usage(error: impl std::fmt::Display) -> CliError {
+    CliError::Usage(error.to_string())
+}
+
+fn failed(error: impl std::fmt::Display) -> CliError {
+    CliError::Failed(error.to_string())
+}
+
+/// A mesh of reverse tunnels over QUIC: reach services behind NAT and firewalls.
+#[derive(Debug, Parser)]
+#[command(
+    name = "mesh",
+    version,
+    args_conflicts_with_subcommands = true,
+    arg_required_else_help = true
+)]
+pub struct Cli {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    #[command(flatten)]
+    run: run::RunArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Try a whole mesh in one process, with a file server.
+    Demo(demo::DemoArgs),
+    /// Set up this host as a proxy or an agent, or publish a site.
+    Setup(Box<setup::SetupArgs>),
+    /// Create a CA; issue, renew and revoke certificates.
+    Certs(certs::CertsArgs),
+    /// Write, check or show the configuration of a node.
+    Config(config::ConfigArgs),
+    #[command(flatten)]
+    Inspect(status::InspectVerb),
+    /// List the connected, gone and missing agents of the cluster.
+    Agents(agents::AgentsArgs),
+    /// Explain, step by step, why a target can or cannot be reached.
+    Explain(explain::ExplainArgs),
+    /// Check this host's connections, certificates, clock and limits.
+    Doctor(doctor::DoctorArgs),
+    /// List the services that the agents of a running proxy offer.
+    Services(services::ServicesArgs),
+    /// List the open streams of a proxy, with their traffic.
+    Streams(streams::StreamsArgs),
+    /// Drain and stop a running node, as SIGTERM does.
+    Drain(drain::DrainArgs),
+    /// Show or change the log filter of a running node.
+    LogLevel(log::LogLevelArgs),
+    /// Collect diagnostic data from a running node.
+    Debug(debug::DebugArgs),
+    /// List, store and remove tunnels to other clusters.
+    Tunnel(tunnel::TunnelArgs),
+    /// Store your identity for later commands, or select a stored one.
+    ///
+    /// Flags and variables take precedence over the login. Commands that affect one node, such as `mesh drain`, use it
+    /// only with --proxy.
+    Login(login::LoginArgs),
+    /// Remove a stored identity.
+    Logout(login::LogoutArgs),
+    /// Print lines for ~/.ssh/config, to reach agents with ssh.
+    SshConfig(ssh_config::SshConfigArgs),
+    /// Use Kubernetes through the mesh.
+    Kube(kube::KubeArgs),
+    /// Forward local ports to targets behind agents.
+    ///
+    /// A TARGET is host:port, [v6]:port, unix:/path or service:name, as the agent sees it. For UDP, write udp:host:port
+    /// or udp:service:name.
+    Forward(forward::ForwardArgs),
+    /// Publish a local port under a public host name, until Ctrl-C.
+    Share(share::ShareArgs),
+    /// Run a program with a remote service's names, variables and files.
+    Session(Box<session::SessionArgs>),
+    /// Print a shell script that completes this command line.
+    Completions(completions::CompletionsArgs),
+    /// Write man pages, one for each command, to a directory.
+    Manual(manual::ManualArgs),
+    /// The commands that an agent runs in pods.
+    #[command(hide = true)]
+    Tap(tap::TapArgs),
+}
+
+/// Parses the arguments of this process. Exits if they are invalid or request help.
+#[must_use]
+pub fn parse() -> Cli {
+    parse_with_version(env!("CARGO_PKG_VERSION"))
+}
+
+/// Like [`parse`], with the text that `--version` prints. The binary supplies its commit here, so that a new commit does
+/// not rebuild the library.
+#[doc(hidden)]
+#[must_use]
+pub fn parse_with_version(version: &'static str) -> Cli {
+    let mut command = help::command(program::name()).version(version);
+    let matches = command.try_get_matches_from_mut(std::env::args_os());
+    let matches = matches.unwrap_or_else(|error| {
+        let first = std::env::args_os().nth(1).unwrap_or_default();
+        help::improve_error(error, &first.to_string_lossy(), program::name()).exit()
+    });
+    Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit())
+}
+
+/// Runs the verb of the arguments.
+///
+/// # Errors
+/// A [`CliError`], whose text is for the user.
+pub fn run(cli: Cli) -> Result<(), CliError> {
+    match cli.verb {
+        Some(Verb::Demo(args)) => demo::run(&args),
+        Some(Verb::Setup(args)) => setup::run(&args),
+        Some(Verb::Certs(args)) => certs::run(args),
+        Some(Verb::Config(args)) => config::run(args),
+        Some(Verb::Inspect(verb)) => verb.run(),
+        Some(Verb::Agents(args)) => agents::run(&args),
+        Some(Verb::Explain(args)) => explain::run(&args),
+        Some(Verb::Doctor(args)) => doctor::run(&args),
+        Some(Verb::Services(args)) => services::run(&args),
+        Some(Verb::Streams(args)) => streams::run(&args),
+        Some(Verb::Drain(args)) => drain::run(&args),
+        Some(Verb::LogLevel(args)) => log::run(&args),
+        Some(Verb::Debug(args)) => debug::run(&args),
+        Some(Verb::Tunnel(args)) => tunnel::run(&args),
+        Some(Verb::Login(args)) => login::login(&args),
+        Some(Verb::Logout(args)) => login::logout(&args),
+        Some(Verb::SshConfig(args)) => ssh_config::run(&args),
+        Some(Verb::Kube(args)) => kube::run(&args),
+        Some(Verb::Forward(args)) => forward::run(&args),
+        Some(Verb::Share(args)) => share::run(&args),
+        Some(Verb::Session(args)) => session::run(&args),
+        Some(Verb::Completions(args)) => completions::run(&args),
+        Some(Verb::Manual(args)) => manual::run(&args),
+        Some(Verb::Tap(args)) => tap::run(&args),
+        None => run::run(&cli.run),
+    }
+}

@@ -1,0 +1,335 @@
+//! `mesh --role …`: runs a node until a signal or the admin API ends it.
+//!
+//! | thread | contents |
+//! |---|---|
+//! | main | the first shard, which also accepts the connections of ingresses |
+//! | `shard-N`, if `quic.shards` is above 1 | one QUIC endpoint each, on the same UDP port, and connections of ingresses |
+//! | `admin` | the listeners for health, metrics and the admin API, so that a scrape never waits for traffic |
+//! | `stderr` | writes the log, so that no other thread waits for its reader |
+//!
+//! All but `stderr` run a single-threaded runtime. Blocking work, such as name resolution, uses tokio's own threads.
+
+use std::convert::Infallible;
+use std::thread;
+use std::time::Duration;
+
+use clap::Args;
+use mesh_app::{Bound, Parts, Runtimes};
+use mesh_core::config::{self, ConfigFiles, LogConfig, ReplacedCertificates, Resolved, Sources};
+use mesh_core::observe::log::{Log, LogError};
+use mesh_io::escape;
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::CliError;
+use super::config::SourceArgs;
+use super::reload::{self, Reloader};
+use super::supervisor::Supervisor;
+use super::{enrol, output};
+
+const LOG_TARGET: &str = "node::cli::run";
+
+/// The number of task polls after which a runtime checks its sockets, even if more tasks are ready. A
+/// poll of bulk traffic takes 0.1 ms or more, so that with tokio's default of 61 a small request next
+/// to it would wait for hundreds of them.
+const EVENT_INTERVAL: u32 = 4;
+
+/// The number of task polls after which a runtime runs a task that another thread has woken. With tokio's default of
+/// 31, the driver of QUIC would wait behind that many requests of its own thread.
+const REMOTE_WAKE_INTERVAL: u32 = 2;
+
+/// The time limit at the end for file reads and name lookups that still run.
+const BLOCKED_GRACE: Duration = Duration::from_secs(1);
+
+/// Arguments of a node.
+#[derive(Debug, Args)]
+pub struct RunArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+/// Runs a node until it ends.
+///
+/// # Errors
+/// If the configuration is invalid, or the node cannot start.
+pub fn run(args: &RunArgs) -> Result<(), CliError> {
+    run_node(args.source.sources(), |_| Ok(()), || {})
+}
+
+/// Like [`run`]. `prepare` can change the config for the start, and `on_connected` runs when an agent first connects.
+pub(super) fn run_node(
+    sources: Sources,
+    prepare: impl Fn(&mut Resolved) -> Result<(), CliError>,
+    on_connected: impl FnOnce(),
+) -> Result<(), CliError> {
+    let _flush = output::start(report_dropped)?;
+    let read = reload::read(
+        &sources,
+        &ConfigFiles::Disk,
+        ReplacedCertificates::default(),
+    );
+    let mut loaded = match &read.loaded {
+        Ok(loaded) => loaded.clone(),
+        Err(errors) => {
+            if let Some(expired) = config::load_expired(&sources) {
+                let _ = block_on(async {
+                    mesh_app::report_expiry(&expired, &Parts::current()).await;
+                    Ok(())
+                });
+            }
+            return Err(CliError::Usage(errors.to_string()));
+        }
+    };
+    prepare(&mut loaded)?;
+    let log = init_log(loaded.settings.log())?;
+    for warning in &loaded.warnings {
+        tracing::warn!(target: LOG_TARGET, "{warning}");
+    }
+    let shards = loaded.settings.quic().shards;
+    let threads = Threads::start(shards).map_err(|error| {
+        CliError::Failed(format!(
+            "cannot start the threads for {shards} shards: {error}; \
+             lower quic.shards, or raise the limit of tasks (TasksMax, ulimit -u)"
+        ))
+    })?;
+    let outcome = threads.main.block_on(async {
+        let mut signals = Signals::new()?;
+        let runtimes = threads.runtimes.clone();
+        let mut reloader = Reloader::new(sources.clone(), read, &runtimes.admin)?;
+        let mut parts = Parts {
+            runtimes: runtimes.clone(),
+            log: Some(log),
+            config_text: reload::text(&loaded),
+            ..Parts::current()
+        };
+        let settings = tokio::select! {
+            biased;
+            _ = signals.next() => return Ok(()),
+            enrolled = enrol::obtain_identity(loaded.settings, &mut parts, &mut reloader, &prepare) => enrolled?,
+        };
+        let mut bound = mesh_app::start(settings, parts)
+            .await
+            .map_err(|error| CliError::Failed(error.to_string()))?;
+        reloader.renewals = bound.reload_handle().renewals().clone();
+        let connected = bound.agent().map(mesh_agent::Agent::connected);
+        let agent = bound.agent().map(|agent| (agent.shared(), agent.connected()));
+        let supervisor = Supervisor::start(bound.readiness(), &runtimes);
+        let mut outcome = Ok(());
+        tokio::select! {
+            biased;
+            name = signals.next() => {
+                tracing::info!(target: LOG_TARGET, signal = name, "shutting down; a second signal exits immediately");
+            }
+            never = report_connection(connected, on_connected) => match never {},
+            error = enrol::needs_restart(agent, sources) => outcome = Err(error),
+            () = reload_until_drain(&mut bound, &mut reloader, &supervisor) => {
+                tracing::info!(target: LOG_TARGET, "shutting down on a request over the admin API; a signal exits immediately");
+            }
+        }
+        supervisor.stopping();
+        let node = bound.reload_handle();
+        let ended = tokio::select! {
+            biased;
+            _ = bound.shutdown() => outcome,
+            never = reloader.run_while_leaving(&node) => match never {},
+            name = signals.next() => Err(CliError::Failed(format!(
+                "ended at once by a second signal ({name}), without waiting for streams"
+            ))),
+        };
+        supervisor.finish().await;
+        ended
+    });
+    threads.stop();
+    outcome
+}
+
+async fn report_connection(
+    connected: Option<watch::Receiver<usize>>,
+    report: impl FnOnce(),
+) -> Infallible {
+    if let Some(mut connected) = connected
+        && connected.wait_for(|count| *count > 0).await.is_ok()
+    {
+        report();
+    }
+    std::future::pending().await
+}
+
+/// Applies changes of the config. Returns when a drain that was requested over the admin API has passed its notice.
+async fn reload_until_drain(bound: &mut Bound, reloader: &mut Reloader, supervisor: &Supervisor) {
+    let node = bound.reload_handle();
+    loop {
+        tokio::select! {
+            biased;
+            reason = reloader.due(&node) => {
+                let _reloading = supervisor.reloading();
+                // A read can hang, for example on a network file system.
+                tokio::select! {
+                    biased;
+                    read = reloader.read(Some(&node)) => {
+                        if let Some(read) = read {
+                            reloader.reload(&node, read, reason, false);
+                        }
+                        continue;
+                    }
+                    () = bound.drain_requested() => {}
+                }
+            }
+            () = bound.drain_requested() => {}
+        }
+        tokio::select! {
+            biased;
+            has_started = bound.notice() => if has_started {
+                return;
+            },
+            never = reloader.run_while_leaving(&node) => match never {},
+        }
+    }
+}
+
+/// Logs the number of lines that were dropped because standard error was not read.
+pub(super) fn report_dropped(lines: u64) {
+    tracing::warn!(
+        target: LOG_TARGET,
+        lines,
+        "lines of the log were dropped here: standard error was not read"
+    );
+}
+
+/// Starts logging to standard error.
+///
+/// # Errors
+/// If the filter is invalid, or logging was started before.
+pub(super) fn init_log(config: &LogConfig) -> Result<Log, CliError> {
+    let write = |line: &[u8]| {
+        output::write(&escape::utf8_lossy(line));
+        Ok(())
+    };
+    Log::start(config, write).map_err(|error| match error {
+        LogError::Filter(error) => CliError::Usage(format!("log.level: {error}")),
+        LogError::Started(_) | LogError::Reload(_) => CliError::Failed(error.to_string()),
+    })
+}
+
+/// SIGTERM and SIGINT.
+pub(super) struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Signals {
+    pub(super) fn new() -> Result<Self, CliError> {
+        let listen = |kind| {
+            signal(kind)
+                .map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))
+        };
+        Ok(Self {
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+        })
+    }
+
+    pub(super) async fn next(&mut self) -> &'static str {
+        tokio::select! {
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+        }
+    }
+}
+
+/// The threads of the node: the current thread runs the first shard, each further shard has its own,
+/// and the admin and metrics listeners share one.
+struct Threads {
+    main: Runtime,
+    runtimes: Runtimes,
+    stop: CancellationToken,
+    joins: Vec<thread::JoinHandle<()>>,
+}
+
+impl Threads {
+    fn start(shard_count: u16) -> std::io::Result<Self> {
+        let stop = CancellationToken::new();
+        let mut joins = Vec::new();
+        let mut spawn = |name: String| {
+            let runtime = single_threaded()?;
+            let handle = runtime.handle().clone();
+            let stopped = stop.clone().cancelled_owned();
+            #[expect(clippy::disallowed_methods, reason = "main creates the threads")]
+            let join = thread::Builder::new().name(name).spawn(move || {
+                runtime.block_on(stopped);
+                // A name lookup may still hang.
+                runtime.shutdown_timeout(BLOCKED_GRACE);
+            })?;
+            joins.push(join);
+            std::io::Result::Ok(handle)
+        };
+        let main = single_threaded()?;
+        let admin = spawn("admin".into())?;
+        let mut shards = vec![main.handle().clone()];
+        for shard in 1..shard_count {
+            shards.push(spawn(format!("shard-{shard}"))?);
+        }
+        Ok(Self {
+            main,
+            runtimes: Runtimes { shards, admin },
+            stop,
+            joins,
+        })
+    }
+
+    fn stop(self) {
+        self.stop.cancel();
+        for join in self.joins {
+            // The owner of the task has reported a panic.
+            let _ = join.join();
+        }
+        // A file read may still hang.
+        self.main.shutdown_timeout(BLOCKED_GRACE);
+    }
+}
+
+/// Runs a verb other than a node.
+///
+/// # Errors
+/// The error of the verb, or [`CliError::Failed`] if the runtime cannot start.
+pub(super) fn block_on<T>(verb: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+    let runtime =
+        single_threaded().map_err(|error| CliError::Failed(format!("cannot start: {error}")))?;
+    let outcome = runtime.block_on(verb);
+    // Dropping the runtime would wait for a resolver that does not respond.
+    runtime.shutdown_timeout(BLOCKED_GRACE);
+    outcome
+}
+
+pub(super) fn single_threaded() -> std::io::Result<Runtime> {
+    Builder::new_current_thread()
+        .enable_all()
+        .event_interval(EVENT_INTERVAL)
+        .global_queue_interval(REMOTE_WAKE_INTERVAL)
+        .build()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_verb_ends_although_a_lookup_hangs() {
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
+        let (start, started) = tokio::sync::oneshot::channel();
+        let verb = async {
+            #[expect(clippy::disallowed_methods, reason = "the resolver runs like this")]
+            let lookup = tokio::task::spawn_blocking(move || {
+                start.send(()).unwrap();
+                released.recv_timeout(Duration::from_secs(60)).is_ok()
+            });
+            started.await.unwrap();
+            Ok([lookup])
+        };
+        let [lookup] = block_on(verb).unwrap();
+        assert!(!lookup.is_finished());
+        release.send(()).unwrap();
+    }
+}

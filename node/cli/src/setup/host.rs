@@ -1,0 +1,168 @@
+//! Where the files of this host go, who owns them, and how its nodes start.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use mesh_proto::name::NodeName;
+use nix::unistd::{User, geteuid};
+
+use super::{failed, usage};
+use crate::CliError;
+
+const DEFAULT_DIR: &str = "mesh-setup";
+
+/// The owner and the mode of a new file. Without an id, it gets that of this process.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Ownership {
+    pub(super) user: Option<u32>,
+    pub(super) group: Option<u32>,
+    pub(super) mode: u32,
+}
+
+impl Ownership {
+    pub(super) const PRIVATE: Self = Self {
+        user: None,
+        group: None,
+        mode: 0o600,
+    };
+    pub(super) const PUBLIC: Self = Self {
+        mode: 0o644,
+        ..Self::PRIVATE
+    };
+
+    fn private_to(account: &str) -> Result<Self, CliError> {
+        let user = User::from_name(account).ok().flatten().ok_or_else(|| {
+            failed(format!(
+                "the account {account} does not exist: install the package, or choose a directory with --dir"
+            ))
+        })?;
+        Ok(Self {
+            user: Some(user.uid.as_raw()),
+            group: Some(user.gid.as_raw()),
+            ..Self::PRIVATE
+        })
+    }
+}
+
+/// A packaged unit, and the command that does the same without systemd.
+pub(super) struct Unit {
+    pub(super) name: String,
+    pub(super) command: String,
+}
+
+/// The places of the package, or their counterparts in one directory.
+pub(super) struct Host {
+    pub(super) uses_systemd: bool,
+    pub(super) config_dir: PathBuf,
+    state_root: PathBuf,
+    pub(super) signer_dir: PathBuf,
+    /// For the administrator's join file.
+    pub(super) output_dir: PathBuf,
+    pub(super) config_owner: Ownership,
+    pub(super) state_owner: Ownership,
+    pub(super) signer_owner: Ownership,
+}
+
+impl Host {
+    pub(super) fn detect(dir: Option<&Path>) -> Result<Self, CliError> {
+        if dir.is_some() || !geteuid().is_root() || !Path::new("/run/systemd/system").is_dir() {
+            let dir = std::path::absolute(dir.unwrap_or(Path::new(DEFAULT_DIR))).map_err(failed)?;
+            if dir.to_str().is_none() {
+                return Err(usage(
+                    "a config cannot name a path that is not UTF-8: choose another --dir",
+                ));
+            }
+            return Ok(Self::in_directory(&dir));
+        }
+        let node = Ownership::private_to("mesh")?;
+        Ok(Self {
+            uses_systemd: true,
+            config_dir: "/etc/mesh".into(),
+            state_root: "/var/lib/mesh".into(),
+            signer_dir: "/var/lib/mesh-signer".into(),
+            output_dir: std::env::current_dir().map_err(failed)?,
+            config_owner: Ownership {
+                user: None,
+                group: node.group,
+                mode: 0o640,
+            },
+            state_owner: node,
+            signer_owner: Ownership::private_to("mesh-signer")?,
+        })
+    }
+
+    pub(super) fn in_directory(dir: &Path) -> Self {
+        Self {
+            uses_systemd: false,
+            config_dir: dir.to_owned(),
+            state_root: dir.join("state"),
+            signer_dir: dir.join("signer"),
+            output_dir: dir.to_owned(),
+            config_owner: Ownership::PRIVATE,
+            state_owner: Ownership::PRIVATE,
+            signer_owner: Ownership::PRIVATE,
+        }
+    }
+
+    pub(super) fn config(&self, node: &NodeName) -> PathBuf {
+        self.config_dir.join(format!("{node}.toml"))
+    }
+
+    /// The directory of the config files that are the same on every proxy.
+    pub(super) fn shared_dir(&self) -> PathBuf {
+        self.config_dir.join("shared")
+    }
+
+    pub(super) fn state_dir(&self, node: &NodeName) -> PathBuf {
+        self.state_root.join(node.as_str())
+    }
+
+    pub(super) fn join_file(&self, node: &NodeName) -> PathBuf {
+        self.state_dir(node).join(format!("{node}.join"))
+    }
+
+    pub(super) fn deny_list(&self, node: &NodeName) -> PathBuf {
+        self.state_dir(node).join("denied.txt")
+    }
+
+    pub(super) fn start_commands(&self, units: &[Unit]) -> String {
+        let mut text = String::new();
+        for Unit { name, command } in units {
+            text += &if self.uses_systemd {
+                format!("start: systemctl enable --now {name}\n")
+            } else {
+                format!("start: {command}\n")
+            };
+        }
+        text
+    }
+
+    /// Starts the units, if this host uses them, and returns the output. Restarts them unless they are current.
+    pub(super) fn start(&self, units: &[Unit], is_current: bool) -> Result<String, CliError> {
+        if !self.uses_systemd {
+            return Ok(self.start_commands(units));
+        }
+        let mut text = String::new();
+        for Unit { name, .. } in units {
+            // This also makes systemd read new drop-ins.
+            systemctl("enable", name)?;
+            systemctl(if is_current { "start" } else { "restart" }, name)?;
+            text += &format!("{name} is running\n");
+        }
+        Ok(text)
+    }
+}
+
+fn systemctl(action: &str, unit: &str) -> Result<(), CliError> {
+    let output = Command::new("systemctl")
+        .args(["--no-ask-password", action, unit])
+        .output()
+        .map_err(|error| failed(format!("cannot run systemctl: {error}")))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(failed(format!(
+        "cannot {action} {unit}: {}\n`journalctl --unit {unit}` shows its log; correct the cause and repeat this command",
+        String::from_utf8_lossy(&output.stderr).trim()
+    )))
+}

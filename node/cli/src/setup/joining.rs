@@ -1,0 +1,238 @@
+//! `mesh setup agent` and `mesh setup proxy`: hosts that join an existing cluster.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use certs::Kind;
+use clap::Args;
+use mesh_io::message::shell_word;
+use mesh_proto::name::NodeName;
+use mesh_proto::target::IpProtocol;
+
+use super::host::Host;
+use super::plan::{Content, Plan, PlannedPort, parse_join, read};
+use super::templates::{ACCESS_FILE, ProxyTemplate, add_node, public_address, quoted};
+use super::{HostArgs, LoopbackPorts, failed, set_up_node, usage};
+use crate::{CliError, login, program};
+
+const SHARED_FILES_MAX: usize = 16_384;
+
+#[derive(Debug, Args)]
+pub(super) struct AgentArgs {
+    /// The agent's join file, or - for standard input.
+    file: PathBuf,
+    /// A target that the agent may dial, as in `--allow 127.0.0.1:22`; may be repeated.
+    #[arg(long, value_name = "RULE", required_unless_present = "service")]
+    allow: Vec<String>,
+    /// A target with a name, as in `db=127.0.0.1:5432` or `web=http://127.0.0.1:8000`; may be repeated.
+    #[arg(long, value_name = "NAME=ADDRESS")]
+    service: Vec<String>,
+    #[command(flatten)]
+    ports: LoopbackPorts,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ProxyArgs {
+    /// The proxy's join file, which names another proxy, or - for standard input.
+    file: PathBuf,
+    /// The address at which agents and other proxies reach this proxy; the default port is 7443.
+    #[arg(long, value_name = "HOST[:PORT]")]
+    advertise: String,
+    /// Listen on IPv6 as well as IPv4. An IPv6 address of this host implies it.
+    #[arg(long)]
+    ipv6: bool,
+    /// A copy of /etc/mesh/shared of the first proxy, with its grants, sets, ingresses and sites.
+    #[arg(long, value_name = "DIR")]
+    shared: PathBuf,
+    /// A copy of the first proxy's deny list, /var/lib/mesh/NAME/denied.txt.
+    #[arg(long, value_name = "FILE")]
+    deny: PathBuf,
+    /// Exchange the keys of ACME certificates with the other proxies, which must do so too. Required with ACME.
+    #[arg(long)]
+    share_acme_keys: bool,
+    #[command(flatten)]
+    ports: LoopbackPorts,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+pub(super) fn agent(args: &AgentArgs) -> Result<(), CliError> {
+    let (name, join) = read_join(&args.file, Kind::Agent)?;
+    let settings = agent_settings(&args.allow, &args.service)?;
+    let target = match args.service.first().and_then(|it| it.split_once('=')) {
+        Some((service, _)) => shell_word(format!("service:{service}")),
+        None => "HOST:PORT".to_owned(),
+    };
+    set_up_node(&args.host, |host| {
+        let mut plan = plan_with_identity(host, &name, &join);
+        add_node(&mut plan, host, &name, &args.ports, &settings);
+        plan.next += &format!(
+            "To make a target public, run this on the host of each proxy:\n\
+             next: {program} setup site DNS-NAME --agent {name} --target {target}\n\
+             For ssh, run this on your own machine:\n\
+             next: {program} ssh-config {name} >> ~/.ssh/config\n",
+            program = program::name(),
+        );
+        Ok(plan)
+    })
+}
+
+pub(super) fn proxy(args: &ProxyArgs) -> Result<(), CliError> {
+    let (name, join) = read_join(&args.file, Kind::Proxy)?;
+    let (advertise, listen) = public_address(&args.advertise, args.ipv6)?;
+    let (shared, denied) = (read_shared(&args.shared)?, read(&args.deny)?);
+    let proxy = ProxyTemplate {
+        name: &name,
+        listen,
+        advertise: &advertise,
+        ports: &args.ports,
+        share_acme_keys: args.share_acme_keys,
+    };
+    set_up_node(&args.host, |host| {
+        let mut plan = plan_with_identity(host, &name, &join);
+        for (file, text) in &shared {
+            let path = host.shared_dir().join(file);
+            if file.extension().is_some_and(|it| it == "toml") {
+                add_ingress_ports(&mut plan, &path, text, args.share_acme_keys)?;
+            }
+            plan.file(path, text, Content::Opaque, host.config_owner);
+        }
+        proxy.add_to(&mut plan, host, &denied);
+        plan.next += &format!(
+            "Make every later change of {} on each proxy. When this proxy lists your agents, put its address into DNS.\n\
+             next: {} agents --admin http://127.0.0.1:{}\n",
+            host.shared_dir().display(),
+            program::name(),
+            args.ports.admin_port,
+        );
+        Ok(plan)
+    })
+}
+
+fn plan_with_identity(host: &Host, name: &NodeName, join: &str) -> Plan {
+    let (mut plan, path) = (Plan::default(), host.join_file(name));
+    if read(&path).is_ok_and(|existing| existing != join) {
+        plan.next = format!(
+            "This host keeps the certificate that it has. To use the given one, remove {} and repeat this command.\n",
+            path.display()
+        );
+    }
+    plan.file(path, join, Content::Join, host.state_owner);
+    plan
+}
+
+/// Returns the name in a join file, and its text.
+fn read_join(path: &Path, kind: Kind) -> Result<(NodeName, String), CliError> {
+    let (path, text) = login::read(path)?;
+    let (file, credentials) = parse_join(path, &text).map_err(usage)?;
+    let (path, identity) = (path.display(), credentials.identity());
+    if credentials.enrolment().is_some() {
+        return Err(usage(format!(
+            "{path} is an enrolment file: start the agent with the command at its top, or issue a join file for this host"
+        )));
+    }
+    if identity.kind != kind {
+        return Err(usage(format!(
+            "{path} belongs to {identity}: issue a file for the role {kind} with `mesh certs bundle`"
+        )));
+    }
+    if file.proxies.is_empty() {
+        return Err(usage(format!(
+            "{path} names no proxy to connect to: issue it again with --proxy"
+        )));
+    }
+    Ok((identity.name.clone(), text))
+}
+
+fn agent_settings(allow: &[String], services: &[String]) -> Result<String, CliError> {
+    let mut text = "role = \"agent\"\n".to_owned();
+    let mut rules = allow.to_vec();
+    for service in services {
+        let (name, target) = service.split_once('=').ok_or_else(|| {
+            usage(format!(
+                "--service {service}: write NAME=ADDRESS, as in web=http://127.0.0.1:8000"
+            ))
+        })?;
+        let (protocol, address) = target.split_once("://").unwrap_or(("tcp", target));
+        let address = address.trim_end_matches('/');
+        text += &format!(
+            "\n[[service]]\nname = {}\naddress = {}\nprotocol = {}\n",
+            quoted(name),
+            quoted(address),
+            quoted(protocol)
+        );
+        let prefix = if protocol == "udp" { "udp:" } else { "" };
+        rules.push(format!("{prefix}{address}"));
+    }
+    // Without a list, the agent allows exactly its services. A list must cover them.
+    if !allow.is_empty() {
+        text += &format!("\n[agent]\nallow = {}\n", toml::Value::from(rules));
+    }
+    Ok(text)
+}
+
+/// Returns the text of each visible file by its name, including files of tokens and certificates.
+fn read_shared(dir: &Path) -> Result<BTreeMap<PathBuf, String>, CliError> {
+    let unreadable = |error: io::Error| failed(format!("cannot read {}: {error}", dir.display()));
+    let not_shared = |problem: String| {
+        usage(format!(
+            "--shared {} has {problem}: name a copy of /etc/mesh/shared of the first proxy",
+            dir.display()
+        ))
+    };
+    if !dir.join(ACCESS_FILE).try_exists().map_err(unreadable)? {
+        return Err(not_shared(format!("no {ACCESS_FILE}")));
+    }
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(dir).map_err(unreadable)? {
+        let name = entry.map_err(unreadable)?.file_name();
+        if files.len() == SHARED_FILES_MAX {
+            return Err(not_shared(format!("more than {SHARED_FILES_MAX} files")));
+        }
+        if !name.as_encoded_bytes().starts_with(b".") {
+            let text = read(&dir.join(&name))?;
+            files.insert(PathBuf::from(name), text);
+        }
+    }
+    Ok(files)
+}
+
+/// Skips what it cannot parse, because the check of the config reports that.
+fn add_ingress_ports(
+    plan: &mut Plan,
+    file: &Path,
+    config: &str,
+    share_acme_keys: bool,
+) -> Result<(), CliError> {
+    let config: serde_json::Value = toml::from_str(config).unwrap_or_default();
+    for ingress in config["ingress"].as_array().into_iter().flatten() {
+        if ingress["tls"]["acme"].is_string() && !share_acme_keys {
+            return Err(usage(
+                "the sites have ACME certificates, whose keys the proxies must exchange: add --share-acme-keys, and \
+                 set proxy.share_acme_keys on the other proxies",
+            ));
+        }
+        // The first port of a range decides whether the unit needs a capability.
+        let listen = ingress["listen"]
+            .as_str()
+            .and_then(|it| it.split('-').next());
+        if let Some(address) = listen.and_then(|it| it.parse::<SocketAddr>().ok()) {
+            let protocol = if ingress["kind"] == "udp" {
+                IpProtocol::Udp
+            } else {
+                IpProtocol::Tcp
+            };
+            plan.ports.push(PlannedPort {
+                protocol,
+                address,
+                file: file.to_owned(),
+                remedy: "change the ingress in --shared",
+            });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,275 @@
+//! The files that a run needs: compares them with those that exist, and creates the others.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, ErrorKind, Write as _};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+
+use certs::{Credentials, FileKinds};
+use mesh_core::config::join::JoinFile;
+use mesh_io::clock::WallClock;
+use mesh_proto::target::IpProtocol;
+use nix::fcntl::OFlag;
+use tempfile::NamedTempFile;
+
+use super::failed;
+use super::host::{Ownership, Unit};
+use crate::CliError;
+
+/// The size of the largest config file that a node accepts.
+const FILE_BYTES_MAX: u64 = 8 << 20;
+
+/// Determines whether a file may be printed, and when an existing one can stay in its place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Content {
+    /// Must be equal. A dry run prints it.
+    Config,
+    /// Must be equal, and may contain a secret.
+    Opaque,
+    /// May have been renewed.
+    Join,
+    /// May have gained entries, such as grants. A dry run prints it.
+    List,
+}
+
+pub(super) struct PlannedFile {
+    path: PathBuf,
+    text: String,
+    content: Content,
+    owner: Ownership,
+}
+
+/// An address on which the node listens.
+pub(super) struct PlannedPort {
+    pub(super) protocol: IpProtocol,
+    pub(super) address: SocketAddr,
+    /// The config file that names it. Once that exists, the node itself may have the port.
+    pub(super) file: PathBuf,
+    pub(super) remedy: &'static str,
+}
+
+/// What a run does.
+#[derive(Default)]
+pub(super) struct Plan {
+    /// The main config file of the node.
+    pub(super) config: PathBuf,
+    pub(super) dirs: Vec<(PathBuf, Ownership)>,
+    pub(super) files: Vec<PlannedFile>,
+    pub(super) ports: Vec<PlannedPort>,
+    pub(super) units: Vec<Unit>,
+    /// The end of the output.
+    pub(super) next: String,
+}
+
+impl Plan {
+    pub(super) fn file(&mut self, path: PathBuf, text: &str, content: Content, owner: Ownership) {
+        self.files.push(PlannedFile {
+            path,
+            text: text.to_owned(),
+            content,
+            owner,
+        });
+    }
+
+    /// Returns the files to create. Fails if an existing one differs.
+    pub(super) fn missing_files(&self) -> Result<Vec<&PlannedFile>, CliError> {
+        let mut missing = Vec::new();
+        for file in &self.files {
+            let path = file.path.display();
+            match file.path.symlink_metadata() {
+                Err(error) if error.kind() == ErrorKind::NotFound => missing.push(file),
+                Err(error) => return Err(failed(format!("cannot read {path}: {error}"))),
+                Ok(found) if found.is_file() && file.is_met_by(&read(&file.path)?) => {}
+                Ok(_) if file.content == Content::Join => {
+                    return Err(failed(format!(
+                        "{path} has expired, or has another identity, CA or proxy, so nothing was changed: move it \
+                         away and repeat this command"
+                    )));
+                }
+                Ok(_) => {
+                    return Err(failed(format!(
+                        "{path} exists and differs from the file that this command would create, so nothing was \
+                         changed: make your change in that file, or move it away and repeat this command"
+                    )));
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    pub(super) fn check_ports(&self) -> Result<(), CliError> {
+        let mut new = self.ports.iter().filter(|port| !port.file.exists());
+        new.find(|port| port.is_in_use()).map_or(Ok(()), |port| {
+            Err(failed(format!(
+                "{} is in use, so nothing was changed: stop the program that listens there, or {}",
+                port.address, port.remedy
+            )))
+        })
+    }
+
+    /// Creates all missing files or none, so that a full disk does not leave a CA without its key.
+    pub(super) fn write(&self, missing: &[&PlannedFile]) -> Result<(), CliError> {
+        let cannot_create = |path: &Path, error: io::Error| {
+            failed(format!(
+                "cannot create {}: {error}; correct the cause and repeat this command",
+                path.display()
+            ))
+        };
+        for (path, owner) in &self.dirs {
+            create_directory(path, *owner).map_err(|error| cannot_create(path, error))?;
+        }
+        for (index, file) in missing.iter().enumerate() {
+            if let Err(error) = file.create() {
+                for created in missing[..index].iter().rev() {
+                    let _ = fs::remove_file(&created.path);
+                }
+                return Err(cannot_create(&file.path, error));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn report(&self, missing: &[&PlannedFile], dry_run: bool) -> String {
+        let mut text = String::new();
+        for file in &self.files {
+            let is_new = missing.iter().any(|it| it.path == file.path);
+            let action = match (is_new, dry_run) {
+                (true, true) => "would write",
+                (true, false) => "wrote",
+                (false, true) => "would keep",
+                (false, false) => "kept",
+            };
+            text += &format!("{action} {}\n", file.path.display());
+            if is_new && dry_run && matches!(file.content, Content::Config | Content::List) {
+                for line in file.text.lines() {
+                    text += &format!("    {line}\n");
+                }
+            }
+        }
+        text
+    }
+}
+
+impl PlannedPort {
+    pub(super) fn is_in_use(&self) -> bool {
+        let error = match self.protocol {
+            IpProtocol::Tcp => TcpListener::bind(self.address).err(),
+            IpProtocol::Udp => UdpSocket::bind(self.address).err(),
+        };
+        error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
+    }
+}
+
+impl PlannedFile {
+    fn is_met_by(&self, existing: &str) -> bool {
+        match self.content {
+            Content::Config | Content::Opaque => existing.lines().eq(self.text.lines()),
+            Content::List => {
+                let entries: BTreeSet<&str> = existing.lines().collect();
+                self.text.lines().all(|line| entries.contains(line))
+            }
+            Content::Join => {
+                let old = parse_join(&self.path, existing).ok();
+                let new = parse_join(&self.path, &self.text).ok();
+                old.zip(new)
+                    .is_some_and(|((old_file, old), (new_file, new))| {
+                        old.identity() == new.identity()
+                            && old.has_authorities_of(&new)
+                            && old.check_time(WallClock::system().tls_time()).is_ok()
+                            && old_file.proxies == new_file.proxies
+                    })
+            }
+        }
+    }
+
+    /// The file appears complete or not at all. No step follows a link that the owner of the directory may have made.
+    fn create(&self) -> io::Result<()> {
+        let directory = self.path.with_file_name(".");
+        let mut file = NamedTempFile::new_in(&directory)?;
+        file.as_file_mut().write_all(self.text.as_bytes())?;
+        set_ownership(file.as_file(), self.owner)?;
+        file.as_file().sync_all()?;
+        file.persist_noclobber(&self.path)?;
+        File::open(directory)?.sync_all()
+    }
+}
+
+pub(super) fn read(path: &Path) -> Result<String, CliError> {
+    let bytes = certs::read_file(path, FILE_BYTES_MAX, FileKinds::Regular).map_err(|error| {
+        let error = io::Error::from(error);
+        failed(format!("cannot read {}: {error}", path.display()))
+    })?;
+    certs::decode_text(&bytes)
+        .map_err(|error| failed(format!("{} {error}: {}", path.display(), error.remedy())))
+}
+
+/// `path` only names the file in errors.
+pub(super) fn parse_join(path: &Path, text: &str) -> Result<(JoinFile, Credentials), String> {
+    let file = JoinFile::parse(text).map_err(|why| format!("{} {why}", path.display()))?;
+    let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
+    let credentials =
+        Credentials::from_join_file(path, ca, cert, key).map_err(|error| error.to_string())?;
+    Ok((file, credentials))
+}
+
+/// Creates a directory for files of this owner. Refuses a symbolic link.
+fn create_directory(path: &Path, files: Ownership) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    let directory = OpenOptions::new()
+        .read(true)
+        .custom_flags((OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW).bits())
+        .open(path)?;
+    // An empty one is new, or was left by an interrupted run.
+    if fs::read_dir(path)?.next().is_some() {
+        return Ok(());
+    }
+    // Readers may enter it. As in /etc/mesh, files that root adds later get the group that may read them.
+    let is_for_group = files.user.is_none() && files.group.is_some();
+    let inherit_group = if is_for_group { 0o2000 } else { 0 };
+    let mode = files.mode | ((files.mode & 0o444) >> 2) | inherit_group;
+    set_ownership(&directory, Ownership { mode, ..files })
+}
+
+fn set_ownership(file: &File, owner: Ownership) -> io::Result<()> {
+    fchown(file, owner.user, owner.group)?;
+    file.set_permissions(Permissions::from_mode(owner.mode))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_ports_of_new_files_must_be_free() {
+        let dir = tempfile::tempdir().unwrap();
+        let busy = TcpListener::bind("127.0.0.1:0").unwrap();
+        let file = dir.path().join("ingress.toml");
+        let mut plan = Plan::default();
+        plan.ports.push(PlannedPort {
+            protocol: IpProtocol::Tcp,
+            address: busy.local_addr().unwrap(),
+            file: file.clone(),
+            remedy: "",
+        });
+        assert!(plan.check_ports().is_err());
+        fs::write(file, "").unwrap();
+        assert!(plan.check_ports().is_ok());
+    }
+
+    #[test]
+    fn failed_write_removes_only_its_own_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut plan = Plan::default();
+        for name in ["first", "second"] {
+            let path = dir.path().join(name);
+            plan.file(path, "new", Content::Opaque, Ownership::PRIVATE);
+        }
+        let missing = plan.missing_files().unwrap();
+        fs::write(dir.path().join("second"), "other").unwrap();
+        assert!(plan.write(&missing).is_err());
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        assert_eq!(read(&dir.path().join("second")).unwrap(), "other");
+    }
+}

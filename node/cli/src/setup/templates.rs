@@ -1,0 +1,145 @@
+//! The files that all nodes, or all proxies, have in common.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+
+use mesh_io::message::shell_word;
+use mesh_proto::name::NodeName;
+use mesh_proto::target::IpProtocol;
+
+use super::host::{Host, Ownership, Unit};
+use super::plan::{Content, Plan, PlannedPort};
+use super::{LoopbackPorts, usage};
+use crate::{CliError, identity, program};
+
+/// The shared file for grants and sets.
+pub(super) const ACCESS_FILE: &str = "access.toml";
+
+const LOW_PORTS_DROP_IN: &str = "[Service]
+AmbientCapabilities=CAP_NET_BIND_SERVICE
+CapabilityBoundingSet=CAP_NET_BIND_SERVICE
+PrivateUsers=no
+";
+
+/// Returns a TOML string.
+pub(super) fn quoted(text: &str) -> String {
+    toml::Value::from(text).to_string()
+}
+
+/// Parses HOST[:PORT]. Returns it with its port, and the address on which a proxy listens for it.
+pub(super) fn public_address(text: &str, ipv6: bool) -> Result<(String, SocketAddr), CliError> {
+    let invalid = || {
+        usage(format!(
+            "{text:?} is not the address of a host: write HOST[:PORT], as in proxy.example.com"
+        ))
+    };
+    let addresses = identity::proxies(&[text.to_owned()]).map_err(|_| invalid())?;
+    let address = addresses.concat();
+    let port = address
+        .rsplit_once(':')
+        .filter(|_| !address.contains('/'))
+        .and_then(|(_, port)| port.parse::<u16>().ok())
+        .ok_or_else(invalid)?;
+    let listen = if ipv6 || address.starts_with('[') {
+        SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))
+    } else {
+        SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
+    };
+    Ok((address, listen))
+}
+
+/// Adds the state directory, the unit and the main config, in which `settings` follow the join file. Call it last: the
+/// main config marks a node whose files are complete.
+pub(super) fn add_node(
+    plan: &mut Plan,
+    host: &Host,
+    name: &NodeName,
+    ports: &LoopbackPorts,
+    settings: &str,
+) {
+    let [admin, metrics] = [ports.admin_port, ports.metrics_port]
+        .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    let text = format!(
+        "# You can edit this file. `mesh config init` prints one that explains every key.\n\
+         join = {join}\n{settings}\n\
+         [admin]\nlisten = \"{admin}\"\n\n\
+         [metrics]\nlisten = \"{metrics}\"\n",
+        join = quoted(&host.join_file(name).to_string_lossy()),
+    );
+    plan.config = host.config(name);
+    plan.dirs.push((host.state_dir(name), host.state_owner));
+    plan.file(host.config(name), &text, Content::Config, host.config_owner);
+    for (address, remedy) in [
+        (admin, "change --admin-port"),
+        (metrics, "change --metrics-port"),
+    ] {
+        plan.ports.push(PlannedPort {
+            protocol: IpProtocol::Tcp,
+            address,
+            file: host.config(name),
+            remedy,
+        });
+    }
+    let unit = Unit {
+        name: format!("mesh@{name}"),
+        command: format!("{} --config {}", program::name(), shell_word(&plan.config)),
+    };
+    // A signer on this host connects to the node, so it starts later.
+    plan.units.insert(0, unit);
+}
+
+/// What differs between the proxies of a cluster.
+pub(super) struct ProxyTemplate<'a> {
+    pub(super) name: &'a NodeName,
+    pub(super) listen: SocketAddr,
+    pub(super) advertise: &'a str,
+    pub(super) ports: &'a LoopbackPorts,
+    pub(super) share_acme_keys: bool,
+}
+
+impl ProxyTemplate<'_> {
+    /// Like [`add_node`]. The plan must already have the ports of the ingresses.
+    pub(super) fn add_to(&self, plan: &mut Plan, host: &Host, denied: &str) {
+        let (name, listen) = (self.name, self.listen);
+        plan.dirs.push((host.shared_dir(), host.config_owner));
+        plan.file(
+            host.deny_list(name),
+            denied,
+            Content::List,
+            host.state_owner,
+        );
+        for protocol in [IpProtocol::Tcp, IpProtocol::Udp] {
+            plan.ports.push(PlannedPort {
+                protocol,
+                address: listen,
+                file: host.config(name),
+                remedy: "change the port in the address of this host",
+            });
+        }
+        let has_low_port = plan.ports.iter().any(|it| it.address.port() < 1024);
+        if host.uses_systemd && has_low_port {
+            let dir = PathBuf::from(format!("/etc/systemd/system/mesh@{name}.service.d"));
+            plan.file(
+                dir.join("ports.conf"),
+                LOW_PORTS_DROP_IN,
+                Content::Config,
+                Ownership::PUBLIC,
+            );
+            plan.dirs.push((dir, Ownership::PUBLIC));
+        }
+        let mut settings = format!(
+            "role = \"proxy\"\n\
+             include = \"shared\"  # grants, sets, ingresses and sites belong there, for all proxies\n\n\
+             [tls]\ndeny = {deny}\n\n\
+             [quic]\nlisten = \"{listen}\"\nadvertise = [{advertise}]\n\n\
+             [proxy]\nstate_dir = {state}\ndial_needs_grant = true\n",
+            deny = quoted(&host.deny_list(name).to_string_lossy()),
+            advertise = quoted(self.advertise),
+            state = quoted(&host.state_dir(name).to_string_lossy()),
+        );
+        if self.share_acme_keys {
+            settings += "share_acme_keys = true\n";
+        }
+        add_node(plan, host, name, self.ports, &settings);
+    }
+}

@@ -1,0 +1,285 @@
+//! Receives the events of files from inotify, and follows which files a writer has open.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{fs, io};
+
+use futures_util::StreamExt as _;
+use inotify::{EventMask, EventOwned, Inotify, WatchDescriptor, WatchMask, Watches};
+use mesh_core::config::is_included_name;
+use mesh_io::disk;
+use mesh_io::tasks::Tasks;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use super::paths::{Interest, interests};
+use super::{Activity, Coverage, QUIET_AFTER_LOSS};
+
+const LOG_TARGET: &str = "node::cli::watch::events";
+
+/// The size of the event buffer, in bytes: a dozen events with the longest names.
+const EVENTS_BYTES: usize = 4096;
+
+/// The delay before the next read after an error.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The most files that count as open.
+const WRITERS_MAX: usize = 65_536;
+
+/// Watches directories and files with inotify.
+pub(super) struct Watcher {
+    watches: Watches,
+    state: Arc<Mutex<WatchState>>,
+    activity: Arc<Activity>,
+    /// The last failure to add a watch was logged.
+    has_warned: AtomicBool,
+    _listening: Tasks,
+}
+
+#[derive(Default)]
+struct WatchState {
+    /// With one of the paths of each file or directory.
+    interests: BTreeMap<WatchDescriptor, (PathBuf, Interest)>,
+    /// Watched files, and entries of watched directories, that were not closed since they were written.
+    writers: BTreeMap<(WatchDescriptor, Option<OsString>), Writer>,
+}
+
+#[derive(Clone, Copy)]
+enum Writer {
+    /// It has written, and inotify will report when it closes the file.
+    Known,
+    /// There may be none: a new hard link looks like a created file, and events can be lost.
+    PossibleSince(Instant),
+}
+
+impl Watcher {
+    /// Returns `None` if inotify is not available. `runtime` reads the events.
+    pub(super) fn new(runtime: &Handle, activity: Arc<Activity>) -> Option<Self> {
+        let inotify = Inotify::init().inspect_err(warn_unwatched).ok()?;
+        let watches = inotify.watches();
+        let state = Arc::<Mutex<WatchState>>::default();
+        let mut listening = Tasks::new("watch of files");
+        listening.spawn_on(listen(inotify, state.clone(), activity.clone()), runtime);
+        Some(Self {
+            watches,
+            state,
+            activity,
+            has_warned: AtomicBool::new(false),
+            _listening: listening,
+        })
+    }
+
+    /// Replaces the watched files. Blocks on the disk.
+    pub(super) fn watch(&self, files: &BTreeSet<PathBuf>) -> Coverage {
+        let (wanted, mut is_interrupted) = interests(files);
+        let mut wanted = Vec::from_iter(wanted);
+        // If the watches run out, those of directories cover more.
+        wanted.sort_by_key(|(_, interest)| interest.is_read);
+        // Watched paths are added again, because they may have been replaced. Without MASK_ADD, the kernel
+        // loses events while it replaces the mask.
+        let results = self.add_watches(&wanted, WatchMask::MASK_ADD);
+        let mut added = BTreeMap::<WatchDescriptor, (PathBuf, Interest)>::new();
+        let (mut is_complete, mut failure) = (true, None);
+        for ((path, interest), result) in wanted.into_iter().zip(results) {
+            let Some(result) = result else {
+                is_interrupted = true;
+                continue;
+            };
+            match result {
+                Ok(watch) => {
+                    let (_, merged) = added.entry(watch).or_insert((path, Interest::default()));
+                    merged.merge(interest);
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => self.activity.notify(),
+                // A directory can be passed without the right to list it, but not watched.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    is_complete = false;
+                }
+                Err(error) => (is_complete, failure) = (false, Some(error)),
+            }
+        }
+        let has_warned = self.has_warned.swap(failure.is_some(), Ordering::Relaxed);
+        if let Some(error) = failure.filter(|_| !has_warned) {
+            warn_unwatched(&error);
+        }
+        let before = self.state.lock().replace_interests(added.clone());
+        if before != added {
+            // A directory may have changed between its examination and the start of its watch.
+            self.activity.notify();
+        }
+        let mut narrowed = Vec::new();
+        for (watch, (_, old)) in before {
+            // Both fail if the path was removed, which also removes its watch.
+            match added.remove(&watch) {
+                None => drop(self.watches.clone().remove(watch)),
+                Some((path, new)) if !mask(&new).contains(mask(&old)) => narrowed.push((path, new)),
+                Some(_) => {}
+            }
+        }
+        self.add_watches(&narrowed, WatchMask::empty());
+        match (is_interrupted, is_complete) {
+            (true, _) => Coverage::Interrupted,
+            (false, false) => Coverage::Partial,
+            (false, true) => Coverage::All,
+        }
+    }
+
+    /// The result is `None` for a path that does not respond.
+    fn add_watches(
+        &self,
+        wanted: &[(PathBuf, Interest)],
+        flags: WatchMask,
+    ) -> Vec<Option<io::Result<WatchDescriptor>>> {
+        let paths = Vec::from_iter(wanted.iter().map(|(path, _)| path.clone()));
+        let masks = wanted
+            .iter()
+            .map(|(path, interest)| (path.clone(), mask(interest) | flags));
+        let masks = Arc::new(masks.collect::<HashMap<_, _>>());
+        let mut watches = self.watches.clone();
+        disk::try_each(&paths, move |path| watches.add(path, masks[path]))
+    }
+
+    /// Returns the device and the inode of each file that a writer has open now. Blocks on the disk.
+    pub(super) fn open_inodes(&self) -> BTreeSet<(u64, u64)> {
+        let (paths, writers): (Vec<PathBuf>, Vec<Writer>) = {
+            let state = self.state.lock();
+            let with_path = |((watch, name), writer): (&(_, Option<OsString>), &Writer)| {
+                let mut path = state.interests.get(watch)?.0.clone();
+                path.extend(name);
+                Some((path, *writer))
+            };
+            state.writers.iter().filter_map(with_path).unzip()
+        };
+        let inode_if_open = |(metadata, writer): (Option<Option<fs::Metadata>>, Writer)| {
+            let metadata = metadata.flatten()?;
+            let is_open = match writer {
+                Writer::Known => true,
+                Writer::PossibleSince(at) => metadata.len() == 0 || at.elapsed() < QUIET_AFTER_LOSS,
+            };
+            (is_open && metadata.is_file()).then(|| (metadata.dev(), metadata.ino()))
+        };
+        let found = disk::try_each(&paths, |path| fs::symlink_metadata(path).ok());
+        found
+            .into_iter()
+            .zip(writers)
+            .filter_map(inode_if_open)
+            .collect()
+    }
+}
+
+impl WatchState {
+    /// Returns the previous interests.
+    fn replace_interests(
+        &mut self,
+        new: BTreeMap<WatchDescriptor, (PathBuf, Interest)>,
+    ) -> BTreeMap<WatchDescriptor, (PathBuf, Interest)> {
+        self.writers.retain(|(watch, name), _| {
+            new.get(watch)
+                .is_some_and(|(_, interest)| concerns(interest, name.as_deref()))
+        });
+        std::mem::replace(&mut self.interests, new)
+    }
+
+    /// Returns whether one of the files may have changed. Events of other files in the same directory must not
+    /// wake a thread that serves connections.
+    fn record(&mut self, event: EventOwned) -> bool {
+        // A watch without an interest was just added, or just removed.
+        let is_relevant = match self.interests.get(&event.wd) {
+            Some((_, interest)) => concerns(interest, event.name.as_deref()),
+            None => !event.mask.contains(EventMask::IGNORED),
+        };
+        let file = (event.wd, event.name);
+        let ends = EventMask::CLOSE_WRITE
+            | EventMask::DELETE
+            | EventMask::MOVED_FROM
+            | EventMask::MOVED_TO;
+        if event.mask.intersects(ends) {
+            self.writers.remove(&file);
+        } else if is_relevant
+            && !event.mask.contains(EventMask::ISDIR)
+            && self.writers.len() < WRITERS_MAX
+        {
+            if event.mask.contains(EventMask::MODIFY) {
+                self.writers.insert(file, Writer::Known);
+            } else if event.mask.contains(EventMask::CREATE) {
+                self.writers
+                    .insert(file, Writer::PossibleSince(Instant::now()));
+            }
+        }
+        is_relevant
+    }
+
+    /// Any writer may have closed its file unnoticed.
+    fn record_lost_events(&mut self) {
+        for writer in self.writers.values_mut() {
+            *writer = Writer::PossibleSince(Instant::now());
+        }
+    }
+}
+
+/// Whether an event of the entry `name` matters; `None` is the watched file or directory itself.
+fn concerns(interest: &Interest, name: Option<&OsStr>) -> bool {
+    name.is_none_or(|name| {
+        interest.names.contains(name) || (interest.is_read && is_included_name(name))
+    })
+}
+
+fn mask(interest: &Interest) -> WatchMask {
+    let mut mask = WatchMask::DELETE_SELF | WatchMask::MOVE_SELF;
+    if interest.is_read || !interest.names.is_empty() {
+        mask |= WatchMask::ATTRIB
+            | WatchMask::CLOSE_WRITE
+            | WatchMask::CREATE
+            | WatchMask::DELETE
+            | WatchMask::MOVE;
+    }
+    // Not for other directories, where an open log would cause an event with each line.
+    if interest.is_read {
+        mask |= WatchMask::MODIFY;
+    }
+    // The writer of a file that was replaced must not count for its successor.
+    mask | WatchMask::EXCL_UNLINK
+}
+
+/// Notifies `activity` of events that may concern the files.
+async fn listen(inotify: Inotify, state: Arc<Mutex<WatchState>>, activity: Arc<Activity>) {
+    let mut events = match inotify.into_event_stream([0; EVENTS_BYTES]) {
+        Ok(events) => events,
+        Err(error) => {
+            tracing::warn!(target: LOG_TARGET, %error, "cannot watch files: send SIGHUP after a change");
+            return;
+        }
+    };
+    while let Some(event) = events.next().await {
+        match event {
+            Ok(event) if !event.mask.contains(EventMask::Q_OVERFLOW) => {
+                if state.lock().record(event) {
+                    activity.notify();
+                }
+            }
+            Ok(_) | Err(_) => {
+                state.lock().record_lost_events();
+                activity.notify_lost_events();
+                if event.is_err() {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+        // The stream does not yield while events are waiting, and this thread also answers health checks.
+        tokio::task::coop::consume_budget().await;
+    }
+}
+
+fn warn_unwatched(error: &io::Error) {
+    tracing::warn!(
+        target: LOG_TARGET,
+        %error,
+        "cannot watch all files: polling them, without noticing open writers; raise the limits of sysctl fs.inotify"
+    );
+}

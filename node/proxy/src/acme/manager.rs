@@ -1,0 +1,427 @@
+//! The task that orders and renews certificates, one at a time.
+
+mod sharing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use certs::format_utc;
+use mesh_core::api::admin_api::{Problem, ProblemKind};
+use mesh_core::config::AcmeSettings;
+use mesh_proto::wire::acme::AcmeSubject;
+use rand::rngs::StdRng;
+use tokio::time::Instant;
+
+use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
+use super::files::StateFiles;
+use super::https::DirectoryClient;
+use super::offers::ClaimGuard;
+use super::order::OrderAttempt;
+use super::peers;
+use super::renewal::RenewalEndpoint;
+use super::schedule::{self, AcmeTask, AuthorityPauses, NameState};
+use super::state::{AccountFile, SiteCertificate};
+use crate::context::lifecycle::Phase;
+use crate::ingress::IngressContext;
+
+const LOG_TARGET: &str = "node::proxy::ingress::acme::manager";
+
+/// The longest time between two readings of the wall clock, which can jump, and between attempts to write a file.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The time between two queries of renewal information. After a start, those of all names are due.
+const QUERY_SPACING: Duration = Duration::from_millis(100);
+
+/// The time between two checks whether the proxy has joined its peers.
+const JOIN_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The most failed names that are listed as problems.
+const PROBLEMS_MAX: usize = 20;
+
+const ACCOUNT: &str = "account.json";
+const CERTIFICATE: &str = "certificate.json";
+const ORDER: &str = "order.json";
+const WAIT: &str = "wait.json";
+
+/// Runs until the proxy drains, because no challenge can be answered after that.
+pub(crate) async fn run(context: Arc<IngressContext>) {
+    let _loaded = context.acme.loaded.clone().drop_guard();
+    let state_dir = context.settings.config().state_dir.clone();
+    let orders = async {
+        let Some(state_dir) = state_dir else {
+            context.acme.loaded.cancel();
+            return std::future::pending::<()>().await;
+        };
+        let manager = OrderManager {
+            context: context.clone(),
+            root: state_dir.join("acme"),
+            accounts: None,
+            names: BTreeMap::new(),
+            files: StateFiles::default(),
+        };
+        Box::pin(manager.run()).await;
+    };
+    let challenges = || peers::query_all(&context, "", AcmeSubject::Challenges);
+    // One task, because both the manager and `sync` change the served certificates.
+    tokio::select! {
+        biased;
+        () = context.lifecycle.wait_for(|phase| phase == Phase::Draining) => {}
+        () = Box::pin(context.acme.relay_challenges(challenges)) => {}
+        () = orders => {}
+        () = Box::pin(peers::sync(&context)) => {}
+    }
+}
+
+struct OrderManager {
+    context: Arc<IngressContext>,
+    root: PathBuf,
+    accounts: Option<AccountFile>,
+    names: BTreeMap<String, NameState>,
+    files: StateFiles,
+}
+
+/// The state of the configured authority, until the next reload.
+struct AcmeAuthority<'a> {
+    settings: &'a AcmeSettings,
+    /// Kept because the system's authorities are slow to read.
+    client: Option<DirectoryClient>,
+    renewal_endpoint: RenewalEndpoint,
+    pauses: AuthorityPauses,
+    rng: StdRng,
+    /// The earliest repetition of failed writes, which would otherwise precede each query.
+    next_save: Instant,
+}
+
+impl AcmeAuthority<'_> {
+    fn client(&mut self, context: &IngressContext) -> Result<DirectoryClient, AcmeFailure> {
+        let client = self.client.take();
+        let client = client.map_or_else(|| DirectoryClient::new(context, self.settings), Ok)?;
+        Ok(self.client.insert(client).clone())
+    }
+}
+
+impl OrderManager {
+    async fn run(mut self) {
+        let acme = self.context.acme.clone();
+        let mut changes = acme.wanted.changes();
+        loop {
+            let wanted = acme.wanted.now();
+            self.load(&wanted.names).await;
+            self.publish();
+            acme.loaded.cancel();
+            let Some(settings) = &wanted.settings else {
+                changes.changed().await;
+                continue;
+            };
+            let mut authority = AcmeAuthority {
+                settings,
+                client: None,
+                renewal_endpoint: RenewalEndpoint::default(),
+                pauses: AuthorityPauses::default(),
+                rng: self.context.env.random.generator(),
+                next_save: Instant::now(),
+            };
+            loop {
+                let pause = self.step(&mut authority).await;
+                tokio::select! {
+                    biased;
+                    () = changes.changed() => break,
+                    () = acme.store_requested.notified() => {}
+                    () = acme.retries.requested.notified() => {}
+                    () = tokio::time::sleep(pause) => {}
+                }
+            }
+        }
+    }
+
+    /// Reads the files of added names, and forgets removed names. Orders and waits are read again, so that an operator
+    /// can end them.
+    async fn load(&mut self, names: &BTreeSet<String>) {
+        let mut before = std::mem::take(&mut self.names);
+        for name in names {
+            let mut known = before.remove(name).unwrap_or_default();
+            let certificate = self.path(name, CERTIFICATE);
+            if known.certificate.is_none()
+                && let Some(file) = self.files.read(&certificate).await
+            {
+                match SiteCertificate::parse(file, name) {
+                    Ok(parsed) => known.certificate = Some(parsed),
+                    Err(error) => {
+                        tracing::warn!(target: LOG_TARGET, path = %certificate.display(), %error, "ignoring a file of ACME");
+                    }
+                }
+            }
+            known.deferred_until = 0;
+            known.order = self.files.read(&self.path(name, ORDER)).await;
+            known.wait = self.files.read(&self.path(name, WAIT)).await;
+            self.names.insert(name.clone(), known);
+        }
+        for name in before.keys() {
+            self.context
+                .env
+                .node_metrics
+                .forget_certificate(&label(name));
+        }
+    }
+
+    /// Runs a task if one is due. Returns the time until the next step.
+    async fn step(&mut self, authority: &mut AcmeAuthority<'_>) -> Duration {
+        self.store_received(&authority.settings.directory).await;
+        if self.files.error.is_some() && authority.next_save <= Instant::now() {
+            self.save().await;
+            authority.next_save = Instant::now() + CHECK_INTERVAL / 2;
+        }
+        let now = self.context.env.clock.unix_time();
+        self.accept_retries(authority, now);
+        let directory = &authority.settings.directory;
+        let Some((start, task, name)) =
+            schedule::next(&self.names, &authority.pauses, directory, now)
+        else {
+            return CHECK_INTERVAL;
+        };
+        if start > now {
+            return Duration::from_secs(start.abs_diff(now)).min(CHECK_INTERVAL);
+        }
+        let name = name.to_owned();
+        match task {
+            AcmeTask::Order if self.awaits_peers() => JOIN_INTERVAL,
+            AcmeTask::Order => {
+                let _claim = ClaimGuard::new(self.context.acme.clone(), &name);
+                if self.take_turn(&name, directory).await {
+                    self.order(authority, &name).await;
+                }
+                Duration::ZERO
+            }
+            AcmeTask::QueryRenewal => {
+                self.query_renewal(authority, &name).await;
+                QUERY_SPACING
+            }
+        }
+    }
+
+    /// Ends the waits of the names that an operator has requested, and ends the requests of names that need no order.
+    fn accept_retries(&mut self, authority: &mut AcmeAuthority<'_>, now: i64) {
+        self.context.acme.retries.retain(|name| {
+            let Some(known) = self.names.get_mut(name) else {
+                return false;
+            };
+            let is_needed = known.needed_at(&authority.settings.directory) <= now;
+            if is_needed && !known.is_requested {
+                known.deferred_until = 0;
+                authority.pauses = AuthorityPauses::default();
+            }
+            known.is_requested = is_needed;
+            is_needed
+        });
+    }
+
+    async fn order(&mut self, authority: &mut AcmeAuthority<'_>, name: &str) {
+        let issued = self.attempt(authority, name).await;
+        let now = self.context.env.clock.unix_time();
+        let mut known = self.names.remove(name).unwrap_or_default();
+        let result = issued.and_then(|issued| {
+            self.files
+                .queue(self.path(name, CERTIFICATE), Some(&issued.file));
+            let issued = known.certificate.insert(issued);
+            issued.renewal.record_receipt(now);
+            // Without a wait, the proxy would order in a loop.
+            if issued.renewal.renew_at() <= now {
+                return Err(AcmeFailure::refusal(
+                    "the new certificate is already due for renewal: check this host's clock",
+                ));
+            }
+            known.wait = None;
+            Ok(format_utc(issued.not_after))
+        });
+        authority.pauses.record_order(result.as_ref().err(), now);
+        let order = known.order.clone();
+        let result = result.map_err(|failure| {
+            // The system may have new authorities at the next attempt.
+            authority
+                .client
+                .take_if(|_| failure.kind == AcmeFailureKind::Outage);
+            let wait = known.record_failure(&authority.settings.directory, &failure, now);
+            (wait.error.clone(), format_utc(wait.until))
+        });
+        if known.order != order {
+            self.files
+                .queue(self.path(name, ORDER), known.order.as_ref());
+        }
+        self.files.queue(self.path(name, WAIT), known.wait.as_ref());
+        let was_requested = std::mem::take(&mut known.is_requested);
+        self.names.insert(name.to_owned(), known);
+        self.save().await;
+        if was_requested {
+            self.context.acme.retries.retain(|other| other != name);
+        }
+        match result {
+            Ok(until) => {
+                tracing::info!(target: LOG_TARGET, site = %name, %until, "received a certificate through ACME");
+            }
+            Err((error, next_order)) => {
+                tracing::warn!(target: LOG_TARGET, site = %name, %error, %next_order, "cannot order a certificate through ACME: see `mesh status`");
+            }
+        }
+    }
+
+    async fn attempt(
+        &mut self,
+        authority: &mut AcmeAuthority<'_>,
+        name: &str,
+    ) -> Result<SiteCertificate, AcmeFailure> {
+        if self.accounts.is_none() {
+            self.accounts = self.files.read(&self.root.join(ACCOUNT)).await;
+        }
+        let (acme, settings) = (self.context.acme.clone(), authority.settings);
+        let (accounts, directory) = (self.accounts.as_ref(), &settings.directory);
+        let known = self.names.entry(name.to_owned()).or_default();
+        let mut attempt = OrderAttempt {
+            acme: &acme,
+            client: authority.client(&self.context)?,
+            settings,
+            name,
+            previous_serial: known.serial().map(str::to_owned),
+            replaces: known.replaces(directory),
+            account: accounts.and_then(|file| file.get(directory)).cloned(),
+            order: known.resumable_order(directory).cloned(),
+            started_at: self.context.env.clock.unix_time(),
+            stage: AttemptStage::Account,
+        };
+        let authorized = attempt.authorize().await;
+        self.record_progress(&attempt);
+        let (order, key) = authorized.map_err(|failure| failure.at(attempt.stage))?;
+        // The key is stored before its certificate exists, so that a restart cannot lose it.
+        self.files.save().await;
+        let issued = attempt.collect(order, &key).await;
+        self.record_progress(&attempt);
+        issued.map_err(|failure| failure.at(attempt.stage))
+    }
+
+    /// Queues only changes, so that an attempt does not restore an order that an operator has removed.
+    fn record_progress(&mut self, attempt: &OrderAttempt<'_>) {
+        if let Some(account) = attempt.account.clone() {
+            let accounts = Some(AccountFile::new(account, self.accounts.as_ref()));
+            if accounts != self.accounts {
+                self.files.queue(self.root.join(ACCOUNT), accounts.as_ref());
+                self.accounts = accounts;
+            }
+        }
+        if let Some(known) = self.names.get_mut(attempt.name)
+            && known.order != attempt.order
+        {
+            known.order.clone_from(&attempt.order);
+            self.files
+                .queue(self.path(attempt.name, ORDER), attempt.order.as_ref());
+        }
+    }
+
+    async fn query_renewal(&mut self, authority: &mut AcmeAuthority<'_>, name: &str) {
+        let known = self.names.get_mut(name);
+        let Some(SiteCertificate {
+            id: Some(id),
+            renewal,
+            ..
+        }) = known.and_then(|known| known.certificate.as_mut())
+        else {
+            return;
+        };
+        let (clock, directory) = (&self.context.env.clock, &authority.settings.directory);
+        let answer = match authority.client(&self.context) {
+            Ok(client) => {
+                let endpoint = &mut authority.renewal_endpoint;
+                endpoint
+                    .query(&client, directory, id, clock.unix_time())
+                    .await
+            }
+            Err(failure) => Err(failure),
+        };
+        let (now, before) = (clock.unix_time(), renewal.renew_at());
+        renewal.record_answer(&answer, now, &mut authority.rng);
+        authority.pauses.record_query(answer.as_ref().err(), now);
+        let renew_at = format_utc(renewal.renew_at().max(now));
+        if let Err(error) = answer {
+            tracing::info!(target: LOG_TARGET, site = %name, %error, %renew_at, "cannot get the renewal information of ACME");
+        } else if renewal.renew_at() != before {
+            tracing::info!(target: LOG_TARGET, site = %name, %renew_at, "the ACME authority suggested a time for the renewal");
+        }
+    }
+
+    /// Writes the queued files, and publishes the state even if that fails.
+    async fn save(&mut self) {
+        self.files.save().await;
+        self.publish();
+    }
+
+    /// Updates the certificates and challenges of the ingresses, the metrics and the problems.
+    fn publish(&self) {
+        let metrics = &self.context.env.node_metrics;
+        let (mut certificates, mut problems) = (BTreeMap::new(), Vec::new());
+        for (name, known) in &self.names {
+            if let Some(certificate) = &known.certificate {
+                certificates.insert(name.clone(), certificate.certified.clone());
+                metrics.set_cert_not_before(&label(name), certificate.not_before);
+                metrics.set_cert_expiry(&label(name), certificate.not_after);
+            }
+            if let Some(wait) = known.last_failure()
+                && problems.len() < PROBLEMS_MAX
+            {
+                let check = if wait.transient_failures > 0 {
+                    "if this lasts, check the authority's status and rate limits, and that this host reaches it"
+                } else if wait.is_failed_challenge && !self.context.links.all().is_empty() {
+                    "check that port 443 of this name leads to the ingress, and that all proxies set proxy.share_acme_keys"
+                } else if wait.is_failed_challenge {
+                    "check that port 443 of this name leads to the ingress"
+                } else {
+                    "correct the cause that the error names, or check the authority's status"
+                };
+                problems.push(Problem::new(
+                    ProblemKind::Certificates,
+                    format!("the ACME order for {name} failed: {}", wait.error),
+                    format!(
+                        "{check}; the next order is at {}, or when you run `mesh certs retry {name}`",
+                        format_utc(wait.until),
+                    ),
+                ));
+            }
+        }
+        problems.extend(self.files.error.iter().map(|error| Problem::new(
+            ProblemKind::StateDir,
+            format!("the state of ACME cannot be stored: {error}"),
+            "make the directory writable before the next restart; the proxy retries every minute".into(),
+        )));
+        self.context.acme.challenges.edit(|challenges| {
+            challenges.retain(|name, _| {
+                let order = self.names.get(name).and_then(|known| known.order.as_ref());
+                order.is_some_and(|order| order.key.is_none())
+            });
+        });
+        let acme = &self.context.acme;
+        let wanted = acme.wanted.now();
+        let mut received = acme.received.lock();
+        received.retain(|name, _| wanted.names.contains(name));
+        for (name, (_, certificate)) in received.iter() {
+            certificates.insert(name.clone(), certificate.certified.clone());
+        }
+        drop(received);
+        acme.offers.replace(acme.offers.now().updated(&self.names));
+        self.context.acme.certificates.replace(certificates);
+        self.context.acme.problems.replace(problems);
+        let failed = self.names.iter().filter_map(|(name, known)| {
+            let not_after = known.certificate.as_ref().map(|it| it.not_after);
+            Some((name.clone(), (known.last_failure()?.clone(), not_after)))
+        });
+        self.context.acme.failed.replace(failed.collect());
+    }
+
+    /// `name` is a valid host name, so it cannot leave the directory.
+    fn path(&self, name: &str, file: &str) -> PathBuf {
+        self.root.join("sites").join(name).join(file)
+    }
+}
+
+/// The name of a site's certificate in the metrics.
+fn label(name: &str) -> String {
+    format!("acme:{name}")
+}

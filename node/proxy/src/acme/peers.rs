@@ -1,0 +1,204 @@
+//! Queries the peers, and fetches the certificates that they have obtained.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use mesh_core::link::quic::frames::FrameReader;
+use mesh_proto::name::NodeName;
+use mesh_proto::wire::Answer;
+use mesh_proto::wire::acme::{
+    AcmeQuery, AcmeReport, AcmeSubject, CertificatePem, CertificateVersion, NameReport,
+    PeerOpening, REPORT_NAMES_MAX,
+};
+
+use super::offers::RETRIES_EARLY;
+use super::turns;
+use crate::directory::peer_links::PeerLink;
+use crate::ingress::IngressContext;
+
+const LOG_TARGET: &str = "node::proxy::ingress::acme::peers";
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause after each comparison with the peers.
+const SYNC_SPACING: Duration = Duration::from_millis(200);
+
+/// The longest time between two comparisons, in case an announcement or a query has failed.
+const SYNC_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Returns the reports of all peers that answer.
+pub(super) async fn query_all(
+    context: &IngressContext,
+    directory: &str,
+    subject: AcmeSubject,
+) -> Vec<(NodeName, NameReport)> {
+    let links = context.links.all();
+    let mut queries = Vec::new();
+    for link in &links {
+        queries.push(query(context, link, directory, subject.clone()));
+    }
+    let answers = join_all(queries).await;
+    let mut reports = Vec::new();
+    for (link, names) in links.iter().zip(answers) {
+        reports.extend(
+            names
+                .into_iter()
+                .flatten()
+                .map(|it| (link.name.clone(), it)),
+        );
+    }
+    reports
+}
+
+/// Announces this proxy's new certificates, and fetches those of its peers. Never returns.
+pub(super) async fn sync(context: &IngressContext) {
+    let acme = &context.acme;
+    acme.loaded().await;
+    let (mut reloads, mut links) = (acme.wanted.changes(), context.links.changes());
+    let mut offers = acme.offers.changes();
+    loop {
+        let wanted = acme.wanted.now();
+        let Some(directory) = wanted.shared_directory() else {
+            reloads.changed().await;
+            continue;
+        };
+        // The last sequence number that was handled, by peer and epoch. A reload can add names, and so starts again.
+        let mut cursors: BTreeMap<(NodeName, u64), u64> = BTreeMap::new();
+        let mut announced = 0;
+        loop {
+            let sequence = acme.offers.now().sequence;
+            if announced != sequence {
+                announced = sequence;
+                query_all(context, directory, AcmeSubject::Announcement).await;
+            }
+            let before = std::mem::take(&mut cursors);
+            for link in context.links.all() {
+                let peer = (link.name.clone(), link.epoch);
+                let after = before.get(&peer).copied().unwrap_or(0);
+                let last = fetch_page(context, &link, directory, after).await;
+                cursors.insert(peer, last);
+            }
+            tokio::time::sleep(SYNC_SPACING).await;
+            tokio::select! {
+                biased;
+                () = reloads.changed() => break,
+                () = links.changed() => {}
+                () = offers.changed() => {}
+                () = acme.sync_requested.notified() => {}
+                () = tokio::time::sleep(SYNC_INTERVAL) => {}
+            }
+        }
+    }
+}
+
+/// Serves a peer's certificate if it is valid and newer. The manager stores it when its running order has ended.
+pub(super) fn receive(
+    context: &IngressContext,
+    peer: &NodeName,
+    name: &str,
+    directory: &str,
+    pem: CertificatePem,
+) {
+    let acme = &context.acme;
+    match turns::verify(pem, name, directory, context.env.clock.unix_time()) {
+        Ok(certificate) if is_needed(context, name, directory, &certificate.version()) => {
+            acme.certificates.edit(|certificates| {
+                certificates.insert(name.to_owned(), certificate.certified.clone());
+            });
+            acme.received
+                .lock()
+                .insert(name.to_owned(), (peer.clone(), certificate));
+            acme.store_requested.notify_one();
+        }
+        Ok(_) => {}
+        Err(error) => {
+            tracing::warn!(target: LOG_TARGET, site = %name, %peer, %error, "rejected the ACME certificate of a peer");
+        }
+    }
+}
+
+/// Returns the sequence number up to which the peer's certificates are handled.
+async fn fetch_page(
+    context: &IngressContext,
+    link: &PeerLink,
+    directory: &str,
+    mut after: u64,
+) -> u64 {
+    let page = query(context, link, directory, AcmeSubject::Versions(after))
+        .await
+        .unwrap_or_default();
+    let is_full = page.len() == REPORT_NAMES_MAX;
+    for NameReport {
+        name,
+        sequence,
+        version,
+        ..
+    } in page
+    {
+        if version.is_some_and(|version| is_needed(context, &name, directory, &version)) {
+            let subject = AcmeSubject::Name(name.clone());
+            let Some(mut reports) = query(context, link, directory, subject).await else {
+                return after;
+            };
+            if let Some(pem) = reports.pop().and_then(|report| report.pem) {
+                receive(context, &link.name, &name, directory, pem);
+            }
+        }
+        after = sequence;
+    }
+    if is_full {
+        context.acme.sync_requested.notify_one();
+    }
+    after
+}
+
+fn is_needed(
+    context: &IngressContext,
+    name: &str,
+    directory: &str,
+    offered: &CertificateVersion,
+) -> bool {
+    let (acme, now) = (&context.acme, context.env.clock.unix_time());
+    let (wanted, offers, received) = (acme.wanted.now(), acme.offers.now(), acme.received.lock());
+    let stored = offers.certificates.get(name).map(|(_, it)| &**it);
+    let pending = received.get(name).map(|(_, it)| it);
+    wanted.shared_directory() == Some(directory)
+        && wanted.names.contains(name)
+        && turns::supersedes(offered, stored, directory, now)
+        && turns::supersedes(offered, pending, directory, now)
+}
+
+/// Returns `None` if the peer does not answer, is too old, or does not share its keys.
+async fn query(
+    context: &IngressContext,
+    link: &PeerLink,
+    directory: &str,
+    subject: AcmeSubject,
+) -> Option<Vec<NameReport>> {
+    if link.connection.is_silent() {
+        return None;
+    }
+    let opening = PeerOpening::Acme(AcmeQuery {
+        directory: directory.to_owned(),
+        subject,
+        ext: vec![(RETRIES_EARLY, Vec::new())],
+    });
+    let bytes = context.env.hooks.encode(&opening).ok()?;
+    let _in_use = link.connection.streams.token();
+    let exchange = async {
+        let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
+        send.write_all(&bytes).await.ok()?;
+        let _ = send.finish();
+        let mut reader = FrameReader::default();
+        let answer = reader.next::<Answer>(&mut recv).await.ok()?;
+        match answer {
+            Answer::Opened(_) => reader.next::<AcmeReport>(&mut recv).await.ok(),
+            Answer::Refused(_) => None,
+        }
+    };
+    let report = tokio::time::timeout(QUERY_TIMEOUT, Box::pin(exchange))
+        .await
+        .ok()??;
+    Some(report.names)
+}

@@ -1,0 +1,564 @@
+//! Decides which request is next, and how long failures delay one name or all. All times are in Unix seconds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use instant_acme::CertificateIdentifier;
+use mesh_proto::backoff::Backoff;
+use mesh_proto::name::NodeName;
+
+use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage, RETRY_AFTER_SECS_MAX};
+use super::state::{OrderFile, SiteCertificate, WaitFile};
+
+/// The waits of a name after its first failed validations, whose cause is often a DNS record or a load balancer that
+/// is not ready yet. Let's Encrypt allows an account five failures per name and hour, so one is left for an operator.
+const EARLY_WAITS_SECS: [u64; EARLY_FAILURES as usize] = [60, 300, 900];
+pub(super) const EARLY_FAILURES: u32 = 3;
+
+/// The waits of a name after further failed validations, and after other refusals.
+const REFUSAL_WAITS: Backoff = Backoff::new(Duration::from_secs(3600), Duration::from_secs(86_400));
+
+/// The waits after transient failures.
+const QUICK_WAITS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
+
+/// After this many new orders, a name waits [`SLOW_WAIT_SECS`] after each further one. Authorities limit their rate.
+const QUICK_ORDERS_MAX: u32 = 20;
+const SLOW_WAIT_SECS: u64 = 600;
+
+/// How often the authority may not find an order, or refuse a certificate that it has possibly issued.
+/// Its replicas can lag behind.
+const ORDER_REFUSALS_MAX: u32 = 10;
+
+/// From this age, an order that fails is replaced, because the authority may never complete it.
+const ORDER_AGE_SECS_MAX: u64 = 6 * 3600;
+
+/// The pauses of all names after the failure of one. The cause may be the account, and apply to each of them.
+const DELAY_PAUSE_SECS: u64 = 5;
+const REFUSAL_PAUSE_SECS: u64 = 1;
+const PAUSE_SECS_MAX: u64 = 3600;
+
+/// The pauses of all queries after transient failures of queries.
+const QUERY_PAUSES: Backoff =
+    Backoff::new(Duration::from_secs(60), Duration::from_secs(PAUSE_SECS_MAX));
+
+/// The most characters of an error that are kept.
+const ERROR_CHARS_MAX: usize = 500;
+
+/// Of two tasks that are due at the same time, the order is first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum AcmeTask {
+    Order,
+    QueryRenewal,
+}
+
+/// Returns the next task, with its time and its name. Overdue tasks run in the order in which they became due, so a name
+/// that fails does not keep others waiting.
+pub(super) fn next<'a>(
+    names: &'a BTreeMap<String, NameState>,
+    pauses: &AuthorityPauses,
+    directory: &str,
+    now: i64,
+) -> Option<(i64, AcmeTask, &'a str)> {
+    let orders_at = plausible(pauses.all_until, now).max(now);
+    let queries_at = plausible(pauses.queries_until, now).max(orders_at);
+    let tasks = names.iter().flat_map(|(name, known)| {
+        let due = known.order_due(directory, now);
+        let order = (due.max(orders_at), due, AcmeTask::Order, name);
+        let due = known.query_due(directory, now);
+        let query = due.map(|due| (due.max(queries_at), due, AcmeTask::QueryRenewal, name));
+        std::iter::once(order).chain(query)
+    });
+    let (start, _, task, name) = tasks.min()?;
+    Some((start, task, name))
+}
+
+/// The results of the orders for one name.
+#[derive(Default)]
+pub(super) struct NameState {
+    pub(super) certificate: Option<SiteCertificate>,
+    pub(super) order: Option<OrderFile>,
+    pub(super) wait: Option<WaitFile>,
+    /// Until then, the name is left to a peer.
+    pub(super) deferred_until: i64,
+    /// The failures that peers reported before the current attempt, including the early ones.
+    pub(super) peer_failures: u32,
+    /// The peers that answered before that attempt.
+    pub(super) linked_peers: Vec<NodeName>,
+    /// An operator has requested the next attempt, so no wait after a failure delays it.
+    pub(super) is_requested: bool,
+}
+
+impl NameState {
+    pub(super) fn serial(&self) -> Option<&str> {
+        Some(&self.certificate.as_ref()?.serial)
+    }
+
+    /// Returns the wait after the last failure, unless a peer has failed since.
+    pub(super) fn last_failure(&self) -> Option<&WaitFile> {
+        self.wait.as_ref().filter(|wait| !wait.is_superseded)
+    }
+
+    /// Returns when the name needs an order, regardless of waits.
+    pub(super) fn needed_at(&self, directory: &str) -> i64 {
+        self.certificate_from(directory)
+            .filter(|_| self.resumable_order(directory).is_none())
+            .map_or(0, |certificate| certificate.renewal.renew_at())
+    }
+
+    pub(super) fn resumable_order(&self, directory: &str) -> Option<&OrderFile> {
+        self.order.as_ref().filter(|order| {
+            order.directory == directory && order.previous_serial.as_deref() == self.serial()
+        })
+    }
+
+    /// Returns the field `replaces` of a new order. It is omitted after many failed orders, because it may be the cause.
+    pub(super) fn replaces(&self, directory: &str) -> Option<CertificateIdentifier<'static>> {
+        let certificate = self.certificate_from(directory)?;
+        let new_orders = self.wait.as_ref().map_or(0, |wait| wait.new_orders);
+        let is_useful = certificate.renewal.has_suggestion() && new_orders < QUICK_ORDERS_MAX;
+        certificate.id.clone().filter(|_| is_useful)
+    }
+
+    /// Replaces the certificate with that of a peer.
+    pub(super) fn adopt(&mut self, mut certificate: SiteCertificate, now: i64) {
+        certificate.renewal.record_receipt(now);
+        // Proxies whose new certificates are already due would otherwise end each other's waits, and order in a loop.
+        if now < certificate.renewal.renew_at() {
+            self.wait = None;
+        }
+        self.certificate = Some(certificate);
+        self.order = None;
+        self.deferred_until = 0;
+    }
+
+    /// Starts the wait, and forgets the order if it cannot succeed.
+    pub(super) fn record_failure(
+        &mut self,
+        directory: &str,
+        failure: &AcmeFailure,
+        now: i64,
+    ) -> &WaitFile {
+        let earlier = self.wait.take().filter(|wait| wait.directory == directory);
+        let peer_failures = std::mem::take(&mut self.peer_failures);
+        let mut early_failures = earlier.as_ref().map_or(0, |wait| wait.early_failures);
+        early_failures = early_failures.max(peer_failures).min(EARLY_FAILURES);
+        let (mut failures, mut transient_failures, mut new_orders) = earlier
+            .map_or((0, 0, 0), |wait| {
+                (wait.failures, wait.transient_failures, wait.new_orders)
+            });
+        failures = failures.max(peer_failures.saturating_sub(EARLY_FAILURES));
+        let is_new_order = failure.stage == AttemptStage::NewOrder;
+        new_orders = new_orders.saturating_add(is_new_order.into());
+        let is_refusal = failure.kind == AcmeFailureKind::Refusal;
+        // Only one refused order is replaced quickly, because each may cost a certificate.
+        let is_final = is_refusal && !self.record_refusal(failure, new_orders <= 1);
+        self.order.take_if(|order| {
+            failure.stage == AttemptStage::StoredOrder
+                && now.abs_diff(order.created_at) >= ORDER_AGE_SECS_MAX
+        });
+        let secs = if is_final {
+            (transient_failures, new_orders) = (0, 0);
+            // An impatient operator must not cause a wait of a day.
+            if self.is_requested {
+                failures = 0;
+            }
+            match EARLY_WAITS_SECS.get(early_failures as usize) {
+                Some(secs) if failure.is_failed_validation => {
+                    early_failures += 1;
+                    *secs
+                }
+                Some(_) | None => {
+                    let secs = REFUSAL_WAITS.delay(failures).as_secs();
+                    failures = failures.saturating_add(1);
+                    secs
+                }
+            }
+        } else {
+            let secs = if is_new_order && new_orders > QUICK_ORDERS_MAX {
+                SLOW_WAIT_SECS
+            } else {
+                QUICK_WAITS.delay(transient_failures).as_secs()
+            };
+            transient_failures = transient_failures.saturating_add(1);
+            secs
+        };
+        self.wait.insert(WaitFile {
+            directory: directory.to_owned(),
+            failures,
+            early_failures,
+            transient_failures,
+            new_orders,
+            is_failed_challenge: failure.is_failed_challenge,
+            is_superseded: false,
+            failed_at: now,
+            until: now.saturating_add_unsigned(secs.max(requested_secs(failure))),
+            // The authority chooses parts of the text.
+            error: failure
+                .to_string()
+                .replace(char::is_control, " ")
+                .chars()
+                .take(ERROR_CHARS_MAX)
+                .collect(),
+        })
+    }
+
+    /// Returns whether the next attempt may follow quickly, which requires a validated name or status 404.
+    fn record_refusal(&mut self, failure: &AcmeFailure, may_replace: bool) -> bool {
+        let Some(mut order) = self
+            .order
+            .take()
+            .filter(|order| order.key.is_some() || failure.is_not_found)
+        else {
+            return false;
+        };
+        if order.refusals >= ORDER_REFUSALS_MAX {
+            return may_replace;
+        }
+        order.refusals += 1;
+        self.order = Some(order);
+        true
+    }
+
+    /// The results of other directories do not delay an order.
+    fn order_due(&self, directory: &str, now: i64) -> i64 {
+        let wait = self.wait.as_ref().filter(|wait| {
+            !self.is_requested
+                && wait.directory == directory
+                && plausible(wait.failed_at, now) == wait.failed_at
+        });
+        self.needed_at(directory)
+            .max(wait.map_or(0, |wait| wait.until))
+            .max(plausible(self.deferred_until, now))
+    }
+
+    fn query_due(&self, directory: &str, now: i64) -> Option<i64> {
+        self.certificate_from(directory)
+            .filter(|certificate| certificate.id.is_some() && now < certificate.not_after)
+            .map(|certificate| plausible(certificate.renewal.next_query, now))
+    }
+
+    fn certificate_from(&self, directory: &str) -> Option<&SiteCertificate> {
+        self.certificate
+            .as_ref()
+            .filter(|certificate| certificate.file.directory == directory)
+    }
+}
+
+/// The pauses that apply to all names, so that the rate of failing requests does not grow with their number.
+#[derive(Default)]
+pub(super) struct AuthorityPauses {
+    all_until: i64,
+    outages: u32,
+    queries_until: i64,
+    failed_queries: u32,
+}
+
+impl AuthorityPauses {
+    pub(super) fn record_order(&mut self, failure: Option<&AcmeFailure>, now: i64) {
+        let outages = std::mem::take(&mut self.outages);
+        let secs = failure.map_or(0, |failure| match failure.kind {
+            AcmeFailureKind::Outage => {
+                self.outages = outages.saturating_add(1);
+                pause_secs(&QUICK_WAITS, outages, failure)
+            }
+            AcmeFailureKind::Delay => DELAY_PAUSE_SECS,
+            AcmeFailureKind::Refusal => REFUSAL_PAUSE_SECS,
+        });
+        self.all_until = now.saturating_add_unsigned(secs);
+    }
+
+    /// Renewal information is optional, so its failures delay no order.
+    pub(super) fn record_query(&mut self, failure: Option<&AcmeFailure>, now: i64) {
+        let failed = std::mem::take(&mut self.failed_queries);
+        if let Some(failure) = failure.filter(|failure| failure.kind != AcmeFailureKind::Refusal) {
+            self.failed_queries = failed.saturating_add(1);
+            self.queries_until =
+                now.saturating_add_unsigned(pause_secs(&QUERY_PAUSES, failed, failure));
+        }
+    }
+}
+
+fn pause_secs(backoff: &Backoff, earlier: u32, failure: &AcmeFailure) -> u64 {
+    let requested = requested_secs(failure).min(PAUSE_SECS_MAX);
+    backoff.delay(earlier).as_secs().max(requested)
+}
+
+/// Returns `Retry-After` and one more second, because the clock is rounded down.
+fn requested_secs(failure: &AcmeFailure) -> u64 {
+    failure.retry_after_secs.map_or(0, |secs| secs + 1)
+}
+
+/// Returns 0 for a time so far in the future that it was recorded with a wrong clock.
+fn plausible(time: i64, now: i64) -> i64 {
+    if time <= now.saturating_add_unsigned(RETRY_AFTER_SECS_MAX) {
+        time
+    } else {
+        0
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::AcmeFailureKind::{Delay, Outage, Refusal};
+    use super::AcmeTask::{Order, QueryRenewal};
+    use super::AttemptStage::{Account, NewOrder, StoredOrder};
+    use super::*;
+    use crate::acme::renewal::tests::suggest;
+    use crate::acme::state::tests::certificate_json;
+
+    const DAY: i64 = 86_400;
+
+    fn failure(kind: AcmeFailureKind, retry_after_secs: Option<u64>) -> AcmeFailure {
+        let mut failure = AcmeFailure::new(kind, "failed");
+        failure.retry_after_secs = retry_after_secs;
+        failure
+    }
+
+    pub(in crate::acme) fn certified() -> NameState {
+        let file = serde_json::from_value(certificate_json("ca")).unwrap();
+        NameState {
+            certificate: Some(SiteCertificate::parse(file, "a.test").unwrap()),
+            ..NameState::default()
+        }
+    }
+
+    fn order(previous_serial: Option<&str>, key: Option<&str>) -> Option<OrderFile> {
+        Some(OrderFile {
+            directory: "ca".into(),
+            url: "order".into(),
+            created_at: 0,
+            previous_serial: previous_serial.map(str::to_owned),
+            key: key.map(str::to_owned),
+            refusals: 0,
+        })
+    }
+
+    #[test]
+    fn waits_and_pauses_depend_on_the_failure() {
+        let (mut known, mut pauses) = (NameState::default(), AuthorityPauses::default());
+        for (kind, retry_after, wait, pause) in [
+            (Outage, None, 2, 2),
+            (Outage, Some(0), 4, 4),
+            (Outage, Some(120), 121, 121),
+            (Outage, Some(86_400), 86_401, 3600),
+            (Refusal, None, 3600, 1),
+            (Outage, None, 2, 2),
+            (Delay, None, 4, 5),
+            (Delay, Some(7200), 7201, 5),
+            (Refusal, None, 7200, 1),
+        ] {
+            let failure = failure(kind, retry_after);
+            pauses.record_order(Some(&failure), 0);
+            let until = known.record_failure("ca", &failure, 0).until;
+            assert_eq!((until, pauses.all_until), (wait, pause), "{failure:?}");
+        }
+    }
+
+    #[test]
+    fn only_four_validations_fail_within_an_hour() {
+        for cause in ["connection", "dns", "caa", "serverInternal"] {
+            let problem = format!(r#"{{"type": "urn:ietf:params:acme:error:{cause}"}}"#);
+            let failure = AcmeFailure::validation(Some(&serde_json::from_str(&problem).unwrap()));
+            let mut stored = "null".to_owned();
+            let minutes = [(); 7].map(|()| {
+                // The proxy restarts before each attempt.
+                let mut known = NameState {
+                    wait: serde_json::from_str(&stored).unwrap(),
+                    ..NameState::default()
+                };
+                let now = known.order_due("ca", DAY);
+                stored = serde_json::to_string(known.record_failure("ca", &failure, now)).unwrap();
+                now / 60
+            });
+            assert_eq!(minutes, [0, 1, 6, 21, 81, 201, 441], "{cause}");
+            // After a rollback, this count alone decides the next wait.
+            let stored: WaitFile = serde_json::from_str(&stored).unwrap();
+            assert_eq!(stored.failures, 4);
+        }
+    }
+
+    #[test]
+    fn requested_attempts_are_counted_but_cause_no_long_wait() {
+        let (mut known, failure) = (NameState::default(), AcmeFailure::validation(None));
+        let waits = [(); 6].map(|()| {
+            known.is_requested = true;
+            assert_eq!(known.order_due("ca", 0), 0);
+            known.record_failure("ca", &failure, 0);
+            known.is_requested = false;
+            known.order_due("ca", 0)
+        });
+        assert_eq!(waits, [60, 300, 900, 3600, 3600, 3600]);
+        assert_eq!(known.record_failure("ca", &failure, 0).until, 7200);
+    }
+
+    #[test]
+    fn only_new_orders_slow_the_retries() {
+        for (stage, late_wait, new_orders) in
+            [(Account, 60, 0), (StoredOrder, 60, 0), (NewOrder, 600, 100)]
+        {
+            let mut known = NameState::default();
+            let outage = failure(Outage, None).at(stage);
+            let waits = [(); 100].map(|()| known.record_failure("ca", &outage, 0).until);
+            let expected = [&[2, 4, 8, 16, 32][..], &[60; 15], &[late_wait; 80]].concat();
+            assert_eq!(waits[..], expected, "{stage:?}");
+            let wait = known.record_failure("ca", &outage.at(StoredOrder), 0);
+            assert_eq!((wait.until, wait.new_orders), (60, new_orders), "{stage:?}");
+        }
+    }
+
+    #[test]
+    fn only_failed_new_orders_drop_replaces() {
+        for (stage, attempts, expected) in [
+            (Account, 100, true),
+            (StoredOrder, 100, true),
+            (NewOrder, 19, true),
+            (NewOrder, 20, false),
+        ] {
+            let mut known = certified();
+            suggest(&mut known.certificate.as_mut().unwrap().renewal);
+            for _ in 0..attempts {
+                known.record_failure("ca", &failure(Outage, None).at(stage), 0);
+            }
+            assert_eq!(
+                known.replaces("ca").is_some(),
+                expected,
+                "{stage:?} {attempts}"
+            );
+        }
+    }
+
+    #[test]
+    fn many_names_take_turns_in_an_outage() {
+        let names = (0..4096).map(|index| (format!("{index:04}"), NameState::default()));
+        let (mut names, mut pauses) = (BTreeMap::from_iter(names), AuthorityPauses::default());
+        let (mut now, mut attempts) = (0, 0);
+        while now < 3600 {
+            let (start, _, name) = next(&names, &pauses, "ca", now).unwrap();
+            assert_eq!(name, format!("{attempts:04}"));
+            let (name, failure) = (name.to_owned(), failure(Outage, None));
+            (now, attempts) = (start, attempts + 1);
+            let known = names.get_mut(&name).unwrap();
+            known.record_failure("ca", &failure, now);
+            pauses.record_order(Some(&failure), now);
+        }
+        assert_eq!(attempts, 65);
+        pauses.record_order(None, now);
+        assert_eq!(next(&names, &pauses, "ca", now), Some((now, Order, "0065")));
+    }
+
+    #[test]
+    fn finalized_orders_outlast_failures() {
+        for (key, kind, expected) in [
+            (None, Refusal, 0),
+            (None, Outage, 100),
+            (Some("key"), Refusal, 10),
+            (Some("key"), Outage, 100),
+            (Some("key"), Delay, 100),
+        ] {
+            let mut known = NameState {
+                order: order(None, key),
+                ..NameState::default()
+            };
+            let survived = (0..100).take_while(|_| {
+                let failure = failure(kind, None).at(StoredOrder);
+                let until = known.record_failure("ca", &failure, 0).until;
+                assert_eq!(until == 3600, key.is_none() && kind == Refusal);
+                known.order.is_some()
+            });
+            assert_eq!(survived.count(), expected, "{key:?} {kind:?}");
+        }
+    }
+
+    #[test]
+    fn old_orders_that_fail_are_replaced() {
+        for (key, kind, stage, age, is_kept, wait) in [
+            (Some("key"), Outage, StoredOrder, 6 * 3600 - 1, true, 2),
+            (Some("key"), Outage, StoredOrder, 6 * 3600, false, 2),
+            (Some("key"), Outage, StoredOrder, -DAY, false, 2),
+            (Some("key"), Outage, Account, DAY, true, 2),
+            (Some("key"), Delay, StoredOrder, DAY, false, 2),
+            (Some("key"), Refusal, StoredOrder, DAY, false, 2),
+            (None, Outage, StoredOrder, DAY, false, 2),
+            (None, Refusal, StoredOrder, DAY, false, 3600),
+        ] {
+            let mut known = NameState {
+                order: order(None, key),
+                ..NameState::default()
+            };
+            let failure = failure(kind, None).at(stage);
+            let until = known.record_failure("ca", &failure, age).until;
+            let found = (known.order.is_some(), until - age);
+            assert_eq!(found, (is_kept, wait), "{key:?} {failure:?} {age}");
+        }
+    }
+
+    #[test]
+    fn refused_downloads_cause_no_loop_of_orders() {
+        let mut known = NameState::default();
+        for expected in [60, 3600, 60, 7200] {
+            known.order = order(None, Some("key"));
+            for stage in [NewOrder].into_iter().chain([StoredOrder; 10]) {
+                known.record_failure("ca", &failure(Refusal, None).at(stage), 0);
+            }
+            assert!(known.order.is_none());
+            assert_eq!(known.wait.as_ref().unwrap().until, expected);
+        }
+    }
+
+    #[test]
+    fn certificates_of_peers_cause_no_loop_of_orders() {
+        for (now, is_revoked, due) in [
+            (DAY, false, 60 * DAY),
+            (DAY, true, DAY + 3600),
+            (70 * DAY, false, 70 * DAY + 3600),
+        ] {
+            let mut known = NameState::default();
+            known.record_failure("ca", &failure(Refusal, None), now);
+            known.adopt(certified().certificate.unwrap(), now);
+            if is_revoked {
+                suggest(&mut known.certificate.as_mut().unwrap().renewal);
+            }
+            assert_eq!(known.order_due("ca", now), due);
+        }
+    }
+
+    #[test]
+    fn only_current_orders_are_resumed() {
+        let mut known = certified();
+        known.order = order(known.serial(), Some("key"));
+        assert_eq!(known.order_due("ca", DAY), 0);
+        assert!(known.resumable_order("another").is_none());
+        known.order = order(Some("01"), Some("key"));
+        assert_eq!(known.order_due("ca", DAY), 60 * DAY);
+    }
+
+    #[test]
+    fn waits_of_another_directory_or_a_wrong_clock_are_ignored() {
+        let mut known = NameState::default();
+        known.record_failure("ca", &failure(Refusal, None), 9 * DAY);
+        assert_eq!(known.order_due("ca", 9 * DAY), 9 * DAY + 3600);
+        assert_eq!(known.order_due("another", 9 * DAY), 0);
+        assert_eq!(known.order_due("ca", DAY), 0);
+    }
+
+    #[test]
+    fn failed_queries_delay_no_order() {
+        let names = BTreeMap::from([("a".to_owned(), certified())]);
+        for (directory, now, failed_queries, delay, task) in [
+            ("ca", DAY, 0, 0, QueryRenewal),
+            ("ca", DAY, 2, 120, QueryRenewal),
+            ("ca", DAY, 50, 3600, QueryRenewal),
+            ("ca", 61 * DAY, 0, 0, QueryRenewal),
+            ("ca", 61 * DAY, 1, 0, Order),
+            ("ca", 91 * DAY, 0, 0, Order),
+            ("another", DAY, 0, 0, Order),
+        ] {
+            let mut pauses = AuthorityPauses::default();
+            for _ in 0..failed_queries {
+                pauses.record_query(Some(&failure(Outage, None)), now);
+            }
+            let expected = Some((now + delay, task, "a"));
+            assert_eq!(next(&names, &pauses, directory, now), expected);
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Serves the control stream of one agent, from the hello to the end of the connection.
+
+mod error;
+mod hello;
+mod members;
+mod registered;
+mod share;
+
+use std::sync::Arc;
+
+use certs::Identity;
+use mesh_core::link::connect::Fingerprint;
+use mesh_core::link::final_end;
+use mesh_core::link::hooks::Connected;
+use mesh_core::link::quic::frames::FrameReader;
+use mesh_core::link::quic::{Connection, RecvStream, SendStream};
+use mesh_io::tasks::Tasks;
+use mesh_proto::close::CloseCode;
+use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::wire::Member;
+
+use self::error::HelloError;
+use super::check;
+use crate::context::disconnect::DisconnectReason;
+use crate::context::environment::Environment;
+use crate::context::lifecycle::Lifecycle;
+use crate::context::settings::ProxySettings;
+use crate::directory::AgentDirectory;
+use crate::directory::agent_connection::AgentConnection;
+use crate::directory::members::Mesh;
+use crate::directory::route_tables::RouteGuard;
+use crate::router::Router;
+
+const LOG_TARGET: &str = "node::proxy::control";
+
+struct ControlStream {
+    send: SendStream,
+    recv: RecvStream,
+    reader: FrameReader,
+    /// The members that this agent has received last.
+    sent_members: Vec<Member>,
+    /// The certificate of this proxy that the agent knows of.
+    sent_certificate: Fingerprint,
+    /// The route that announces the agent to peers.
+    route: Option<RouteGuard>,
+    /// The name of the agent, if it is a share.
+    share: Option<AgentName>,
+}
+
+/// Serves the connections of agents, and those of the proxies of other clusters.
+#[derive(Debug)]
+pub(crate) struct AgentServer {
+    pub(crate) env: Arc<Environment>,
+    pub(crate) settings: Arc<ProxySettings>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) directory: Arc<AgentDirectory>,
+    pub(crate) mesh: Arc<Mesh>,
+    pub(crate) router: Arc<Router>,
+}
+
+impl AgentServer {
+    /// Serves an agent's connection, or that of another cluster's proxy, until it ends.
+    pub(crate) async fn serve(&self, quic: Connection, identity: Identity) {
+        let agent = self.name_of(&identity);
+        let proxy = agent.is_cluster().then(|| identity.name.clone());
+        let timeout = self.settings.handshake_timeout();
+        let hellos = tokio::time::timeout(timeout, self.greet(&quic, &agent, identity))
+            .await
+            .unwrap_or(Err(HelloError::Timeout(timeout)));
+        let (control, mut registration) = match hellos {
+            Ok(hellos) => hellos,
+            Err(HelloError::CheckOnly) => return check::keep_open(&quic).await,
+            Err(error) => {
+                let (code, refusal) = error.classify();
+                self.env.metrics.refused(refusal);
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    %agent, cluster_proxy = proxy.as_ref().map(NodeName::as_str), remote = %quic.remote_address(), %error,
+                    "an agent connected but did not become a session"
+                );
+                quic.close(code.code().into(), error.to_string().as_bytes());
+                return;
+            }
+        };
+        let connection = registration.connection.clone();
+        match (&proxy, agent.node()) {
+            (Some(proxy), _) => {
+                tracing::info!(
+                    target: LOG_TARGET,
+                    cluster = %agent, cluster_proxy = %proxy, session = connection.id, remote = %connection.remote, version = connection.version,
+                    "a proxy of another cluster connected"
+                );
+            }
+            (None, node) => {
+                tracing::info!(target: LOG_TARGET, %agent, session = connection.id, remote = %connection.remote, version = connection.version, "agent connected");
+                if let Some(agent) = node {
+                    self.env.hooks.connected(&Connected {
+                        agent,
+                        proxy: self.settings.name.clone(),
+                        remote: connection.remote,
+                    });
+                }
+            }
+        }
+
+        let mut dials = Tasks::new("dial of an agent");
+        registration.reason = self
+            .serve_control_stream(&quic, control, &registration, &mut dials)
+            .await;
+        if let Some(why) = final_end::close_reason(&quic, &self.env.clock) {
+            connection.distrust(&why);
+        }
+        if let Some((reason, _)) = connection.ended() {
+            registration.reason = reason;
+        }
+        let reason = registration.reason;
+        if reason == DisconnectReason::ProtocolError {
+            quic.close(
+                CloseCode::ProtocolError.code().into(),
+                b"protocol error on the control stream",
+            );
+        }
+        self.directory
+            .absent
+            .ended(&self.settings.name, &connection, reason);
+        drop(registration);
+        self.directory.changes.notify(&agent);
+        log_disconnect(&connection, reason);
+        // Their streams have ended with the connection.
+        dials.join_all().await;
+    }
+
+    /// The certificate alone decides the name. The proxies of another cluster share the name of that cluster.
+    pub(crate) fn name_of(&self, identity: &Identity) -> AgentName {
+        if identity.cluster == self.settings.cluster {
+            AgentName::from(&identity.name)
+        } else {
+            AgentName::from(&identity.cluster)
+        }
+    }
+}
+
+fn log_disconnect(connection: &AgentConnection, reason: DisconnectReason) {
+    let (agent, proxy) = (&connection.agent, &connection.proxy);
+    match reason {
+        DisconnectReason::Left | DisconnectReason::Drained => {
+            tracing::info!(target: LOG_TARGET, %agent, session = connection.id, reason = reason.as_str(), "agent disconnected");
+        }
+        DisconnectReason::Untrusted if proxy.is_none() => {
+            tracing::warn!(target: LOG_TARGET, %agent, session = connection.id, why = connection.ended().map(|(_, why)| why), "ended a session of an agent");
+        }
+        DisconnectReason::Untrusted => {
+            tracing::warn!(
+                target: LOG_TARGET,
+                cluster = %agent, cluster_proxy = proxy.as_ref().map(NodeName::as_str), session = connection.id, why = connection.ended().map(|(_, why)| why),
+                "ended a session of another cluster, which is no longer trusted"
+            );
+        }
+        DisconnectReason::Kicked => {
+            tracing::info!(target: LOG_TARGET, %agent, session = connection.id, why = connection.ended().map(|(_, why)| why), "closed a session of an agent for an operator");
+        }
+        DisconnectReason::IdleTimeout
+        | DisconnectReason::ClosedByAgent
+        | DisconnectReason::Reset
+        | DisconnectReason::ProtocolError
+        | DisconnectReason::TransportError => {
+            let why = connection
+                .quic
+                .close_reason()
+                .map(|reason| reason.to_string());
+            tracing::warn!(
+                target: LOG_TARGET,
+                %agent, session = connection.id, reason = reason.as_str(), why,
+                "agent lost; it will reconnect unless its host or network is down"
+            );
+        }
+    }
+}

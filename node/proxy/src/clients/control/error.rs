@@ -1,0 +1,65 @@
+//! The errors of an agent's hello.
+
+use std::time::Duration;
+
+use mesh_core::link::quic::frames::FrameError;
+use mesh_core::link::quic::{CloseReason, ConnectionError, WriteError};
+use mesh_proto::close::CloseCode;
+use mesh_proto::wire::WireError;
+
+use crate::context::metrics::HandshakeRefusal;
+
+/// Why an agent's connection was not registered.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HelloError {
+    #[error("its hello took longer than quic.handshake_timeout ({0:?})")]
+    Timeout(Duration),
+    #[error("its first stream is not a control stream")]
+    NotControl,
+    #[error("it only checks whether it would be accepted")]
+    CheckOnly,
+    #[error("another process is connected under its name (proxy.duplicate_names)")]
+    Duplicate,
+    #[error("it is a share, and another process is connected under its name")]
+    DuplicateShare,
+    #[error("it is no longer trusted: {0}")]
+    Untrusted(String),
+    #[error("{0}")]
+    Denied(String),
+    #[error("its first message is not a hello")]
+    NotHello,
+    #[error(transparent)]
+    Connection(#[from] ConnectionError),
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error(transparent)]
+    Encode(#[from] WireError),
+}
+
+impl HelloError {
+    /// The close code for the agent, and the reason that the metrics count.
+    pub(super) fn classify(&self) -> (CloseCode, HandshakeRefusal) {
+        match self {
+            Self::Timeout(_) => (CloseCode::HandshakeTimeout, HandshakeRefusal::Timeout),
+            // Not counted: the caller handles it first.
+            Self::CheckOnly => (CloseCode::Done, HandshakeRefusal::Abandoned),
+            // This proxy closes all connections at the end of its drain.
+            Self::Connection(error) if CloseReason::of(error) == CloseReason::Local => {
+                (CloseCode::Draining, HandshakeRefusal::Overloaded)
+            }
+            Self::Connection(_) | Self::Write(_) | Self::Frame(FrameError::Read(_)) => {
+                (CloseCode::ProtocolError, HandshakeRefusal::Abandoned)
+            }
+            Self::Duplicate | Self::DuplicateShare => {
+                (CloseCode::Superseded, HandshakeRefusal::Duplicate)
+            }
+            Self::Untrusted(_) => (CloseCode::Untrusted, HandshakeRefusal::UnknownAuthority),
+            Self::Denied(_) => (CloseCode::Untrusted, HandshakeRefusal::Denied),
+            Self::NotControl | Self::NotHello | Self::Frame(_) | Self::Encode(_) => {
+                (CloseCode::ProtocolError, HandshakeRefusal::Protocol)
+            }
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Exchanges hellos with an agent, and registers its connection.
+
+use certs::Identity;
+use mesh_core::config::DuplicateNames;
+use mesh_core::link::quic::frames::FrameReader;
+use mesh_core::link::quic::{Connection, SendStream, transport};
+use mesh_core::link::trust::Side;
+use mesh_proto::name::AgentName;
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::{
+    AgentFrame, AgentHello, Answer, Open, Opened, ProxyFrame, ProxyHello, Refused,
+};
+
+use super::error::HelloError;
+use super::{AgentServer, ControlStream};
+use crate::clients::{agent_dials, check, trusted};
+use crate::directory::agent_connection::{NewAgentConnection, Registration};
+
+impl AgentServer {
+    /// Exchanges hellos. The agent is registered before it receives the answer, so that dials work as soon as it knows
+    /// that it is connected.
+    pub(super) async fn greet(
+        &self,
+        quic: &Connection,
+        agent: &AgentName,
+        identity: Identity,
+    ) -> Result<(ControlStream, Registration), HelloError> {
+        let (mut send, mut recv) = quic.accept_bi().await?;
+        let mut reader = FrameReader::default();
+        let Open::Control(open) = reader.next(&mut recv).await? else {
+            return Err(HelloError::NotControl);
+        };
+        if open.is_check_only() {
+            send.write_all(&check::answer(&self.env)?).await?;
+            return Err(HelloError::CheckOnly);
+        }
+        let AgentFrame::Hello(hello) = reader.next(&mut recv).await? else {
+            return Err(HelloError::NotHello);
+        };
+        let connections = &self.directory.connections;
+        trusted::record_agent_successor(&self.settings, connections, agent, hello.instance, quic);
+        self.check_unique(agent, &hello, &mut send).await?;
+        let share = (hello.is_share() && !agent.is_cluster()).then(|| agent.clone());
+        let AgentHello {
+            instance,
+            version,
+            services,
+            ..
+        } = hello.clone();
+        let registration = connections.register(NewAgentConnection {
+            agent: agent.clone(),
+            proxy: agent.is_cluster().then(|| identity.name.clone()),
+            instance,
+            version,
+            host: hello.host(),
+            streams_max: hello.streams_max(),
+            services,
+            quic: quic.clone(),
+        });
+        // Trust may have changed since the handshake. Later changes find this connection among the registered ones.
+        if let Some(cluster) = agent.cluster()
+            && let Err(why) = self.settings.trust.verify(&cluster, quic, Side::Client)
+        {
+            return Err(HelloError::Untrusted(why));
+        }
+        self.settings
+            .check_connection(quic)
+            .map_err(HelloError::Denied)?;
+        self.directory.absent.connected(agent);
+        // Dials go to the newest connection first.
+        self.directory.changes.notify(agent);
+        if connections.of(agent).iter().any(|it| it.quic.is_silent()) {
+            // The routes do not change, but peers must give up their idle streams on the silent connection.
+            self.directory.changes.notify_reconfigured(agent);
+        }
+        let route = self
+            .directory
+            .routes_of(agent)
+            .add_route(registration.connection.agent.clone(), instance);
+        route.confirmed().await;
+        if share.is_some() {
+            // Another share may have passed the first check at the same time, on another shard or at a peer.
+            self.check_unique(agent, &hello, &mut send).await?;
+        }
+        let config = self.settings.config();
+        let sent_members = self.mesh.view();
+        let mut answer = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
+        answer.extend(self.env.hooks.encode(&ProxyFrame::Hello(ProxyHello {
+            name: config.common.name.clone(),
+            cluster: config.common.cluster.clone(),
+            epoch: self.mesh.start().epoch,
+            group: config.group.clone(),
+            generation: config.generation,
+            agent_connection_count: config.agent_connection_count,
+            version: env!("CARGO_PKG_VERSION").into(),
+            ext: Vec::new(),
+        }))?);
+        let sent_certificate = self.settings.fingerprint();
+        let members = self.members(quic, sent_members.clone(), share.as_ref(), sent_certificate);
+        answer.extend(self.env.hooks.encode(&ProxyFrame::Members(members))?);
+        send.write_all(&answer).await?;
+        reader.skip_without_limit();
+        let streams =
+            agent_dials::agent_streams(&self.settings.policy(), &config.common.quic, agent);
+        transport::admit(quic, &config.common.quic, streams);
+        let control = ControlStream {
+            send,
+            recv,
+            reader,
+            sent_members,
+            sent_certificate,
+            route: Some(route),
+            share,
+        };
+        Ok((control, registration))
+    }
+
+    /// Refuses a second process of one name, if the config or the agent requires that.
+    async fn check_unique(
+        &self,
+        agent: &AgentName,
+        hello: &AgentHello,
+        send: &mut SendStream,
+    ) -> Result<(), HelloError> {
+        let (error, why) = if hello.is_share() {
+            (
+                HelloError::DuplicateShare,
+                "another process is connected under this name; issue the share its own certificate",
+            )
+        } else if self.settings.config().duplicate_names == DuplicateNames::Refuse {
+            (
+                HelloError::Duplicate,
+                "another process is connected under this name, and proxy.duplicate_names is \"refuse\"; stop it, or issue this one its own certificate",
+            )
+        } else {
+            return Ok(());
+        };
+        let instances = self.directory.instances(agent);
+        // The proxies of another cluster share one name here.
+        if agent.is_cluster() || instances.iter().all(|other| *other == hello.instance) {
+            return Ok(());
+        }
+        let refused = Answer::Refused(Refused::new(Reason::NotAllowed, why));
+        send.write_all(&self.env.hooks.encode(&refused)?).await?;
+        Err(error)
+    }
+}

@@ -1,0 +1,83 @@
+//! The lists of members that an agent receives.
+
+use mesh_core::link::connect::Fingerprint;
+use mesh_core::link::quic::Connection;
+use mesh_proto::name::AgentName;
+use mesh_proto::wire::{Member, Members};
+
+use super::{AgentServer, ControlStream, share};
+use crate::context::spread::spread_ms;
+
+impl AgentServer {
+    /// Returns the changed members, or all for a refresh, and records them as sent.
+    pub(super) fn next_members(
+        &self,
+        quic: &Connection,
+        control: &mut ControlStream,
+        is_refresh: bool,
+    ) -> Members {
+        let all = self.mesh.view();
+        let updates = if is_refresh {
+            all.clone()
+        } else {
+            changed_members(&control.sent_members, &all)
+        };
+        control.sent_members = all;
+        control.sent_certificate = self.settings.fingerprint();
+        self.members(
+            quic,
+            updates,
+            control.share.as_ref(),
+            control.sent_certificate,
+        )
+    }
+
+    /// Encodes `members` for agents, with the settings that agents receive beside them.
+    pub(super) fn members(
+        &self,
+        quic: &Connection,
+        mut members: Vec<Member>,
+        share: Option<&AgentName>,
+        certificate: Fingerprint,
+    ) -> Members {
+        let config = self.settings.config();
+        let agents = u64::try_from(self.env.metrics.agents.get()).unwrap_or(0);
+        let urls = share.map(|agent| share::urls(&self.settings, agent));
+        let slowness = u64::from(slowness(quic));
+        for member in &mut members {
+            member.ttl_ms *= slowness;
+        }
+        let members = Members {
+            members,
+            agent_connection_count: config.agent_connection_count,
+            // Even if all agents of this proxy move to one other proxy, it receives at most this rate.
+            reconnect_spread_ms: spread_ms(agents, config.reconnects_per_second),
+            ext: Vec::new(),
+        };
+        let members = members
+            .with_share_urls(&urls.unwrap_or_default())
+            .with_rebalancing(self.settings.config().rebalance.announced);
+        members.with_certificate(certificate)
+    }
+}
+
+/// Returns the factor for the interval and the lifetime of the list of members. With slow timers, that list would
+/// otherwise be most of the traffic.
+pub(super) fn slowness(quic: &Connection) -> u32 {
+    if quic.granted_timers().is_some() {
+        10
+    } else {
+        1
+    }
+}
+
+/// The members of `all` that are missing in `sent_members` or differ from it. Both are ordered by name. Not
+/// quadratic, because each agent of each proxy receives each change.
+fn changed_members(sent_members: &[Member], all: &[Member]) -> Vec<Member> {
+    let is_sent = |member: &&Member| {
+        let at = sent_members.binary_search_by(|sent| sent.name.cmp(&member.name));
+        at.is_ok_and(|at| sent_members[at] == **member)
+    };
+    let updates = all.iter().filter(|member| !is_sent(member));
+    updates.cloned().collect()
+}

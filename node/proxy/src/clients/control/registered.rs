@@ -1,0 +1,244 @@
+//! Serves a registered connection: the frames and dials of the agent, and the notices for it.
+
+use std::time::Duration;
+
+use mesh_core::link::quic::frames::FrameError;
+use mesh_core::link::quic::{Connection, ReadError, SendStream};
+use mesh_core::observe::metrics::GaugeGuard;
+use mesh_io::tasks::Tasks;
+use mesh_proto::wire::{AgentFrame, Leaving, ProxyFrame, Released};
+use rand::Rng as _;
+use tokio::time::Instant;
+
+use super::error::HelloError;
+use super::members::slowness;
+use super::{AgentServer, ControlStream};
+use crate::clients::agent_dials;
+use crate::context::disconnect::DisconnectReason;
+use crate::context::lifecycle::Phase;
+use crate::directory::agent_connection::{AgentConnection, Registration};
+use crate::directory::members::REFRESH_INTERVAL;
+
+/// The target that operators name in `log.level`.
+const LOG_TARGET: &str = "node::proxy::control";
+
+/// How long changes of the members are collected before agents are notified.
+const COALESCE_INTERVAL: Duration = Duration::from_millis(200);
+
+impl AgentServer {
+    pub(super) async fn serve_control_stream(
+        &self,
+        quic: &Connection,
+        mut control: ControlStream,
+        registration: &Registration,
+        dials: &mut Tasks,
+    ) -> DisconnectReason {
+        let connection = &registration.connection;
+        let mut phase = self.lifecycle.phases();
+        let mut is_drain_sent = false;
+        let mut is_silent = false;
+        let mut changes = self.mesh.changes();
+        let mut config_changes = self.settings.changes();
+        let mut drain_rounds = self.lifecycle.drain_rounds.watch();
+        // A random fraction, so that agents that connected together are not all notified together.
+        let fraction = self.env.random.generator().random_range(0.5..1.0);
+        let refresh_interval = REFRESH_INTERVAL * slowness(quic);
+        let mut refresh = Instant::now() + refresh_interval.mul_f64(fraction);
+        let mut notify_at: Option<Instant> = None;
+        // After this time, the connection of an earlier process of the same name has ended.
+        let clone_check = {
+            let config = self.settings.config();
+            let own = &config.common.quic;
+            let idle_timeout = quic
+                .granted_timers()
+                .map_or(own.idle_timeout, |it| it.idle_timeout);
+            tokio::time::sleep(idle_timeout + own.keepalive)
+        };
+        tokio::pin!(clone_check);
+        let mut clones_checked = false;
+        let mut cloned = None;
+        loop {
+            if !is_drain_sent && matches!(*phase.borrow_and_update(), Phase::Draining) {
+                is_drain_sent = true;
+                let notice = self.lifecycle.draining_frame(Duration::ZERO);
+                if self.send(&mut control.send, &notice).await.is_err() {
+                    return write_failure(quic);
+                }
+            }
+            tokio::select! {
+                biased;
+                frame = control.reader.next::<AgentFrame>(&mut control.recv) => match self.receive(quic, connection, &mut control, frame) {
+                    Ok(None) => {}
+                    Ok(Some(answer)) => {
+                        if self.send(&mut control.send, &answer).await.is_err() {
+                            return write_failure(quic);
+                        }
+                    }
+                    Err(reason) => return reason,
+                },
+                stream = quic.accept_bi() => match stream {
+                    Ok((send, recv)) => {
+                        connection.set_replaced(false);
+                        dials.spawn_until(&self.lifecycle.cut, agent_dials::serve(self.router.clone(), connection.agent.clone(), send, recv));
+                    }
+                    Err(error) => return DisconnectReason::of(&error),
+                },
+                () = dials.reap() => {}
+                () = quic.until_silence_is(!is_silent) => {
+                    is_silent = !is_silent;
+                    if is_silent && connection.streams() > 0 {
+                        self.directory.changes.notify_silent(&connection.agent);
+                    }
+                }
+                () = changes.changed(), if notify_at.is_none() => {
+                    // A rollout of proxies causes many changes, which are sent together.
+                    notify_at = Some(Instant::now() + COALESCE_INTERVAL);
+                }
+                () = config_changes.changed() => {
+                    if control.share.is_some() || control.sent_certificate != self.settings.fingerprint() {
+                        notify_at = Some(Instant::now());
+                    }
+                }
+                () = tokio::time::sleep_until(notify_at.unwrap_or(refresh)) => {
+                    let is_refresh = notify_at.take().is_none();
+                    if is_refresh {
+                        refresh = Instant::now() + refresh_interval;
+                    }
+                    connection.quic.count_packets(&self.env.node_metrics);
+                    self.recheck_clones(connection, &mut cloned);
+                    let members = self.next_members(quic, &mut control, is_refresh);
+                    if self.send(&mut control.send, &ProxyFrame::Members(members)).await.is_err() {
+                        return write_failure(quic);
+                    }
+                }
+                () = drain_rounds.changed() => if connection.streams() > 0 {
+                    let members = self.next_members(quic, &mut control, false).closing_idle_streams();
+                    if self.send(&mut control.send, &ProxyFrame::Members(members)).await.is_err() {
+                        return write_failure(quic);
+                    }
+                },
+                () = &mut clone_check, if !clones_checked && connection.proxy.is_none() => {
+                    clones_checked = true;
+                    cloned = self.check_clones(connection);
+                }
+                changed = phase.changed(), if !is_drain_sent => {
+                    // The sender lives as long as the proxy, which then closes the connection.
+                    if changed.is_err() {
+                        return DisconnectReason::of(&quic.closed().await);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Applies a frame of the agent. Returns the answer, if it has one, or why the connection must end.
+    fn receive(
+        &self,
+        quic: &Connection,
+        connection: &AgentConnection,
+        control: &mut ControlStream,
+        frame: Result<AgentFrame, FrameError>,
+    ) -> Result<Option<ProxyFrame>, DisconnectReason> {
+        match frame {
+            Ok(AgentFrame::Services(services)) => {
+                if let Some(end) = services.certificate_end() {
+                    connection.set_certificate_lifetime(services.certificate_start(), end);
+                }
+                connection.set_failing(services.failing(), &self.env.metrics.checks_failing);
+                connection.set_services(services.services);
+                // An agent sends its services after each change of its config or of their health.
+                self.directory
+                    .changes
+                    .notify_reconfigured(&connection.agent);
+            }
+            Ok(AgentFrame::Connections(connections)) => {
+                connection.set_connections(connections.desired, connections.connected);
+                if let Some(quality) = connections.quality() {
+                    connection.set_reported_quality(quality);
+                }
+            }
+            Ok(AgentFrame::Leaving(leaving)) => {
+                return Ok(self.receive_leaving(connection, control, &leaving));
+            }
+            Ok(AgentFrame::Hello(_)) => {
+                tracing::warn!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, "the agent sent a second hello");
+                return Err(DisconnectReason::ProtocolError);
+            }
+            Err(FrameError::Read(ReadError::ConnectionLost(error))) => {
+                return Err(DisconnectReason::of(&error));
+            }
+            Err(error) => {
+                // A closing connection ends its streams first.
+                if let Some(reason) = quic.close_reason() {
+                    return Err(DisconnectReason::of(&reason));
+                }
+                tracing::warn!(
+                    target: LOG_TARGET, agent = %connection.agent, session = connection.id, %error,
+                    "the agent violated the protocol on its control stream"
+                );
+                return Err(DisconnectReason::ProtocolError);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Withdraws the route. Returns `Released` if the agent accepts no more dials.
+    fn receive_leaving(
+        &self,
+        connection: &AgentConnection,
+        control: &mut ControlStream,
+        leaving: &Leaving,
+    ) -> Option<ProxyFrame> {
+        // Reports omit a replaced connection, so that one in use must not count as such.
+        let is_replaced = leaving.deadline_ms == u64::MAX && !leaving.accepts_dials();
+        if is_replaced && !connection.is_leaving() {
+            connection.set_replaced(true);
+            tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, "the agent has replaced a connection; its streams continue");
+        } else if !connection.is_leaving() {
+            tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, deadline_ms = leaving.deadline_ms, "agent leaves");
+        }
+        let accepts_dials = leaving.accepts_dials();
+        connection.set_leaving(accepts_dials);
+        control.route = None;
+        self.directory.changes.notify(&connection.agent);
+        (!accepts_dials).then(|| ProxyFrame::Released(Released::default()))
+    }
+
+    /// Warns if several processes have the agent's identity, and returns the guard that counts the connection as cloned.
+    fn check_clones(&self, connection: &AgentConnection) -> Option<GaugeGuard> {
+        let instances = self.directory.instances(&connection.agent).len();
+        if instances < 2 {
+            return None;
+        }
+        connection.set_cloned(true);
+        self.env.metrics.clones.inc();
+        let cloned = GaugeGuard::new(&self.env.metrics.cloned);
+        tracing::warn!(
+            target: LOG_TARGET, agent = %connection.agent, session = connection.id, remote = %connection.remote, instances,
+            "several live processes have one agent's identity: issue each its own certificate, or stop the wrong one; the newest session is dialled"
+        );
+        Some(cloned)
+    }
+
+    /// Drops the guard of [`Self::check_clones`] when the other processes have disconnected.
+    fn recheck_clones(&self, connection: &AgentConnection, cloned: &mut Option<GaugeGuard>) {
+        if cloned.is_some() && self.directory.instances(&connection.agent).len() < 2 {
+            connection.set_cloned(false);
+            *cloned = None;
+        }
+    }
+
+    async fn send(&self, stream: &mut SendStream, frame: &ProxyFrame) -> Result<(), HelloError> {
+        stream.write_all(&self.env.hooks.encode(frame)?).await?;
+        Ok(())
+    }
+}
+
+/// The disconnect reason after a failed write to the control stream: that of the connection, or a protocol error if only the
+/// stream was closed.
+fn write_failure(quic: &Connection) -> DisconnectReason {
+    quic.close_reason()
+        .map_or(DisconnectReason::ProtocolError, |reason| {
+            DisconnectReason::of(&reason)
+        })
+}

@@ -1,0 +1,225 @@
+//! Users that connect by QUIC with a certificate.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use certs::format_utc;
+use mesh_core::api::kube;
+use mesh_core::link::connections::ConnectionMap;
+use mesh_core::link::quic::transport::StreamLimit;
+use mesh_core::link::quic::{Connection, RecvStream, SendStream, frames, identity};
+use mesh_core::observe::metrics::{NodeMetrics, Packets};
+use mesh_io::clock::WallClock;
+use mesh_io::tasks::Tasks;
+use mesh_proto::name::NodeName;
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::{Isolation, Open, Opened, UserFrame};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::{administer, trusted};
+use crate::context::lifecycle::Lifecycle;
+use crate::context::lifecycle::Phase;
+use crate::context::settings::ProxySettings;
+use crate::router::{DialScope, InboundStream, Router};
+
+const LOG_TARGET: &str = "node::proxy::users";
+
+/// Serves the connections of users.
+#[derive(Debug)]
+pub(crate) struct UserServer {
+    pub(crate) settings: Arc<ProxySettings>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) node_metrics: NodeMetrics,
+    pub(crate) admin_api: administer::AdminApi,
+    pub(crate) clock: WallClock,
+    pub(crate) is_isolated: watch::Receiver<bool>,
+    pub(crate) connections: Arc<UserConnections>,
+}
+
+/// The open connections of users.
+pub(crate) type UserConnections = Mutex<ConnectionMap<NodeName, Connection>>;
+
+/// Keeps a connection in [`UserConnections`] until it is dropped.
+struct ListedUser<'a> {
+    connections: &'a UserConnections,
+    name: &'a NodeName,
+    connection: Arc<Connection>,
+}
+
+impl<'a> ListedUser<'a> {
+    fn new(connections: &'a UserConnections, name: &'a NodeName, connection: &Connection) -> Self {
+        let connection = Arc::new(connection.clone());
+        connections.lock().insert(name.clone(), connection.clone());
+        Self {
+            connections,
+            name,
+            connection,
+        }
+    }
+}
+
+impl Drop for ListedUser<'_> {
+    fn drop(&mut self) {
+        self.connections.lock().remove(self.name, &self.connection);
+    }
+}
+
+/// A user's connection.
+struct User {
+    name: NodeName,
+    /// When the certificate of the handshake expires, in Unix seconds.
+    not_after: Option<i64>,
+    is_expiry_logged: AtomicBool,
+    /// Whether it has a control stream.
+    has_control_stream: AtomicBool,
+    /// Its open requests to the admin API.
+    admin_requests: administer::AdminRequests,
+}
+
+impl UserServer {
+    /// Serves a user's connection until it ends.
+    pub(crate) async fn serve(self: &Arc<Self>, connection: Connection, user: NodeName) {
+        let mut limit = {
+            let config = self.settings.config();
+            let quic = &config.common.quic;
+            StreamLimit::admit(&connection, quic, quic.streams_max)
+        };
+        tracing::debug!(target: LOG_TARGET, %user, remote = %connection.remote_address(), "user connected");
+        let user = Arc::new(User {
+            name: user,
+            not_after: identity::not_after(&connection),
+            is_expiry_logged: AtomicBool::new(false),
+            has_control_stream: AtomicBool::new(false),
+            admin_requests: administer::AdminRequests::default(),
+        });
+        let listed = ListedUser::new(&self.connections, &user.name, &connection);
+        let mut tasks = Tasks::new("stream of a user");
+        let packets = Packets::default();
+        let mut config_changes = self.settings.changes();
+        trusted::enforce_denial(&self.settings, &connection);
+        loop {
+            tokio::select! {
+                biased;
+                stream = connection.accept_bi() => match stream {
+                    Ok((send, recv)) => {
+                        packets.count(&self.node_metrics, &connection);
+                        tasks.spawn_until(&self.lifecycle.cut, self.clone().serve_stream(user.clone(), send, recv));
+                        limit.in_use(&connection, tasks.len());
+                    }
+                    Err(error) => {
+                        tracing::debug!(target: LOG_TARGET, user = %user.name, %error, "user disconnected");
+                        break;
+                    }
+                },
+                () = tasks.reap() => {}
+                () = config_changes.changed() => {
+                    trusted::enforce_denial(&self.settings, &connection);
+                }
+            }
+        }
+        packets.count(&self.node_metrics, &connection);
+        drop(listed);
+        if let Err(why) = self.settings.check_connection(&connection) {
+            let principal = Principal::User(user.name.clone());
+            self.router.refusals.record_connection(&principal, &why);
+        }
+        // Their streams have ended with the connection. Notices of refusals can take a minute longer.
+        tasks.join_all().await;
+    }
+
+    async fn serve_stream(self: Arc<Self>, user: Arc<User>, send: SendStream, recv: RecvStream) {
+        let who = format!("user:{}", user.name);
+        let Some((inbound, open)) = self.router.accept(who, send, recv).await else {
+            return;
+        };
+        if let Some(message) = self.expiry_message(&user) {
+            let principal = Principal::User(user.name.clone());
+            let Open::Dial(dial) = open else {
+                return inbound.refuse(Reason::NotAllowed, &message).await;
+            };
+            return Box::pin(inbound.refuse_dial(dial, principal, &message)).await;
+        }
+        match open {
+            // The certificate decides the principal; the one in the frame is ignored.
+            Open::Dial(dial) => {
+                let principal = Principal::User(user.name.clone());
+                let end = user.not_after.filter(|_| kube::is_target(&dial.target));
+                tokio::select! {
+                    biased;
+                    () = inbound.dial(dial, principal, DialScope::Mesh) => {}
+                    why = self.settings.kube_access_expired(end) => {
+                        tracing::warn!(target: LOG_TARGET, user = %user.name, why, "ended a stream of a user");
+                    }
+                }
+            }
+            Open::Admin(_) => {
+                administer::serve(&self.admin_api, &user.name, &user.admin_requests, inbound).await;
+            }
+            Open::Control(_) => self.control(&user, inbound).await,
+            Open::Routes(_) | Open::Find(_) | Open::ClusterRoutes(_) => {
+                let message = "a user may dial and administer, and nothing else";
+                inbound.refuse(Reason::Unsupported, message).await;
+            }
+        }
+    }
+
+    /// Returns the refusal for a user whose certificate has expired since the handshake.
+    fn expiry_message(&self, user: &User) -> Option<String> {
+        let not_after = user.not_after.filter(|end| self.clock.unix_time() > *end)?;
+        let expired = format_utc(not_after);
+        if !user.is_expiry_logged.swap(true, Ordering::AcqRel) {
+            tracing::warn!(target: LOG_TARGET, user = %user.name, expired, "refusing new requests of a user whose certificate has expired");
+        }
+        Some(format!(
+            "the certificate of user:{} expired at {expired}: replace its files with new ones of `mesh certs issue user`",
+            user.name
+        ))
+    }
+
+    /// Notifies the user when this proxy is isolated or about to leave. It still serves then, so that a client can
+    /// switch to another proxy without a failure. The stream stays open as long as the connection.
+    async fn control(&self, user: &User, inbound: InboundStream<'_>) {
+        if user.has_control_stream.swap(true, Ordering::AcqRel) {
+            let message = "this connection has a control stream already";
+            return inbound.refuse(Reason::Unsupported, message).await;
+        }
+        let is_leaving = |phase: Phase| self.lifecycle.sends_users_away(phase);
+        if is_leaving(self.lifecycle.phase()) {
+            let message = "this proxy is about to leave: connect to another one";
+            return inbound.refuse(Reason::Draining, message).await;
+        }
+        let mut isolation = self.is_isolated.clone();
+        let mut opened = Opened::default();
+        if *isolation.borrow_and_update() {
+            opened = opened.by_isolated_proxy();
+        }
+        let Some((mut send, _recv)) = inbound.opened_with(opened).await else {
+            return;
+        };
+        // The stream stays open after the notice of a drain, because clients may depend on it.
+        let mut is_drain_announced = false;
+        loop {
+            let notice = tokio::select! {
+                biased;
+                // Otherwise this task would keep the slot of a closed connection until the proxy ends.
+                _ = send.stopped() => return,
+                () = self.lifecycle.wait_for(is_leaving), if !is_drain_announced => {
+                    is_drain_announced = true;
+                    let deadline = self.settings.config().common.drain_deadline;
+                    frames::encode(&self.lifecycle.draining_frame(deadline))
+                }
+                Ok(()) = isolation.changed() => frames::encode(&UserFrame::Isolation(Isolation {
+                    is_isolated: *isolation.borrow_and_update(),
+                    ext: Vec::new(),
+                })),
+            };
+            let Ok(notice) = notice else { return };
+            if send.write_all(&notice).await.is_err() {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! The interfaces of a proxy to its process: network, time, randomness, hooks and metrics.
+
+use std::sync::Arc;
+
+use mesh_core::config::CommonConfig;
+use mesh_core::link::hooks::Hooks;
+use mesh_core::link::quic::endpoint::EndpointParts;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::observe::metrics::NodeMetrics;
+use mesh_io::clock::WallClock;
+use mesh_io::net::Network;
+use mesh_quic::random::Random;
+
+use super::metrics::ProxyMetrics;
+
+/// The [`crate::start::ProxyParts`] of a running proxy. Contains none of the proxy's state.
+#[derive(Debug)]
+pub(crate) struct Environment {
+    pub(crate) network: Arc<dyn Network>,
+    pub(crate) clock: WallClock,
+    pub(crate) random: Random,
+    pub(crate) hooks: Hooks,
+    pub(crate) metrics: Arc<ProxyMetrics>,
+    pub(crate) node_metrics: NodeMetrics,
+}
+
+impl Environment {
+    /// The parts from which endpoints are created.
+    pub(crate) fn endpoint_parts<'a>(
+        &'a self,
+        common: &'a CommonConfig,
+        keys: &'a EndpointKeys,
+    ) -> EndpointParts<'a> {
+        EndpointParts {
+            network: &*self.network,
+            random: &self.random,
+            clock: &self.clock,
+            credentials: &common.credentials,
+            config: &common.quic,
+            keys,
+        }
+    }
+}

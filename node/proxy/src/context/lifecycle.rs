@@ -1,0 +1,197 @@
+//! The phases of a proxy, from joining the mesh to the end of its drain.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use mesh_core::link::drain::DrainGate;
+use mesh_io::changes::Changes;
+use mesh_io::clock::whole_ms;
+use mesh_io::http::connection::ConnectionState;
+use mesh_proto::drain::Stop;
+use mesh_proto::wire::{Draining, ProxyFrame};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// The interval at which a drain looks at an HTTP/1 response that began before it.
+const RESPONSE_POLL: Duration = Duration::from_millis(100);
+
+/// The phase of the proxy between start and exit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// It serves, but does not know the agents of all peers yet: `/readyz` fails.
+    Joining,
+    /// It serves.
+    Serving,
+    /// It serves, but `/readyz` fails, so that load balancers choose other proxies.
+    Notice,
+    /// It refuses new work. Open streams may continue until the drain deadline.
+    Draining,
+}
+
+impl Phase {
+    fn before_drain(is_joined: bool) -> Self {
+        if is_joined {
+            Self::Serving
+        } else {
+            Self::Joining
+        }
+    }
+
+    /// Whether the proxy has announced its drain.
+    pub(crate) fn is_leaving(self) -> bool {
+        matches!(self, Self::Notice | Self::Draining)
+    }
+}
+
+/// The current phase and its transitions.
+#[derive(Debug)]
+pub(crate) struct Lifecycle {
+    pub(crate) started: Instant,
+    /// Cancelled at the end of a drain, to cut all remaining work.
+    pub(crate) cut: CancellationToken,
+    /// Cancelled when UDP flows would delay the next process of the only proxy.
+    pub(crate) cut_flows: CancellationToken,
+    pub(crate) gate: Arc<DrainGate>,
+    /// Each round of the only proxy's drain closes the connections to targets that are idle, or become so.
+    pub(crate) drain_rounds: Changes,
+    phase: watch::Sender<Phase>,
+    /// Only accessed under the write lock of `phase`.
+    is_joined: AtomicBool,
+    /// Whether no other proxy served when the notice began.
+    is_only_proxy: AtomicBool,
+    drain_until: OnceLock<Instant>,
+}
+
+impl Lifecycle {
+    pub(crate) fn new(is_joined: bool) -> Self {
+        Self {
+            started: Instant::now(),
+            cut: CancellationToken::new(),
+            cut_flows: CancellationToken::new(),
+            gate: Arc::default(),
+            drain_rounds: Changes::default(),
+            phase: watch::Sender::new(Phase::before_drain(is_joined)),
+            is_joined: AtomicBool::new(is_joined),
+            is_only_proxy: AtomicBool::new(false),
+            drain_until: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        *self.phase.borrow()
+    }
+
+    /// Subscribes to changes of the phase.
+    pub(crate) fn phases(&self) -> watch::Receiver<Phase> {
+        self.phase.subscribe()
+    }
+
+    /// Completes when the phase satisfies `condition`.
+    pub(crate) async fn wait_for(&self, condition: impl Fn(Phase) -> bool) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self.phases().wait_for(|phase| condition(*phase)).await;
+    }
+
+    /// Completes when a notice begins. A current one does not count.
+    pub(crate) async fn next_notice(&self) {
+        self.wait_for(|phase| !phase.is_leaving()).await;
+        self.wait_for(Phase::is_leaving).await;
+    }
+
+    /// Makes each drain wait for the response that an HTTP/1 connection has when the notice begins. A slow client still
+    /// reads it after its stream has ended.
+    pub(crate) async fn count_responses(&self, connection: &ConnectionState) -> Infallible {
+        loop {
+            self.next_notice().await;
+            let (_work, request) = (self.gate.continued(), connection.requests());
+            while connection.is_answering() && connection.requests() == request {
+                Box::pin(tokio::time::sleep(RESPONSE_POLL)).await;
+            }
+        }
+    }
+
+    /// Returns whether the phase has changed. A leaving proxy keeps its phase.
+    pub(crate) fn set_joined(&self, is_joined: bool) -> bool {
+        let next = Phase::before_drain(is_joined);
+        self.phase.send_if_modified(|phase| {
+            self.is_joined.store(is_joined, Ordering::Relaxed);
+            !phase.is_leaving() && std::mem::replace(phase, next) != next
+        })
+    }
+
+    /// Whether users should move to another proxy. Those of the only proxy have none, so they stay while it serves.
+    pub(crate) fn sends_users_away(&self, phase: Phase) -> bool {
+        phase == Phase::Draining
+            || (phase == Phase::Notice && !self.is_only_proxy.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn begin_notice(&self, is_only_proxy: bool) {
+        self.is_only_proxy.store(is_only_proxy, Ordering::Release);
+        self.phase.send_replace(Phase::Notice);
+    }
+
+    pub(crate) fn cancel_notice(&self) {
+        self.phase.send_modify(|phase| {
+            *phase = Phase::before_drain(self.is_joined.load(Ordering::Relaxed));
+        });
+        self.gate.release();
+    }
+
+    pub(crate) fn begin_drain(&self, until: Instant, stop: Stop) {
+        self.drain_until.get_or_init(|| until);
+        self.phase.send_replace(Phase::Draining);
+        self.gate.release();
+        if stop == Stop::Alone {
+            self.cut_flows.cancel();
+        }
+    }
+
+    /// The drain deadline, once the proxy drains.
+    pub(crate) fn drain_until(&self) -> Option<Instant> {
+        self.drain_until.get().copied()
+    }
+
+    /// The frame that announces the drain, with the remaining time, or with `default` during the notice.
+    pub(crate) fn draining_frame(&self, default: Duration) -> ProxyFrame {
+        let remaining = self.drain_until().map_or(default, |until| {
+            until.saturating_duration_since(Instant::now())
+        });
+        ProxyFrame::Draining(Draining {
+            deadline_ms: whole_ms(remaining),
+            ext: Vec::new(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joining_during_a_notice_takes_effect_when_it_is_cancelled() {
+        for (was_joined, is_joined, expected) in [
+            (false, false, Phase::Joining),
+            (false, true, Phase::Serving),
+            (true, false, Phase::Joining),
+            (true, true, Phase::Serving),
+        ] {
+            let running = Lifecycle::new(was_joined);
+            assert_eq!(running.set_joined(is_joined), was_joined != is_joined);
+            assert_eq!(running.phase(), expected);
+
+            let leaving = Lifecycle::new(was_joined);
+            leaving.begin_notice(false);
+            assert!(!leaving.set_joined(is_joined));
+            assert_eq!(leaving.phase(), Phase::Notice);
+            leaving.cancel_notice();
+            assert_eq!(leaving.phase(), expected);
+
+            leaving.begin_drain(Instant::now(), Stop::HandOver);
+            assert!(!leaving.set_joined(!is_joined));
+            assert_eq!(leaving.phase(), Phase::Draining);
+        }
+    }
+}

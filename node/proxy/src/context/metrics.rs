@@ -1,0 +1,461 @@
+//! The metrics of a proxy.
+
+mod health;
+mod mesh;
+pub(crate) mod outcomes;
+pub(crate) mod request_times;
+mod sites;
+pub(crate) mod traffic;
+mod versions;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::config::{ListenRange, QuicConfig};
+use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
+use mesh_proto::name::NodeName;
+use mesh_proto::refusal::Reason;
+use prometheus::{
+    Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
+    IntGaugeVec, Opts, Registry,
+};
+
+use self::health::HealthMetrics;
+use self::mesh::MeshMetrics;
+pub(crate) use self::sites::ProxyHeaderResult;
+use self::sites::SiteMetrics;
+use self::versions::VersionMetrics;
+use super::disconnect::DisconnectReason;
+use super::metrics::traffic::TrafficLedger;
+
+/// The status codes with their own label values. Others are counted by class.
+const CODES: [&str; 21] = [
+    "1xx", "200", "201", "204", "206", "2xx", "301", "302", "304", "3xx", "400", "401", "403",
+    "404", "4xx", "500", "502", "503", "504", "5xx", "ok",
+];
+
+/// The maximum number of missing agents with a series.
+const MISSING_NAMED_MAX: usize = 100;
+
+/// The metrics of a proxy.
+#[derive(Debug, Clone)]
+pub struct ProxyMetrics {
+    /// Open connections of agents.
+    pub agents: IntGauge,
+    /// Expected agents that no proxy holds.
+    pub agents_missing: IntGauge,
+    missing_by_name: IntGaugeVec,
+    pub(crate) versions: VersionMetrics,
+    /// Services that fail their health checks, for each connection of an agent.
+    pub(crate) checks_failing: IntGauge,
+    /// The agents of this proxy divided by the mean of the proxies.
+    pub(crate) balance: Gauge,
+    disconnects: IntCounterVec,
+    dials: IntCounterVec,
+    resumptions: IntCounterVec,
+    /// Indexed by [`Path`].
+    dial_duration: [Histogram; 3],
+    /// The incoming QUIC connections that are open.
+    pub(crate) connections: IntGauge,
+    requests: IntCounterVec,
+    /// From an HTTP request to the head of its response.
+    pub(crate) request_duration: Histogram,
+    ingress_connections: IntGaugeVec,
+    ingress_connections_max: IntGaugeVec,
+    handshakes_refused: IntCounterVec,
+    /// Handshakes answered with Retry.
+    pub handshakes_retried: IntCounter,
+    websocket_requests: IntCounterVec,
+    /// Connections of agents that had a second process under the same name.
+    pub clones: IntCounter,
+    /// Such connections that have one now.
+    pub(crate) cloned: IntGauge,
+    sites: SiteMetrics,
+    pub(crate) site_health: HealthMetrics,
+    pub(crate) port_health: HealthMetrics,
+    pub(crate) traffic: Arc<TrafficLedger>,
+    pub(crate) mesh: MeshMetrics,
+    /// Rejected gossip packets.
+    pub gossip_refused: IntCounter,
+}
+
+/// The path that a dial took.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Path {
+    /// An agent's connection to this proxy, or a socket of its own.
+    Local,
+    /// A peer.
+    Peer,
+    /// None, because the dial failed before it.
+    None,
+}
+
+impl Path {
+    const ALL: [Self; 3] = [Self::Local, Self::Peer, Self::None];
+
+    /// The label's value.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Local => "local",
+            Self::Peer => "peer",
+            Self::None => "none",
+        }
+    }
+}
+
+/// Why a connection was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HandshakeRefusal {
+    /// The client offered no protocol that the proxy supports.
+    WrongProtocol,
+    /// The client sent no certificate.
+    NoCertificate,
+    /// The certificate has expired or is not valid yet.
+    Expired,
+    /// The certificate is from an untrusted authority.
+    UnknownAuthority,
+    /// The certificate is invalid for another reason.
+    BadCertificate,
+    /// This kind of identity must not use the protocol.
+    WrongKind,
+    /// The identity is on the list `tls.deny`.
+    Denied,
+    /// The handshake or the hello took too long.
+    Timeout,
+    /// Another failure of TLS or QUIC, or a first message that is not a hello.
+    Protocol,
+    /// The client closed the connection during the handshake.
+    Abandoned,
+    /// Another process is connected under the agent's name.
+    Duplicate,
+    /// There are too many connections, or the proxy drains.
+    Overloaded,
+}
+
+impl HandshakeRefusal {
+    const ALL: [Self; 12] = [
+        Self::WrongProtocol,
+        Self::NoCertificate,
+        Self::Expired,
+        Self::UnknownAuthority,
+        Self::BadCertificate,
+        Self::WrongKind,
+        Self::Denied,
+        Self::Timeout,
+        Self::Protocol,
+        Self::Abandoned,
+        Self::Duplicate,
+        Self::Overloaded,
+    ];
+
+    /// The label's value.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::WrongProtocol => "wrong_protocol",
+            Self::NoCertificate => "no_certificate",
+            Self::Expired => "expired",
+            Self::UnknownAuthority => "unknown_authority",
+            Self::BadCertificate => "bad_certificate",
+            Self::WrongKind => "wrong_kind",
+            Self::Denied => "denied",
+            Self::Timeout => "timeout",
+            Self::Protocol => "protocol",
+            Self::Abandoned => "abandoned",
+            Self::Duplicate => "duplicate",
+            Self::Overloaded => "overloaded",
+        }
+    }
+}
+
+/// The results of dials.
+fn results() -> impl Iterator<Item = &'static str> {
+    let reasons = Reason::ALL.iter().map(|reason| reason.as_str());
+    reasons.chain(["ok"])
+}
+
+/// The result of a TCP connection of a node.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum WebSocketResult {
+    Opened,
+    Resumed,
+    Unknown,
+    Refused,
+    Timeout,
+    Protocol,
+    Evicted,
+}
+
+impl WebSocketResult {
+    const ALL: [Self; 7] = [
+        Self::Opened,
+        Self::Resumed,
+        Self::Unknown,
+        Self::Refused,
+        Self::Timeout,
+        Self::Protocol,
+        Self::Evicted,
+    ];
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Opened => "opened",
+            Self::Resumed => "resumed",
+            Self::Unknown => "unknown",
+            Self::Refused => "refused",
+            Self::Timeout => "timeout",
+            Self::Protocol => "protocol",
+            Self::Evicted => "evicted",
+        }
+    }
+}
+
+impl ProxyMetrics {
+    pub(crate) fn websocket_request(&self, result: WebSocketResult) {
+        self.websocket_requests
+            .with_label_values(&[result.as_str()])
+            .inc();
+    }
+
+    /// Creates and registers the metrics.
+    ///
+    /// # Errors
+    /// When the registry already contains them.
+    pub fn new(registry: &Registry, quic: &QuicConfig) -> Result<Self, MetricsError> {
+        let dials = metrics::registered(
+            registry,
+            IntCounterVec::new(
+                Opts::new(
+                    "mesh_dials_total",
+                    "Dials requested from this proxy, by path and result.",
+                ),
+                &["path", "result"],
+            )?,
+        )?;
+        for path in Path::ALL.map(Path::as_str) {
+            for result in results() {
+                dials.with_label_values(&[path, result]);
+            }
+        }
+        let requests = metrics::registered(
+            registry,
+            IntCounterVec::new(
+                Opts::new(
+                    "mesh_ingress_requests_total",
+                    "HTTP requests by status code, or by class where the code is rare; connections of a \
+                     tcp, socks5 or connect ingress or a passthrough site, and flows of a udp ingress, as `ok` or as the refusal's status.",
+                ),
+                &["kind", "code"],
+            )?,
+        )?;
+        for kind in ["http", "sites", "tcp", "udp", "socks5", "connect"] {
+            for code in CODES {
+                requests.with_label_values(&[kind, code]);
+            }
+        }
+        let dial_duration = metrics::registered(
+            registry,
+            HistogramVec::new(
+                HistogramOpts::new(
+                    "mesh_dial_duration_seconds",
+                    "Time from the request of a dial to its answer or refusal, by path.",
+                )
+                .buckets(NETWORK_SECONDS.to_vec()),
+                &["path"],
+            )?,
+        )?;
+        let per_ingress = |name, help| {
+            let gauge = IntGaugeVec::new(Opts::new(name, help), &["listen"])?;
+            metrics::registered(registry, gauge)
+        };
+        metrics::gauge(
+            registry,
+            "mesh_quic_connections_max",
+            "Maximum number of connections that this proxy accepts (quic.connections_max).",
+        )?
+        .set(quic.connections_max.into());
+        Ok(Self {
+            sites: SiteMetrics::new(registry)?,
+            site_health: HealthMetrics::new(registry, "site", "site")?,
+            port_health: HealthMetrics::new(registry, "port", "listen")?,
+            traffic: Arc::new(TrafficLedger::new(registry)?),
+            mesh: MeshMetrics::new(registry)?,
+            connections: metrics::gauge(
+                registry,
+                "mesh_quic_connections",
+                "Connections that agents, peers and users have made to this proxy, including handshakes.",
+            )?,
+            cloned: metrics::gauge(
+                registry,
+                "mesh_proxy_agents_cloned",
+                "Connections of agents beside which another live process has the same identity, here or at a peer.",
+            )?,
+            clones: metrics::counter(
+                registry,
+                "mesh_proxy_agent_clones_total",
+                "Connections of agents beside which another live process had the same identity.",
+            )?,
+            gossip_refused: metrics::counter(
+                registry,
+                "mesh_proxy_gossip_refused_total",
+                "Packets of gossip that were malformed, or whose sender differed from the certificate.",
+            )?,
+            agents: metrics::gauge(
+                registry,
+                "mesh_proxy_agents",
+                "Open connections of agents to this proxy.",
+            )?,
+            agents_missing: metrics::gauge(
+                registry,
+                "mesh_proxy_agents_missing",
+                "Agents of proxy.expected_agents_file that no proxy of the cluster holds.",
+            )?,
+            missing_by_name: metrics::gauge_vec(
+                registry,
+                "mesh_proxy_expected_agent_missing",
+                "1 for each agent of proxy.expected_agents_file that no proxy of the cluster holds; for the first 100 by name.",
+                &["agent"],
+            )?,
+            versions: VersionMetrics::new(registry)?,
+            checks_failing: metrics::gauge(
+                registry,
+                "mesh_proxy_health_checks_failing",
+                "Services that fail their health checks, as the agents at this proxy report them.",
+            )?,
+            balance: metrics::registered(
+                registry,
+                Gauge::new(
+                    "mesh_proxy_balance_ratio",
+                    "Agents of this proxy divided by the mean of the proxies; 1 is an even share.",
+                )?,
+            )?,
+            disconnects: metrics::counter_vec(
+                registry,
+                "mesh_proxy_agent_disconnects_total",
+                "Ended connections of agents, by reason.",
+                "reason",
+                DisconnectReason::ALL.map(DisconnectReason::as_str),
+            )?,
+            dials,
+            resumptions: metrics::counter_vec(
+                registry,
+                "mesh_proxy_resumptions_total",
+                "Requests to continue a stream on a new path, by result. They do not count as dials.",
+                "result",
+                results(),
+            )?,
+            dial_duration: Path::ALL.map(|path| dial_duration.with_label_values(&[path.as_str()])),
+            requests,
+            request_duration: metrics::histogram(
+                registry,
+                "mesh_ingress_request_duration_seconds",
+                "From an HTTP request to the head of its response, the target's own time included.",
+                NETWORK_SECONDS,
+            )?,
+            ingress_connections: per_ingress(
+                "mesh_ingress_connections",
+                "Connections or UDP flows of users that an ingress serves now.",
+            )?,
+            ingress_connections_max: per_ingress(
+                "mesh_ingress_connections_max",
+                "Maximum number of concurrent connections of an ingress (ingress.connections_max); further ones wait.",
+            )?,
+            handshakes_refused: metrics::counter_vec(
+                registry,
+                "mesh_proxy_handshakes_refused_total",
+                "Refused QUIC connections, by reason.",
+                "reason",
+                HandshakeRefusal::ALL.map(HandshakeRefusal::as_str),
+            )?,
+            websocket_requests: metrics::counter_vec(
+                registry,
+                "mesh_websocket_requests_total",
+                "TCP connections of nodes, by result.",
+                "result",
+                WebSocketResult::ALL.map(WebSocketResult::as_str),
+            )?,
+            handshakes_retried: metrics::counter(
+                registry,
+                "mesh_proxy_handshakes_retried_total",
+                "QUIC handshakes answered with Retry because their rate exceeded quic.handshakes_per_second.",
+            )?,
+        })
+    }
+
+    /// Sets the expected agents that no proxy holds.
+    pub(crate) fn set_missing_agents(&self, missing: &[NodeName]) {
+        let named = missing.iter().take(MISSING_NAMED_MAX);
+        let series = named.map(|name| (name.as_str(), 1)).collect();
+        metrics::set_series(&self.missing_by_name, &series);
+        self.agents_missing.set(gauge_value(missing.len()));
+    }
+
+    /// Registers an ingress, or updates its limit. Returns the gauge of its connections.
+    pub(crate) fn ingress(&self, listen: ListenRange, connections_max: u32) -> IntGauge {
+        let listen = listen.to_string();
+        self.ingress_connections_max
+            .with_label_values(&[&listen])
+            .set(connections_max.into());
+        self.ingress_connections.with_label_values(&[&listen])
+    }
+
+    /// Removes the series of an ingress.
+    pub(crate) fn remove_ingress(&self, listen: ListenRange) {
+        let listen = listen.to_string();
+        for per_ingress in [&self.ingress_connections, &self.ingress_connections_max] {
+            // Fails only if the series does not exist.
+            let _ = per_ingress.remove_label_values(&[&listen]);
+        }
+    }
+
+    /// Records a dial that was answered after `duration`.
+    pub(crate) fn dialled(&self, path: Path, duration: Duration, refused: Option<Reason>) {
+        self.dial_duration[path as usize].observe(duration.as_secs_f64());
+        let result = refused.map_or("ok", Reason::as_str);
+        self.dials.with_label_values(&[path.as_str(), result]).inc();
+    }
+
+    pub(crate) fn resumed(&self, refused: Option<Reason>) {
+        let result = refused.map_or("ok", Reason::as_str);
+        self.resumptions.with_label_values(&[result]).inc();
+    }
+
+    /// The number of dials so far, by result.
+    pub(crate) fn dials(&self) -> BTreeMap<String, u64> {
+        results()
+            .map(|result| {
+                let of = |path: Path| self.dials.with_label_values(&[path.as_str(), result]).get();
+                (result.to_owned(), Path::ALL.map(of).iter().sum())
+            })
+            .collect()
+    }
+
+    pub(crate) fn disconnected(&self, reason: DisconnectReason) {
+        self.disconnects.with_label_values(&[reason.as_str()]).inc();
+    }
+
+    pub(crate) fn refused(&self, refusal: HandshakeRefusal) {
+        self.handshakes_refused
+            .with_label_values(&[refusal.as_str()])
+            .inc();
+    }
+
+    /// Counts an HTTP request of an ingress of this kind.
+    pub(crate) fn http_request(&self, kind: &str, status: u16) {
+        let own = http::StatusCode::from_u16(status).ok();
+        let own = own.as_ref().map(http::StatusCode::as_str);
+        let class =
+            ["1xx", "2xx", "3xx", "4xx", "5xx"][usize::from((status / 100).clamp(1, 5) - 1)];
+        let code = own.filter(|code| CODES.contains(code)).unwrap_or(class);
+        self.requests.with_label_values(&[kind, code]).inc();
+    }
+
+    /// Counts a connection of an ingress that dials once for each connection.
+    pub(crate) fn ingress_dial(&self, kind: &str, refused: Option<Reason>) {
+        let status = refused.map(|reason| reason.http_status().to_string());
+        let code = status.as_deref().unwrap_or("ok");
+        self.requests.with_label_values(&[kind, code]).inc();
+    }
+}

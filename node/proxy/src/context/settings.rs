@@ -1,0 +1,259 @@
+//! The settings of a running proxy, which reloads replace.
+
+mod adoption;
+mod default_access;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use certs::Credentials;
+use mesh_core::config::secret::Digest;
+use mesh_core::config::{DenyList, ProxySpec, TrustConfig};
+use mesh_core::link::connections::TrackedConnection;
+use mesh_core::link::quic::{Connection, identity};
+use mesh_core::link::renewal::RenewalHistory;
+use mesh_core::link::trust::{Trust, TrustChange};
+use mesh_core::link::{denied, final_end};
+use mesh_core::observe::metrics::NodeMetrics;
+use mesh_core::observe::problems::{LastReload, Rejection};
+use mesh_io::changes::{Changes, Watcher};
+use mesh_io::clock::WallClock;
+use mesh_io::live::Live;
+use mesh_proto::grant::Policy;
+use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::principal::Principal;
+use rustls_pki_types::CertificateDer;
+
+use self::adoption::Adoption;
+pub(crate) use self::adoption::PeerLists;
+use self::default_access::{DefaultAccess, DefaultRight};
+
+/// The current config, and the policy and trust that follow from it.
+#[derive(Debug)]
+pub struct ProxySettings {
+    pub(crate) name: NodeName,
+    pub(crate) cluster: Cluster,
+    pub(crate) trust: Arc<Trust>,
+    pub last_reload: LastReload,
+    pub(crate) default_access: DefaultAccess,
+    pub(crate) adoption: Adoption,
+    pub renewals: RenewalHistory,
+    /// The changes of `proxy.allow`.
+    pub(crate) allow_changes: Changes,
+    pub(crate) config: Arc<Live<ProxySpec>>,
+    policy: Live<Policy>,
+    /// Replaced before `config`, so that the watchers of `config` read the new value.
+    deny_digest: Live<Digest>,
+    /// Those of the grants and the sites. Also replaced before `config`.
+    config_digests: Live<[Digest; 2]>,
+    clock: WallClock,
+    node_metrics: NodeMetrics,
+}
+
+impl ProxySettings {
+    pub(crate) fn new(config: ProxySpec, clock: WallClock, node_metrics: NodeMetrics) -> Self {
+        node_metrics.reloaded(true, clock.unix_seconds());
+        export_expiry(&node_metrics, &config.trust);
+        Self {
+            name: config.common.name.clone(),
+            cluster: config.common.cluster.clone(),
+            trust: Arc::new(Trust::new(config.trust.clone(), clock.clone())),
+            last_reload: LastReload::default(),
+            default_access: DefaultAccess::default(),
+            adoption: Adoption::new(config.adopt_denials),
+            renewals: RenewalHistory::default(),
+            allow_changes: Changes::default(),
+            policy: Live::new(config.policy()),
+            deny_digest: Live::new(config.deny.digest()),
+            config_digests: Live::new(config.config_digests()),
+            config: Arc::new(Live::new(config)),
+            clock,
+            node_metrics,
+        }
+    }
+
+    /// The current config.
+    pub fn config(&self) -> Arc<ProxySpec> {
+        self.config.now()
+    }
+
+    /// The current policy.
+    pub(crate) fn policy(&self) -> Arc<Policy> {
+        self.policy.now()
+    }
+
+    /// The digest of the current deny list.
+    pub(crate) fn deny_digest(&self) -> Digest {
+        *self.deny_digest.now()
+    }
+
+    /// The digests of the current grants and sites.
+    pub(crate) fn config_digests(&self) -> [Digest; 2] {
+        *self.config_digests.now()
+    }
+
+    pub(crate) fn handshake_timeout(&self) -> Duration {
+        self.config().common.quic.handshake_timeout
+    }
+
+    /// Subscribes to changes of the config.
+    pub(crate) fn changes(&self) -> Watcher {
+        self.config.changes()
+    }
+
+    /// A number that increases with each change of the config, the policy or the trust.
+    pub(crate) fn version(&self) -> u64 {
+        self.config.version() + self.policy.version() + self.trust.version()
+    }
+
+    pub(crate) fn replace(&self, config: ProxySpec) {
+        self.node_metrics
+            .set_credentials(&config.common.credentials);
+        let running = self.config();
+        let defaults = |spec: &ProxySpec| (spec.dial_needs_grant, spec.read_needs_grant);
+        if running.grants != config.grants || defaults(&running) != defaults(&config) {
+            let before = self.policy.replace(config.policy());
+            self.default_access.record(
+                &DefaultRight::all_of(&running, &before),
+                &DefaultRight::all_of(&config, &self.policy()),
+            );
+        }
+        self.set_trust(config.trust.clone());
+        self.deny_digest.replace(config.deny.digest());
+        self.config_digests.replace(config.config_digests());
+        let before = self.config.replace(config);
+        if before.allow != self.config().allow {
+            self.allow_changes.notify();
+        }
+    }
+
+    pub(crate) fn set_credentials(&self, credentials: &Arc<Credentials>) {
+        self.node_metrics.set_credentials(credentials);
+        self.config
+            .edit(|config| config.base.common.credentials = credentials.clone());
+    }
+
+    /// See [`crate::Proxy::set_trust`].
+    pub(crate) fn set_trust(&self, trust: Vec<TrustConfig>) -> TrustChange {
+        export_expiry(&self.node_metrics, &trust);
+        let change = self.trust.replace(trust);
+        for cluster in &change.removed {
+            self.node_metrics.forget_certificate(&certificate(cluster));
+        }
+        change
+    }
+
+    /// Applies a deny list, and nothing else.
+    pub fn revoke(&self, deny: &Arc<DenyList>) {
+        self.deny_digest.replace(deny.digest());
+        // A renewal may replace the credentials meanwhile.
+        self.config.edit(|config| config.deny = deny.clone());
+    }
+
+    /// Adopts the lists of the `connected` peers, or forgets all lists if `proxy.adopt_denials` is off.
+    pub(crate) fn adopt(&self, connected: &PeerLists) {
+        let connected = self.config().adopt_denials.then_some(connected);
+        if self.adoption.update(connected) {
+            // Open connections are checked again after each change of the config.
+            self.config.edit(|_| {});
+        }
+    }
+
+    /// Stores the result of a reload of the config.
+    pub fn reloaded(&self, result: Result<(), Rejection>) {
+        let now = self.clock.unix_seconds();
+        self.node_metrics.reloaded(result.is_ok(), now);
+        self.last_reload.set(result, now);
+    }
+
+    /// Checks the peer of a connection against `tls.deny` and the adopted entries. An error is the reason.
+    pub(crate) fn check_connection(&self, connection: &Connection) -> Result<(), String> {
+        denied::check_connection(&self.config(), connection)?;
+        self.check_adopted(|| identity::certificate(connection))
+    }
+
+    /// Like [`Self::check_connection`], for a certificate.
+    pub(crate) fn check_certificate(&self, certificate: &CertificateDer<'_>) -> Result<(), String> {
+        denied::check_certificate(&self.config(), certificate)?;
+        self.adoption
+            .denials
+            .now()
+            .check_certificate(&self.name, certificate)
+    }
+
+    /// Like [`Self::check_connection`], for the principal of a request.
+    pub(crate) fn check_principal(&self, who: &Principal) -> Result<(), String> {
+        denied::check_principal(&self.config(), who)?;
+        self.adoption
+            .denials
+            .now()
+            .check_principal(&self.name, &self.cluster, who)
+    }
+
+    fn check_adopted(
+        &self,
+        certificate: impl FnOnce() -> Option<CertificateDer<'static>>,
+    ) -> Result<(), String> {
+        let adopted = self.adoption.denials.now();
+        let has_entries = !adopted.merged().entries.is_empty();
+        let Some(certificate) = has_entries.then(certificate).flatten() else {
+            return Ok(());
+        };
+        let checked = adopted.check_certificate(&self.name, &certificate);
+        checked.inspect_err(|_| self.adoption.record_rejected(certificate))
+    }
+
+    /// See [`denied::check_with_successor`].
+    pub(crate) fn check_with_successor(
+        &self,
+        connection: &TrackedConnection,
+    ) -> Result<(), String> {
+        denied::check_with_successor(&self.config(), connection)?;
+        self.check_adopted(|| identity::certificate(connection))?;
+        self.check_adopted(|| connection.later_certificate())
+    }
+
+    /// Completes with the reason when a client's certificate has expired, which ends its streams to `service:kube`.
+    /// Other streams outlast the expiry, but the API server would never check these again.
+    pub async fn kube_access_expired(&self, not_after: Option<i64>) -> String {
+        let Some(not_after) = not_after else {
+            return std::future::pending().await;
+        };
+        Box::pin(self.clock.sleep_past(not_after)).await;
+        let expired = certs::format_utc(not_after);
+        format!("the certificate with which the client uses service:kube expired at {expired}")
+    }
+
+    /// Completes with the reason when `tls.deny` denies the client certificate of an ingress connection, or its final
+    /// end has passed. Never completes for `None`.
+    pub async fn denied(&self, certificate: Option<&CertificateDer<'_>>) -> String {
+        let Some(certificate) = certificate else {
+            return std::future::pending().await;
+        };
+        let mut changes = self.config.changes();
+        let mut ended = pin!(final_end::passed(certificate, &self.clock));
+        loop {
+            if let Err(why) = self.check_certificate(certificate) {
+                return why;
+            }
+            tokio::select! {
+                biased;
+                why = &mut ended => return why,
+                () = changes.changed() => {}
+            }
+        }
+    }
+}
+
+/// Reports the expiry of other clusters' authorities in the metrics, like that of the node's own certificate.
+fn export_expiry(metrics: &NodeMetrics, trust: &[TrustConfig]) {
+    for trust in trust {
+        metrics.set_cert_expiry(&certificate(&trust.cluster), trust.authority.not_after());
+    }
+}
+
+/// The name of another cluster's authority in the metrics.
+fn certificate(cluster: &Cluster) -> String {
+    format!("trust:{cluster}")
+}

@@ -1,0 +1,133 @@
+//! Locates agents: at this proxy, at a peer, or nowhere.
+
+pub(crate) mod absent;
+pub(crate) mod agent_changes;
+pub(crate) mod agent_connection;
+pub(crate) mod failing_services;
+pub(crate) mod members;
+pub(crate) mod peer_links;
+pub(crate) mod route_tables;
+pub(crate) mod silent_agents;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::name::{AgentName, NodeName};
+
+use self::absent::{AbsentAgents, DisconnectCause};
+use self::agent_changes::AgentChanges;
+use self::agent_connection::AgentConnections;
+use self::route_tables::{RouteKind, RouteTable};
+use crate::context::lifecycle::{Lifecycle, Phase};
+use crate::context::metrics::ProxyMetrics;
+
+/// The interval between counts of the missing agents.
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The known locations of agents and of other clusters.
+#[derive(Debug)]
+pub(super) struct AgentDirectory {
+    pub(super) connections: Arc<AgentConnections>,
+    pub(super) agent_routes: Arc<RouteTable>,
+    cluster_routes: Arc<RouteTable>,
+    pub(super) absent: AbsentAgents,
+    pub(super) changes: AgentChanges,
+}
+
+impl AgentDirectory {
+    pub(super) fn new(
+        connections: Arc<AgentConnections>,
+        epoch: u64,
+        expected: BTreeSet<NodeName>,
+    ) -> Self {
+        Self {
+            connections,
+            agent_routes: Arc::new(RouteTable::new(epoch, RouteKind::Agents)),
+            cluster_routes: Arc::new(RouteTable::new(epoch, RouteKind::Clusters)),
+            absent: AbsentAgents::new(expected),
+            changes: AgentChanges::new(),
+        }
+    }
+
+    pub(super) fn routes(&self, kind: RouteKind) -> &Arc<RouteTable> {
+        match kind {
+            RouteKind::Agents => &self.agent_routes,
+            RouteKind::Clusters => &self.cluster_routes,
+        }
+    }
+
+    /// The routes that can contain a name.
+    pub(super) fn routes_of(&self, agent: &AgentName) -> &Arc<RouteTable> {
+        self.routes(if agent.is_cluster() {
+            RouteKind::Clusters
+        } else {
+            RouteKind::Agents
+        })
+    }
+
+    /// The ids of an agent's connected processes, here and at peers.
+    pub(super) fn instances(&self, agent: &AgentName) -> BTreeSet<[u8; 16]> {
+        let here = self.connections.live(agent);
+        let there = self.routes_of(agent).instances(agent);
+        here.iter()
+            .map(|connection| connection.instance)
+            .chain(there.into_iter().map(|(_, instance)| instance))
+            .collect()
+    }
+
+    /// Whether an agent is connected, here or at a peer.
+    pub(super) fn is_connected(&self, agent: &AgentName) -> bool {
+        self.connections.has(agent) || !self.routes_of(agent).holders(agent).is_empty()
+    }
+
+    /// The expected agents that no proxy of the cluster holds, as far as this one knows.
+    pub(super) fn missing_agents(&self) -> Vec<NodeName> {
+        let expected = self.absent.expected();
+        expected
+            .iter()
+            .filter(|name| !self.is_connected(&AgentName::from(*name)))
+            .cloned()
+            .collect()
+    }
+
+    /// Removes all routes of a member, and records the disconnects of its agents.
+    pub(super) fn forget_routes(&self, owner: &NodeName) {
+        let orphaned = self.agent_routes.only_at(owner);
+        self.agent_routes.forget(owner);
+        self.cluster_routes.forget(owner);
+        for agent in orphaned {
+            self.changes.notify(&agent);
+            self.lost_at_peer(&agent, owner, DisconnectCause::WithPeer);
+        }
+    }
+
+    /// Records the disconnect of an agent from a peer, unless it is connected elsewhere.
+    pub(super) fn lost_at_peer(&self, agent: &AgentName, peer: &NodeName, cause: DisconnectCause) {
+        if let Some(name) = agent.node()
+            && !self.is_connected(agent)
+        {
+            self.absent.lost(name, peer, cause);
+        }
+    }
+
+    /// Updates the metrics of missing agents. Pauses while the proxy joins, because it does not know the agents of
+    /// its peers yet. Never completes.
+    pub(super) async fn count_missing(
+        self: Arc<Self>,
+        lifecycle: Arc<Lifecycle>,
+        metrics: Arc<ProxyMetrics>,
+    ) {
+        let mut expected = self.absent.watch_expected();
+        loop {
+            lifecycle.wait_for(|phase| phase != Phase::Joining).await;
+            let expects_any = !expected.borrow_and_update().is_empty();
+            metrics.set_missing_agents(&self.missing_agents());
+            tokio::select! {
+                biased;
+                _ = expected.changed() => {}
+                () = tokio::time::sleep(COUNT_INTERVAL), if expects_any => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! The connections of agents to this proxy, by the agent's name.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use mesh_core::api::expiry::Lifetime;
+use mesh_core::link::connections::{ConnectionMap, TrackedConnection};
+use mesh_core::link::quic::identity;
+use mesh_core::observe::metrics::{GaugeGuard, NodeMetrics};
+use mesh_proto::close::CloseCode;
+use mesh_proto::name::{AgentName, NodeName, ServiceName};
+use mesh_proto::transport_selection::PacketTransport;
+use mesh_proto::wire::Service;
+use mesh_proto::wire::measured::{AgentLink, LinkQuality};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use prometheus::IntGauge;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::context::disconnect::DisconnectReason;
+use crate::context::metrics::ProxyMetrics;
+
+/// How long an agent's report of its link is shown.
+const QUALITY_AGE_MAX: Duration = Duration::from_secs(120);
+
+/// One connection of an agent.
+#[derive(Debug)]
+pub struct AgentConnection {
+    /// A number that increases with each connection of an agent to this proxy.
+    pub id: u64,
+    /// The agent, as its certificate names it; for a proxy of another cluster, that cluster.
+    pub agent: AgentName,
+    /// The name of the proxy, if another cluster's proxy has connected.
+    pub proxy: Option<NodeName>,
+    /// A random id of the agent's process.
+    pub instance: [u8; 16],
+    /// The agent's version.
+    pub version: String,
+    /// The remote address when it connected.
+    pub remote: SocketAddr,
+    /// When its hello arrived.
+    pub since: Instant,
+    /// The host name that an enrolled agent claims.
+    pub(crate) host: Option<Box<str>>,
+    /// The agent's `quic.streams_max`, if it reports that.
+    pub(crate) streams_max: Option<u32>,
+    pub(crate) quic: TrackedConnection,
+    services: Mutex<Vec<Service>>,
+    /// The services that fail their health checks.
+    failing: Mutex<Vec<(ServiceName, GaugeGuard)>>,
+    /// The desired and the open connections of the agent, as it reported last.
+    connections: Mutex<Option<(u32, u32)>>,
+    reported_quality: Mutex<Option<(Instant, LinkQuality)>>,
+    certificate_lifetime: Mutex<Option<Lifetime>>,
+    leaving: AtomicBool,
+    /// The agent leaves and accepts no more dials.
+    released: AtomicBool,
+    /// The agent has replaced the connection, which only finishes its streams.
+    replaced: AtomicBool,
+    /// Another process of the same name has been connected for a while.
+    cloned: AtomicBool,
+    /// How and why this proxy ended it, if it did.
+    ended: OnceLock<(DisconnectReason, String)>,
+}
+
+impl AgentConnection {
+    /// What carries the packets of the connection.
+    #[must_use]
+    pub fn transport(&self) -> PacketTransport {
+        self.quic.transport()
+    }
+
+    /// The open streams of dials.
+    #[must_use]
+    pub fn streams(&self) -> usize {
+        self.quic.streams.len()
+    }
+
+    /// Whether the agent is about to leave. It is then dialled through this connection only while it
+    /// accepts dials and no other process of its name is connected.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::Acquire)
+    }
+
+    /// The services that the agent announced.
+    #[must_use]
+    pub fn services(&self) -> Vec<Service> {
+        self.services.lock().clone()
+    }
+
+    pub(crate) fn set_services(&self, services: Vec<Service>) {
+        *self.services.lock() = services;
+    }
+
+    pub(crate) fn offers(&self, name: &ServiceName) -> bool {
+        let services = self.services.lock();
+        services.iter().any(|service| service.name == *name)
+    }
+
+    pub(crate) fn fails_check(&self, name: &ServiceName) -> bool {
+        let failing = self.failing.lock();
+        failing.iter().any(|(service, _)| service == name)
+    }
+
+    /// The services that fail their health checks.
+    pub(crate) fn failing(&self) -> Vec<ServiceName> {
+        let failing = self.failing.lock();
+        failing.iter().map(|(service, _)| service.clone()).collect()
+    }
+
+    /// Replaces these services, and counts them in `gauge` until the registration ends.
+    pub(crate) fn set_failing(&self, failing: Vec<ServiceName>, gauge: &IntGauge) {
+        let counted = |service| (service, GaugeGuard::new(gauge));
+        *self.failing.lock() = failing.into_iter().map(counted).collect();
+    }
+
+    /// The desired and the open connections of the agent, if it has reported them.
+    #[must_use]
+    pub fn connections(&self) -> Option<(u32, u32)> {
+        *self.connections.lock()
+    }
+
+    pub(crate) fn set_connections(&self, desired: u32, connected: u32) {
+        *self.connections.lock() = Some((desired, connected));
+    }
+
+    pub(crate) fn set_reported_quality(&self, quality: LinkQuality) {
+        *self.reported_quality.lock() = Some((Instant::now(), quality));
+    }
+
+    /// The recent measurements of both ends.
+    pub(crate) fn link(&self) -> AgentLink {
+        let reported = *self.reported_quality.lock();
+        let recent = reported.filter(|(at, _)| at.elapsed() < QUALITY_AGE_MAX);
+        AgentLink {
+            rtt: self.quic.rtt(),
+            to_agent: self.quic.quality(),
+            from_agent: recent.map(|(_, quality)| quality).unwrap_or_default(),
+        }
+    }
+
+    /// The lifetime of the agent's certificate: that of the connection, or a newer one that the agent has loaded
+    /// since. `None` if unknown.
+    pub(crate) fn certificate_lifetime(&self) -> Option<Lifetime> {
+        *self.certificate_lifetime.lock()
+    }
+
+    /// Records the validity of a new certificate of the agent, in Unix seconds.
+    pub(crate) fn set_certificate_lifetime(&self, not_before: Option<i64>, not_after: i64) {
+        let mut lifetime = self.certificate_lifetime.lock();
+        *lifetime = Some(Lifetime {
+            not_before,
+            not_after,
+        });
+    }
+
+    /// Records that the agent is about to leave.
+    pub(crate) fn set_leaving(&self, accepts_dials: bool) {
+        if !accepts_dials {
+            self.released.store(true, Ordering::Release);
+        }
+        self.leaving.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn set_replaced(&self, is_replaced: bool) {
+        self.replaced.store(is_replaced, Ordering::Release);
+    }
+
+    /// Whether the agent has replaced the connection. It then does not count as a connection of the agent.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.replaced.load(Ordering::Acquire)
+    }
+
+    /// Sets whether another process of the same name is connected for longer than a restart takes.
+    pub(crate) fn set_cloned(&self, cloned: bool) {
+        self.cloned.store(cloned, Ordering::Release);
+    }
+
+    /// The value that [`Self::set_cloned`] stored last.
+    pub(crate) fn is_cloned(&self) -> bool {
+        self.cloned.load(Ordering::Acquire)
+    }
+
+    /// Ends the connection because the agent is no longer trusted. The agent receives the reason.
+    pub(crate) fn distrust(&self, why: &str) {
+        self.end(DisconnectReason::Untrusted, CloseCode::Untrusted, why);
+    }
+
+    /// Ends the connection for an operator. The agent receives the reason and may reconnect.
+    pub(crate) fn kick(&self, why: &str) {
+        self.end(DisconnectReason::Kicked, CloseCode::Kicked, why);
+    }
+
+    fn end(&self, reason: DisconnectReason, code: CloseCode, why: &str) {
+        let _ = self.ended.set((reason, why.to_owned()));
+        self.quic.close(code.code().into(), why.as_bytes());
+    }
+
+    /// How and why this proxy ended it, if it did.
+    pub(crate) fn ended(&self) -> Option<(DisconnectReason, &str)> {
+        let (reason, why) = self.ended.get()?;
+        Some((*reason, why))
+    }
+
+    fn is_live(&self) -> bool {
+        !self.is_leaving() && self.quic.is_open()
+    }
+
+    fn is_last_resort(&self) -> bool {
+        self.is_leaving() && !self.released.load(Ordering::Acquire) && self.quic.is_open()
+    }
+}
+
+/// The parts of an [`AgentConnection`]: the agent's hello and the QUIC connection.
+pub(crate) struct NewAgentConnection {
+    pub(crate) agent: AgentName,
+    pub(crate) proxy: Option<NodeName>,
+    pub(crate) instance: [u8; 16],
+    pub(crate) version: String,
+    pub(crate) host: Option<String>,
+    pub(crate) streams_max: Option<u32>,
+    pub(crate) services: Vec<Service>,
+    pub(crate) quic: mesh_core::link::quic::Connection,
+}
+
+/// All connections of agents to a proxy.
+#[derive(Debug)]
+pub(crate) struct AgentConnections {
+    by_agent: RwLock<ConnectionMap<AgentName, AgentConnection>>,
+    next_id: AtomicU64,
+    /// Rotates the connections of another cluster, so that its proxies share the load.
+    turn: AtomicUsize,
+    count: watch::Sender<usize>,
+    metrics: Arc<ProxyMetrics>,
+    node_metrics: NodeMetrics,
+}
+
+impl AgentConnections {
+    pub(crate) fn new(metrics: Arc<ProxyMetrics>, node_metrics: NodeMetrics) -> Arc<Self> {
+        Arc::new(Self {
+            by_agent: RwLock::default(),
+            next_id: AtomicU64::new(1),
+            turn: AtomicUsize::new(0),
+            count: watch::Sender::new(0),
+            metrics,
+            node_metrics,
+        })
+    }
+
+    /// Adds a connection until the guard is dropped.
+    pub(crate) fn register(self: &Arc<Self>, new: NewAgentConnection) -> Registration {
+        let connection = Arc::new(AgentConnection {
+            id: self.next_id.fetch_add(1, Ordering::Relaxed),
+            agent: new.agent,
+            proxy: new.proxy,
+            instance: new.instance,
+            version: new.version,
+            host: new.host.map(Into::into),
+            streams_max: new.streams_max,
+            remote: new.quic.remote_address(),
+            since: Instant::now(),
+            certificate_lifetime: Mutex::new(identity::inspect(&new.quic).map(|leaf| Lifetime {
+                not_before: Some(leaf.not_before),
+                not_after: leaf.not_after,
+            })),
+            quic: TrackedConnection::new(new.quic),
+            services: Mutex::new(new.services),
+            failing: Mutex::default(),
+            connections: Mutex::default(),
+            reported_quality: Mutex::default(),
+            leaving: AtomicBool::new(false),
+            released: AtomicBool::new(false),
+            replaced: AtomicBool::new(false),
+            cloned: AtomicBool::new(false),
+            ended: OnceLock::new(),
+        });
+        self.by_agent
+            .write()
+            .insert(connection.agent.clone(), connection.clone());
+        self.metrics.agents.inc();
+        self.count.send_modify(|count| *count += 1);
+        let versions = &self.metrics.versions;
+        Registration {
+            _version: (!connection.agent.is_cluster())
+                .then(|| versions.count(&connection.version, connection.since)),
+            connections: self.clone(),
+            connection,
+            reason: DisconnectReason::TransportError,
+        }
+    }
+
+    /// The connections through which an agent can be dialled, newest first, with silent ones last. The connections of
+    /// another cluster belong to several proxies and rotate.
+    pub(crate) fn live(&self, agent: &AgentName) -> Vec<Arc<AgentConnection>> {
+        self.select(agent, AgentConnection::is_live)
+    }
+
+    /// The connections of processes that are about to leave and still accept dials, in the same order. They serve
+    /// dials that no other process can.
+    pub(crate) fn last_resorts(&self, agent: &AgentName) -> Vec<Arc<AgentConnection>> {
+        self.select(agent, AgentConnection::is_last_resort)
+    }
+
+    /// All connections through which an agent can be dialled, in the order in which to try them.
+    pub(crate) fn reachable(&self, agent: &AgentName) -> Vec<Arc<AgentConnection>> {
+        let mut connections = self.live(agent);
+        connections.extend(self.last_resorts(agent));
+        connections
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, ConnectionMap<AgentName, AgentConnection>> {
+        self.by_agent.read()
+    }
+
+    fn select(
+        &self,
+        agent: &AgentName,
+        wanted: fn(&AgentConnection) -> bool,
+    ) -> Vec<Arc<AgentConnection>> {
+        let mut live = self.of(agent);
+        live.retain(|connection| wanted(connection));
+        if agent.is_cluster() && !live.is_empty() {
+            let turn = self.turn.fetch_add(1, Ordering::Relaxed) % live.len();
+            live.rotate_left(turn);
+        }
+        live.sort_by_key(|connection| connection.quic.is_silent());
+        live
+    }
+
+    /// Whether the agent can be dialled here, but only through silent connections.
+    pub(crate) fn is_silent(&self, agent: &AgentName) -> bool {
+        let connections = self.reachable(agent);
+        !connections.is_empty() && connections.iter().all(|it| it.quic.is_silent())
+    }
+
+    /// Whether the agent is connected and about to leave.
+    pub(crate) fn is_leaving(&self, agent: &AgentName) -> bool {
+        let connections = self.of(agent);
+        connections
+            .iter()
+            .any(|connection| connection.is_leaving() && !connection.is_replaced())
+    }
+
+    /// Whether the agent is connected.
+    pub(crate) fn has(&self, agent: &AgentName) -> bool {
+        self.read()
+            .get(agent)
+            .iter()
+            .any(|connection| !connection.is_replaced())
+    }
+
+    /// All connections of an agent, the newest one first.
+    pub(crate) fn of(&self, agent: &AgentName) -> Vec<Arc<AgentConnection>> {
+        self.read().get(agent).iter().rev().cloned().collect()
+    }
+
+    /// The connected agents of this cluster, without other clusters.
+    pub(crate) fn names(&self) -> Vec<NodeName> {
+        self.read().names().filter_map(AgentName::node).collect()
+    }
+
+    /// Those of [`Self::names`] that begin with `prefix`.
+    pub(crate) fn names_with_prefix(&self, prefix: &str) -> Vec<NodeName> {
+        self.read()
+            .names_with_prefix(prefix)
+            .filter_map(AgentName::node)
+            .collect()
+    }
+
+    /// Subscribes to the number of connections.
+    pub(crate) fn count(&self) -> watch::Receiver<usize> {
+        self.count.subscribe()
+    }
+
+    /// Completes when no agent is connected.
+    pub(crate) async fn none(&self) {
+        let mut count = self.count();
+        // Cannot fail: `self` owns the sender.
+        let _ = count.wait_for(|count| *count == 0).await;
+    }
+
+    /// All connections, by name and then oldest first.
+    pub(crate) fn all(&self) -> Vec<Arc<AgentConnection>> {
+        self.read().all()
+    }
+}
+
+/// Keeps a connection in [`AgentConnections`] until dropped, and counts its end exactly once.
+#[derive(Debug)]
+pub(crate) struct Registration {
+    connections: Arc<AgentConnections>,
+    pub(crate) connection: Arc<AgentConnection>,
+    /// The reason that is counted.
+    pub(crate) reason: DisconnectReason,
+    _version: Option<GaugeGuard>,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.connections
+            .by_agent
+            .write()
+            .remove(&self.connection.agent, &self.connection);
+        self.connection
+            .quic
+            .count_packets(&self.connections.node_metrics);
+        self.connection.failing.lock().clear();
+        self.connections.metrics.agents.dec();
+        self.connections.count.send_modify(|count| *count -= 1);
+        self.connections.metrics.disconnected(self.reason);
+    }
+}

@@ -1,0 +1,441 @@
+//! The members of the mesh, learned by gossip. Drives [`mesh_proto::membership`], and notifies agents and the rest
+//! of the proxy of changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use mesh_io::changes::{Changes, Watcher};
+use mesh_io::clock::whole_ms;
+use mesh_proto::Generation;
+use mesh_proto::membership::{
+    Event, GossipError, KnownMember, Membership, Output, PeerAdmission, Settings,
+};
+use mesh_proto::name::{Group, NodeName};
+use mesh_proto::time::Time;
+use mesh_proto::wire::{Member, MemberState, Profile, ProfileError, RoutesHead};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::AgentDirectory;
+use super::peer_links::PeerLinks;
+use crate::context::metrics::ProxyMetrics;
+use crate::context::settings::ProxySettings;
+
+const LOG_TARGET: &str = "node::proxy::mesh";
+
+/// How long agents keep an entry about a proxy without an update.
+pub(crate) const MEMBER_TTL: Duration = Duration::from_secs(180);
+
+/// How often agents receive all entries again, so that none expires while they are connected.
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long agents still receive the entry of a proxy that left or is down, so that each of them learns of it.
+const GONE_FOR: Duration = MEMBER_TTL;
+
+/// How long the routes of a proxy are kept after its end, because it may return at once.
+const ROUTES_GRACE: Duration = Duration::from_secs(2);
+
+/// One start of this proxy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Start {
+    pub epoch: u64,
+    /// The epoch of a later start of the same name. While it is set, this proxy takes no part in the mesh.
+    pub superseded_by: Option<u64>,
+}
+
+impl Start {
+    fn of(core: &Membership) -> Self {
+        Self {
+            epoch: core.own().epoch,
+            superseded_by: core.superseded_by(),
+        }
+    }
+
+    pub fn is_superseded(&self) -> bool {
+        self.superseded_by.is_some()
+    }
+
+    /// The epoch of the later start that this proxy replaces once that one has ended. Of two starts
+    /// with one epoch, the superseded one needs a restart.
+    pub(crate) fn waits_for(&self) -> Option<u64> {
+        self.superseded_by.filter(|later| *later > self.epoch)
+    }
+}
+
+/// The membership, shared between tasks. Its lock is held for one step of the state machine, never across an
+/// await.
+#[derive(Debug)]
+pub(crate) struct Mesh {
+    core: Mutex<Membership>,
+    created: Instant,
+    /// Wakes the driver after a step.
+    driver: Notify,
+    /// Changes of which agents and peers must be notified.
+    version: Changes,
+    /// The start as of the last step of `core`.
+    start: watch::Sender<Start>,
+    /// Whether a peer has sent gossip to this proxy.
+    is_accepted: AtomicBool,
+    /// When another process of this proxy's name was last connected.
+    met: Mutex<Option<Instant>>,
+}
+
+impl Mesh {
+    /// Creates a membership that contains only this proxy.
+    pub(crate) fn new(own: Profile, seed: u64) -> Result<Self, ProfileError> {
+        let core = Membership::new(own, seed, Settings::default())?;
+        Ok(Self {
+            start: watch::Sender::new(Start::of(&core)),
+            core: Mutex::new(core),
+            created: Instant::now(),
+            driver: Notify::new(),
+            version: Changes::default(),
+            is_accepted: AtomicBool::new(false),
+            met: Mutex::new(None),
+        })
+    }
+
+    fn now(&self) -> Time {
+        Time::since_start(self.created.elapsed())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Membership> {
+        self.core.lock()
+    }
+
+    /// Runs one step of the state machine and wakes the driver, which handles the output.
+    fn step<T>(&self, step: impl FnOnce(&mut Membership, Time) -> T) -> T {
+        let result = self.quiet_step(step);
+        self.driver.notify_one();
+        result
+    }
+
+    /// Runs one step without waking the driver, which calls this itself.
+    fn quiet_step<T>(&self, step: impl FnOnce(&mut Membership, Time) -> T) -> T {
+        let mut core = self.lock();
+        let result = step(&mut core, self.now());
+        let start = Start::of(&core);
+        self.start.send_if_modified(|known| {
+            let is_changed = *known != start;
+            *known = start;
+            is_changed
+        });
+        result
+    }
+
+    /// Notifies of each change of a member, including this proxy.
+    pub(crate) fn changes(&self) -> Watcher {
+        self.version.watch()
+    }
+
+    fn changed(&self) {
+        self.version.notify();
+    }
+
+    /// This start of the proxy.
+    pub(crate) fn start(&self) -> Start {
+        *self.start.borrow()
+    }
+
+    /// Receives each change of [`Self::start`].
+    pub(crate) fn starts(&self) -> watch::Receiver<Start> {
+        self.start.subscribe()
+    }
+
+    /// Whether a peer has accepted this start of the proxy.
+    pub(crate) fn is_accepted(&self) -> bool {
+        self.is_accepted.load(Ordering::Relaxed)
+    }
+
+    /// Records a connection to another process of this proxy's name, whose start has this epoch.
+    pub(crate) fn meet_namesake(&self, epoch: u64) {
+        *self.met.lock() = Some(Instant::now());
+        self.taken_for_dead(epoch, 0);
+    }
+
+    /// The time since the last connection to another process of this proxy's name.
+    pub(crate) fn met_ago(&self) -> Option<Duration> {
+        let met = *self.met.lock();
+        met.map(|at| at.elapsed())
+    }
+
+    /// Rejoins the mesh with a higher epoch.
+    pub(crate) fn resume(&self, epoch: u64) {
+        self.step(|core, now| core.resume(now, epoch));
+        self.changed();
+    }
+
+    /// The profile of this proxy.
+    pub(crate) fn own(&self) -> Profile {
+        self.lock().own().clone()
+    }
+
+    /// Changes the profile of this proxy.
+    ///
+    /// # Errors
+    /// When the profile becomes too large for gossip. It is unchanged then.
+    pub(crate) fn update_own(&self, change: impl FnOnce(&mut Profile)) -> Result<(), ProfileError> {
+        self.step(|core, now| core.update_own(now, change))?;
+        self.changed();
+        Ok(())
+    }
+
+    /// Notifies agents of changed settings that they receive with the members.
+    pub(crate) fn notify_agents(&self) {
+        self.changed();
+    }
+
+    /// Marks this proxy as draining.
+    pub(crate) fn drain(&self) {
+        if let Err(error) = self.update_own(|own| own.draining = true) {
+            tracing::error!(target: LOG_TARGET, %error, "gossip cannot announce that this proxy drains: this is a defect of the program");
+        }
+    }
+
+    /// Sets the state of this proxy's own routes that gossip announces.
+    pub(crate) fn set_head(&self, head: RoutesHead) {
+        self.step(|core, now| core.set_head(now, head));
+    }
+
+    /// Handles a new connection to a peer that has sent its hello.
+    pub(crate) fn connected(&self, peer: Profile) -> PeerAdmission {
+        self.step(|core, now| core.connected(now, peer))
+    }
+
+    /// Handles a change of a peer's profile, received from the peer itself.
+    pub(crate) fn profile_changed(&self, peer: Profile) -> PeerAdmission {
+        self.step(|core, now| core.profile_changed(now, peer))
+    }
+
+    /// Handles the end of the last connection to a peer.
+    pub(crate) fn closed(&self, peer: &NodeName) {
+        self.step(|core, now| core.closed(now, peer));
+    }
+
+    /// Handles the report of a peer that it considers this proxy dead.
+    pub(crate) fn taken_for_dead(&self, epoch: u64, revision: u32) {
+        self.step(|core, now| core.taken_for_dead(now, epoch, revision));
+        self.changed();
+    }
+
+    /// Handles a gossip packet of a peer.
+    pub(crate) fn receive(&self, from: &NodeName, datagram: &[u8]) -> Result<(), GossipError> {
+        self.step(|core, now| core.receive(now, from, datagram))?;
+        self.is_accepted.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Announces the end of this proxy.
+    pub(crate) fn leave(&self) {
+        self.step(Membership::leave);
+    }
+
+    /// The other proxies.
+    pub(crate) fn members(&self) -> Vec<KnownMember> {
+        self.lock().members().cloned().collect()
+    }
+
+    /// The state of another proxy; `None` if it is unknown.
+    pub(crate) fn state(&self, name: &NodeName) -> Option<MemberState> {
+        self.lock().member(name).map(|known| known.state)
+    }
+
+    /// Whether another proxy serves.
+    pub(crate) fn others_serve(&self) -> bool {
+        let core = self.lock();
+        core.members()
+            .any(|known| matches!(known.state, MemberState::Alive | MemberState::Suspect))
+    }
+
+    /// The state of a peer's routes that gossip announced last.
+    pub(crate) fn head(&self, name: &NodeName) -> Option<RoutesHead> {
+        self.lock().head(name)
+    }
+
+    /// The time since `since`.
+    pub(crate) fn age(&self, since: Time) -> Duration {
+        self.now().since(since)
+    }
+
+    /// The members that agents receive: all proxies, including this one, ordered by name. Proxies that left or are
+    /// down are included for [`GONE_FOR`].
+    pub(crate) fn view(&self) -> Vec<Member> {
+        let core = self.lock();
+        let now = self.now();
+        let mut view: Vec<Member> = core
+            .members()
+            .filter(|known| {
+                !matches!(known.state, MemberState::Left | MemberState::Down)
+                    || now.since(known.since) < GONE_FOR
+            })
+            .map(|known| member(&known.profile, known.state))
+            .collect();
+        let own = core.own();
+        let state = if own.draining {
+            MemberState::Draining
+        } else {
+            MemberState::Alive
+        };
+        view.push(member(own, state));
+        view.sort_by(|a, b| a.name.cmp(&b.name));
+        view
+    }
+}
+
+fn member(profile: &Profile, state: MemberState) -> Member {
+    Member {
+        name: profile.name.clone(),
+        group: profile.group.clone(),
+        generation: profile.generation,
+        epoch: profile.epoch,
+        addresses: profile.addresses.clone(),
+        state,
+        ttl_ms: whole_ms(MEMBER_TTL),
+        ext: Vec::new(),
+    }
+}
+
+/// Sends the packets of the membership, and applies its events to routes and metrics.
+#[derive(Debug)]
+pub(crate) struct GossipDriver {
+    pub(crate) mesh: Arc<Mesh>,
+    pub(crate) links: Arc<PeerLinks>,
+    pub(crate) directory: Arc<AgentDirectory>,
+    pub(crate) settings: Arc<ProxySettings>,
+    pub(crate) metrics: Arc<ProxyMetrics>,
+    pub(crate) cut: CancellationToken,
+}
+
+/// Drives the membership until the proxy ends.
+pub(crate) async fn run(driver: GossipDriver) {
+    let mesh = &driver.mesh;
+    // Members that left or are down, and when their routes are removed.
+    let mut orphaned: Vec<(NodeName, Instant)> = Vec::new();
+    measure(&driver);
+    loop {
+        let wake = step(&driver, &mut orphaned);
+        let forget_at = orphaned.iter().map(|(_, at)| *at).min();
+        let wake = wake.map(|time| mesh.created + time.elapsed());
+        let asleep = mesh_io::tasks::sleep_until([wake, forget_at].into_iter().flatten().min());
+        tokio::select! {
+            biased;
+            () = driver.cut.cancelled() => break,
+            () = mesh.driver.notified() => {}
+            () = asleep => {}
+        }
+    }
+}
+
+/// Updates the metrics of the mesh.
+fn measure(driver: &GossipDriver) {
+    let seeds = !driver.settings.config().peers.is_empty();
+    let mesh = &driver.mesh;
+    driver.metrics.mesh.set(&mesh.own(), &mesh.members(), seeds);
+}
+
+/// Handles all pending output. Returns when to call this again.
+fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Option<Time> {
+    let mesh = &driver.mesh;
+    let mut changed = false;
+    loop {
+        // Without the lock, because handling an output may call the membership again.
+        let output = mesh.quiet_step(Membership::poll);
+        match output {
+            None => break,
+            Some(Output::Send { to, datagram }) => driver.links.send_datagram(&to, datagram),
+            Some(Output::Event(event)) => {
+                changed |= handle(driver, event, orphaned);
+            }
+        }
+    }
+    let now = Instant::now();
+    orphaned.retain(|(name, at)| {
+        let is_back = mesh.state(name).is_some_and(is_active);
+        if !is_back && *at <= now {
+            driver.directory.forget_routes(name);
+        }
+        !is_back && *at > now
+    });
+    if changed {
+        mesh.changed();
+        measure(driver);
+    }
+    mesh.lock().next_wake()
+}
+
+/// Returns the highest generation of each group. Agents leave the proxies of lower ones.
+pub(crate) fn highest_generations<'a>(
+    proxies: impl Iterator<Item = (&'a Group, Generation)>,
+) -> BTreeMap<&'a Group, Generation> {
+    let mut highest = BTreeMap::new();
+    for (group, generation) in proxies {
+        let known = highest.entry(group).or_insert(generation);
+        *known = generation.max(*known);
+    }
+    highest
+}
+
+/// Whether a proxy in this state may serve.
+pub(crate) fn is_active(state: MemberState) -> bool {
+    match state {
+        MemberState::Alive
+        | MemberState::Suspect
+        | MemberState::Draining
+        | MemberState::Other(_) => true,
+        MemberState::Left | MemberState::Down => false,
+    }
+}
+
+fn handle(driver: &GossipDriver, event: Event, orphaned: &mut Vec<(NodeName, Instant)>) -> bool {
+    let mesh = &driver.mesh;
+    match event {
+        Event::Changed(name) => {
+            let state = mesh.state(&name);
+            tracing::info!(target: LOG_TARGET, peer = %name, state = state.map_or("unknown", state_name), "a proxy of the mesh has changed");
+            if !state.is_some_and(is_active) && orphaned.iter().all(|(known, _)| *known != name) {
+                orphaned.push((name, Instant::now() + ROUTES_GRACE));
+            }
+            true
+        }
+        Event::Removed(name) => {
+            tracing::debug!(target: LOG_TARGET, peer = %name, "removed a proxy that had left or was down");
+            driver.directory.forget_routes(&name);
+            true
+        }
+        Event::Head { name, .. } => {
+            driver.directory.agent_routes.announced(&name);
+            false
+        }
+        Event::Superseded { epoch } => {
+            tracing::error!(
+                target: LOG_TARGET,
+                own_epoch = mesh.start().epoch,
+                epoch,
+                "peers report a later start of {}: this proxy takes no part in the mesh while that one runs; \
+                 if it is another proxy, give each its own name, certificate and proxy.state_dir",
+                driver.settings.name
+            );
+            true
+        }
+        Event::Renewed => {
+            tracing::info!(target: LOG_TARGET, "peers marked this proxy dead; rejoined");
+            true
+        }
+    }
+}
+
+/// The name of a state in logs, metrics and the admin API.
+pub(crate) fn state_name(state: MemberState) -> &'static str {
+    match state {
+        MemberState::Alive => "alive",
+        MemberState::Suspect => "suspect",
+        MemberState::Draining => "draining",
+        MemberState::Left => "left",
+        MemberState::Down => "down",
+        MemberState::Other(_) => "other",
+    }
+}

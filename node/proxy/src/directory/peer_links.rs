@@ -1,0 +1,340 @@
+//! The connections to peers: one per pair, and which one is kept if there are two.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use mesh_core::api::admin_api::PeerFailure;
+use mesh_core::config::DenyList;
+use mesh_core::config::secret::Digest;
+use mesh_core::link::connect::{Fingerprint, HandshakeCertificates};
+use mesh_core::link::connections::{ConnectionMap, TrackedConnection};
+use mesh_core::link::quic::{Connection, SendDatagramError};
+use mesh_core::observe::metrics::gauge_value;
+use mesh_io::changes::{Changes, Watcher};
+use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::transport_selection::PacketTransport;
+use parking_lot::{Mutex, MutexGuard};
+use prometheus::IntGauge;
+use tokio::time::Instant;
+
+use super::failing_services::FailingServices;
+use super::silent_agents::SilentAgents;
+
+const LOG_TARGET: &str = "node::proxy::peers::links";
+
+/// The maximum number of peers and addresses whose last failure is remembered.
+const FAILURES_MAX: usize = 256;
+
+/// What a connection has delivered of the peer's own deny list.
+#[derive(Debug, Clone)]
+pub(crate) enum PeerDenyList {
+    /// Earlier versions send no entries.
+    NotSent,
+    /// The hello has announced entries, which have not all arrived.
+    Announced,
+    Complete(Arc<DenyList>),
+}
+
+impl PeerDenyList {
+    pub(crate) fn complete(self) -> Option<Arc<DenyList>> {
+        match self {
+            Self::Complete(list) => Some(list),
+            Self::NotSent | Self::Announced => None,
+        }
+    }
+}
+
+/// A connection to a peer that has sent its hello.
+#[derive(Debug)]
+pub(crate) struct PeerLink {
+    /// The peer, as its certificate names it.
+    pub(crate) name: NodeName,
+    /// The epoch of the peer at the other end.
+    pub(crate) epoch: u64,
+    pub(crate) connection: TrackedConnection,
+    pub(crate) since: Instant,
+    pub(crate) silent_agents: SilentAgents,
+    pub(crate) failing_services: Mutex<FailingServices>,
+    /// Set if this proxy has dialled it.
+    pub(crate) dialled: Option<HandshakeCertificates>,
+    /// The digest of the peer's deny list. Earlier versions report none.
+    deny_digest: Mutex<Option<Digest>>,
+    deny_list: Mutex<PeerDenyList>,
+    /// The digests of the peer's grants and sites. Earlier versions report none.
+    config_digests: Mutex<Option<[Digest; 2]>>,
+    /// Whether the proxy with the lower name has dialled it. Of two connections of one transport and the same two starts, both
+    /// sides keep that one without further messages.
+    by_lower_name: bool,
+    /// A sequence number. Of connections of the same rank otherwise, the newest is kept.
+    number: u64,
+}
+
+impl PeerLink {
+    /// Handles the certificate that the peer reports.
+    pub(crate) fn check_reported(&self, certificate: Option<Fingerprint>) {
+        if let Some(certificates) = &self.dialled {
+            certificates.check_reported(certificate);
+        }
+    }
+
+    pub(crate) fn deny_digest(&self) -> Option<Digest> {
+        *self.deny_digest.lock()
+    }
+
+    pub(crate) fn deny_list(&self) -> PeerDenyList {
+        self.deny_list.lock().clone()
+    }
+
+    /// Records the digests of the peer's grants and sites. A frame without them reports no change.
+    pub(crate) fn record_config_digests(&self, digests: Option<[Digest; 2]>) {
+        if digests.is_some() {
+            *self.config_digests.lock() = digests;
+        }
+    }
+
+    /// Returns the parts of the config for which the peer reports other digests than `own`.
+    pub(crate) fn config_differences(&self, own: [Digest; 2]) -> Vec<String> {
+        let [grants, sites] = self.config_digests.lock().unwrap_or(own);
+        [("grants", grants != own[0]), ("sites", sites != own[1])]
+            .into_iter()
+            .filter(|(_, differs)| *differs)
+            .map(|(part, _)| part.to_owned())
+            .collect()
+    }
+
+    /// Whether the peer is silent, or reports that `agent` is.
+    pub(crate) fn is_silent_for(&self, agent: &AgentName) -> bool {
+        self.connection.is_silent() || self.silent_agents.contains(agent)
+    }
+
+    pub(crate) fn is_udp(&self) -> bool {
+        self.connection.transport() == PacketTransport::Udp
+    }
+}
+
+/// All connections to peers.
+#[derive(Debug)]
+pub(crate) struct PeerLinks {
+    own: NodeName,
+    by_name: Mutex<ConnectionMap<NodeName, PeerLink>>,
+    next_number: AtomicU64,
+    /// The last failure by peer name or by configured address.
+    failures: Mutex<BTreeMap<String, (String, Instant)>>,
+    /// Changes when a connection joins, ends, falls silent or answers again, or its peer reports another deny list.
+    version: Changes,
+    /// Peers with a connection.
+    connected: IntGauge,
+}
+
+impl PeerLinks {
+    /// Creates an empty registry. `connected` is the gauge of peers with a connection.
+    pub(crate) fn new(own: NodeName, connected: IntGauge) -> Self {
+        Self {
+            own,
+            by_name: Mutex::default(),
+            next_number: AtomicU64::new(1),
+            failures: Mutex::default(),
+            version: Changes::default(),
+            connected,
+        }
+    }
+
+    /// Notifies of each connection that joins or ends, and of changes of the peers' deny lists.
+    pub(crate) fn changes(&self) -> Watcher {
+        self.version.watch()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ConnectionMap<NodeName, PeerLink>> {
+        self.by_name.lock()
+    }
+
+    /// Adds a connection until the guard is dropped. `dialled` is set if this proxy has dialled it.
+    pub(crate) fn join<'a>(
+        &'a self,
+        name: NodeName,
+        epoch: u64,
+        connection: Connection,
+        dialled: Option<HandshakeCertificates>,
+        deny_digest: Option<Digest>,
+        deny_list: PeerDenyList,
+    ) -> LinkGuard<'a> {
+        let link = Arc::new(PeerLink {
+            by_lower_name: dialled.is_some() == (self.own < name),
+            dialled,
+            deny_digest: Mutex::new(deny_digest),
+            deny_list: Mutex::new(deny_list),
+            config_digests: Mutex::default(),
+            name,
+            epoch,
+            connection: TrackedConnection::new(connection),
+            since: Instant::now(),
+            silent_agents: SilentAgents::new(),
+            failing_services: Mutex::default(),
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
+        });
+        let mut by_name = self.lock();
+        by_name.insert(link.name.clone(), link.clone());
+        self.connected.set(gauge_value(by_name.names().len()));
+        drop(by_name);
+        self.version.notify();
+        LinkGuard { links: self, link }
+    }
+
+    /// Records the digest that a peer has reported of its deny list.
+    pub(crate) fn set_deny_digest(&self, link: &PeerLink, digest: Digest) {
+        let before = link.deny_digest.lock().replace(digest);
+        if before != Some(digest) {
+            self.version.notify();
+        }
+    }
+
+    /// Records the entries that a peer has sent.
+    pub(crate) fn set_deny_list(&self, link: &PeerLink, list: PeerDenyList) {
+        *link.deny_list.lock() = list;
+        self.version.notify();
+    }
+
+    /// Records that a peer could not be reached, by its name or configured address.
+    pub(crate) fn failed(&self, peer_or_address: &str, why: String) {
+        let mut failures = self.failures.lock();
+        if failures.len() >= FAILURES_MAX && !failures.contains_key(peer_or_address) {
+            failures.pop_first();
+        }
+        failures.insert(peer_or_address.to_owned(), (why, Instant::now()));
+    }
+
+    /// Removes the failure of a peer, because it has been reached.
+    pub(crate) fn succeeded(&self, peer_or_address: &str) {
+        let mut failures = self.failures.lock();
+        failures.remove(peer_or_address);
+    }
+
+    /// The last failure of a peer or configured address.
+    pub(crate) fn failure(&self, peer_or_address: &str) -> Option<PeerFailure> {
+        let failures = self.failures.lock();
+        failures.get(peer_or_address).map(failure)
+    }
+
+    /// All recorded failures.
+    pub(crate) fn failures(&self) -> Vec<(String, PeerFailure)> {
+        let failures = self.failures.lock();
+        failures
+            .iter()
+            .map(|(peer_or_address, last)| (peer_or_address.clone(), failure(last)))
+            .collect()
+    }
+
+    /// The connection to use for a peer.
+    pub(crate) fn best(&self, name: &NodeName) -> Option<Arc<PeerLink>> {
+        best(self.lock().get(name))
+    }
+
+    /// Like [`Self::best`], unless that connection is silent.
+    pub(crate) fn answering(&self, name: &NodeName) -> Option<Arc<PeerLink>> {
+        self.best(name).filter(|link| !link.connection.is_silent())
+    }
+
+    /// Records that a connection has fallen silent, or answers again.
+    pub(crate) fn silence_changed(&self) {
+        self.version.notify();
+    }
+
+    /// The connection to use for each peer, in the order of their names.
+    pub(crate) fn all(&self) -> Vec<Arc<PeerLink>> {
+        let by_name = self.lock();
+        let names = by_name.names();
+        names.filter_map(|name| best(by_name.get(name))).collect()
+    }
+
+    /// All connections to a peer, oldest first.
+    pub(crate) fn of(&self, name: &NodeName) -> Vec<Arc<PeerLink>> {
+        self.lock().get(name).to_vec()
+    }
+
+    /// All connections, including superfluous ones.
+    pub(crate) fn including_superfluous(&self) -> Vec<Arc<PeerLink>> {
+        self.lock().all()
+    }
+
+    /// Whether another connection to the peer is used instead of this one.
+    pub(crate) fn is_superfluous(&self, link: &PeerLink) -> bool {
+        self.best(&link.name)
+            .is_some_and(|best| best.number != link.number)
+    }
+
+    /// Whether this proxy, and not the peer, closes a superfluous connection between the same two starts.
+    pub(crate) fn closes(&self, link: &PeerLink) -> bool {
+        self.own < link.name
+    }
+
+    /// Sends a gossip packet. Drops it if there is no connection, because gossip tolerates loss.
+    pub(crate) fn send_datagram(&self, to: &NodeName, datagram: Vec<u8>) {
+        let Some(link) = self.best(to) else {
+            return;
+        };
+        match link.connection.send_datagram(Bytes::from(datagram)) {
+            Ok(()) => {}
+            // The task that serves the connection handles its end.
+            Err(SendDatagramError::ConnectionLost(_)) => {}
+            Err(
+                error @ (SendDatagramError::TooLarge
+                | SendDatagramError::UnsupportedByPeer
+                | SendDatagramError::Disabled),
+            ) => {
+                tracing::debug!(target: LOG_TARGET, peer = %to, %error, "could not send a gossip packet");
+            }
+        }
+    }
+}
+
+fn failure((what, at): &(String, Instant)) -> PeerFailure {
+    PeerFailure {
+        what: what.clone(),
+        ago_seconds: at.elapsed().as_secs_f64(),
+    }
+}
+
+fn best(links: &[Arc<PeerLink>]) -> Option<Arc<PeerLink>> {
+    links
+        .iter()
+        .filter(|link| link.connection.is_open())
+        .max_by_key(|link| {
+            (
+                link.epoch,
+                !link.connection.is_silent(),
+                link.is_udp(),
+                link.by_lower_name,
+                link.number,
+            )
+        })
+        .cloned()
+}
+
+/// Keeps a connection in [`PeerLinks`] until dropped.
+#[derive(Debug)]
+pub(crate) struct LinkGuard<'a> {
+    links: &'a PeerLinks,
+    pub(crate) link: Arc<PeerLink>,
+}
+
+impl LinkGuard<'_> {
+    /// Removes the connection. Returns `true` if it was the last one to the peer.
+    pub(crate) fn remove(self) -> bool {
+        let links = self.links;
+        let name = self.link.name.clone();
+        drop(self);
+        links.lock().get(&name).is_empty()
+    }
+}
+
+impl Drop for LinkGuard<'_> {
+    fn drop(&mut self) {
+        let mut by_name = self.links.lock();
+        by_name.remove(&self.link.name, &self.link);
+        self.links.connected.set(gauge_value(by_name.names().len()));
+        drop(by_name);
+        self.links.version.notify();
+    }
+}

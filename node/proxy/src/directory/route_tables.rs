@@ -1,0 +1,265 @@
+//! The route tables of [`mesh_proto::routes`], shared between tasks: the agents at this proxy, and copies of the
+//! routes of its peers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use mesh_io::changes::Changes;
+use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::routes::{Cursor, Head, Limits, OwnRoutes, PeerRoutes};
+use mesh_proto::wire::{Open, OpenRoutes, RoutesFrame, RoutesHead};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+const LOG_TARGET: &str = "node::proxy::routing";
+
+/// How long the registration of an agent waits for the peers to confirm its route.
+const CONFIRM_DEADLINE: Duration = Duration::from_millis(500);
+
+/// What a set of routes contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RouteKind {
+    /// Agents of this cluster.
+    Agents,
+    /// Other clusters. They have separate streams, because not every proxy version accepts cluster names among the
+    /// routes. Gossip does not announce the state of these routes, which are few.
+    Clusters,
+}
+
+impl RouteKind {
+    /// Both kinds.
+    pub(crate) const ALL: [Self; 2] = [Self::Agents, Self::Clusters];
+
+    pub(crate) fn open(self, open: OpenRoutes) -> Open {
+        match self {
+            Self::Agents => Open::Routes(open),
+            Self::Clusters => Open::ClusterRoutes(open),
+        }
+    }
+
+    fn contains(self, agent: &AgentName) -> bool {
+        agent.is_cluster() == (self == Self::Clusters)
+    }
+
+    /// The first row of the other kind.
+    pub(crate) fn wrong_kind(self, frame: &RoutesFrame) -> Option<AgentName> {
+        let rows = match frame {
+            RoutesFrame::Snapshot(_) => return None,
+            RoutesFrame::Rows(rows) => &rows.rows,
+            RoutesFrame::Delta(delta) => &delta.added,
+        };
+        let wrong_kind = rows.iter().find(|row| !self.contains(&row.agent))?;
+        Some(wrong_kind.agent.clone())
+    }
+}
+
+/// The own routes, the copies of the peers' routes, and the confirmations of the readers.
+#[derive(Debug)]
+pub(crate) struct RouteTable {
+    pub(crate) kind: RouteKind,
+    own: Mutex<OwnRoutes>,
+    /// Changes of the own routes.
+    pub(crate) changes: Changes,
+    copies: RwLock<PeerRoutes>,
+    /// The sequence number of the last own change that each reader has confirmed.
+    confirmed: Mutex<BTreeMap<u64, u64>>,
+    confirmations: Changes,
+    next_reader: AtomicU64,
+    /// Gossip has announced the state of a peer's routes.
+    pub(crate) announcements: Changes,
+    /// The copy of a peer's routes has become complete.
+    pub(crate) copied: Changes,
+}
+
+impl RouteTable {
+    pub(crate) fn new(epoch: u64, kind: RouteKind) -> Self {
+        Self {
+            kind,
+            own: Mutex::new(OwnRoutes::new(epoch, &Limits::default())),
+            changes: Changes::default(),
+            copies: RwLock::new(PeerRoutes::new(Limits::default())),
+            confirmed: Mutex::default(),
+            confirmations: Changes::default(),
+            next_reader: AtomicU64::new(0),
+            announcements: Changes::default(),
+            copied: Changes::default(),
+        }
+    }
+
+    /// Continues with a higher epoch of this proxy.
+    pub(crate) fn begin_epoch(&self, epoch: u64) {
+        self.own().begin_epoch(epoch);
+        self.changes.notify();
+    }
+
+    pub(crate) fn own(&self) -> MutexGuard<'_, OwnRoutes> {
+        self.own.lock()
+    }
+
+    fn copies(&self) -> RwLockReadGuard<'_, PeerRoutes> {
+        self.copies.read()
+    }
+
+    pub(crate) fn copies_mut(&self) -> RwLockWriteGuard<'_, PeerRoutes> {
+        self.copies.write()
+    }
+
+    fn confirmed(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+        self.confirmed.lock()
+    }
+
+    fn is_confirmed(&self, sequence: u64) -> bool {
+        self.confirmed().values().all(|known| *known >= sequence)
+    }
+
+    /// Adds a route to an agent until the guard is dropped.
+    pub(crate) fn add_route(self: &Arc<Self>, agent: AgentName, instance: [u8; 16]) -> RouteGuard {
+        let sequence = self.own().add(agent.clone(), instance);
+        self.changes.notify();
+        RouteGuard {
+            routing: self.clone(),
+            agent,
+            instance,
+            sequence,
+        }
+    }
+
+    /// The proxies that claim to hold an agent.
+    pub(crate) fn holders(&self, agent: &AgentName) -> Vec<NodeName> {
+        self.copies().holders(agent).cloned().collect()
+    }
+
+    /// The processes of an agent at peers, each with the peer's name.
+    pub(crate) fn instances(&self, agent: &AgentName) -> Vec<(NodeName, [u8; 16])> {
+        self.copies()
+            .instances(agent)
+            .map(|(owner, instance)| (owner.clone(), *instance))
+            .collect()
+    }
+
+    /// The state of the copy of a peer's routes; `None` if the copy is incomplete.
+    pub(crate) fn copy_head(&self, owner: &NodeName) -> Option<Head> {
+        self.copies().have(owner)
+    }
+
+    /// The agents that only this peer holds.
+    pub(crate) fn only_at(&self, owner: &NodeName) -> Vec<AgentName> {
+        self.copies().only_at(owner).cloned().collect()
+    }
+
+    /// The next agents at peers after `after`, ordered by name.
+    pub(crate) fn agents(&self, after: Option<&AgentName>, agents_max: usize) -> Vec<AgentName> {
+        self.copies().agents(after, agents_max).cloned().collect()
+    }
+
+    /// The agents at peers whose names begin with `prefix`.
+    pub(crate) fn agents_with_prefix(&self, prefix: &str) -> Vec<NodeName> {
+        self.copies()
+            .agents_with_prefix(prefix)
+            .filter_map(AgentName::node)
+            .collect()
+    }
+
+    /// The next agents at peers after `after`, ordered by name, each with the peers that hold it.
+    pub(crate) fn holders_after(
+        &self,
+        after: Option<&AgentName>,
+        agents_max: usize,
+    ) -> Vec<(AgentName, Vec<NodeName>)> {
+        let copies = self.copies();
+        let agents = copies.agents(after, agents_max);
+        agents
+            .map(|agent| (agent.clone(), copies.holders(agent).cloned().collect()))
+            .collect()
+    }
+
+    /// Removes all routes of a member.
+    pub(crate) fn forget(&self, owner: &NodeName) {
+        self.copies_mut().forget(owner);
+    }
+
+    /// Handles an announcement of a peer's routes in gossip.
+    pub(crate) fn announced(&self, _owner: &NodeName) {
+        self.announcements.notify();
+    }
+
+    pub(crate) fn is_behind(&self, owner: &NodeName, head: RoutesHead) -> bool {
+        let copies = self.copies();
+        let head = Head {
+            epoch: head.epoch,
+            sequence: head.sequence,
+            count: u64::from(head.count),
+        };
+        copies.is_behind(owner, head)
+    }
+}
+
+/// A row of the own routes, which is removed on drop.
+#[derive(Debug)]
+pub(crate) struct RouteGuard {
+    routing: Arc<RouteTable>,
+    agent: AgentName,
+    instance: [u8; 16],
+    sequence: u64,
+}
+
+impl RouteGuard {
+    /// Completes when all peers that read this proxy's routes have confirmed the row, or after [`CONFIRM_DEADLINE`].
+    /// The agent can then be dialled through any proxy.
+    pub(crate) async fn confirmed(&self) {
+        let mut confirmations = self.routing.confirmations.watch();
+        let known = async {
+            while !self.routing.is_confirmed(self.sequence) {
+                confirmations.changed().await;
+            }
+        };
+        if tokio::time::timeout(CONFIRM_DEADLINE, known).await.is_err() {
+            tracing::debug!(target: LOG_TARGET, agent = %self.agent, "a peer has not confirmed the agent's route in time");
+        }
+    }
+}
+
+impl Drop for RouteGuard {
+    fn drop(&mut self) {
+        self.routing.own().remove(&self.agent, &self.instance);
+        self.routing.changes.notify();
+    }
+}
+
+/// A peer that reads the own routes. Registrations of agents wait for its confirmations.
+pub(crate) struct RouteReader<'a> {
+    pub(crate) routing: &'a RouteTable,
+    id: u64,
+    cursor: Mutex<Cursor>,
+}
+
+impl<'a> RouteReader<'a> {
+    pub(crate) fn new(routing: &'a RouteTable, cursor: Cursor) -> Self {
+        let id = routing.next_reader.fetch_add(1, Ordering::Relaxed);
+        routing.confirmed().insert(id, 0);
+        Self {
+            routing,
+            id,
+            cursor: Mutex::new(cursor),
+        }
+    }
+
+    pub(crate) fn cursor(&self) -> MutexGuard<'_, Cursor> {
+        self.cursor.lock()
+    }
+
+    pub(crate) fn confirm(&self, sequence: u64) {
+        if let Some(before) = self.routing.confirmed().get_mut(&self.id) {
+            *before = sequence.max(*before);
+        }
+        self.routing.confirmations.notify();
+    }
+}
+
+impl Drop for RouteReader<'_> {
+    fn drop(&mut self) {
+        self.routing.confirmed().remove(&self.id);
+        self.routing.confirmations.notify();
+    }
+}

@@ -1,0 +1,5 @@
+//! Tasks that watch the proxy and its sites, and detect problems.
+
+pub(crate) mod imbalance;
+pub(crate) mod isolation;
+pub(crate) mod sites;

@@ -1,0 +1,286 @@
+//! Samples the agents and the requests of each site. Problems, metrics and the page show the latest sample.
+//!
+//! A `tcp` or `udp` ingress is sampled as a site whose requests are its connections.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::config::{AgentSelector, PortSpec, Site};
+use mesh_io::live::Live;
+use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::target::Target;
+use tokio::time::Instant;
+
+use crate::acme::{Acme, CertificateState};
+use crate::context::environment::Environment;
+use crate::context::lifecycle::{Lifecycle, Phase};
+use crate::context::metrics::outcomes::History;
+use crate::context::metrics::outcomes::{OutcomeCounters, Tally};
+use crate::context::settings::ProxySettings;
+use crate::directory::AgentDirectory;
+use crate::router::{Condition, Destination, Router};
+
+/// The time between samples. A site must also lack agents for this long, so that a restart is not a problem.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The pause after a sample lasts at least this multiple of the sample's duration, because thousands of patterns can
+/// match thousands of agents each.
+const PAUSE_FACTOR: u32 = 20;
+
+/// The agents of a site.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+pub(crate) struct SiteAgents {
+    pub(crate) healthy: usize,
+    /// Connected here, but silent, without the service, or failing its check.
+    pub(crate) unhealthy: usize,
+    /// Connected only to peers, or in another cluster, whatever their health. Alerts add up the proxies that hold them.
+    pub(crate) remote: usize,
+}
+
+/// The state of a site in a sample.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SiteHealth {
+    pub(crate) label: String,
+    /// As in `service:web of a1`.
+    pub(crate) destination: String,
+    /// `None` if the site is not monitored, clients choose the agent, or the proxy dials the target itself.
+    pub(crate) agents: Option<SiteAgents>,
+    /// It has had neither a healthy nor a remote agent for [`INTERVAL`].
+    pub(crate) is_unavailable: bool,
+    pub(crate) recent: Tally,
+    /// The time from the first to the latest failure, while most requests fail.
+    pub(crate) failing_for: Option<Duration>,
+    pub(crate) certificate: CertificateState,
+}
+
+/// A `tcp` or `udp` ingress.
+#[derive(Debug)]
+pub(crate) struct RunningPort {
+    pub(crate) label: String,
+    pub(crate) spec: PortSpec,
+    pub(crate) outcomes: Arc<OutcomeCounters>,
+}
+
+/// What earlier samples have shown about a site.
+#[derive(Debug, Default)]
+struct SiteRecord {
+    history: History,
+    unavailable_since: Option<Instant>,
+}
+
+impl SiteRecord {
+    /// Takes the outcomes of a port. It has recovered after one success and a sample without failures, because one
+    /// connection can last for days.
+    fn port_tally(&mut self, outcomes: &OutcomeCounters) -> Tally {
+        let tally = outcomes.take(false, true);
+        if tally.failed == 0 && outcomes.is_last_served() && self.history.recent().mostly_fails() {
+            self.history = History::default();
+        }
+        tally
+    }
+
+    /// Adds a sample, and returns the state after it.
+    fn add(
+        &mut self,
+        (label, destination): (String, String),
+        agents: Option<SiteAgents>,
+        tally: Tally,
+        is_monitored: bool,
+        now: Instant,
+    ) -> SiteHealth {
+        let agents = agents.filter(|_| is_monitored);
+        self.history.add(tally, now);
+        // The site is reported as unavailable, and these failures must not outlast that.
+        if agents == Some(SiteAgents::default()) {
+            self.history = History::default();
+        }
+        self.unavailable_since = agents
+            .filter(|agents| agents.healthy + agents.remote == 0)
+            .map(|_| self.unavailable_since.unwrap_or(now));
+        SiteHealth {
+            label,
+            destination,
+            agents,
+            is_unavailable: self
+                .unavailable_since
+                .is_some_and(|since| now - since >= INTERVAL),
+            recent: self.history.recent(),
+            failing_for: self.history.failing_for().filter(|_| is_monitored),
+            certificate: CertificateState::Ok,
+        }
+    }
+}
+
+/// By label and destination, so that a site with a new destination starts without failures.
+type SiteRecords = BTreeMap<(String, String), SiteRecord>;
+
+/// Takes the samples.
+#[derive(Debug)]
+pub(crate) struct SiteMonitor {
+    pub(crate) settings: Arc<ProxySettings>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) directory: Arc<AgentDirectory>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) env: Arc<Environment>,
+    pub(crate) acme: Arc<Acme>,
+    pub(crate) running_ports: Arc<Live<Vec<RunningPort>>>,
+    /// The latest sample, ordered by label.
+    pub(crate) sites: Arc<Live<Vec<SiteHealth>>>,
+    /// The same of the ports, in the order of the config.
+    pub(crate) ports: Arc<Live<Vec<SiteHealth>>>,
+}
+
+impl SiteMonitor {
+    /// Pauses while the proxy joins, because it does not know the agents of its peers yet. Never completes.
+    pub(crate) async fn run(self) {
+        let (mut changes, mut port_changes) =
+            (self.settings.changes(), self.running_ports.changes());
+        let (mut records, mut port_records) = (SiteRecords::new(), SiteRecords::new());
+        loop {
+            let joined = self.lifecycle.wait_for(|phase| phase != Phase::Joining);
+            joined.await;
+            let started = Instant::now();
+            changes.mark_unchanged();
+            port_changes.mark_unchanged();
+            let sites = self.sample(&mut records, started).await;
+            self.env.metrics.site_health.set(&self.sites.now(), &sites);
+            self.sites.replace(sites);
+            let ports = self.sample_ports(&mut port_records, started).await;
+            self.env.metrics.port_health.set(&self.ports.now(), &ports);
+            self.ports.replace(ports);
+            let pause = INTERVAL.max(started.elapsed() * PAUSE_FACTOR);
+            tokio::select! {
+                biased;
+                () = changes.changed() => {}
+                () = port_changes.changed() => {}
+                () = tokio::time::sleep(pause), if !records.is_empty() || !port_records.is_empty() => {}
+            }
+        }
+    }
+
+    async fn sample(&self, records: &mut SiteRecords, now: Instant) -> Vec<SiteHealth> {
+        let config = self.settings.config();
+        let mut configured: Vec<&Site> = config.sites.iter().collect();
+        configured.sort_by_key(|site| &site.label);
+        let mut earlier = std::mem::take(records);
+        let mut by_destination = HashMap::new();
+        let mut sites = Vec::with_capacity(configured.len());
+        for site in configured {
+            let key = (site.label.clone(), site.destination());
+            let agents = *by_destination.entry(key.1.clone()).or_insert_with(|| {
+                let (selector, target) = site.fixed_parts();
+                self.count_agents(selector?, target)
+            });
+            let mut record = earlier.remove(&key).unwrap_or_default();
+            let outcomes = self.env.metrics.site_outcomes(&site.label);
+            let tally = outcomes.map(|it| it.take(site.is_templated(), site.target_http2));
+            sites.push(SiteHealth {
+                certificate: self.acme.state_of(&site.name, self.env.clock.unix_time()),
+                ..record.add(
+                    key.clone(),
+                    agents,
+                    tally.unwrap_or_default(),
+                    site.is_monitored,
+                    now,
+                )
+            });
+            records.insert(key, record);
+            tokio::task::yield_now().await;
+        }
+        sites
+    }
+
+    async fn sample_ports(&self, records: &mut SiteRecords, now: Instant) -> Vec<SiteHealth> {
+        let (mut earlier, mut ports) = (std::mem::take(records), Vec::new());
+        let running = self.running_ports.now();
+        for RunningPort {
+            label,
+            spec,
+            outcomes,
+        } in running.iter()
+        {
+            let key = (
+                label.clone(),
+                format!("{} of {}", spec.targets, spec.agents),
+            );
+            let agents = self.count_agents(&spec.agents, Some(&spec.targets.first().target));
+            let mut record = earlier.remove(&key).unwrap_or_default();
+            let tally = record.port_tally(outcomes);
+            ports.push(record.add(key.clone(), agents, tally, spec.is_monitored, now));
+            records.insert(key, record);
+            tokio::task::yield_now().await;
+        }
+        ports
+    }
+
+    /// Returns `None` if the proxy dials the target itself.
+    fn count_agents(
+        &self,
+        selector: &AgentSelector,
+        target: Option<&Target>,
+    ) -> Option<SiteAgents> {
+        let mut agents = SiteAgents::default();
+        match selector {
+            AgentSelector::Pattern(pattern) => {
+                for name in self.router.connected_agents(pattern) {
+                    self.count_agent(&mut agents, &name, target);
+                }
+            }
+            AgentSelector::One(agent) => match self.router.resolve(agent) {
+                Some(Destination::Here) => return None,
+                Some(Destination::Agent(name)) => {
+                    self.count_agent(&mut agents, &name, target);
+                }
+                Some(Destination::Cluster(cluster)) => {
+                    agents.remote = self.directory.is_connected(&(&cluster).into()).into();
+                }
+                None => {}
+            },
+        }
+        Some(agents)
+    }
+
+    fn count_agent(&self, agents: &mut SiteAgents, name: &NodeName, target: Option<&Target>) {
+        let is_here = self.directory.connections.has(&AgentName::from(name));
+        let worst = if is_here {
+            Condition::Leaving
+        } else {
+            Condition::FailsCheck
+        };
+        let is_usable = match target {
+            Some(target) => self.router.reported_condition(name, target) <= worst,
+            None => self.directory.is_connected(&name.into()),
+        };
+        match (is_here, is_usable) {
+            (true, true) => agents.healthy += 1,
+            (true, false) => agents.unhealthy += 1,
+            (false, true) => agents.remote += 1,
+            (false, false) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::context::metrics::outcomes::Outcome;
+
+    #[test]
+    fn a_port_recovers_only_when_its_failures_end() {
+        let (mut record, outcomes) = (SiteRecord::default(), OutcomeCounters::default());
+        let mixed = [Outcome::Failed, Outcome::Failed, Outcome::Served];
+        let mut now = Instant::now();
+        let failing = [&mixed[..], &mixed, &mixed, &[]].map(|sample| {
+            for outcome in sample {
+                outcomes.record(*outcome, Duration::ZERO);
+            }
+            now += INTERVAL;
+            let tally = record.port_tally(&outcomes);
+            record
+                .add(Default::default(), None, tally, true, now)
+                .failing_for
+        });
+        assert_eq!(failing, [None, Some(INTERVAL), Some(2 * INTERVAL), None]);
+    }
+}

@@ -1,0 +1,291 @@
+//! Listeners for users.
+//!
+//! A kind of ingress is a module that implements `ServeConnection`, and one line in `prepare`. Only `udp` has no
+//! connections, and serves its ports itself.
+
+mod auth;
+mod bandwidth;
+mod capacity;
+mod certificates;
+mod client_hello;
+mod counting;
+mod gateway;
+mod http;
+mod open_files;
+mod ports;
+mod proxy_protocol;
+mod running;
+mod shards;
+mod sites;
+mod tcp;
+pub(crate) mod tls;
+mod tls_context;
+mod udp;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, Site};
+use mesh_core::link::flow::NodePorts;
+use mesh_core::observe::metrics::GaugeGuard;
+use mesh_io::forward::{self, ForwardError};
+use mesh_io::live::Live;
+use mesh_io::net::Socket;
+use mesh_io::tasks::Tasks;
+use mesh_io::throttle::Throttle;
+use mesh_proto::principal::Principal;
+use mesh_proto::site::SiteTable;
+use parking_lot::Mutex;
+use prometheus::IntGauge;
+use tokio_util::sync::CancellationToken;
+
+pub(super) use self::http::target_tls;
+use self::ports::{BoundPorts, Listeners};
+pub(super) use self::running::Ingresses;
+use self::running::{ConfigEntry, PreparedIngress};
+pub(super) use self::shards::Shards;
+use self::tls::ClientTls;
+pub(super) use self::tls_context::TargetConfigs;
+use super::router::Router;
+use crate::acme::Acme;
+use crate::context::environment::Environment;
+use crate::context::lifecycle::Lifecycle;
+use crate::context::lifecycle::Phase;
+use crate::context::metrics::outcomes::OutcomeCounters;
+use crate::context::settings::ProxySettings;
+use crate::directory::peer_links::PeerLinks;
+use crate::listen::websocket::WebSocketServer;
+use crate::router::stream::Stream;
+
+const LOG_TARGET: &str = "node::proxy::ingress";
+
+/// The delay after a failed accept. The usual cause is a lack of file descriptors.
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Why an ingress could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum IngressError {
+    /// The proxy could not listen on the address.
+    #[error("cannot listen for users on {address} (ingress[{index}].listen): {error}")]
+    Bind {
+        /// The index in the config's `ingress` list, from 0.
+        index: usize,
+        /// The address in the config; of a range, the one that failed.
+        address: SocketAddr,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The TLS settings cannot be used.
+    #[error("cannot serve TLS on {address}: {why}")]
+    Tls {
+        /// The address in the config.
+        address: SocketAddr,
+        /// The cause.
+        why: String,
+    },
+}
+
+/// Prepares an ingress with the server for its kind.
+fn prepare(entry: &ConfigEntry<'_>) -> Result<PreparedIngress, IngressError> {
+    match entry.config.protocol {
+        IngressProtocol::Http => entry.prepare::<http::Server>(),
+        IngressProtocol::Sites { .. } => entry.prepare::<sites::Server>(),
+        IngressProtocol::Socks5(_) | IngressProtocol::Connect(_) => {
+            entry.prepare::<gateway::Server>()
+        }
+        IngressProtocol::Tcp(_) => entry.prepare::<tcp::Server>(),
+        IngressProtocol::Udp(_) => entry.prepare_udp(),
+    }
+}
+
+/// Serves the connections of one ingress.
+trait ServeConnection: Sized + Send + Sync + 'static {
+    /// The protocols that the ingress offers in TLS handshakes, in order of preference.
+    const ALPN: &[&[u8]] = &[];
+
+    /// Creates the server. Must start nothing, because another ingress of the config may still fail.
+    fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError>;
+
+    /// Returns the server for the port of a range that is `offset` above the first.
+    fn for_port(self: &Arc<Self>, _offset: u16) -> Arc<Self> {
+        self.clone()
+    }
+
+    /// Serves one connection to its end. When the ingress is leaving, the connection ends as soon
+    /// as it is idle.
+    fn serve(self: Arc<Self>, socket: Box<dyn Socket>) -> impl Future<Output = ()> + Send;
+
+    /// Runs in parallel with the connections, and is stopped after the last of them.
+    fn background(self: Arc<Self>) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// Waits for the remaining tasks of the connections after all of them have ended.
+    fn finish(self: Arc<Self>) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+}
+
+/// The parts of the proxy that ingresses use.
+#[derive(Debug)]
+pub(super) struct IngressContext {
+    pub(super) env: Arc<Environment>,
+    pub(super) settings: Arc<ProxySettings>,
+    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) router: Arc<Router>,
+    pub(super) websocket: Arc<WebSocketServer>,
+    pub(super) acme: Arc<Acme>,
+    pub(super) links: Arc<PeerLinks>,
+    pub(super) shards: Arc<Shards>,
+    pub(super) udp_ports: Arc<NodePorts>,
+}
+
+/// A bound ingress.
+#[derive(Debug)]
+struct Ingress {
+    context: Arc<IngressContext>,
+    /// The current settings, which a reload replaces.
+    settings: Live<IngressSettings>,
+    /// The address of the first port.
+    address: SocketAddr,
+    /// The name in the principal, the log and the metrics.
+    name: ListenRange,
+    ports: BoundPorts,
+    /// The principal of users that are not authenticated.
+    anonymous: Principal,
+    /// Cancelled when the ingress is removed from the config.
+    removed: CancellationToken,
+    /// Limits the warnings about PROXY headers.
+    header_warnings: Mutex<Throttle>,
+    bandwidth: bandwidth::BandwidthLimit,
+    capacity: capacity::Capacity,
+    /// Only the kinds `tcp` and `udp` record any.
+    outcomes: Arc<OutcomeCounters>,
+}
+
+impl Ingress {
+    /// Returns the current settings.
+    fn settings(&self) -> Arc<IngressSettings> {
+        self.settings.now()
+    }
+
+    /// Returns whether nodes open their WebSockets on this port.
+    fn accepts_nodes(&self) -> bool {
+        let config = &self.settings().config;
+        self.context.websocket.port.address == Some(self.address) && config.can_accept_nodes()
+    }
+
+    /// Completes when the proxy drains, or when the ingress is removed from the config.
+    async fn leaving(&self) {
+        tokio::select! {
+            () = self.context.lifecycle.wait_for(|phase| phase == Phase::Draining) => {}
+            () = self.removed.cancelled() => {}
+        }
+    }
+
+    /// Performs the TLS handshake if the ingress has TLS.
+    async fn accept_tls(
+        &self,
+        socket: Box<dyn Socket>,
+    ) -> io::Result<(Box<dyn Socket>, ClientTls)> {
+        let settings = self.settings();
+        match &settings.tls {
+            // Boxed, so that the task does not keep the handshake's memory.
+            Some(tls) => Box::pin(tls.accept(socket, &settings.config.auth)).await,
+            None => Ok((socket, ClientTls::default())),
+        }
+    }
+
+    /// Returns the user's identity, or the principal of the ingress for an anonymous user.
+    fn principal(&self, identity: Option<&Principal>) -> Principal {
+        identity.unwrap_or(&self.anonymous).clone()
+    }
+
+    /// Forwards between a user's socket and its stream.
+    async fn forward(&self, socket: Box<dyn Socket>, stream: Stream) -> Result<(), ForwardError> {
+        shards::set_home(self.context.shards.home_of(&stream));
+        match stream {
+            Stream::Tunnel(tunnel) => forward::socket(socket, tunnel).await,
+            Stream::Direct(target) => forward::sockets(socket, Box::new(target)).await,
+        }
+    }
+}
+
+/// The settings of an ingress.
+#[derive(Debug)]
+struct IngressSettings {
+    config: IngressSpec,
+    /// The sites of the proxy. Only the kind `sites` serves them.
+    sites: Arc<SiteTable<Site>>,
+    tls: Option<tls::Acceptor>,
+    /// For `https` targets and login services; only for the kinds `http` and `sites`.
+    target_tls: Option<Arc<rustls::ClientConfig>>,
+}
+
+/// Accepts connections on the first shard until the ingress is leaving, then waits until they end or are cut.
+async fn serve<S: ServeConnection>(
+    mut listeners: Listeners,
+    ingress: Arc<Ingress>,
+    server: Arc<S>,
+    connections: IntGauge,
+) {
+    let (cut, shards) = (&ingress.context.lifecycle.cut, &ingress.context.shards);
+    let last_home = Arc::default();
+    let only_copies = {
+        let config = &ingress.settings().config;
+        matches!(config.protocol, IngressProtocol::Tcp(_)) && !config.has_tls()
+    };
+    let mut tasks = Tasks::new("connection of a user");
+    let mut background = Tasks::new("ingress background");
+    background.spawn(server.clone().background());
+    let mut reloads = ingress.settings.changes();
+    let leaving = ingress.leaving();
+    tokio::pin!(leaving);
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = &mut leaving => break,
+            () = cut.cancelled() => break,
+            () = tasks.reap() => continue,
+            () = reloads.changed() => continue,
+            // Without room, further connections stay in the kernel's queue, which slows
+            // clients down.
+            accepted = async {
+                ingress.wait_for_room().await;
+                listeners.accept().await
+            } => accepted,
+        };
+        match accepted {
+            (offset, Ok(socket)) => {
+                let permit = ingress.count_connection();
+                let (ingress, server) = (ingress.clone(), server.for_port(offset));
+                let counted = GaugeGuard::new(&connections);
+                let serve = move |socket| async move {
+                    let socket = ingress.accept_proxy_header(socket).await;
+                    if let Some(socket) = socket {
+                        server.serve(ingress.bandwidth.apply(socket)).await;
+                    }
+                    drop((permit, counted));
+                };
+                if shards.count() == 1 {
+                    tasks.spawn_until(cut, serve(socket));
+                } else {
+                    tasks.spawn(shards.serve(socket, &last_home, only_copies, cut.clone(), serve));
+                }
+            }
+            (_, Err(error)) => {
+                tracing::warn!(target: LOG_TARGET, listen = %ingress.name, %error, "cannot accept a connection of a user; is the limit of open files (ulimit -n) reached?");
+                tokio::select! {
+                    () = &mut leaving => break,
+                    () = tokio::time::sleep(ACCEPT_PAUSE) => {}
+                }
+            }
+        }
+    }
+    drop(listeners);
+    tasks.join_all().await;
+    background.shutdown(Duration::ZERO).await;
+    server.finish().await;
+}

@@ -1,0 +1,417 @@
+//! The access log: one line for each request, after its end, and others while a long one is open.
+
+use std::convert::Infallible;
+use std::fmt::{Display, Write as _};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::AbortHandle;
+use http::Method;
+use mesh_core::link::quic::StreamError;
+use mesh_core::link::quic::stall::StreamClient;
+use mesh_io::clock::whole_ms;
+use mesh_io::http::connection::ConnectionState;
+use mesh_io::http::{executor, request_target};
+use mesh_io::slots::Slot;
+use mesh_proto::name::AgentRef;
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::Target;
+use mesh_proto::wire::TraceContext;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::timing::RequestTimer;
+use crate::access_log::logins::{RefusedLogin, Secret};
+use crate::access_log::{FullName, OpenLine, OpenLines};
+use crate::context::metrics::ProxyMetrics;
+use crate::context::metrics::outcomes::Outcome;
+use crate::context::metrics::request_times::RequestTimes;
+use crate::ingress::Ingress;
+use crate::router::LoadGuard;
+use crate::router::open_streams::client_name;
+
+/// A request without a response is a failure of its site if its client gives up after this time.
+const ABANDONED_AFTER: Duration = Duration::from_secs(10);
+
+/// It is one in any case after this time, because the end of an HTTP/1 client looks like a half-close.
+const UNANSWERED_AFTER: Duration = Duration::from_secs(60);
+
+/// The log entry of a request. It is written when the last reference is dropped, and therefore
+/// exactly once. The bodies of request and response hold a reference, and so does an upgraded connection.
+#[derive(Debug)]
+pub(super) struct AccessLogEntry {
+    ingress: Arc<Ingress>,
+    connection: Arc<ConnectionState>,
+    started: Instant,
+    pub(super) trace: TraceContext,
+    /// The trace of the request for which the connection to the target was dialled, if it was
+    /// another request.
+    dialled_by: OnceLock<TraceContext>,
+    method: Method,
+    /// Without the query, which may contain secrets.
+    path: String,
+    peer: Option<SocketAddr>,
+    principal: OnceLock<Principal>,
+    /// The address that a trusted proxy has reported.
+    client: OnceLock<IpAddr>,
+    /// The name and path of the site, as in the config.
+    site: OnceLock<String>,
+    destination: Mutex<Option<(AgentRef, Target)>>,
+    load: OnceLock<LoadGuard>,
+    pub(super) ingress_slot: OnceLock<Arc<Slot>>,
+    pub(super) site_slot: OnceLock<Slot>,
+    /// `None` while the target waits for more of the request's body.
+    waits_for_target_since: Mutex<Option<Instant>>,
+    pub(super) timer: Mutex<RequestTimer>,
+    /// The result of `timer`.
+    times: OnceLock<RequestTimes>,
+    reason: OnceLock<Reason>,
+    /// The text of an error that the client was not shown.
+    error: OnceLock<String>,
+    /// 0 until the response has a status.
+    status: AtomicU16,
+    sent_bytes: AtomicU64,
+    received_bytes: AtomicU64,
+    complete: AtomicBool,
+    is_open_ended: AtomicBool,
+    /// Whether a missing response would still be a failure of the site. A request with a body may itself be slow.
+    may_hang: AtomicBool,
+    cut: OnceLock<&'static str>,
+    open_lines: OpenLines,
+    abort: Option<AbortHandle>,
+}
+
+impl AccessLogEntry {
+    /// Begins the entry of a request. `bodyless` is true for a request without a body.
+    pub(super) fn begin(
+        ingress: Arc<Ingress>,
+        connection: Arc<ConnectionState>,
+        method: Method,
+        path: &str,
+        peer: Option<SocketAddr>,
+        bodyless: bool,
+        trace: TraceContext,
+    ) -> Self {
+        connection.request_began(bodyless);
+        connection.set_body_unread(true);
+        let started = Instant::now();
+        Self {
+            ingress,
+            connection,
+            started,
+            trace,
+            dialled_by: OnceLock::new(),
+            method,
+            path: request_target::readable(path).into_owned(),
+            peer,
+            principal: OnceLock::new(),
+            client: OnceLock::new(),
+            site: OnceLock::new(),
+            destination: Mutex::default(),
+            load: OnceLock::new(),
+            ingress_slot: OnceLock::new(),
+            site_slot: OnceLock::new(),
+            waits_for_target_since: Mutex::new(Some(started)),
+            timer: Mutex::default(),
+            times: OnceLock::new(),
+            reason: OnceLock::new(),
+            error: OnceLock::new(),
+            status: AtomicU16::new(0),
+            sent_bytes: AtomicU64::new(0),
+            received_bytes: AtomicU64::new(0),
+            complete: AtomicBool::new(false),
+            is_open_ended: AtomicBool::new(false),
+            may_hang: AtomicBool::new(bodyless),
+            cut: OnceLock::new(),
+            open_lines: OpenLines::default(),
+            abort: executor::abort_handle(),
+        }
+    }
+
+    fn metrics(&self) -> &ProxyMetrics {
+        &self.ingress.context.env.metrics
+    }
+
+    fn client_address(&self) -> Option<IpAddr> {
+        let peer = self.peer.map(|peer| peer.ip().to_canonical());
+        self.client.get().copied().or(peer)
+    }
+
+    /// Logs that the request is still open, if it has an agent and a line is due.
+    pub(super) fn log_open(&self) {
+        let age = self.started.elapsed();
+        if let Some((agent, target)) = &*self.destination.lock()
+            && let Some(principal) = self.principal.get()
+            && self.open_lines.take_due(age)
+        {
+            let line = OpenLine {
+                agent: FullName(agent, &self.ingress.context.settings.cluster),
+                target,
+                principal,
+                claimed: None,
+                client: self.client_address(),
+                listen: Some(self.ingress.name),
+                site: self.site.get().map(String::as_str),
+                is_resumed: false,
+                probe_by: None,
+                claimed_probe_by: None,
+                age,
+                trace: self.trace,
+            };
+            line.write();
+        }
+    }
+
+    /// Describes the request as a refused login.
+    pub(super) fn refused_login(&self, secret: Secret) -> RefusedLogin<'_> {
+        RefusedLogin {
+            secret,
+            client: self.client_address(),
+            listen: &self.ingress.name,
+            site: self.site.get().map(String::as_str),
+            trace: Some(self.trace.id()),
+        }
+    }
+
+    /// Sets the authenticated user.
+    pub(super) fn set_principal(&self, principal: &Principal) {
+        let _ = self.principal.set(principal.clone());
+    }
+
+    /// Logs the client's address instead of the peer's, if they differ.
+    pub(super) fn set_client(&self, client: IpAddr) {
+        if self
+            .peer
+            .is_none_or(|peer| peer.ip().to_canonical() != client)
+        {
+            let _ = self.client.set(client);
+        }
+    }
+
+    pub(super) fn set_site(&self, label: &str) {
+        let _ = self.site.set(label.to_owned());
+    }
+
+    /// Sets the agent and target. After a failover, the last agent is logged.
+    pub(super) fn set_target(&self, agent: &AgentRef, target: &Target) {
+        *self.destination.lock() = Some((agent.clone(), target.clone()));
+    }
+
+    /// Counts the request as load of its agent until it has ended.
+    pub(super) fn keep_load(&self, load: LoadGuard) {
+        let _ = self.load.set(load);
+    }
+
+    /// Sets the trace in which the connection to the target was dialled.
+    pub(super) fn set_dial_trace(&self, dialled_by: TraceContext) {
+        if dialled_by != self.trace {
+            let _ = self.dialled_by.set(dialled_by);
+        }
+    }
+
+    pub(super) fn set_error(&self, text: String) {
+        let _ = self.error.set(text);
+    }
+
+    /// The target is ready for more of the request's body. `is_available`: the client has sent it.
+    pub(super) fn body_polled(&self, is_available: bool) {
+        self.connection.set_body_unread(false);
+        self.timer.lock().body_polled(is_available);
+        *self.waits_for_target_since.lock() = is_available.then(Instant::now);
+    }
+
+    /// Returns when the request has last made progress, or `None` if it waits for its client.
+    pub(super) fn waits_for_target_since(&self) -> Option<Instant> {
+        *self.waits_for_target_since.lock()
+    }
+
+    /// Records the status of the response, and updates the metrics.
+    pub(super) fn answered(&self, kind: &str, status: u16, reason: Option<Reason>) {
+        self.status.store(status, Ordering::Relaxed);
+        if let Some(reason) = reason {
+            let _ = self.reason.set(reason);
+            let site = self.site.get().map(String::as_str);
+            self.metrics().traffic.failed(self.ingress.name, site);
+        }
+        self.metrics().http_request(kind, status);
+        self.stop_timer(reason.is_none());
+        let duration = self.started.elapsed();
+        if let Some(site) = self.site.get() {
+            let is_dialled = self.destination.lock().is_some();
+            let is_anonymous = matches!(self.principal.get(), Some(Principal::Ingress(_)));
+            let outcome = Outcome::of(status, reason, is_dialled, is_anonymous);
+            self.metrics().site_request(site, status, outcome, duration);
+        }
+        self.metrics()
+            .request_duration
+            .observe(duration.as_secs_f64());
+    }
+
+    /// The first call divides the time so far.
+    fn stop_timer(&self, has_response: bool) -> RequestTimes {
+        *self.times.get_or_init(|| {
+            let timer = std::mem::take(&mut *self.timer.lock());
+            let body_bytes = self.received_bytes.load(Ordering::Relaxed);
+            timer.finish(self.started, body_bytes, has_response)
+        })
+    }
+
+    /// Excludes the body from the times of the site, because an upgrade or an event stream has no fixed end.
+    pub(super) fn set_open_ended(&self) {
+        self.is_open_ended.store(true, Ordering::Relaxed);
+    }
+
+    /// Gives the site the times of a request that has ended, unless the proxy has rejected the client.
+    fn record_times(&self, mut times: RequestTimes) {
+        if let Some(site) = self.site.get()
+            && (self.destination.lock().is_some() || self.status.load(Ordering::Relaxed) >= 500)
+            && let Some(outcomes) = self.metrics().site_outcomes(site)
+        {
+            let now = Instant::now();
+            if self.complete.load(Ordering::Relaxed) && !self.is_open_ended.load(Ordering::Relaxed)
+            {
+                times.body = (now - self.started).saturating_sub(times.total());
+            }
+            outcomes.times.record(times, now);
+        }
+    }
+
+    /// Runs beside the wait for the target's response, because an application that hangs returns no error. Never completes.
+    pub(super) async fn watch_for_hang(&self) -> Infallible {
+        if self.site.get().is_some() {
+            tokio::time::sleep(UNANSWERED_AFTER).await;
+            self.count_as_unanswered();
+        }
+        std::future::pending().await
+    }
+
+    fn count_as_unanswered(&self) {
+        if self.may_hang.swap(false, Ordering::Relaxed)
+            && self.destination.lock().is_some()
+            && let Some(outcomes) = self
+                .site
+                .get()
+                .and_then(|site| self.metrics().site_outcomes(site))
+        {
+            outcomes.record(Outcome::Failed, Duration::ZERO);
+        }
+    }
+
+    /// Adds bytes that were sent to the user.
+    pub(super) fn add_sent(&self, bytes: u64) {
+        self.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Adds bytes that were received from the user.
+    pub(super) fn add_received(&self, bytes: u64) {
+        self.received_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Whether the request's body may be incomplete although hyper reports its end.
+    pub(super) fn may_cut_body(&self) -> bool {
+        self.connection.may_cut_body()
+    }
+
+    /// The request's body is complete.
+    pub(super) fn request_ended(&self) {
+        self.connection.request_ended();
+    }
+
+    /// The response is complete.
+    pub(super) fn response_ended(&self) {
+        self.complete.store(true, Ordering::Relaxed);
+        self.connection.response_ended();
+    }
+
+    /// The response from the target was cut off.
+    pub(super) fn cut(&self, cause: &'static str) {
+        let _ = self.cut.set(cause);
+    }
+
+    /// More data follows the response, because the connection was upgraded.
+    pub(super) fn continue_after_response(&self) {
+        self.set_open_ended();
+        self.complete.store(false, Ordering::Relaxed);
+    }
+}
+
+impl StreamClient for AccessLogEntry {
+    fn name(&self) -> String {
+        let name = |principal| client_name(principal, self.client_address());
+        self.principal.get().map(name).unwrap_or_default()
+    }
+
+    fn has_buffer(&self) -> bool {
+        true
+    }
+
+    /// Ends the request, which would otherwise keep its buffers and one of the agent's streams.
+    fn stream_was_cut(&self) {
+        self.cut(StreamError::Stalled.cause());
+        if let Some(abort) = &self.abort {
+            abort.abort();
+        }
+    }
+}
+
+/// Like `to_string`, which would grow its buffer several times for an address.
+fn text(value: &impl Display) -> String {
+    let mut text = String::with_capacity(64);
+    // Writing to a string cannot fail.
+    let _ = write!(text, "{value}");
+    text
+}
+
+impl Drop for AccessLogEntry {
+    fn drop(&mut self) {
+        self.connection.request_over();
+        let times = self.stop_timer(false);
+        self.record_times(times);
+        let divided_ms = |part| times.undivided.is_zero().then(|| whole_ms(part));
+        let status = self.status.load(Ordering::Relaxed);
+        let is_abandoned = self.connection.is_abandoned();
+        if is_abandoned {
+            self.cut("abandoned");
+        }
+        if status == 0 && (is_abandoned || self.started.elapsed() >= ABANDONED_AFTER) {
+            self.count_as_unanswered();
+        }
+        let (address, own) = (
+            self.client_address(),
+            &self.ingress.context.settings.cluster,
+        );
+        let destination = self.destination.get_mut().as_ref();
+        let client = || self.client.get().map(text);
+        tracing::info!(
+            target: "access",
+            kind = "http",
+            site = self.site.get(),
+            method = %self.method,
+            agent = destination.map(|(agent, _)| agent.as_str()),
+            target = destination.map(|(_, target)| text(target)),
+            principal = self.principal.get().map(text),
+            path = %self.path,
+            // None if the user disconnected before there was a response.
+            status = (status > 0).then_some(status),
+            reason = self.reason.get().map(|reason| reason.as_str()),
+            error = self.error.get(),
+            duration_ms = whole_ms(self.started.elapsed()),
+            sent_bytes = self.sent_bytes.load(Ordering::Relaxed),
+            received_bytes = self.received_bytes.load(Ordering::Relaxed),
+            peer = client().or_else(|| self.peer.as_ref().map(text)),
+            complete = self.complete.load(Ordering::Relaxed),
+            cut = self.cut.get(),
+            trace = %self.trace.id(),
+            dial_trace = self.dialled_by.get().map(|trace| display(trace.id())),
+            agent_fqdn = destination.map(|(agent, _)| display(FullName(agent, own))),
+            client = address.map(display),
+            wait_ms = whole_ms(times.wait),
+            tunnel_ms = divided_ms(times.tunnel),
+            app_ms = divided_ms(times.app),
+            "request"
+        );
+    }
+}

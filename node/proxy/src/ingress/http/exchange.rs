@@ -1,0 +1,504 @@
+//! One request and its response.
+
+use std::error::Error;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderName, SET_COOKIE};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use http_body::Body as _;
+use hyper::upgrade::OnUpgrade;
+use mesh_core::api::kube;
+use mesh_core::link::drain::Work;
+use mesh_io::http::body::ReceivedBody;
+use mesh_io::http::connection::ConnectionState;
+use mesh_io::http::error::HttpError;
+use mesh_io::http::hop_by_hop;
+use mesh_io::message::with_toml_sections;
+use mesh_proto::name::AgentRef;
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::Target;
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
+
+use super::access::AccessLogEntry;
+use super::body::{RequestBody, ResponseBody, UserBody, UserBodyError};
+use super::headers::{self, Arrival};
+use super::limits::{self, ConnectionSlots};
+use super::respond::ErrorResponse;
+use super::route::Route;
+use super::upgrade::{AfterHttp, Upgrade};
+use super::upstream::{ReservedConnections, SendError};
+use super::{Server, path, preflight};
+use crate::ingress::tls::ClientTls;
+use crate::listen::websocket;
+
+/// W3C Trace Context. The header of a user is forwarded unchanged. If there is none, the proxy does
+/// not add one, because the target would take it for a trace that must not be recorded.
+const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+
+/// A user's connection.
+#[derive(Debug)]
+pub(super) struct UserConnection {
+    pub(super) state: Arc<ConnectionState>,
+    pub(super) peer: Option<SocketAddr>,
+    pub(super) tls: ClientTls,
+    /// Cancelled to close the connection after its current requests.
+    pub(super) closing: CancellationToken,
+    /// Cancelled by the first request for `service:kube`.
+    pub(super) uses_kube: CancellationToken,
+    pub(super) slots: ConnectionSlots,
+    /// Set if the connection is used during a drain. It must then end after its current requests.
+    pub(super) work: OnceCell<Work>,
+    /// Connections to targets that the user has authenticated (NTLM, Negotiate).
+    reserved: ReservedConnections,
+    /// An accepted upgrade, which begins when hyper has finished with the connection.
+    upgrade: Mutex<Option<AfterHttp>>,
+}
+
+impl UserConnection {
+    pub(super) fn new(
+        state: Arc<ConnectionState>,
+        peer: Option<SocketAddr>,
+        tls: ClientTls,
+    ) -> Self {
+        Self {
+            state,
+            peer,
+            tls,
+            closing: CancellationToken::new(),
+            uses_kube: CancellationToken::new(),
+            slots: ConnectionSlots::default(),
+            work: OnceCell::new(),
+            reserved: ReservedConnections::default(),
+            upgrade: Mutex::default(),
+        }
+    }
+
+    /// Returns the upgrade that the last request requested, if the target accepted it.
+    pub(super) fn take_upgrade(&self) -> Option<AfterHttp> {
+        self.upgrade.lock().take()
+    }
+
+    fn set_upgrade(&self, upgrade: AfterHttp) {
+        *self.upgrade.lock() = Some(upgrade);
+    }
+}
+
+enum LoginResult {
+    /// Has the fields for the target, and the cookies for the user.
+    Accepted(HeaderMap, Vec<HeaderValue>),
+    /// Has the response for the user.
+    Rejected(Response<Bytes>),
+}
+
+enum ExchangeError {
+    /// The target has not processed the request, so the user can repeat it.
+    Unprocessed(ErrorResponse),
+    Other(ErrorResponse),
+}
+
+impl From<ErrorResponse> for ExchangeError {
+    fn from(response: ErrorResponse) -> Self {
+        Self::Other(response)
+    }
+}
+
+impl Server {
+    /// Returns the response if the request is that of a node for a WebSocket. QUIC authenticates the node.
+    pub(super) fn answer_node(
+        &self,
+        connection: &UserConnection,
+        request: &mut Request<ReceivedBody>,
+    ) -> Option<Response<String>> {
+        if !websocket::is_from_node(request) || !self.ingress.accepts_nodes() {
+            return None;
+        }
+        let (response, accepted) = self
+            .ingress
+            .context
+            .websocket
+            .answer(request, connection.peer?);
+        if let Some(accepted) = accepted {
+            connection.set_upgrade(AfterHttp::Node(accepted));
+        }
+        Some(response)
+    }
+
+    /// Returns the response to a request, which is an error response if the exchange fails. An error resets an
+    /// HTTP/2 request.
+    pub(super) async fn answer(
+        &self,
+        connection: &UserConnection,
+        mut request: Request<ReceivedBody>,
+    ) -> Result<Response<ResponseBody>, h2::Error> {
+        let method = request.method().clone();
+        let user_trace = request
+            .headers()
+            .get(TRACEPARENT)
+            .and_then(|value| value.to_str().ok())
+            .and_then(|value| value.parse().ok());
+        let context = &self.ingress.context;
+        let trace = context.router.traces.continue_trace(user_trace);
+        let access = Arc::new(AccessLogEntry::begin(
+            self.ingress.clone(),
+            connection.state.clone(),
+            method.clone(),
+            request.uri().path(),
+            connection.peer,
+            request.body().is_end_stream(),
+            trace,
+        ));
+        self.open_requests.add(&access);
+        let is_grpc = hop_by_hop::is_grpc(request.headers(), request.version());
+        let is_http2 = request.version() == Version::HTTP_2;
+        let mut cookies = Vec::new();
+        let route = self.route(connection, &mut request, &access);
+        let is_kube = match &route {
+            Ok(route) => kube::is_target(&route.backend.target),
+            Err(_) => {
+                path::parse(request.uri().path()).is_ok_and(|path| kube::is_target(&path.target))
+            }
+        };
+        if is_kube {
+            connection.uses_kube.cancel();
+        }
+        let is_visitor = route
+            .as_ref()
+            .is_ok_and(|route| route.is_anonymous && !route.client.is_local(request.headers()));
+        let result = match route {
+            Ok(route)
+                if route.site.is_some()
+                    && !is_grpc
+                    && is_http2
+                    && hop_by_hop::authenticates_connection(request.headers()) =>
+            {
+                return Err(h2::Reason::HTTP_1_1_REQUIRED.into());
+            }
+            Ok(route) => match self.admit(connection, &route, &access).await {
+                Ok(LoginResult::Accepted(identity, renewed)) => {
+                    cookies.extend(renewed.into_iter().chain(route.cookie.clone()));
+                    let exchanged = tokio::select! {
+                        biased;
+                        result = self.exchange(connection, request, &route, identity, is_grpc, &access) => result,
+                        never = access.watch_for_hang() => match never {},
+                    };
+                    match exchanged {
+                        Ok(response) => Ok(response),
+                        Err(ExchangeError::Unprocessed(error)) if is_http2 => {
+                            access.answered(self.kind, error.status.as_u16(), error.reason);
+                            return Err(h2::Reason::REFUSED_STREAM.into());
+                        }
+                        Err(ExchangeError::Unprocessed(error) | ExchangeError::Other(error)) => {
+                            Err(error)
+                        }
+                    }
+                }
+                Ok(LoginResult::Rejected(mut response)) => {
+                    let status = response.status();
+                    access.answered(self.kind, status.as_u16(), None);
+                    headers::to_user(response.headers_mut(), status, request.version());
+                    *response.version_mut() = Version::HTTP_11;
+                    return Ok(response.map(|body| {
+                        let has_body = method != Method::HEAD && !body.is_empty();
+                        ResponseBody::text(has_body.then_some(body), access)
+                    }));
+                }
+                Err(failure) => Err(failure),
+            },
+            Err(refusal) => Err(refusal),
+        };
+        let mut response = match result {
+            Ok(response) => {
+                access.answered(self.kind, response.status().as_u16(), None);
+                response
+            }
+            Err(mut refusal) => {
+                if let Some(secret) = refusal.secret {
+                    self.refused_logins.record(&access.refused_login(secret));
+                }
+                if is_visitor && refusal.reason.is_some() {
+                    access.set_error(refusal.conceal(trace.id()));
+                }
+                access.answered(self.kind, refusal.status.as_u16(), refusal.reason);
+                if is_grpc {
+                    refusal.grpc_response(ResponseBody::text(None, access), trace.id())
+                } else if is_kube {
+                    let body = |status: String| {
+                        ResponseBody::text((method != Method::HEAD).then(|| status.into()), access)
+                    };
+                    refusal.kube_response(body, trace.id())
+                } else {
+                    let text = (method != Method::HEAD)
+                        .then(|| with_toml_sections(&refusal.body()).into());
+                    refusal.response(ResponseBody::text(text, access), trace.id())
+                }
+            }
+        };
+        // Also with an error, because the login service may no longer accept the previous cookie.
+        headers::add_cookies(response.headers_mut(), cookies);
+        Ok(response)
+    }
+
+    /// Applies the limit of the ingress before the login, because a login service can hang too.
+    async fn admit(
+        &self,
+        connection: &UserConnection,
+        route: &Route,
+        access: &AccessLogEntry,
+    ) -> Result<LoginResult, ErrorResponse> {
+        self.admit_to_ingress(connection, route, access).await?;
+        self.check_login(route, access).await
+    }
+
+    /// Queries the login service, if the route has one.
+    async fn check_login(
+        &self,
+        route: &Route,
+        access: &AccessLogEntry,
+    ) -> Result<LoginResult, ErrorResponse> {
+        let Some(query) = &route.login else {
+            return Ok(LoginResult::Accepted(HeaderMap::new(), Vec::new()));
+        };
+        // Boxed, so that other requests reserve no memory for it.
+        let answer = Box::pin(self.login.query(query)).await?;
+        Ok(if answer.status().is_success() {
+            let cookies = answer.headers().get_all(SET_COOKIE).iter().cloned();
+            LoginResult::Accepted(query.copied_fields(answer.headers()), cookies.collect())
+        } else {
+            if let Some(secret) = query.refused_secret(answer.status()) {
+                self.refused_logins.record(&access.refused_login(secret));
+            }
+            LoginResult::Rejected(answer)
+        })
+    }
+
+    async fn exchange(
+        &self,
+        connection: &UserConnection,
+        mut request: Request<ReceivedBody>,
+        route: &Route,
+        identity: HeaderMap,
+        is_grpc: bool,
+        access: &Arc<AccessLogEntry>,
+    ) -> Result<Response<ResponseBody>, ExchangeError> {
+        self.admit_to_site(route, access).await?;
+        let version = request.version();
+        let fetched = request.method().is_safe().then(|| route.path.as_str());
+        let upgrade = hop_by_hop::wanted_upgrade(request.headers(), version);
+        let user_upgrade = Some(hyper::upgrade::on(&mut request)).filter(|_| upgrade.is_some());
+        let uses_http2 = is_grpc
+            || (route.prefers_http2
+                && upgrade.is_none()
+                && !hop_by_hop::authenticates_connection(request.headers()));
+        // The extensions stay, because they contain the original case of header names.
+        let (mut head, body) = request.into_parts();
+        let mut body = UserBody::new(Some(body), access.clone())
+            .without_trailers(route.identity_fields.clone());
+        if version == Version::HTTP_2 && !uses_http2 {
+            add_length(&mut head.headers, &mut body).await?;
+        }
+        to_target(&mut head, route, identity, upgrade, !body.is_end_stream());
+        if uses_http2 {
+            hop_by_hop::to_http2(&mut head, route.scheme.as_str()).map_err(|error| {
+                ErrorResponse::bad_request(format!("the URL cannot be forwarded: {error}"))
+            })?;
+        }
+        let request = Request::from_parts(head, RequestBody::new(body));
+        let reserved = (version < Version::HTTP_2).then_some(&connection.reserved);
+        let target = &route.backend.target;
+        let mut response = tokio::select! {
+            biased;
+            sent = self.upstream.send(route, request, reserved, access) => sent.map_err(|error| failure(&error, target))?,
+            error = limits::response_timeout(route, access) => return Err(error.into()),
+        };
+        route
+            .mapping
+            .to_user(response.headers_mut(), &route.client, fetched);
+        let mut response = finish(connection, response, target, access, user_upgrade, version)?;
+        let media_type = response.headers().get(CONTENT_TYPE);
+        if is_grpc || media_type.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream")) {
+            access.set_open_ended();
+        }
+        if route.is_open_preflight {
+            preflight::reduce_response(response.headers_mut());
+        }
+        if let Some(edits) = &route.response_headers {
+            edits.apply(response.headers_mut(), route.client.address);
+        }
+        Ok(response.map(|body| {
+            if route.is_open_preflight {
+                ResponseBody::text(None, access.clone())
+            } else {
+                ResponseBody::target(body, access.clone())
+            }
+        }))
+    }
+}
+
+/// Gives a short HTTP/2 body a length, because some HTTP/1 applications take a chunked body for an empty one.
+async fn add_length(headers: &mut HeaderMap, body: &mut UserBody) -> Result<(), ErrorResponse> {
+    // With `Expect`, the client waits for the target before it sends the body.
+    if body.is_end_stream() || headers.contains_key(CONTENT_LENGTH) || headers.contains_key(EXPECT)
+    {
+        return Ok(());
+    }
+    // Boxed, so that other requests reserve no memory for it.
+    let length = Box::pin(body.measure())
+        .await
+        .map_err(|error| ErrorResponse::bad_request(error.to_string()))?;
+    if let Some(length @ 1..) = length {
+        headers.insert(CONTENT_LENGTH, length.into());
+    }
+    Ok(())
+}
+
+/// Converts the head of the user's request to that of an HTTP/1.1 request to the target.
+fn to_target(
+    head: &mut http::request::Parts,
+    route: &Route,
+    identity: HeaderMap,
+    upgrade: Option<HeaderValue>,
+    has_body: bool,
+) {
+    let arrival = Arrival {
+        client: route.client.clone(),
+        target_scheme: route.scheme,
+        version: head.version,
+        replaces_host: route.replaces_host,
+        prefix: &route.prefix,
+        adds_via: route.site.is_none(),
+    };
+    let fields = &mut head.headers;
+    route.identity_fields.remove_from(fields);
+    let has_target_origin =
+        headers::to_target(fields, &arrival, route.host.clone(), upgrade, has_body);
+    route
+        .mapping
+        .map_referer(fields, &route.client, route.scheme);
+    if route.site.is_some()
+        && has_target_origin
+        && !head.method.is_safe()
+        && route.scheme != route.client.scheme
+    {
+        headers::adapt_to_django(fields, &route.host);
+    }
+    // HTTP/2 needs no length, but some HTTP/1 servers answer 411 without one.
+    if !has_body
+        && head.version == Version::HTTP_2
+        && [Method::POST, Method::PUT, Method::PATCH].contains(&head.method)
+    {
+        fields.entry(CONTENT_LENGTH).or_insert(HeaderValue::from(0));
+    }
+    // After the conversion, so that the client's `Connection` cannot remove these fields.
+    fields.extend(identity);
+    if let Some(edits) = &route.request_headers {
+        edits.apply(fields, route.client.address);
+    }
+    head.uri = Uri::from(route.path.clone());
+    head.version = Version::HTTP_11;
+}
+
+/// Converts the target's response to the response for the user.
+fn finish(
+    connection: &UserConnection,
+    mut response: Response<ReceivedBody>,
+    target: &Target,
+    access: &Arc<AccessLogEntry>,
+    user_upgrade: Option<OnUpgrade>,
+    version: Version,
+) -> Result<Response<ReceivedBody>, ErrorResponse> {
+    if hop_by_hop::has_unknown_coding(response.headers()) {
+        let why = format!(
+            "{target} answered with a transfer coding that this proxy does not support; configure it to use `Content-Encoding` instead"
+        );
+        return Err(ErrorResponse::new(Reason::Unsupported, why));
+    }
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let Some(user) = user_upgrade else {
+            let why = format!("{target} answered with an upgrade that was not requested");
+            return Err(ErrorResponse::new(Reason::Unsupported, why));
+        };
+        let target = hyper::upgrade::on(&mut response);
+        connection.set_upgrade(AfterHttp::Target(Upgrade {
+            user,
+            target,
+            access: access.clone(),
+        }));
+    }
+    let status = response.status();
+    headers::to_user(response.headers_mut(), status, version);
+    // The version of the target does not affect that of the user's connection.
+    *response.version_mut() = Version::HTTP_11;
+    Ok(response)
+}
+
+/// Converts an error to a response.
+fn failure(error: &SendError, target: &Target) -> ExchangeError {
+    match error {
+        SendError::Dial(error) => ErrorResponse::from(error).into(),
+        SendError::Http(agent, error) if error.is_unprocessed() => {
+            ExchangeError::Unprocessed(ErrorResponse::new(
+                Reason::Overloaded,
+                format!(
+                    "{target} (through agent {agent}) refused the request without processing it: {}; repeat it",
+                    chain(error)
+                ),
+            ))
+        }
+        SendError::Http(agent, error) => broken_exchange(error, agent, target).into(),
+    }
+}
+
+fn broken_exchange(error: &HttpError, agent: &AgentRef, target: &Target) -> ErrorResponse {
+    if causes(error).any(|cause| cause.is::<UserBodyError>()) {
+        return ErrorResponse::bad_request("the request's body ended early");
+    }
+    if matches!(error, HttpError::Http1(error) if is_not_http(error)) {
+        return ErrorResponse::new(
+            Reason::Unsupported,
+            format!(
+                "the response of {target} (through agent {agent}) is not HTTP: {}; check that an HTTP server listens there, and use `https` if it requires TLS",
+                chain(error)
+            ),
+        );
+    }
+    ErrorResponse::new(
+        Reason::Lost,
+        format!(
+            "the connection to {target} through agent {agent} broke before an answer came: {}; \
+             the target may have seen the request: check its log and that of the agent before you repeat it",
+            chain(error)
+        ),
+    )
+}
+
+/// Whether the target sent data that is not HTTP, or sent it without a request. hyper has no method
+/// for the latter, so all other errors are excluded.
+fn is_not_http(error: &hyper::Error) -> bool {
+    let broke = error.is_incomplete_message()
+        || error.is_canceled()
+        || error.is_closed()
+        || error.is_body_write_aborted()
+        || causes(error).any(|cause| cause.is::<std::io::Error>());
+    error.is_parse() || !broke
+}
+
+/// Returns the error and its causes.
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
+}
+
+/// Formats an error with its causes on one line.
+fn chain(error: &(dyn Error + 'static)) -> String {
+    let mut text = error.to_string();
+    for cause in causes(error).skip(1).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text.push_str(": ");
+            text.push_str(&cause);
+        }
+    }
+    text
+}

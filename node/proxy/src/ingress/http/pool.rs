@@ -1,0 +1,461 @@
+//! The pool of idle connections to targets. An ingress has one for each shard.
+//!
+//! Idle connections occupy streams of the agent and slots of the target. A key therefore keeps more than
+//! [`PER_KEY_MIN`] only while its requests use them: its limit grows when a request finds no connection although one
+//! was just closed, and shrinks when connections stay idle.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use mesh_core::config::TargetIdentity;
+use mesh_proto::name::AgentRef;
+use mesh_proto::principal::Principal;
+use mesh_proto::target::Target;
+use tokio::time::Instant;
+
+use super::path::Scheme;
+use crate::router::StreamWaits;
+
+/// The number of idle connections that a key can always keep.
+const PER_KEY_MIN: usize = 32;
+
+/// The maximum number of idle connections in all pools that share [`PoolLimits`]. Further ones are closed.
+const CONNECTIONS_MAX: usize = 4096;
+
+/// The idle time after which the connections above [`PER_KEY_MIN`] are closed.
+pub(super) const SURPLUS_IDLE_MAX: Duration = Duration::from_secs(1);
+
+/// The maximum age of a connection for new requests. After that, the target's name may have another
+/// address, which only a new dial detects.
+pub(super) const AGE_MAX: Duration = Duration::from_secs(10);
+
+/// The properties that requests must share to use the same connection.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct PoolKey {
+    pub(super) agent: AgentRef,
+    pub(super) target: Target,
+    pub(super) scheme: Scheme,
+    pub(super) target_identity: TargetIdentity,
+    pub(super) principal: Principal,
+    /// A stream counts for the site that has dialled it, so no other site may use it.
+    pub(super) site: Option<String>,
+}
+
+#[derive(Debug)]
+struct Idle<C> {
+    connection: C,
+    since: Instant,
+    opened: Instant,
+}
+
+impl<C> Idle<C> {
+    fn is_too_old(&self, now: Instant) -> bool {
+        now.duration_since(self.opened) >= AGE_MAX
+    }
+}
+
+/// The idle connections of one key. Only a sweep removes it, so that a busy key keeps its limit.
+#[derive(Debug)]
+struct IdleList<C> {
+    /// In the order in which they became idle.
+    idle: VecDeque<Idle<C>>,
+    limit: usize,
+    /// The connections that were closed for the limit since the last sweep, and were not missed yet.
+    closed: usize,
+    created: Instant,
+}
+
+impl<C> IdleList<C> {
+    /// Connections of a burst would expire together, and their requests would all wait for dials. Each of many
+    /// therefore gets between half of the time and all of it.
+    fn age_max(&self, opened: Instant) -> Duration {
+        if self.limit == PER_KEY_MIN {
+            return AGE_MAX;
+        }
+        let offset = opened.max(self.created) - opened.min(self.created);
+        AGE_MAX - AGE_MAX * (offset.subsec_nanos() % 251) / 502
+    }
+}
+
+/// The bounds that the pools of an ingress share. A request only reads them, unless its pool grows.
+#[derive(Debug)]
+pub(super) struct PoolLimits {
+    /// The sum of [`Pool::reserved`].
+    reserved: AtomicUsize,
+    stream_waits: Arc<StreamWaits>,
+    /// The limit of a key in one pool while dials wait for streams.
+    per_key_share: usize,
+}
+
+impl PoolLimits {
+    pub(super) fn new(pools: usize, stream_waits: Arc<StreamWaits>) -> Arc<Self> {
+        Arc::new(Self {
+            reserved: AtomicUsize::new(0),
+            stream_waits,
+            per_key_share: PER_KEY_MIN.div_ceil(pools),
+        })
+    }
+
+    fn reserve(&self) -> bool {
+        let add = |reserved| (reserved < CONNECTIONS_MAX).then_some(reserved + 1);
+        let order = Ordering::Relaxed;
+        self.reserved.fetch_update(order, order, add).is_ok()
+    }
+}
+
+/// The number of connections that [`Pool::trim`] has kept for each key, in all pools so far.
+pub(super) type KeptCounts = HashMap<PoolKey, usize>;
+
+/// Idle connections by key. The caller has to close the returned connections.
+#[derive(Debug)]
+pub(super) struct Pool<C> {
+    by_key: HashMap<PoolKey, IdleList<C>>,
+    count: usize,
+    /// Its part of [`CONNECTIONS_MAX`]: the largest count since the last sweep.
+    reserved: usize,
+    limits: Arc<PoolLimits>,
+    /// Whether the pool accepts no further connections.
+    is_closed: bool,
+}
+
+impl<C> Pool<C> {
+    pub(super) fn new(limits: Arc<PoolLimits>) -> Self {
+        Self {
+            by_key: HashMap::new(),
+            count: 0,
+            reserved: 0,
+            limits,
+            is_closed: false,
+        }
+    }
+
+    /// Whether the pool needs no sweep.
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+
+    /// Whether the pool has had a connection of `key` since the last sweep.
+    pub(super) fn knows(&self, key: &PoolKey) -> bool {
+        self.by_key.contains_key(key)
+    }
+
+    /// Adds a connection that has just become idle. If there are too many, returns one that must be closed.
+    pub(super) fn put(
+        &mut self,
+        key: PoolKey,
+        connection: C,
+        opened: Instant,
+        now: Instant,
+    ) -> Option<C> {
+        let age = now.duration_since(opened);
+        if self.is_closed || age >= AGE_MAX {
+            return Some(connection);
+        }
+        if self.count == self.reserved {
+            if !self.limits.reserve() {
+                return Some(connection);
+            }
+            self.reserved += 1;
+        }
+        let list = self.by_key.entry(key).or_insert_with(|| IdleList {
+            idle: VecDeque::new(),
+            limit: PER_KEY_MIN,
+            closed: 0,
+            created: now,
+        });
+        let is_needed =
+            self.limits.stream_waits.any() && list.idle.len() >= self.limits.per_key_share;
+        if is_needed || age >= list.age_max(opened) {
+            return Some(connection);
+        }
+        list.idle.push_back(Idle {
+            connection,
+            since: now,
+            opened,
+        });
+        if list.idle.len() > list.limit {
+            list.closed += 1;
+            return list.idle.pop_front().map(|idle| idle.connection);
+        }
+        self.count += 1;
+        None
+    }
+
+    /// Removes and returns the connection that became idle last, if `may_serve` accepts it. Closes those that are too
+    /// old on the way.
+    pub(super) fn take(
+        &mut self,
+        key: &PoolKey,
+        may_serve: impl Fn(&C) -> bool,
+        now: Instant,
+    ) -> Option<C> {
+        let list = self.by_key.get_mut(key)?;
+        while list.idle.pop_back_if(|idle| idle.is_too_old(now)).is_some() {
+            self.count -= 1;
+        }
+        if list.idle.is_empty() && list.closed > 0 {
+            list.closed -= 1;
+            list.limit += 1;
+        }
+        let taken = list.idle.pop_back_if(|idle| may_serve(&idle.connection))?;
+        self.count -= 1;
+        Some(taken.connection)
+    }
+
+    /// Like [`Self::take`], for a request on another shard. The pool forgets a key whose last connection it gives away.
+    pub(super) fn give(
+        &mut self,
+        key: &PoolKey,
+        may_serve: impl Fn(&C) -> bool,
+        now: Instant,
+    ) -> Option<C> {
+        self.by_key.get(key)?.idle.back()?;
+        let taken = self.take(key, may_serve, now);
+        if self
+            .by_key
+            .get(key)
+            .is_some_and(|list| list.idle.is_empty())
+        {
+            self.by_key.remove(key);
+            self.release();
+        }
+        taken
+    }
+
+    /// Returns the connections of `key` that are not too old for a new request. They stay in the pool.
+    pub(super) fn shared(&self, key: &PoolKey, now: Instant) -> impl Iterator<Item = &C> {
+        let list = self.by_key.get(key).into_iter();
+        list.flat_map(|list| &list.idle)
+            .filter(move |idle| !idle.is_too_old(now))
+            .map(|idle| &idle.connection)
+    }
+
+    /// Removes connections that are too old, or for which `is_useless` returns true.
+    pub(super) fn sweep(
+        &mut self,
+        now: Instant,
+        mut is_useless: impl FnMut(&mut C) -> bool,
+    ) -> Vec<C> {
+        let removed = self.remove(|idle| is_useless(&mut idle.connection) || idle.is_too_old(now));
+        // All connections of a busy key can be in use at this moment, so its list ends only in steps.
+        self.by_key.retain(|_, list| {
+            list.closed = 0;
+            if list.idle.is_empty() {
+                list.limit = list.limit * 3 / 4;
+            }
+            list.limit >= PER_KEY_MIN
+        });
+        self.release();
+        removed
+    }
+
+    /// Removes the connections that have been idle since `since`, except [`PER_KEY_MIN`] for each key in all pools.
+    pub(super) fn trim(&mut self, since: Instant, kept: &mut KeptCounts) -> Vec<C> {
+        let mut removed = Vec::new();
+        for (key, list) in &mut self.by_key {
+            let unused = list.idle.partition_point(|idle| idle.since <= since);
+            let kept = kept.entry(key.clone()).or_default();
+            let surplus = (*kept + list.idle.len())
+                .saturating_sub(PER_KEY_MIN)
+                .min(unused);
+            removed.extend(list.idle.drain(..surplus).map(|idle| idle.connection));
+            list.limit = PER_KEY_MIN.max(list.limit.saturating_sub(surplus));
+            *kept += list.idle.len();
+        }
+        self.count -= removed.len();
+        removed
+    }
+
+    /// Removes the connections of the keys for which `is_evicted` returns true.
+    pub(super) fn evict(&mut self, is_evicted: impl Fn(&PoolKey) -> bool) -> Vec<C> {
+        let lists = self.by_key.extract_if(|key, _| is_evicted(key));
+        let idle = lists.flat_map(|(_, list)| list.idle);
+        let removed: Vec<_> = idle.map(|idle| idle.connection).collect();
+        self.count -= removed.len();
+        self.release();
+        removed
+    }
+
+    /// Removes all connections, and accepts none from now on.
+    pub(super) fn close(&mut self) -> Vec<C> {
+        self.is_closed = true;
+        self.evict(|_| true)
+    }
+
+    fn remove(&mut self, mut is_removed: impl FnMut(&mut Idle<C>) -> bool) -> Vec<C> {
+        let mut removed = Vec::new();
+        for list in self.by_key.values_mut() {
+            let mut idle = Vec::from(std::mem::take(&mut list.idle));
+            let extracted = idle.extract_if(.., &mut is_removed);
+            removed.extend(extracted.map(|idle| idle.connection));
+            list.idle = idle.into();
+        }
+        self.count -= removed.len();
+        removed
+    }
+
+    /// Returns the unused part of the shared limit.
+    fn release(&mut self) {
+        let unused = std::mem::replace(&mut self.reserved, self.count) - self.count;
+        self.limits.reserved.fetch_sub(unused, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn key(agent: &str) -> PoolKey {
+        PoolKey {
+            site: None,
+            agent: agent.parse().unwrap(),
+            target: "127.0.0.1:80".parse().unwrap(),
+            scheme: Scheme::Http,
+            target_identity: TargetIdentity::default(),
+            principal: "user:alice".parse().unwrap(),
+        }
+    }
+
+    fn pool<C>() -> Pool<C> {
+        Pool::new(PoolLimits::new(1, Arc::default()))
+    }
+
+    /// Serves `requests` at the same time, and returns the number of dials.
+    fn burst(pool: &mut Pool<()>, requests: usize, now: Instant) -> usize {
+        let reused = (0..requests).filter_map(|_| pool.take(&key("a1"), |_| true, now));
+        let dials = requests - reused.count();
+        for _ in 0..requests {
+            pool.put(key("a1"), (), now, now);
+        }
+        dials
+    }
+
+    fn seconds(seconds: f64) -> Duration {
+        Duration::from_secs_f64(seconds)
+    }
+
+    #[test]
+    fn connections_are_reused_until_they_are_too_old() {
+        let opened = Instant::now();
+        for (age, may_serve, is_taken, count) in [
+            (9.9, true, true, 0),
+            (9.9, false, false, 1),
+            (10.0, true, false, 0),
+        ] {
+            let mut pool = pool();
+            assert_eq!(pool.put(key("a1"), 7, opened, opened), None);
+            let taken = pool.take(&key("a1"), |_| may_serve, opened + seconds(age));
+            assert_eq!((taken.is_some(), pool.count), (is_taken, count), "{age}");
+        }
+        assert_eq!(pool().put(key("a1"), 7, opened, opened + AGE_MAX), Some(7));
+    }
+
+    #[test]
+    fn the_newest_is_reused_and_the_oldest_closed() {
+        let now = Instant::now();
+        let mut pool = pool();
+        for number in 0..PER_KEY_MIN {
+            assert_eq!(pool.put(key("a1"), number, now, now), None);
+        }
+        assert_eq!(pool.put(key("a1"), 99, now, now), Some(0));
+        assert_eq!(pool.take(&key("a2"), |_| true, now), None);
+        assert_eq!(pool.take(&key("a1"), |_| true, now), Some(99));
+        assert_eq!(pool.count, PER_KEY_MIN - 1);
+        for number in (1..PER_KEY_MIN).rev() {
+            assert_eq!(pool.take(&key("a1"), |_| true, now), Some(number));
+        }
+        pool.sweep(now, |_| false);
+        assert!(pool.is_empty());
+    }
+
+    #[test]
+    fn sweep_evict_and_close_remove_connections() {
+        let now = Instant::now();
+        let mut pool = pool();
+        for (agent, number) in [("a1", 1), ("a1", 2), ("a2", 3), ("a3", 4)] {
+            assert_eq!(pool.put(key(agent), number, now, now), None);
+        }
+        assert_eq!(pool.sweep(now, |number| *number == 2), [2]);
+        assert_eq!(pool.evict(|key| key.agent.as_str() == "a1"), [1]);
+        let mut old = pool.sweep(now + AGE_MAX, |_| false);
+        old.sort_unstable();
+        assert_eq!(old, [3, 4]);
+        assert!(pool.is_empty());
+        pool.put(key("a1"), 5, now, now);
+        assert_eq!(pool.close(), [5]);
+        assert_eq!(pool.put(key("a1"), 6, now, now), Some(6));
+        assert!(pool.is_empty());
+    }
+
+    #[test]
+    fn the_pools_of_an_ingress_share_one_bound() {
+        let now = Instant::now();
+        let limits = PoolLimits::new(2, Arc::default());
+        let mut pools = [Pool::new(limits.clone()), Pool::new(limits)];
+        for number in 0..CONNECTIONS_MAX {
+            let agent = key(&format!("a{}", number / PER_KEY_MIN));
+            assert_eq!(pools[number % 2].put(agent, number, now, now), None);
+        }
+        assert_eq!(pools[0].put(key("b"), 0, now, now), Some(0));
+        assert_eq!(pools[1].evict(|_| true).len(), CONNECTIONS_MAX / 2);
+        assert_eq!(pools[0].put(key("b"), 0, now, now), None);
+    }
+
+    #[test]
+    fn the_limit_of_a_key_follows_its_concurrency() {
+        let (now, mut pool) = (Instant::now(), pool());
+        assert_eq!(burst(&mut pool, 500, now), 500);
+        assert_eq!(pool.count, PER_KEY_MIN, "one burst proves no need");
+        assert_eq!(burst(&mut pool, 500, now), 500 - PER_KEY_MIN);
+        assert_eq!(burst(&mut pool, 500, now), 0);
+
+        let later = now + SURPLUS_IDLE_MAX;
+        assert_eq!(burst(&mut pool, 100, later), 0);
+        assert_eq!(pool.trim(now, &mut KeptCounts::new()).len(), 400);
+        assert_eq!(burst(&mut pool, 100, later), 0);
+        pool.trim(later, &mut KeptCounts::new());
+        burst(&mut pool, 500, later);
+        assert_eq!(pool.count, PER_KEY_MIN);
+    }
+
+    #[test]
+    fn unused_connections_are_counted_across_pools() {
+        let (now, mut kept) = (Instant::now(), KeptCounts::new());
+        let counts = [20, 20, 20].map(|requests| {
+            let mut pool = pool();
+            burst(&mut pool, requests, now);
+            pool.trim(now, &mut kept);
+            pool.count
+        });
+        assert_eq!(counts, [20, PER_KEY_MIN - 20, 0]);
+    }
+
+    #[test]
+    fn many_connections_expire_at_different_times() {
+        let (start, mut pool) = (Instant::now(), pool());
+        burst(&mut pool, 500, start);
+        burst(&mut pool, 500, start);
+        let expired = [4.9, 7.5, 9.99].map(|age| {
+            while pool.take(&key("a1"), |_| true, start).is_some() {}
+            let opened = (0..500).map(|number| start + Duration::from_micros(number));
+            let put = |opened| pool.put(key("a1"), (), opened, opened + seconds(age));
+            opened.filter_map(put).count()
+        });
+        let is_spread = matches!(expired, [0, 200..300, 490..=500]);
+        assert!(is_spread, "{expired:?}");
+    }
+
+    #[test]
+    fn a_pool_forgets_a_key_that_it_has_given_away() {
+        let (now, mut pool) = (Instant::now(), pool());
+        burst(&mut pool, 1, now);
+        assert!(pool.take(&key("a1"), |_| true, now).is_some() && pool.knows(&key("a1")));
+        burst(&mut pool, 1, now);
+        assert!(pool.give(&key("a1"), |_| true, now).is_some() && !pool.knows(&key("a1")));
+        assert_eq!(pool.limits.reserved.load(Ordering::Relaxed), 0);
+    }
+}

@@ -1,0 +1,392 @@
+//! Responses of the mesh itself.
+
+use std::net::IpAddr;
+
+use http::header::{
+    ALLOW, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WARNING,
+    WWW_AUTHENTICATE,
+};
+use http::{Response, StatusCode};
+use mesh_core::api::kube;
+use mesh_io::escape;
+use mesh_io::http::{refusal, web};
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::TraceId;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+
+use super::path::FORM;
+use crate::access_log::logins::Secret;
+use crate::ingress::auth::AuthError;
+use crate::router::DialError;
+
+/// The ASCII characters that are percent-encoded in `grpc-message`.
+const GRPC_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+
+/// A response of the mesh, sent if there is none from the target.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ErrorResponse {
+    pub(super) status: StatusCode,
+    /// `None` if the request was not for the mesh, or not valid HTTP.
+    pub(super) reason: Option<Reason>,
+    /// The error and its remedy.
+    text: String,
+    /// The header fields that the status requires.
+    fields: Vec<(HeaderName, HeaderValue)>,
+    /// Set if the response refuses a login.
+    pub(super) secret: Option<Secret>,
+}
+
+impl ErrorResponse {
+    /// Creates a refusal with the HTTP status of the reason.
+    pub(super) fn new(reason: Reason, text: impl Into<String>) -> Self {
+        Self {
+            status: refusal::status_of(reason),
+            reason: Some(reason),
+            text: text.into(),
+            fields: Vec::new(),
+            secret: None,
+        }
+    }
+
+    /// The request violates the HTTP specification.
+    pub(super) fn bad_request(text: impl Into<String>) -> Self {
+        Self {
+            status: StatusCode::BAD_REQUEST,
+            reason: None,
+            text: text.into(),
+            fields: Vec::new(),
+            secret: None,
+        }
+    }
+
+    /// A service that the ingress depends on has failed.
+    pub(super) fn unavailable(text: String) -> Self {
+        Self {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            ..Self::bad_request(text)
+        }
+    }
+
+    /// The path does not exist.
+    pub(super) fn not_found() -> Self {
+        let text = format!(
+            "nothing is served here: request {FORM}, as in\n  /client/a1/http/127.0.0.1:8080/index.html"
+        );
+        Self {
+            status: StatusCode::NOT_FOUND,
+            reason: None,
+            text,
+            fields: Vec::new(),
+            secret: None,
+        }
+    }
+
+    /// No site matches the name, or the name and path.
+    pub(super) fn no_site(requested: &str) -> Self {
+        Self {
+            status: StatusCode::NOT_FOUND,
+            ..Self::bad_request(format!("no site for {requested}"))
+        }
+    }
+
+    /// The site needs another TLS handshake than that of this connection.
+    pub(super) fn misdirected(name: &str) -> Self {
+        Self {
+            status: StatusCode::MISDIRECTED_REQUEST,
+            ..Self::bad_request(format!("{name} needs a TLS connection of its own")).closing()
+        }
+    }
+
+    /// Makes this the last response of an HTTP/1 connection. The field is omitted in HTTP/2.
+    pub(super) fn closing(mut self) -> Self {
+        self.fields
+            .push((CONNECTION, HeaderValue::from_static("close")));
+        self
+    }
+
+    /// Marks the response as the refusal of a login.
+    pub(super) fn caused_by(mut self, error: AuthError) -> Self {
+        self.secret = Some(error.secret());
+        self
+    }
+
+    /// Replaces the text by that for anonymous visitors, and returns the original.
+    pub(super) fn conceal(&mut self, trace: TraceId) -> String {
+        std::mem::replace(&mut self.text, refusal::text_for_visitors(trace))
+    }
+
+    /// The user must repeat the request at an `https` URL.
+    pub(super) fn redirect(location: HeaderValue) -> Self {
+        Self {
+            status: StatusCode::PERMANENT_REDIRECT,
+            fields: vec![(LOCATION, location)],
+            ..Self::bad_request("use https")
+        }
+    }
+
+    /// The client's address is not in the `allow_from` of `owner`.
+    pub(super) fn not_admitted(client: Option<IpAddr>, owner: &str) -> Self {
+        let client = client.map_or_else(|| "unknown".to_owned(), |client| client.to_string());
+        Self::new(
+            Reason::NotAllowed,
+            format!("the client's address ({client}) is not in the allow_from of this {owner}"),
+        )
+    }
+
+    /// A WebDAV request would reach a path that is not published in the same way as its own.
+    pub(super) fn outside_site() -> Self {
+        Self::new(
+            Reason::NotAllowed,
+            "the Destination is ambiguous or has another target, or the request involves a path with other access rules: download and upload the files instead",
+        )
+    }
+
+    /// A request would also affect a path below its own, to which the client has no access.
+    pub(super) fn protected_below() -> Self {
+        Self::new(
+            Reason::NotAllowed,
+            "the request also affects a path below this one that has other access rules: name the entries one by one, or list them with `Depth: 1`",
+        )
+    }
+
+    /// The user must authenticate for `path`, and may enter the token in the dialog of a browser.
+    pub(super) fn unauthorized_at_site(error: AuthError, path: &str) -> Self {
+        // After a 401, a browser would discard its valid password, so any page could log the user out.
+        if error == AuthError::CrossSite {
+            return Self::new(Reason::NotAllowed, error.to_string()).caused_by(error);
+        }
+        let mut response = Self::unauthorized(error);
+        // Clients of a container registry take the realm of a Bearer challenge for the URL of a token service.
+        if path == "/v2" || path.starts_with("/v2/") {
+            response.fields.clear();
+        }
+        // First, because some clients read only one challenge.
+        let challenge = HeaderValue::from_static(web::BASIC_CHALLENGE);
+        response.fields.insert(0, (WWW_AUTHENTICATE, challenge));
+        response
+    }
+
+    /// The path is malformed.
+    pub(super) fn bad_path(why: &str) -> Self {
+        Self::new(Reason::BadTarget, format!("{why}; request {FORM}"))
+    }
+
+    /// The user must authenticate.
+    pub(super) fn unauthorized(error: AuthError) -> Self {
+        Self {
+            status: StatusCode::UNAUTHORIZED,
+            reason: Some(Reason::NotAllowed),
+            text: error.to_string(),
+            fields: vec![(
+                WWW_AUTHENTICATE,
+                HeaderValue::from_static(error.challenge()),
+            )],
+            secret: Some(error.secret()),
+        }
+    }
+
+    /// `CONNECT` is not supported, because an ingress is not a forward proxy.
+    pub(super) fn connect(form: &str) -> Self {
+        Self {
+            status: StatusCode::METHOD_NOT_ALLOWED,
+            reason: Some(Reason::Unsupported),
+            text: format!("this ingress does not accept CONNECT; request {form}"),
+            fields: vec![(
+                ALLOW,
+                HeaderValue::from_static("DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT"),
+            )],
+            secret: None,
+        }
+    }
+
+    /// The request's body has a transfer coding other than `chunked`.
+    pub(super) fn unknown_coding() -> Self {
+        Self {
+            status: StatusCode::NOT_IMPLEMENTED,
+            reason: Some(Reason::Unsupported),
+            text: "this ingress supports no transfer coding other than `chunked`; use `Content-Encoding` instead".to_owned(),
+            fields: Vec::new(),
+            secret: None,
+        }
+    }
+
+    /// Returns the text of the response, usually one line.
+    pub(super) fn body(&self) -> String {
+        let text = escape::output(&self.text);
+        match self.reason {
+            Some(reason) => format!("{reason}: {text}\n"),
+            None => format!("{text}\n"),
+        }
+    }
+
+    /// Returns the response for a gRPC client. `body` must be empty.
+    pub(super) fn grpc_response<B>(&self, body: B, trace: TraceId) -> Response<B> {
+        let code: u16 = match self.reason {
+            _ if self.status == StatusCode::UNAUTHORIZED => 16, // UNAUTHENTICATED
+            Some(Reason::NotAllowed) => 7,                      // PERMISSION_DENIED
+            Some(Reason::Timeout) => 4,                         // DEADLINE_EXCEEDED
+            Some(_) | None => 14,                               // UNAVAILABLE
+        };
+        let mut response = self.response(body, trace);
+        *response.status_mut() = StatusCode::OK;
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert("grpc-status", code.into());
+        let message = utf8_percent_encode(self.body().trim_end(), GRPC_ESCAPED).to_string();
+        if let Ok(message) = HeaderValue::try_from(message) {
+            headers.insert("grpc-message", message);
+        }
+        response
+    }
+
+    /// Returns the response for a client of Kubernetes. `body` receives the JSON of a `Status`.
+    pub(super) fn kube_response<B>(
+        &self,
+        body: impl FnOnce(String) -> B,
+        trace: TraceId,
+    ) -> Response<B> {
+        let text = self.body();
+        let message = text.trim_end();
+        let mut response = self.response(body(kube::status(self.status, message)), trace);
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        headers.extend(kube::warning(message).map(|warning| (WARNING, warning)));
+        // kubectl would repeat each request ten times before it prints anything.
+        headers.remove(RETRY_AFTER);
+        response
+    }
+
+    /// Returns the response with `body`, and with the trace id in a header field.
+    pub(super) fn response<B>(&self, body: B, trace: TraceId) -> Response<B> {
+        let mut response = refusal::response(self.status, self.reason, Some(trace), body);
+        for (name, value) in &self.fields {
+            response.headers_mut().append(name, value.clone());
+        }
+        response
+    }
+}
+
+impl From<&DialError> for ErrorResponse {
+    fn from(error: &DialError) -> Self {
+        let DialError {
+            agent,
+            target,
+            reason,
+            message,
+            by_other_cluster: _,
+            trace: _,
+        } = error;
+        Self::new(
+            *reason,
+            format!("cannot reach {target} through agent {agent}: {message}"),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+    use mesh_proto::wire::TraceContext;
+
+    use super::*;
+
+    fn trace() -> TraceContext {
+        "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+            .parse()
+            .unwrap()
+    }
+
+    #[test]
+    fn each_reason_has_a_response() {
+        for reason in Reason::ALL {
+            let error = DialError {
+                agent: "a1".parse().unwrap(),
+                target: "h:80".parse().unwrap(),
+                reason,
+                message: "what happened; what to do".into(),
+                by_other_cluster: false,
+                trace: trace(),
+            };
+            let refusal = ErrorResponse::from(&error);
+            let response = refusal.response((), trace().id());
+            assert_eq!(response.status().as_u16(), reason.http_status());
+            assert_eq!(response.headers()["x-mesh-error"], reason.as_str());
+            assert_eq!(
+                response.headers()["x-mesh-trace"],
+                "4bf92f3577b34da6a3ce929d0e0e4736"
+            );
+            assert_eq!(
+                response.headers()["content-type"],
+                "text/plain; charset=utf-8"
+            );
+            assert_eq!(
+                response.headers().contains_key("retry-after"),
+                response.status() == 503
+            );
+            assert_eq!(
+                refusal.body(),
+                format!(
+                    "{reason}: cannot reach h:80 through agent a1: what happened; what to do\n"
+                )
+            );
+        }
+    }
+
+    #[test]
+    fn requested_text_is_escaped() {
+        let body = ErrorResponse::no_site("a/\u{9b}2J\u{202e}").body();
+        assert_eq!(body, "no site for a/\\u009b2J\\u202e\n");
+    }
+
+    #[test]
+    fn grpc_clients_get_a_grpc_status() {
+        for (refusal, code) in [
+            (ErrorResponse::new(Reason::NotAllowed, ""), "7"),
+            (ErrorResponse::new(Reason::Timeout, ""), "4"),
+            (ErrorResponse::unauthorized(AuthError::Missing), "16"),
+            (ErrorResponse::no_site("a"), "14"),
+        ] {
+            let response = refusal.grpc_response((), trace().id());
+            assert_eq!(response.status(), 200);
+            assert_eq!(response.headers()["grpc-status"], code);
+        }
+        let response = ErrorResponse::bad_request("1% ü\nx").grpc_response((), trace().id());
+        assert_eq!(response.headers()["grpc-message"], "1%25 %C3%BC%0Ax");
+    }
+
+    #[test]
+    fn responses_without_a_dial_error() {
+        let response = ErrorResponse::unauthorized(AuthError::Missing).response((), trace().id());
+        assert_eq!(response.status(), 401);
+        assert_eq!(
+            response.headers()["www-authenticate"],
+            "Bearer realm=\"mesh\""
+        );
+        assert_eq!(response.headers()["x-mesh-error"], "not_allowed");
+        let response = ErrorResponse::unauthorized(AuthError::Unknown).response((), trace().id());
+        assert_eq!(
+            response.headers()["www-authenticate"],
+            "Bearer realm=\"mesh\", error=\"invalid_token\""
+        );
+        let not_found = ErrorResponse::not_found();
+        assert_eq!(not_found.status, 404);
+        assert!(
+            !not_found
+                .response((), trace().id())
+                .headers()
+                .contains_key("x-mesh-error")
+        );
+        assert!(not_found.body().contains(FORM) && not_found.body().ends_with('\n'));
+        let bad_path = ErrorResponse::bad_path("the agent is missing");
+        assert_eq!(bad_path.status, 400);
+        assert!(
+            bad_path
+                .body()
+                .starts_with("bad_target: the agent is missing; request /client/")
+        );
+        let response = ErrorResponse::connect(FORM).response((), trace().id());
+        assert_eq!(response.status(), 405);
+        assert!(response.headers().contains_key("allow"));
+    }
+}

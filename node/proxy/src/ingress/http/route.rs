@@ -1,0 +1,264 @@
+//! Authenticates a request, and finds its target. The result does not depend on the connected agents.
+
+mod principal;
+mod protected;
+mod site;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Method, Request, Version};
+use mesh_core::config::{
+    AgentSelector, AuthSpec, Backend, HeaderEdits, IngressProtocol, Site, TargetIdentity,
+};
+use mesh_io::http::body::ReceivedBody;
+use mesh_io::http::{hop_by_hop, request_target};
+use mesh_io::slots::Application;
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+
+use super::Server;
+use super::access::AccessLogEntry;
+use super::exchange::UserConnection;
+use super::forwarded::Client;
+use super::hosts::{self, Hosts};
+use super::login::{IdentityFields, LoginQuery};
+use super::path::{self, PathError, Scheme};
+use super::respond::ErrorResponse;
+use super::site_path::UrlMapping;
+use super::{headers, preflight, webdav};
+use crate::ingress::{IngressSettings, auth};
+
+/// The sender and the destination of a request, which is authenticated except for `login`.
+#[derive(Debug)]
+pub(super) struct Route {
+    pub(super) client: Client,
+    pub(super) principal: Principal,
+    /// The request needs no credentials.
+    pub(super) is_anonymous: bool,
+    pub(super) login: Option<LoginQuery>,
+    /// The request is a CORS preflight that passes without credentials.
+    pub(super) is_open_preflight: bool,
+    /// A `Set-Cookie` for the response.
+    pub(super) cookie: Option<HeaderValue>,
+    pub(super) identity_fields: IdentityFields,
+    /// The name and path of the site, as in the config.
+    pub(super) site: Option<String>,
+    pub(super) backend: Backend,
+    pub(super) application: Application,
+    pub(super) requests_max: Option<u32>,
+    pub(super) response_timeout: Option<Duration>,
+    /// The scheme of the request to the target.
+    pub(super) scheme: Scheme,
+    pub(super) target_identity: TargetIdentity,
+    /// Whether requests other than gRPC calls also use HTTP/2.
+    pub(super) prefers_http2: bool,
+    /// The `Host` that the target receives.
+    pub(super) host: HeaderValue,
+    /// Whether `host` is the target's own, and not the requested one.
+    pub(super) replaces_host: bool,
+    /// The path that the target receives.
+    pub(super) path: PathAndQuery,
+    /// The part of the requested path that is not forwarded.
+    pub(super) prefix: String,
+    pub(super) mapping: UrlMapping,
+    pub(super) request_headers: Option<Arc<HeaderEdits>>,
+    pub(super) response_headers: Option<Arc<HeaderEdits>>,
+}
+
+/// The inputs of the search for a route.
+struct Lookup<'a> {
+    server: &'a Server,
+    settings: &'a IngressSettings,
+    connection: &'a UserConnection,
+    access: &'a AccessLogEntry,
+    client: Client,
+    is_preflight: bool,
+}
+
+impl Server {
+    /// Returns the route of a request, and removes the credentials for the ingress from it.
+    pub(super) fn route(
+        &self,
+        connection: &UserConnection,
+        request: &mut Request<ReceivedBody>,
+        access: &AccessLogEntry,
+    ) -> Result<Route, ErrorResponse> {
+        let settings = self.ingress.settings();
+        let config = &settings.config;
+        let is_sites = matches!(config.protocol, IngressProtocol::Sites { .. });
+        let clock = &self.ingress.context.env.clock;
+        if connection
+            .tls
+            .not_after
+            .is_some_and(|end| clock.unix_time() > end)
+        {
+            // The client may have a new certificate for its next handshake.
+            connection.closing.cancel();
+            return Err(ErrorResponse::misdirected(
+                "a client whose certificate has expired",
+            ));
+        }
+        if request.method() == Method::CONNECT {
+            return Err(ErrorResponse::connect(if is_sites {
+                "the URL of a site"
+            } else {
+                path::FORM
+            }));
+        }
+        if hop_by_hop::has_unknown_coding(request.headers()) {
+            return Err(ErrorResponse::unknown_coding());
+        }
+        let (authority, version) = (request.uri().authority(), request.version());
+        let host = hosts::host_of(request.headers(), authority, version)
+            .map_err(ErrorResponse::bad_request)?;
+        if request.version() == Version::HTTP_11 && host.is_none() {
+            return Err(ErrorResponse::bad_request("the request has no Host"));
+        }
+        let scheme = if config.has_tls() {
+            Scheme::Https
+        } else {
+            Scheme::Http
+        };
+        let mut client = Client::new(connection.peer.map(|peer| peer.ip()), scheme, host.clone());
+        if is_sites || config.trusted_proxies.is_some() {
+            client.apply_trusted_proxies(
+                config.trusted_proxies.as_deref().unwrap_or_default(),
+                request.headers(),
+            );
+        }
+        if let Some(address) = client.address {
+            access.set_client(address);
+        }
+        if !config.allow_from.admits(client.address) {
+            return Err(ErrorResponse::not_admitted(client.address, "ingress"));
+        }
+        let lookup = Lookup {
+            server: self,
+            settings: &settings,
+            connection,
+            access,
+            client,
+            is_preflight: preflight::is_preflight(request),
+        };
+        if !is_sites {
+            return lookup.by_path(request, host.as_ref());
+        }
+        let host = host.ok_or_else(|| ErrorResponse::bad_request("the request has no Host"))?;
+        let name = host
+            .to_str()
+            .ok()
+            .and_then(hosts::name_of)
+            .filter(|name| !name.split('.').any(str::is_empty))
+            .ok_or_else(|| ErrorResponse::bad_request("the request's Host is malformed"))?;
+        if matches!(config.protocol, IngressProtocol::Sites { redirect: true })
+            && !lookup.has_http_target(&name)
+        {
+            return Err(redirect(&name, requested(request)));
+        }
+        lookup.by_site(request, host, &name)
+    }
+}
+
+impl Lookup<'_> {
+    fn by_path(
+        self,
+        request: &mut Request<ReceivedBody>,
+        host: Option<&HeaderValue>,
+    ) -> Result<Route, ErrorResponse> {
+        let (server, settings, access) = (self.server, self.settings, self.access);
+        Hosts::new(server.ingress.address, &settings.config.hosts)
+            .check(host, request.headers())
+            .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
+        let login = settings.config.auth.login();
+        let principal = match &settings.config.auth {
+            AuthSpec::Tokens(tokens) => auth::by_token(tokens, request.headers_mut())
+                .map_err(ErrorResponse::unauthorized)?,
+            AuthSpec::Open | AuthSpec::Login(_) => server.ingress.principal(None),
+            AuthSpec::Users => self.by_user()?,
+            AuthSpec::ClientCa(required) => {
+                self.by_certificate(required, "a client certificate")?
+            }
+        };
+        access.set_principal(&principal);
+        auth::remove_tokens([&settings.config.auth], request.headers_mut());
+
+        let path = path::parse(requested(request)).map_err(|error| match error {
+            PathError::NotClient => ErrorResponse::not_found(),
+            PathError::Malformed(why) => ErrorResponse::bad_path(&why),
+        })?;
+        let client = self.client;
+        let backend = Backend {
+            agents: AgentSelector::One(path.agent),
+            target: path.target,
+            sticky: false,
+            send_proxy: None,
+        };
+        let route = Route {
+            login: login
+                .map(|login| LoginQuery::new(login, request, &client, client.host()))
+                .transpose()?,
+            is_anonymous: settings.config.auth == AuthSpec::Open,
+            is_open_preflight: false,
+            cookie: None,
+            identity_fields: IdentityFields::new(login, None),
+            client,
+            principal,
+            site: None,
+            host: headers::host_of(&backend.target, path.scheme),
+            replaces_host: true,
+            application: backend.application(None, server.ingress.context.router.cluster()),
+            backend,
+            requests_max: None,
+            response_timeout: None,
+            scheme: path.scheme,
+            target_identity: TargetIdentity::default(),
+            prefers_http2: false,
+            path: path.rest,
+            prefix: path.prefix,
+            mapping: UrlMapping::default(),
+            request_headers: None,
+            response_headers: None,
+        };
+        if webdav::has_urls(request.headers()) {
+            let mapping = UrlMapping::new(&route.prefix, Some("/"), None);
+            let map_path = |path: &str| mapping.to_target(path).or_else(|| Some(path.to_owned()));
+            webdav::map_urls(request, &route, map_path)?;
+        }
+        Ok(route)
+    }
+
+    fn auth<'a>(&'a self, site: &'a Site) -> &'a AuthSpec {
+        site.auth_at(&self.settings.config)
+    }
+}
+
+fn mapping_of(site: &Site) -> UrlMapping {
+    UrlMapping::new(
+        &site.path,
+        site.target_path.as_deref(),
+        site.target_host.clone(),
+    )
+}
+
+pub(super) fn requested(request: &Request<ReceivedBody>) -> &str {
+    request
+        .uri()
+        .path_and_query()
+        .map_or("", PathAndQuery::as_str)
+}
+
+/// The requested port is dropped, because it does not serve TLS.
+fn redirect(name: &str, path: &str) -> ErrorResponse {
+    let root = if path.starts_with('/') { "" } else { "/" };
+    let url = if name.contains(':') {
+        format!("https://[{name}]{root}{path}")
+    } else {
+        format!("https://{name}{root}{path}")
+    };
+    match HeaderValue::from_bytes(&request_target::restore(&url)) {
+        Ok(location) => ErrorResponse::redirect(location),
+        Err(_) => ErrorResponse::bad_request("the URL is malformed"),
+    }
+}

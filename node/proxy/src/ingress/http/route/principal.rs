@@ -1,0 +1,73 @@
+//! Finds the principal of a request, from its token or the certificate of its client.
+
+use http::{HeaderValue, Request};
+use mesh_core::config::{AuthSpec, Authorities};
+use mesh_io::http::body::ReceivedBody;
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+
+use super::Lookup;
+use crate::ingress::auth;
+use crate::ingress::http::respond::ErrorResponse;
+use crate::ingress::tls::ONLY_USERS;
+
+impl Lookup<'_> {
+    /// Returns the principal, and a `Set-Cookie` for the response.
+    pub(super) fn authenticate(
+        &self,
+        request: &mut Request<ReceivedBody>,
+        auth: &AuthSpec,
+        name: &str,
+    ) -> Result<(Principal, Option<HeaderValue>), ErrorResponse> {
+        let (ingress, tls) = (&self.server.ingress, &self.connection.tls);
+        match (auth, &tls.client_ca) {
+            // The login service is queried later, with `Route::login`.
+            (AuthSpec::Open | AuthSpec::Login(_), None) => Ok((ingress.principal(None), None)),
+            (AuthSpec::Tokens(tokens), None) => {
+                let method = request.method().clone();
+                auth::at_site(tokens, name, &method, request.headers_mut(), |origin| {
+                    self.client.is_own_origin(origin)
+                })
+                .map_err(|error| ErrorResponse::unauthorized_at_site(error, request.uri().path()))
+            }
+            (AuthSpec::ClientCa(required), _) => Ok((self.by_certificate(required, name)?, None)),
+            (AuthSpec::Users, None) if tls.certificate().is_some() => Ok((self.by_user()?, None)),
+            (AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_), Some(_))
+            | (AuthSpec::Users, _) => {
+                self.connection.closing.cancel();
+                Err(ErrorResponse::misdirected(name))
+            }
+        }
+    }
+
+    /// Returns the principal of a client with the certificate of a user of this cluster.
+    pub(super) fn by_user(&self) -> Result<Principal, ErrorResponse> {
+        let tls = self.settings.tls.as_ref();
+        let user = tls.and_then(|tls| tls.user(&self.connection.tls));
+        user.ok_or_else(|| {
+            // The handshake may have preceded a reload.
+            self.connection.closing.cancel();
+            ErrorResponse::new(Reason::NotAllowed, ONLY_USERS)
+        })
+    }
+
+    /// Returns the principal of a client whose certificate is from one of the `required` authorities. `subject` names
+    /// the reason for another handshake.
+    pub(super) fn by_certificate(
+        &self,
+        required: &Authorities,
+        subject: &str,
+    ) -> Result<Principal, ErrorResponse> {
+        let client = &self.connection.tls;
+        if client.client_ca.as_ref() != Some(required) {
+            // The handshake was for another site, or before a reload. Clients other than browsers would keep using
+            // this connection.
+            self.connection.closing.cancel();
+            let tls = self.settings.tls.as_ref();
+            if !tls.is_some_and(|tls| tls.verifies(client, required)) {
+                return Err(ErrorResponse::misdirected(subject));
+            }
+        }
+        Ok(self.server.ingress.principal(client.identity.as_ref()))
+    }
+}

@@ -1,0 +1,476 @@
+//! Requests to targets, over a pooled connection, one that is reserved for the user's connection,
+//! or a new one.
+//!
+//! A connection is reused only while the conditions of its dial are unchanged: the authorization,
+//! the agent's connection and its config (`DialVersion`). It serves one principal. After a user has
+//! authenticated it, it serves only that connection of the user ([`ReservedConnections`]), and survives
+//! reloads of the proxy that still permit its dial.
+
+mod http1;
+mod http2;
+mod notes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Request, Response, Version};
+use mesh_core::config::AgentSelector;
+use mesh_io::http::body::ReceivedBody;
+use mesh_io::http::error::HttpError;
+use mesh_io::http::executor::TrackedExecutor;
+use mesh_io::http::hop_by_hop::is_repeatable;
+use mesh_proto::name::{AgentName, AgentRef};
+use mesh_proto::refusal::Reason;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::Instant;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
+
+use self::http1::Connection;
+pub(super) use self::http1::ReservedConnections;
+use self::http2::Http2Handle;
+use self::notes::TargetNotes;
+use super::access::AccessLogEntry;
+use super::body::{RequestBody, UserBody};
+use super::path::Scheme;
+use super::pool::{KeptCounts, Pool, PoolKey, PoolLimits, SURPLUS_IDLE_MAX};
+use super::route::Route;
+use super::target_tls::{self, HandshakeFailure};
+use crate::ingress::Ingress;
+use crate::ingress::shards;
+use crate::ingress::shards::{PerShard, Shards};
+use crate::router::stream::Stream;
+use crate::router::{
+    DialEntry, DialError, DialRequest, DialScope, Router, StreamRoute, StreamWaits,
+};
+
+const LOG_TARGET: &str = "node::proxy::ingress::http::upstream";
+
+/// The interval at which idle connections are checked, if there are any.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A request that is younger than this is repeated as soon as it has a better path.
+const SHORT_REQUEST_MAX: Duration = Duration::from_secs(3);
+
+/// A stream to a target, without or with TLS.
+pub(super) type Transport = Either<Stream, Box<TlsStream<Stream>>>;
+
+/// Why a request got no response.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SendError {
+    /// The target could not be reached.
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    /// The connection broke, or the target did not respond with HTTP.
+    #[error("through agent {0}: {1}")]
+    Http(AgentRef, HttpError),
+}
+
+/// The attempt to send a request through one agent.
+struct Delivery<'a> {
+    key: PoolKey,
+    dial: &'a DialRequest,
+    /// The agents that could take over.
+    others: Option<&'a AgentSelector>,
+    reserved: Option<&'a ReservedConnections>,
+    access: &'a Arc<AccessLogEntry>,
+}
+
+enum DeliveryError {
+    /// The request may be sent through another agent.
+    Unreached(DialError, Box<Request<RequestBody>>),
+    /// The target may have received the request.
+    Http(hyper::Error),
+    /// The same over HTTP/2.
+    Http2(HttpError),
+    /// Like `Http`, but on a new connection, so the cause is not a timeout of idle connections.
+    NewConnection(hyper::Error),
+}
+
+/// Sends the requests of an ingress to the targets.
+#[derive(Debug)]
+pub(super) struct Upstream {
+    ingress: Arc<Ingress>,
+    router: Arc<Router>,
+    executor: TrackedExecutor,
+    idle: Arc<IdleConnections>,
+    /// HTTP/2 connections, which stay in their pool while they are in use.
+    http2: PerShard<Mutex<Pool<Http2Handle>>>,
+    notes: TargetNotes,
+}
+
+/// The idle HTTP/1 connections, by the shard that has used them last.
+#[derive(Debug)]
+struct IdleConnections {
+    shards: Arc<Shards>,
+    pools: PerShard<Mutex<Pool<Connection>>>,
+    /// Notified when a pool is no longer empty.
+    filled: Notify,
+}
+
+impl IdleConnections {
+    /// Locks the pool of the caller's shard.
+    fn lock(&self) -> MutexGuard<'_, Pool<Connection>> {
+        self.pools.get(self.shards.current()).lock()
+    }
+
+    /// A shard that rarely needs `key` takes a connection of another one, which saves a round trip to the agent. A
+    /// shard that needs it often dials its own.
+    fn take(&self, key: &PoolKey, is_repeatable: bool) -> Option<Connection> {
+        let (mut own, now) = (self.lock(), Instant::now());
+        let may_serve = |connection: &Connection| is_repeatable || connection.idle.is_safe(now);
+        let connection = match own.take(key, may_serve, now) {
+            Some(connection) => connection,
+            None if own.knows(key) => return None,
+            None => {
+                drop(own);
+                let mut pools = self.pools.iter();
+                pools.find_map(|pool| pool.lock().give(key, may_serve, now))?
+            }
+        };
+        shards::set_home(connection.home);
+        Some(connection)
+    }
+}
+
+impl Upstream {
+    pub(super) fn new(ingress: Arc<Ingress>, executor: TrackedExecutor) -> Self {
+        let (router, shards) = (&ingress.context.router, &ingress.context.shards);
+        Self {
+            idle: Arc::new(IdleConnections {
+                shards: shards.clone(),
+                pools: pools(shards, router.stream_waits.clone()),
+                filled: Notify::new(),
+            }),
+            // These connections are in use, so closing them would free no stream.
+            http2: pools(shards, Arc::default()),
+            notes: TargetNotes::default(),
+            router: router.clone(),
+            ingress,
+            executor,
+        }
+    }
+
+    /// Sends a request to the target of `route`, through the first of its agents that reaches it. `reserved` is `None`
+    /// for users with HTTP/2, which cannot authenticate connections, because its requests share one in any order.
+    pub(super) async fn send(
+        &self,
+        route: &Route,
+        mut request: Request<RequestBody>,
+        reserved: Option<&ReservedConnections>,
+        access: &Arc<AccessLogEntry>,
+    ) -> Result<Response<ReceivedBody>, SendError> {
+        let backend = &route.backend;
+        let bound = reserved
+            .and_then(|reserved| reserved.agent_for(route, &self.router))
+            .map(AgentSelector::One);
+        let agents = bound.as_ref().unwrap_or(&backend.agents);
+        let sticky = route.client.address.filter(|_| backend.sticky);
+        let entry = DialEntry::Ingress {
+            listen: self.ingress.name,
+            site: route.site.clone(),
+            is_pooled: true,
+        };
+        let mut attempts = self
+            .router
+            .candidates(agents, &backend.target, &route.principal, sticky)
+            .with_application(route.application)
+            .with_client(route.client.address, entry)
+            .with_trace(access.trace);
+        loop {
+            let mut attempt = attempts.next()?;
+            access.set_target(&attempt.request.agent, &backend.target);
+            let key = self.canonical(PoolKey {
+                agent: attempt.request.agent.clone(),
+                target: backend.target.clone(),
+                scheme: route.scheme,
+                target_identity: route.target_identity.clone(),
+                principal: route.principal.clone(),
+                site: route.site.clone(),
+            });
+            attempt.request.agent = key.agent.clone();
+            let delivery = Delivery {
+                key,
+                dial: &attempt.request,
+                others: attempt.request.has_alternatives.then_some(agents),
+                reserved,
+                access,
+            };
+            let sent = if request.version() == Version::HTTP_2 {
+                Box::pin(self.send_http2(&delivery, request)).await
+            } else {
+                let sent = self.send_http1(&delivery, request).await;
+                sent.map(|response| response.map(ReceivedBody::Http1))
+            };
+            match sent {
+                Ok(response) => {
+                    if let Some(load) = attempts.succeeded(attempt) {
+                        access.keep_load(load);
+                    }
+                    return Ok(response);
+                }
+                Err(DeliveryError::Unreached(error, unsent)) => {
+                    attempts.failed(attempt, error);
+                    request = *unsent;
+                }
+                // Pauses an agent whose target accepts connections and closes them. Not with `sticky`, because one
+                // request that the target drops would move all clients.
+                Err(DeliveryError::NewConnection(error)) if !error.is_user() && !backend.sticky => {
+                    let lost = attempt.request.error(Reason::Lost, error.to_string());
+                    let agent = lost.agent.clone();
+                    attempts.failed(attempt, lost);
+                    return Err(SendError::Http(agent, error.into()));
+                }
+                Err(DeliveryError::Http(error) | DeliveryError::NewConnection(error)) => {
+                    return Err(SendError::Http(attempt.request.agent, error.into()));
+                }
+                Err(DeliveryError::Http2(error)) => {
+                    return Err(SendError::Http(attempt.request.agent, error));
+                }
+            }
+        }
+    }
+
+    /// Completes with the `repeated` request when `route` is silent and there is a better one. Only for a safe method, because
+    /// a silent agent may still deliver its copy, even after later requests.
+    async fn rerouted(
+        &self,
+        delivery: &Delivery<'_>,
+        route: &StreamRoute,
+        repeated: &mut Option<Request<RequestBody>>,
+    ) -> Result<Request<RequestBody>, DeliveryError> {
+        if repeated.as_ref().is_some_and(|it| it.method().is_safe()) {
+            let long_from = Instant::now() + SHORT_REQUEST_MAX;
+            let superseded = || {
+                self.router
+                    .superseded(route, delivery.dial, DialScope::Mesh, delivery.others)
+            };
+            let mut has_waited = false;
+            let error = loop {
+                let error = superseded().await;
+                // A repetition loses the target's work so far, so the path gets as much time to return.
+                let patience = long_from.elapsed();
+                if has_waited || patience.is_zero() {
+                    break error;
+                }
+                has_waited = Box::pin(route.stays_silent_for(patience)).await;
+            };
+            if let Some(request) = repeated.take() {
+                return match error {
+                    Some(error) => Err(DeliveryError::Unreached(error, Box::new(request))),
+                    None => Ok(request),
+                };
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Replaces the agent by its canonical name, so that all its names share connections.
+    fn canonical(&self, key: PoolKey) -> PoolKey {
+        let agent = match self.router.resolve(&key.agent) {
+            Some(destination) => destination.canonical(key.agent),
+            None => key.agent,
+        };
+        PoolKey { agent, ..key }
+    }
+
+    /// Closes the idle connections through `agent`.
+    fn evict(&self, agent: &AgentName) {
+        let uses_agent = |key: &PoolKey| match self.router.resolve(&key.agent) {
+            // Targets that this proxy reaches itself do not use an agent.
+            Some(destination) => destination.name().is_some_and(|name| name == *agent),
+            // The agent's cluster is no longer trusted.
+            None => true,
+        };
+        let evicted = remove(&self.idle.pools, |pool| pool.evict(uses_agent));
+        let shared = remove(&self.http2, |pool| pool.evict(uses_agent));
+        tracing::debug!(target: LOG_TARGET, %agent, connections = evicted + shared, "closed the idle connections through an agent");
+    }
+
+    /// Closes all idle connections.
+    fn evict_all(&self) {
+        remove(&self.idle.pools, |pool| pool.evict(|_| true));
+        remove(&self.http2, |pool| pool.evict(|_| true));
+    }
+
+    /// Closes all idle connections, and keeps none from now on.
+    pub(super) fn close(&self) {
+        remove(&self.idle.pools, Pool::close);
+        remove(&self.http2, Pool::close);
+    }
+
+    /// Closes the idle connections that have expired, whose agent has changed, or whose streams are needed. Never completes.
+    pub(super) async fn sweep(&self) {
+        loop {
+            self.idle.filled.notified().await;
+            // Only ingresses with idle connections subscribe, because each change of an agent wakes them all.
+            let mut changed = self.router.agent_changes();
+            let mut waits = self.router.stream_waits.watch();
+            let lifecycle = &self.ingress.context.lifecycle;
+            let mut drain_rounds = lifecycle.drain_rounds.watch();
+            let mut next = Instant::now() + SWEEP_INTERVAL;
+            // The drain waits for all streams now, also for those that earlier requests have only just dialled.
+            if lifecycle.gate.is_holding() {
+                self.evict_all();
+            }
+            while self.has_idle_connections() {
+                tokio::select! {
+                    biased;
+                    () = tokio::time::sleep_until(next) => {
+                        self.close_useless();
+                        next = Instant::now() + SWEEP_INTERVAL;
+                    }
+                    () = drain_rounds.changed() => self.evict_all(),
+                    () = waits.changed() => self.trim(Instant::now()),
+                    agent = changed.recv() => match agent {
+                        Ok(Some(agent)) => self.evict(&agent),
+                        Ok(None) | Err(RecvError::Lagged(_)) => self.evict_all(),
+                        Err(RecvError::Closed) => break,
+                    },
+                }
+            }
+        }
+    }
+
+    fn has_idle_connections(&self) -> bool {
+        self.idle.pools.iter().any(|pool| !pool.lock().is_empty())
+            || self.http2.iter().any(|pool| !pool.lock().is_empty())
+    }
+
+    fn close_useless(&self) {
+        let now = Instant::now();
+        let is_useless = |connection: &mut Connection| !connection.is_usable(&self.router);
+        remove(&self.idle.pools, |pool| pool.sweep(now, is_useless));
+        let is_useless = |handle: &mut Http2Handle| !handle.is_usable(&self.router);
+        remove(&self.http2, |pool| pool.sweep(now, is_useless));
+        if let Some(since) = now.checked_sub(SURPLUS_IDLE_MAX) {
+            self.trim(since);
+        }
+    }
+
+    /// Closes the surplus of the connections that have been idle since `since`.
+    fn trim(&self, since: Instant) {
+        let mut kept = KeptCounts::new();
+        remove(&self.idle.pools, |pool| pool.trim(since, &mut kept));
+    }
+
+    async fn dial(
+        &self,
+        delivery: &Delivery<'_>,
+        protocols: &[&[u8]],
+        until: Instant,
+    ) -> Result<Transport, DialError> {
+        let (key, request, timer) = (&delivery.key, delivery.dial, &delivery.access.timer);
+        timer.lock().dialling();
+        let began = Instant::now();
+        let tunnel = self.open(request).await.inspect_err(|error| {
+            if error.reason == Reason::Timeout {
+                timer.lock().timed_out(began.elapsed(), request.deadline);
+            }
+        })?;
+        timer.lock().dialled(&tunnel, began.elapsed());
+        if key.scheme == Scheme::Http {
+            return Ok(Either::Left(tunnel));
+        }
+        let rtt = self.router.route_of(request, &tunnel).rtt();
+        let began = Instant::now();
+        let stream = Box::pin(self.start_tls(tunnel, key, protocols, request, until)).await?;
+        let is_tls12 =
+            stream.get_ref().1.protocol_version() == Some(rustls::ProtocolVersion::TLSv1_2);
+        let round_trips: u32 = if is_tls12 { 2 } else { 1 };
+        timer.lock().add(began.elapsed(), rtt * round_trips);
+        Ok(Either::Right(Box::new(stream)))
+    }
+
+    async fn open(&self, request: &DialRequest) -> Result<Stream, DialError> {
+        let tunnel = self.router.dial(request, DialScope::Mesh, None).await?;
+        shards::set_home(self.idle.shards.home_of(&tunnel));
+        Ok(tunnel)
+    }
+
+    /// Each accepted name gets a handshake of its own, because a target selects its certificate by the name.
+    async fn start_tls(
+        &self,
+        tunnel: Stream,
+        key: &PoolKey,
+        protocols: &[&[u8]],
+        request: &DialRequest,
+        until: Instant,
+    ) -> Result<TlsStream<Stream>, DialError> {
+        let mut names = target_tls::server_names(&request.target, &key.target_identity.name)
+            .map_err(|why| request.error(Reason::BadTarget, why))?;
+        let accepted = self.notes.accepted_name(key);
+        names.sort_by_key(|name| Some(name) != accepted.as_ref());
+        let pins = key.target_identity.pins.as_deref();
+        let connector = target_tls::connector(&self.ingress)
+            .map(|connector| target_tls::with_pins(connector, pins))
+            .map_err(|error| request.error(Reason::Unsupported, error.to_string()))?;
+        let handshakes = async {
+            let (mut tunnel, mut errors) = (Some(tunnel), Vec::new());
+            for name in names {
+                let tunnel = match tunnel.take() {
+                    Some(tunnel) => tunnel,
+                    None => self.open(request).await?,
+                };
+                let protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+                match connector
+                    .with_alpn(protocols)
+                    .connect(name.clone(), tunnel)
+                    .await
+                {
+                    Ok(stream) if errors.is_empty() => return Ok(stream),
+                    Ok(stream) => {
+                        self.notes.accept_name(key, name);
+                        return Ok(stream);
+                    }
+                    Err(error) => errors.push((name, error)),
+                }
+            }
+            let failure = HandshakeFailure::new(&errors, pins.is_some());
+            Err(request.error(Reason::Unreachable, failure.to_string()))
+        };
+        tokio::time::timeout_at(until, handshakes)
+            .await
+            .unwrap_or_else(|_| Err(target_tls::timed_out(request)))
+    }
+}
+
+fn pools<C>(shards: &Shards, waits: Arc<StreamWaits>) -> PerShard<Mutex<Pool<C>>> {
+    let limits = PoolLimits::new(shards.count(), waits);
+    PerShard::new(shards.count(), || Mutex::new(Pool::new(limits.clone())))
+}
+
+/// Closes the connections that `select` removes from each pool, and returns their number.
+fn remove<C>(
+    pools: &PerShard<Mutex<Pool<C>>>,
+    mut select: impl FnMut(&mut Pool<C>) -> Vec<C>,
+) -> usize {
+    let removed = pools.iter().map(|pool| select(&mut pool.lock()));
+    removed.map(|connections| connections.len()).sum()
+}
+
+/// Returns a copy of a request, if it is repeatable.
+fn repetition(
+    request: &Request<RequestBody>,
+    access: &Arc<AccessLogEntry>,
+) -> Option<Request<RequestBody>> {
+    is_repeatable(request).then(|| {
+        let mut repeated = Request::new(RequestBody::new(UserBody::new(None, access.clone())));
+        *repeated.method_mut() = request.method().clone();
+        *repeated.uri_mut() = request.uri().clone();
+        *repeated.version_mut() = request.version();
+        *repeated.headers_mut() = request.headers().clone();
+        *repeated.extensions_mut() = request.extensions().clone();
+        repeated
+    })
+}
+
+/// Returns the stream below TLS.
+fn stream_of(transport: &Transport) -> &Stream {
+    match transport {
+        Either::Left(stream) => stream,
+        Either::Right(stream) => stream.get_ref().0,
+    }
+}

@@ -1,0 +1,311 @@
+//! The ingresses of a running proxy, which follow its config.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, OnceLock};
+
+use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, ProxySpec, Site};
+use mesh_io::live::Live;
+use mesh_io::net::BoxFuture;
+use mesh_io::tasks::Tasks;
+use mesh_io::throttle::Throttle;
+use mesh_proto::principal::Principal;
+use mesh_proto::site::SiteTable;
+use parking_lot::Mutex;
+use prometheus::IntGauge;
+use rustls::ClientConfig;
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+
+use super::bandwidth::BandwidthLimit;
+use super::capacity::Capacity;
+use super::ports::{self, BindError, Binding, BoundPorts};
+use super::tls_context::{ServerContext, TargetConfigs};
+use super::{
+    Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, open_files,
+    proxy_protocol, serve, tls, udp,
+};
+use crate::health::sites::RunningPort;
+
+/// The number of ingresses that report the expiry of their certificate even if an earlier one has the same. Each
+/// series becomes a problem and an alert.
+const REPEATED_EXPIRIES_MAX: usize = 256;
+
+/// The ingresses of a proxy, and their tasks.
+#[derive(Debug)]
+pub(crate) struct Ingresses {
+    context: Arc<IngressContext>,
+    runtime: Handle,
+    /// One task for each ingress. Removed ingresses keep theirs until their connections have ended.
+    pub(crate) tasks: Tasks,
+    /// In the order of the config.
+    running: Vec<Arc<Ingress>>,
+    /// The TLS config for targets of the ingresses without `upstream_ca`.
+    pub(crate) system_tls: Arc<OnceLock<Arc<ClientConfig>>>,
+    /// The bound addresses of `running`.
+    pub(crate) addresses: Arc<Live<Vec<ListenRange>>>,
+    /// Those of the kinds `tcp` and `udp`.
+    pub(crate) ports: Arc<Live<Vec<RunningPort>>>,
+}
+
+impl Ingresses {
+    /// Creates an empty set. Ingresses will be served on `runtime`.
+    pub(crate) fn new(context: IngressContext, runtime: Handle) -> Self {
+        Self {
+            context: Arc::new(context),
+            addresses: Arc::new(Live::new(Vec::new())),
+            ports: Arc::new(Live::new(Vec::new())),
+            runtime,
+            tasks: Tasks::new("ingress"),
+            running: Vec::new(),
+            system_tls: Arc::default(),
+        }
+    }
+
+    /// Returns the task that orders the certificates of ingresses with `acme`.
+    pub(crate) fn order_certificates(&self) -> BoxFuture<'static, ()> {
+        Box::pin(crate::acme::run(self.context.clone()))
+    }
+
+    /// Prepares the ingresses of `config`, and binds the new listeners. An ingress is identified by
+    /// its ports in the config.
+    ///
+    /// # Errors
+    /// Returns [`IngressError`] if an ingress cannot start. The running ingresses are then unchanged.
+    pub(crate) fn prepare(&self, config: &ProxySpec) -> Result<Vec<PreparedIngress>, IngressError> {
+        let _entered = self.runtime.enter();
+        // Several ingresses can have the port 0.
+        let mut running: BTreeMap<ListenRange, VecDeque<_>> = BTreeMap::new();
+        for ingress in &self.running {
+            let listen = ingress.settings().config.range();
+            running.entry(listen).or_default().push_back(ingress);
+        }
+        let ingresses = &config.ingresses;
+        let same: Vec<_> = ingresses
+            .iter()
+            .map(|ingress| running.get_mut(&ingress.range())?.pop_front())
+            .collect();
+        let mut vacated = BoundPorts::default();
+        for removed in running.into_values().flatten() {
+            vacated.extend(&removed.ports);
+        }
+        let port_count = ingresses.iter().map(|it| usize::from(it.port_count)).sum();
+        let clock = &self.context.env.clock;
+        let server_tls = ServerContext::new(ingresses, &config.sites, &config.common, clock)?;
+        let mut target_configs = TargetConfigs::new(&self.system_tls, clock);
+        let mut prepared = Vec::new();
+        for (index, (ingress, same)) in ingresses.iter().zip(same).enumerate() {
+            // A reload keeps the previous values of `state_dir` and `peers`.
+            let lacks_sharing = !config.peers.is_empty() && !config.share_acme_keys;
+            if ingress.acme.is_some() && (config.state_dir.is_none() || lacks_sharing) {
+                return Err(IngressError::Tls {
+                    address: ingress.listen,
+                    why: "ACME needs a proxy that was started with proxy.state_dir, and without proxy.peers unless it has proxy.share_acme_keys: restart it".into(),
+                });
+            }
+            let target_tls = match ingress.protocol {
+                IngressProtocol::Tcp(_) | IngressProtocol::Udp(_) => None,
+                IngressProtocol::Http | IngressProtocol::Sites { .. } => {
+                    let address = ingress.listen;
+                    let config = target_configs.get(ingress.upstream_ca.as_ref());
+                    Some(config.map_err(|why| IngressError::Tls { address, why })?)
+                }
+                IngressProtocol::Socks5(_) | IngressProtocol::Connect(_) => None,
+            };
+            prepared.push(super::prepare(&ConfigEntry {
+                context: &self.context,
+                server_tls: server_tls.as_ref(),
+                target_tls,
+                index,
+                port_count,
+                config: ingress,
+                sites: &config.sites,
+                running: same,
+                vacated: &vacated,
+            })?);
+        }
+        Ok(prepared)
+    }
+
+    /// Replaces the ingresses with those that were prepared for `config`. Removed ones accept no further
+    /// connections, but their open connections continue.
+    pub(crate) fn replace(&mut self, prepared: Vec<PreparedIngress>, config: &ProxySpec) {
+        let env = &self.context.env;
+        let staying: BTreeSet<_> = prepared
+            .iter()
+            .map(|new| Arc::as_ptr(&new.ingress))
+            .collect();
+        let stays = |old| staying.contains(&Arc::as_ptr(old));
+        self.tasks.reap_ended();
+        for ingress in self.running.iter().filter(|ingress| !stays(ingress)) {
+            ingress.removed.cancel();
+            env.metrics.remove_ingress(ingress.name);
+            env.node_metrics
+                .forget_certificate(&certificate(ingress.name));
+        }
+        env.metrics.set_sites(config.sites.iter());
+        env.metrics.traffic.configure(
+            config.sites.iter().map(|site| site.label.clone()),
+            prepared.iter().map(|new| new.ingress.name),
+        );
+        self.running.clear();
+        let mut reported = BTreeSet::new();
+        for PreparedIngress { ingress, action } in prepared {
+            match action {
+                Action::Update(settings) => {
+                    ingress.bandwidth.set(settings.config.bytes_per_second);
+                    env.metrics
+                        .ingress(ingress.name, settings.config.connections_max);
+                    ingress.settings.replace(*settings);
+                }
+                Action::Start(serve) => {
+                    let connections_max = ingress.settings().config.connections_max;
+                    let connections = env.metrics.ingress(ingress.name, connections_max);
+                    self.tasks.spawn_on(serve(connections), &self.runtime);
+                }
+            }
+            let name = certificate(ingress.name);
+            let certificates = &ingress.settings().config.certificates;
+            let earliest = certificates
+                .iter()
+                .map(|it| &it.tls)
+                .min_by_key(|tls| tls.not_after);
+            let earliest = earliest.filter(|tls| {
+                let is_new = reported.insert(tls.chain.first().map(|leaf| leaf.to_vec()));
+                is_new || self.running.len() < REPEATED_EXPIRIES_MAX
+            });
+            match earliest {
+                Some(tls) => env.node_metrics.set_cert_expiry(&name, tls.not_after),
+                None => env.node_metrics.forget_certificate(&name),
+            }
+            self.running.push(ingress);
+        }
+        let accepts_nodes = self.running.iter().any(|ingress| ingress.accepts_nodes());
+        self.context
+            .websocket
+            .port
+            .ingresses_replaced(accepts_nodes);
+        let settings: Vec<_> = self.running.iter().map(|it| it.settings()).collect();
+        let configs = settings.iter().map(|settings| &settings.config);
+        self.context
+            .acme
+            .configure(configs, &config.sites, config.share_acme_keys);
+        let addresses = self.running.iter().map(|ingress| ingress.name).collect();
+        self.addresses.replace(addresses);
+        let ports = self.running.iter().filter_map(|ingress| ingress.as_port());
+        self.ports.replace(ports.collect());
+    }
+}
+
+/// An ingress of a new config. Applying it cannot fail.
+pub(crate) struct PreparedIngress {
+    ingress: Arc<Ingress>,
+    action: Action,
+}
+
+impl PreparedIngress {
+    pub(crate) fn accepts_nodes(&self) -> bool {
+        self.ingress.accepts_nodes()
+    }
+}
+
+enum Action {
+    /// Replaces the settings of a running ingress.
+    Update(Box<IngressSettings>),
+    /// Creates the task of a new ingress from the gauge of its connections.
+    Start(Box<dyn FnOnce(IntGauge) -> BoxFuture<'static, ()> + Send>),
+}
+
+/// One `[[ingress]]` of a new config.
+pub(super) struct ConfigEntry<'a> {
+    context: &'a Arc<IngressContext>,
+    server_tls: Option<&'a Arc<ServerContext>>,
+    target_tls: Option<Arc<ClientConfig>>,
+    index: usize,
+    /// The number of ports of all ingresses in the config.
+    port_count: usize,
+    pub(super) config: &'a IngressSpec,
+    sites: &'a Arc<SiteTable<Site>>,
+    /// The running ingress with the same ports.
+    running: Option<&'a Arc<Ingress>>,
+    /// The ports of the running ingresses that the config no longer has.
+    vacated: &'a BoundPorts,
+}
+
+impl ConfigEntry<'_> {
+    /// Loads the TLS settings. For a new ingress, also binds the TCP listeners that `S` will serve.
+    pub(super) fn prepare<S: ServeConnection>(&self) -> Result<PreparedIngress, IngressError> {
+        self.prepare_with(S::ALPN, ports::bind_tcp, |listeners, ingress| {
+            let server = Arc::new(S::new(ingress.clone())?);
+            Ok(Action::Start(Box::new(|connections| {
+                Box::pin(serve(listeners, ingress, server, connections))
+            })))
+        })
+    }
+
+    /// Like [`Self::prepare`], for the kind `udp`.
+    pub(super) fn prepare_udp(&self) -> Result<PreparedIngress, IngressError> {
+        self.prepare_with(&[], ports::bind_udp, |sockets, ingress| {
+            Ok(Action::Start(Box::new(|flows| {
+                Box::pin(udp::serve(sockets, ingress, flows))
+            })))
+        })
+    }
+
+    fn prepare_with<P>(
+        &self,
+        alpn: &'static [&'static [u8]],
+        bind: impl FnOnce(&IngressContext, ListenRange, &BoundPorts) -> Result<Binding<P>, BindError>,
+        start: impl FnOnce(P, Arc<Ingress>) -> Result<Action, IngressError>,
+    ) -> Result<PreparedIngress, IngressError> {
+        let address = self.config.listen;
+        let tls = self
+            .server_tls
+            .filter(|_| self.config.has_tls())
+            .map(|shared| tls::Acceptor::new(self.config, alpn, shared, self.context))
+            .transpose();
+        let settings = IngressSettings {
+            config: self.config.clone(),
+            sites: self.sites.clone(),
+            tls: tls.map_err(|why| IngressError::Tls { address, why })?,
+            target_tls: self.target_tls.clone(),
+        };
+        if let Some(running) = self.running {
+            return Ok(PreparedIngress {
+                ingress: running.clone(),
+                action: Action::Update(Box::new(settings)),
+            });
+        }
+        let bind_error = |(address, error)| IngressError::Bind {
+            index: self.index,
+            address,
+            error,
+        };
+        open_files::check(self.port_count).map_err(|error| bind_error((address, error)))?;
+        let Binding {
+            name,
+            ports,
+            sockets,
+        } = bind(self.context, self.config.range(), self.vacated).map_err(bind_error)?;
+        let ingress = Arc::new(Ingress {
+            context: self.context.clone(),
+            settings: Live::new(settings),
+            address: name.first,
+            name,
+            ports,
+            anonymous: Principal::Ingress(name.to_string()),
+            removed: CancellationToken::new(),
+            bandwidth: BandwidthLimit::default(),
+            capacity: Capacity::default(),
+            outcomes: Arc::default(),
+            header_warnings: Mutex::new(Throttle::every(proxy_protocol::WARNING_INTERVAL)),
+        });
+        ingress.bandwidth.set(self.config.bytes_per_second);
+        let action = start(sockets, ingress.clone())?;
+        Ok(PreparedIngress { ingress, action })
+    }
+}
+
+/// The name of an ingress's certificate in the metrics.
+fn certificate(ingress: ListenRange) -> String {
+    format!("ingress:{ingress}")
+}

@@ -1,0 +1,191 @@
+//! A port that serves sites by host name. The TLS server name decides whether a connection is decrypted, and which
+//! client certificates it needs. Requests are served by `http`.
+
+use std::io;
+use std::sync::Arc;
+
+use mesh_core::config::{AuthSpec, Backend, SiteScheme};
+use mesh_io::net::Socket;
+use mesh_io::net::rewound::Rewound;
+use tokio::io::AsyncWriteExt as _;
+
+use super::client_hello::{self, Opening};
+use super::tls::{ClientTls, has_client_left};
+use super::{Ingress, IngressError, ServeConnection, http, shards, tcp};
+
+const LOG_TARGET: &str = "node::proxy::ingress::sites";
+
+/// The response to plain HTTP on a port with TLS. Clients would report a TLS alert as a malformed response.
+const USE_HTTPS: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 37\r\n\
+    Connection: close\r\n\r\nthis port requires TLS: use https://\n";
+
+/// Serves a `sites` ingress.
+pub(super) struct Server {
+    ingress: Arc<Ingress>,
+    http: Arc<http::Server>,
+}
+
+enum SiteConnection {
+    Http(Box<dyn Socket>, ClientTls),
+    /// Has the label of the site.
+    Passthrough(Box<dyn Socket>, String, Backend),
+}
+
+impl Server {
+    /// Returns `None` if the client sent nothing, only validated a name or is not admitted, or if the ingress is leaving.
+    async fn accept(&self, mut socket: Box<dyn Socket>) -> io::Result<Option<SiteConnection>> {
+        let (opening, read) = tokio::select! {
+            biased;
+            read = client_hello::read(&mut socket) => read.inspect_err(|_| socket.set_reset_on_close(true))?,
+            () = self.ingress.leaving() => return Ok(None),
+        };
+        let mut socket = Box::new(Rewound::new(read, socket));
+        match opening {
+            Opening::Silent => Ok(None),
+            Opening::Plain if self.ingress.settings().tls.is_some() => {
+                socket.set_reset_on_close(false);
+                socket.write_all(USE_HTTPS).await?;
+                Err(io::Error::other(
+                    "the client did not begin with TLS: use https://, or set accept_proxy if a load balancer sends a PROXY header",
+                ))
+            }
+            Opening::Plain => Ok(Some(SiteConnection::Http(socket, ClientTls::default()))),
+            // Such a site orders its own certificate, and no peer may obtain one for it through this proxy.
+            Opening::AcmeChallenge(name) if self.is_passthrough(&name) => {
+                self.accept_named(socket, Some(name)).await
+            }
+            Opening::AcmeChallenge(name) => {
+                match self.ingress.context.acme.challenge(&name).await {
+                    Some(challenge) => challenge.answer(socket).await.map(|()| None),
+                    None => self.accept_named(socket, Some(name)).await,
+                }
+            }
+            Opening::Tls(name) => self.accept_named(socket, name).await,
+        }
+    }
+
+    fn is_passthrough(&self, name: &str) -> bool {
+        let settings = self.ingress.settings();
+        settings.sites.lookup(name).is_some_and(|found| {
+            found
+                .sites()
+                .any(|site| matches!(site.scheme, SiteScheme::Passthrough))
+        })
+    }
+
+    /// Returns whether nodes dial this port with this server name. They send none if they dial an IP address.
+    fn may_be_node(&self, name: Option<&str>) -> bool {
+        let config = self.ingress.context.settings.config();
+        let quic = &config.common.quic;
+        let mut advertised = quic
+            .advertise
+            .iter()
+            .chain(&quic.peer_advertise)
+            .filter_map(|address| address.rsplit_once(':'));
+        self.ingress.accepts_nodes()
+            && name.is_none_or(|name| {
+                advertised.any(|(host, _)| host.trim_end_matches('.').eq_ignore_ascii_case(name))
+            })
+    }
+
+    async fn accept_named(
+        &self,
+        socket: Box<dyn Socket>,
+        name: Option<String>,
+    ) -> io::Result<Option<SiteConnection>> {
+        let settings = self.ingress.settings();
+        let may_be_node = self.may_be_node(name.as_deref());
+        // An ingress that redirects needs neither `auth` nor `open`, so it must not forward TLS.
+        let redirects = !settings.config.serves_sites();
+        let name = name.unwrap_or_else(|| self.ingress.address.ip().to_string());
+        let found = settings
+            .sites
+            .lookup(&name)
+            .filter(|_| !redirects)
+            // Nodes have priority over wildcards.
+            .filter(|found| !may_be_node || found.sites().any(|site| site.name == name));
+        // All sites of one name need the same handshake.
+        let site = found
+            .as_ref()
+            .and_then(|found| found.sites().find(|site| settings.config.serves(site)));
+        let auth = site
+            .and_then(|site| site.auth.as_ref())
+            .unwrap_or(&settings.config.auth);
+        let why = if let Some(site) =
+            site.filter(|site| matches!(site.scheme, SiteScheme::Passthrough))
+        {
+            match (
+                auth,
+                found.as_ref().and_then(|found| site.backend(found.covered)),
+            ) {
+                (AuthSpec::Open, Some(backend)) => {
+                    let is_admitted = [&settings.config.allow_from, &site.allow_from]
+                        .into_iter()
+                        .all(|networks| tcp::admits(&self.ingress, "sites", networks, &*socket));
+                    return Ok(is_admitted.then(|| {
+                        SiteConnection::Passthrough(socket, site.label.clone(), backend)
+                    }));
+                }
+                (_, None) => format!("no site for {name}"),
+                (_, Some(_)) => {
+                    format!("the ingress's auth cannot be checked for the passthrough site {name}")
+                }
+            }
+        } else if let Some(tls) = &settings.tls {
+            if settings.config.acme.is_some() {
+                self.ingress.context.acme.loaded().await;
+            }
+            let (socket, client) = tls.accept(socket, auth).await?;
+            return Ok(Some(SiteConnection::Http(socket, client)));
+        } else {
+            format!("the ingress has no tls, and serves no passthrough site for {name}")
+        };
+        socket.set_reset_on_close(true);
+        Err(io::Error::other(why))
+    }
+}
+
+impl ServeConnection for Server {
+    const ALPN: &[&[u8]] = http::Server::ALPN;
+
+    fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError> {
+        let http = Arc::new(http::Server::new(ingress.clone())?);
+        Ok(Self { ingress, http })
+    }
+
+    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>) {
+        let peer = socket.peer_addr();
+        // Boxed, so that the task does not keep the handshake's memory.
+        let accepted = Box::pin(self.accept(socket)).await;
+        match accepted {
+            Ok(Some(SiteConnection::Http(socket, client))) => {
+                self.http.clone().serve_accepted(socket, client).await;
+            }
+            Ok(Some(SiteConnection::Passthrough(socket, label, backend))) => {
+                shards::pin_to_home();
+                Box::pin(tcp::forward_to(
+                    &self.ingress,
+                    Some(&label),
+                    &backend,
+                    socket,
+                    None,
+                ))
+                .await;
+            }
+            Ok(None) => {}
+            Err(error) if has_client_left(&error) => {}
+            Err(error) => {
+                tracing::info!(target: LOG_TARGET, listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
+            }
+        }
+    }
+
+    async fn background(self: Arc<Self>) {
+        self.http.clone().background().await;
+    }
+
+    async fn finish(self: Arc<Self>) {
+        self.http.clone().finish().await;
+    }
+}

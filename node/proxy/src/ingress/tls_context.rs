@@ -1,0 +1,206 @@
+//! The parts of TLS that the ingresses of one config share, so that each list of authorities is parsed once.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use certs::{Identity, Kind};
+use mesh_core::config::secret::Digest;
+use mesh_core::config::{AuthSpec, Authorities, CommonConfig, IngressSpec, Site};
+use mesh_io::clock::WallClock;
+use mesh_proto::name::Cluster;
+use mesh_proto::principal::Principal;
+use mesh_proto::site::SiteTable;
+use rustls::pki_types::CertificateDer;
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::time_provider::TimeProvider;
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
+
+use super::IngressError;
+use super::http::target_tls;
+
+/// The verifiers of clients, for all ingresses with TLS.
+pub(super) struct ServerContext {
+    pub(super) builder: ConfigBuilder<ServerConfig, WantsVerifier>,
+    /// One for each distinct `client_ca` that has an authority.
+    verifiers: BTreeMap<Digest, Arc<dyn ClientCertVerifier>>,
+    cluster: Cluster,
+    /// Verifies against the cluster's own authority, because another one can issue certificates
+    /// with any name.
+    pub(super) user_verifier: Arc<dyn ClientCertVerifier>,
+    pub(super) time: Arc<dyn TimeProvider>,
+}
+
+impl ServerContext {
+    /// Returns `None` if no ingress has TLS.
+    pub(super) fn new(
+        ingresses: &[IngressSpec],
+        sites: &SiteTable<Site>,
+        common: &CommonConfig,
+        clock: &WallClock,
+    ) -> Result<Option<Arc<Self>>, IngressError> {
+        let failed = |ingress: &IngressSpec, why: String| IngressError::Tls {
+            address: ingress.listen,
+            why,
+        };
+        let with_tls = || ingresses.iter().filter(|ingress| ingress.has_tls());
+        let Some(first) = with_tls().next() else {
+            return Ok(None);
+        };
+        let time = clock.provider();
+        let mut context = Self {
+            builder: ServerConfig::builder_with_details(certs::provider(), time.clone())
+                .with_safe_default_protocol_versions()
+                .map_err(|error| failed(first, error.to_string()))?,
+            verifiers: BTreeMap::new(),
+            cluster: common.cluster.clone(),
+            user_verifier: certs::client_verifier(&common.credentials)
+                .map_err(|error| failed(first, error.to_string()))?,
+            time,
+        };
+        for ingress in with_tls() {
+            context
+                .add_verifier(&ingress.auth)
+                .map_err(|why| failed(ingress, why))?;
+        }
+        if let Some(ingress) = with_tls().find(|ingress| ingress.serves_sites()) {
+            for auth in sites.iter().filter_map(|site| site.auth.as_ref()) {
+                context
+                    .add_verifier(auth)
+                    .map_err(|why| failed(ingress, why))?;
+            }
+        }
+        Ok(Some(Arc::new(context)))
+    }
+
+    /// Returns the verifier that requires a certificate from one of these authorities; `None` for an empty list.
+    pub(super) fn verifier(
+        &self,
+        authorities: &Authorities,
+    ) -> Option<&Arc<dyn ClientCertVerifier>> {
+        self.verifiers.get(&authorities.digest())
+    }
+
+    /// Whether one of these authorities has issued the chain of a client.
+    pub(super) fn verifies(&self, authorities: &Authorities, chain: &[CertificateDer<'_>]) -> bool {
+        self.verifier(authorities)
+            .is_some_and(|verifier| self.is_valid(&**verifier, chain))
+    }
+
+    /// Distinguishes users of this cluster from other clients with a certificate of `client_ca`.
+    pub(super) fn user(&self, chain: &[CertificateDer<'_>]) -> Option<Principal> {
+        let identity = Identity::from_certificate(chain.first()?).ok()?;
+        let is_user = identity.kind == Kind::User
+            && identity.cluster == self.cluster
+            && self.is_valid(&*self.user_verifier, chain);
+        is_user.then_some(Principal::User(identity.name))
+    }
+
+    fn is_valid(&self, verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> bool {
+        match (chain.split_first(), self.time.current_time()) {
+            (Some((leaf, intermediates)), Some(now)) => verifier
+                .verify_client_cert(leaf, intermediates, now)
+                .is_ok(),
+            _ => false,
+        }
+    }
+
+    fn add_verifier(&mut self, auth: &AuthSpec) -> Result<(), String> {
+        if let AuthSpec::ClientCa(authorities) = auth
+            && !authorities.certificates().is_empty()
+            && let Entry::Vacant(entry) = self.verifiers.entry(authorities.digest())
+        {
+            let mut roots = RootCertStore::empty();
+            for authority in authorities.certificates() {
+                roots.add(authority.clone()).map_err(|error| {
+                    format!("auth.client_ca has a certificate that cannot be used: {error}")
+                })?;
+            }
+            let verifier =
+                WebPkiClientVerifier::builder_with_provider(Arc::new(roots), certs::provider())
+                    .build()
+                    .map_err(|error| format!("auth.client_ca cannot be used: {error}"))?;
+            entry.insert(verifier);
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for ServerContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServerContext")
+            .field("client_cas", &self.verifiers.len())
+            .finish_non_exhaustive()
+    }
+}
+
+/// The TLS configs for targets and login services, one for each distinct `upstream_ca`.
+pub(crate) struct TargetConfigs<'a> {
+    /// Outlasts reloads, because reading the system's authorities blocks the thread.
+    system: &'a OnceLock<Arc<ClientConfig>>,
+    by_authorities: BTreeMap<Digest, Arc<ClientConfig>>,
+    clock: &'a WallClock,
+}
+
+impl<'a> TargetConfigs<'a> {
+    pub(crate) fn new(system: &'a OnceLock<Arc<ClientConfig>>, clock: &'a WallClock) -> Self {
+        Self {
+            system,
+            by_authorities: BTreeMap::new(),
+            clock,
+        }
+    }
+
+    /// Returns the config for these authorities, or for the system's.
+    pub(crate) fn get(
+        &mut self,
+        authorities: Option<&Authorities>,
+    ) -> Result<Arc<ClientConfig>, String> {
+        let known = match authorities {
+            Some(authorities) => self.by_authorities.get(&authorities.digest()),
+            None => self.system.get(),
+        };
+        if let Some(config) = known {
+            return Ok(config.clone());
+        }
+        let certificates = authorities.map(Authorities::certificates);
+        let config = Arc::new(target_tls::client_config(certificates, self.clock)?);
+        Ok(match authorities {
+            Some(authorities) => self
+                .by_authorities
+                .entry(authorities.digest())
+                .or_insert(config),
+            None => self.system.get_or_init(|| config),
+        }
+        .clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use certs::{Authority, Validity};
+    use rustls::pki_types::pem::PemObject as _;
+
+    use super::*;
+
+    #[test]
+    fn ingresses_share_the_config_of_equal_authorities() {
+        let authority = || {
+            let days = Validity::days(1).unwrap();
+            let authority = Authority::create("example.com".parse().unwrap(), &days).unwrap();
+            CertificateDer::from_pem_slice(authority.ca_pem().as_bytes()).unwrap()
+        };
+        let (one, other) = (authority(), authority());
+        let (system, clock) = (OnceLock::new(), WallClock::system());
+        let mut configs = TargetConfigs::new(&system, &clock);
+        let [first, second, third] =
+            [one.clone(), one, other].map(|ca| configs.get(Some(&vec![ca].into())).unwrap());
+        assert!(Arc::ptr_eq(&first, &second) && !Arc::ptr_eq(&first, &third));
+        let reloaded = TargetConfigs::new(&system, &clock).get(None).unwrap();
+        assert!(Arc::ptr_eq(&configs.get(None).unwrap(), &reloaded));
+    }
+}

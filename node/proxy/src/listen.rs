@@ -1,0 +1,110 @@
+//! Binds the UDP endpoints of a proxy.
+
+pub(crate) mod accept;
+pub(crate) mod admission;
+mod applicants;
+pub(crate) mod websocket;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use mesh_core::config::WebSocketListen;
+use mesh_core::link::quic::Endpoint;
+use mesh_core::link::quic::driver::ServerConfigs;
+use mesh_core::link::quic::endpoint::{self, EndpointError, EndpointParts, Shard};
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::observe::metrics::gauge_value;
+use tokio::runtime::Handle;
+
+use super::ALPNS;
+use super::directory::AgentDirectory;
+use crate::context::environment::Environment;
+use crate::context::settings::ProxySettings;
+use crate::listen::applicants::ExpiryRecorder;
+use crate::start::StartError;
+
+/// Binds the endpoints. If the system chooses the port, tries to get one that is free for TCP too.
+pub(super) fn listen(
+    env: &Environment,
+    settings: &ProxySettings,
+    keys: &EndpointKeys,
+    server: &ServerConfigs,
+    shards: &[Handle],
+) -> Result<(SocketAddr, Vec<Endpoint>), StartError> {
+    const ATTEMPTS_MAX: usize = 16;
+    let needs_both = settings.config().common.quic.listen.port() == 0
+        && settings.config().transport.websocket_listen == WebSocketListen::SameAsQuic;
+    let is_in_use = |address| {
+        env.network
+            .listen(address)
+            .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
+    };
+    let mut bound = bind_shards(env, settings, keys, server, shards)?;
+    for _ in 1..ATTEMPTS_MAX {
+        if !needs_both || !is_in_use(bound.0) {
+            break;
+        }
+        bound = bind_shards(env, settings, keys, server, shards)?;
+    }
+    Ok(bound)
+}
+
+/// Binds an endpoint for each shard, all on one address.
+fn bind_shards(
+    env: &Environment,
+    settings: &ProxySettings,
+    keys: &EndpointKeys,
+    server: &ServerConfigs,
+    shards: &[Handle],
+) -> Result<(SocketAddr, Vec<Endpoint>), StartError> {
+    let mut endpoints = Vec::new();
+    let config = settings.config();
+    let mut address = config.common.quic.listen;
+    // The config allows at most 64 shards.
+    let of = u8::try_from(shards.len()).unwrap_or(u8::MAX);
+    if of > 1 {
+        // Sockets that share a port would also share it with another proxy of the same user, and take its packets.
+        address = env
+            .network
+            .bind_udp(address, 1)
+            .and_then(|alone| alone.socket.local_addr())
+            .map_err(|error| EndpointError::Bind { address, error })?;
+    }
+    for (number, shard) in (0..of).zip(shards) {
+        // The socket and driver of an endpoint stay on the runtime on which they are created.
+        let bound = {
+            let _entered = shard.enter();
+            endpoint::listen_with(
+                &env.endpoint_parts(&config.common, keys),
+                server.clone(),
+                address,
+                Shard { number, of },
+            )?
+        };
+        env.node_metrics
+            .udp_rcvbuf_bytes
+            .set(gauge_value(bound.receive_buffer_bytes));
+        address = bound
+            .endpoint
+            .local_addr()
+            .map_err(|error| EndpointError::Bind { address, error })?;
+        endpoints.push(bound.endpoint);
+    }
+    Ok((address, endpoints))
+}
+
+/// Returns the configuration for new connections of nodes and users.
+pub(super) fn server_config(
+    parts: &EndpointParts<'_>,
+    settings: &Arc<ProxySettings>,
+    directory: &Arc<AgentDirectory>,
+) -> Result<ServerConfigs, EndpointError> {
+    let expired = Arc::new(ExpiryRecorder {
+        settings: settings.clone(),
+        directory: directory.clone(),
+    });
+    let (trust, time) = (settings.trust.clone(), parts.clock.provider());
+    let tls =
+        certs::proxy_server_config_admitting(parts.credentials, trust, expired, &ALPNS, time)?;
+    endpoint::server_config_with(parts, tls)
+}

@@ -1,0 +1,391 @@
+//! Accepts QUIC connections: limits their rate and number, and authenticates the clients.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use certs::{Identity, Kind};
+use mesh_core::link::final_end;
+use mesh_core::link::quic::driver::Connecting;
+use mesh_core::link::quic::frames::FrameReader;
+use mesh_core::link::quic::identity::{self, Purpose};
+use mesh_core::link::quic::{CloseReason, Connection, ConnectionError, RecvStream, SendStream};
+use mesh_core::observe::metrics::{GaugeGuard, NodeMetrics};
+use mesh_io::tasks::Tasks;
+use mesh_proto::close::CloseCode;
+use mesh_proto::principal::Principal;
+use mesh_proto::transport_selection::PacketTransport;
+use mesh_proto::wire::{AgentFrame, Open, PeerFrame};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tracing::field::{Empty, display};
+use tracing::{Instrument as _, Span};
+
+use super::admission::Admission;
+use super::applicants::Applicant;
+use crate::clients::control::AgentServer;
+use crate::clients::trusted;
+use crate::clients::users::UserServer;
+use crate::context::lifecycle::Lifecycle;
+use crate::context::lifecycle::Phase;
+use crate::context::metrics::{HandshakeRefusal, ProxyMetrics};
+use crate::context::settings::ProxySettings;
+use crate::peers::Peers;
+
+const LOG_TARGET: &str = "node::proxy::accept";
+
+/// The most denied connections whose hello is awaited. Further ones are closed at once.
+pub(crate) const DENIED_HELLOS_MAX: usize = 16;
+
+/// Passes each authenticated connection to the server for its protocol.
+#[derive(Debug)]
+pub(crate) struct QuicAcceptor {
+    pub(crate) settings: Arc<ProxySettings>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) metrics: Arc<ProxyMetrics>,
+    pub(crate) node_metrics: NodeMetrics,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) denied_hellos: Semaphore,
+    pub(crate) agents: AgentServer,
+    pub(crate) users: Arc<UserServer>,
+    pub(crate) peers: Arc<Peers>,
+}
+
+/// A connection whose client has a valid certificate that is not denied.
+pub(crate) struct AuthenticatedClient {
+    pub(crate) connection: Connection,
+    purpose: Purpose,
+    holder: CertificateHolder,
+}
+
+enum CertificateHolder {
+    Identity(Identity),
+    /// Boxed, because it is rare.
+    Applicant(Box<Applicant>),
+}
+
+impl QuicAcceptor {
+    /// Accepts connections of one shard until its endpoint closes; then waits for their tasks.
+    pub(crate) async fn run(self: Arc<Self>, endpoint: mesh_core::link::quic::Endpoint) {
+        let mut tasks = Tasks::new("quic connection");
+        loop {
+            let incoming = tokio::select! {
+                biased;
+                incoming = endpoint.accept() => match incoming {
+                    Some(incoming) => incoming,
+                    None => break,
+                },
+                () = tasks.reap() => continue,
+            };
+            let admission = &self.admission;
+            if !incoming.remote_address_validated() && !admission.allows_handshake() {
+                self.metrics.handshakes_retried.inc();
+                incoming.retry();
+                continue;
+            }
+            let remote = incoming.remote_address();
+            let Some(slot) = self.admit(remote) else {
+                incoming.refuse();
+                continue;
+            };
+            // Not awaited here, because one slow handshake would delay the others.
+            let acceptor = self.clone();
+            let served = async move {
+                let config = acceptor.settings.config();
+                let accepted = incoming.accept_within(
+                    &(&config.common.quic).into(),
+                    config.agent_idle_timeout_max.0,
+                );
+                drop(config);
+                if let Some(client) = acceptor.authenticate(accepted, remote).await {
+                    acceptor.serve(client).await;
+                }
+                drop(slot);
+            };
+            tasks.spawn(served.instrument(span(remote, PacketTransport::Udp)));
+        }
+        tasks.join_all().await;
+    }
+
+    /// Counts a connection while the result exists. Returns `None` if the proxy is full or drains.
+    pub(crate) fn admit(&self, remote: SocketAddr) -> Option<(OwnedSemaphorePermit, GaugeGuard)> {
+        let permit = self.admission.try_connect();
+        if permit.is_none() {
+            tracing::warn!(
+                target: LOG_TARGET,
+                %remote, connections_max = self.admission.connections_max,
+                "refused a connection: quic.connections_max is reached"
+            );
+        }
+        let Some(permit) = permit.filter(|_| self.lifecycle.phase() != Phase::Draining) else {
+            self.metrics.refused(HandshakeRefusal::Overloaded);
+            return None;
+        };
+        Some((permit, GaugeGuard::new(&self.metrics.connections)))
+    }
+
+    /// Completes the handshake. Logs and counts a failure.
+    pub(crate) async fn authenticate(
+        &self,
+        connecting: Result<Connecting, ConnectionError>,
+        remote: SocketAddr,
+    ) -> Option<AuthenticatedClient> {
+        let timeout = self.settings.handshake_timeout();
+        let (connection, purpose) = match handshake(connecting, timeout).await {
+            Ok(connected) => connected,
+            Err(HandshakeFailure { refusal, why }) => {
+                self.metrics.refused(refusal);
+                match refusal {
+                    // The client has a certificate that its operator believes to be valid, so that an operator must
+                    // act.
+                    HandshakeRefusal::Expired
+                    | HandshakeRefusal::UnknownAuthority
+                    | HandshakeRefusal::BadCertificate
+                    | HandshakeRefusal::WrongKind
+                    | HandshakeRefusal::Denied => tracing::warn!(
+                        target: LOG_TARGET,
+                        %remote, reason = refusal.as_str(), why,
+                        "refused a connection: check that node's certificate with `mesh certs show`"
+                    ),
+                    // Any host on the network can cause these.
+                    HandshakeRefusal::WrongProtocol
+                    | HandshakeRefusal::NoCertificate
+                    | HandshakeRefusal::Timeout
+                    | HandshakeRefusal::Protocol
+                    | HandshakeRefusal::Abandoned
+                    | HandshakeRefusal::Duplicate
+                    | HandshakeRefusal::Overloaded => {
+                        tracing::info!(target: LOG_TARGET, %remote, reason = refusal.as_str(), why, "refused a connection");
+                    }
+                }
+                return None;
+            }
+        };
+        let own = &self.settings.cluster;
+        let holder = match Applicant::of(&connection, own, self.agents.env.clock.unix_time()) {
+            Some(applicant) => Ok(CertificateHolder::Applicant(Box::new(applicant))),
+            None => identity::client(&connection, purpose, own).map(CertificateHolder::Identity),
+        };
+        let holder = match holder {
+            Ok(holder) => holder,
+            Err(error) => {
+                self.metrics.refused(HandshakeRefusal::WrongKind);
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    %remote, reason = HandshakeRefusal::WrongKind.as_str(), %error,
+                    "refused a connection: check that node's certificate with `mesh certs show`"
+                );
+                connection.close(
+                    CloseCode::WrongKind.code().into(),
+                    error.to_string().as_bytes(),
+                );
+                return None;
+            }
+        };
+        if let Err(why) = self.settings.check_connection(&connection) {
+            self.metrics.refused(HandshakeRefusal::Denied);
+            tracing::warn!(target: LOG_TARGET, %remote, reason = HandshakeRefusal::Denied.as_str(), why, "refused a connection");
+            if let CertificateHolder::Identity(identity) = &holder {
+                self.remember_refusal(identity, &why);
+            }
+            // Boxed, so that accepted connections do not hold its memory.
+            let ending = Box::pin(self.end_predecessors(&connection, purpose, &holder));
+            // Dropped after the close, so that the client receives the reason before the end of the stream.
+            let _control = tokio::time::timeout(timeout, ending).await;
+            connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
+            return None;
+        }
+        Some(AuthenticatedClient {
+            connection,
+            purpose,
+            holder,
+        })
+    }
+
+    /// Keeps the refusal of a user or an agent for `mesh explain`.
+    pub(crate) fn remember_refusal(&self, identity: &Identity, why: &str) {
+        let principal = match identity.kind {
+            Kind::User => Principal::User(identity.name.clone()),
+            Kind::Agent => Principal::Agent(identity.name.clone()),
+            Kind::Proxy => return,
+        };
+        self.users
+            .router
+            .refusals
+            .record_connection(&principal, why);
+    }
+
+    /// Ends the connections that a `denied` one was to replace. Only its hello distinguishes the process from others of
+    /// the same name. Returns the control stream, on which nothing is sent.
+    async fn end_predecessors(
+        &self,
+        denied: &Connection,
+        purpose: Purpose,
+        holder: &CertificateHolder,
+    ) -> Option<(SendStream, RecvStream)> {
+        let CertificateHolder::Identity(identity) = holder else {
+            return None;
+        };
+        let (connections, links) = (&self.agents.directory.connections, &self.peers.links);
+        let agent = self.agents.name_of(identity);
+        let is_connected = match purpose {
+            Purpose::Agent => !connections.of(&agent).is_empty(),
+            Purpose::Peer => !links.of(&identity.name).is_empty(),
+            Purpose::User => false,
+        };
+        if !is_connected {
+            return None;
+        }
+        let _waiting = self.denied_hellos.try_acquire().ok()?;
+        let (send, mut recv) = denied.accept_bi().await.ok()?;
+        let mut reader = FrameReader::default();
+        let open = reader.next(&mut recv).await;
+        if matches!(open, Ok(Open::Control(open)) if !open.is_check_only()) {
+            if purpose == Purpose::Peer {
+                if let Ok(PeerFrame::Hello(hello)) = reader.next(&mut recv).await {
+                    trusted::record_peer_successor(&self.settings, links, &hello.profile, denied);
+                }
+            } else if let Ok(AgentFrame::Hello(hello)) = reader.next(&mut recv).await {
+                trusted::record_agent_successor(
+                    &self.settings,
+                    connections,
+                    &agent,
+                    hello.instance,
+                    denied,
+                );
+            }
+        }
+        Some((send, recv))
+    }
+
+    /// Serves a connection until it ends.
+    pub(crate) async fn serve(&self, client: AuthenticatedClient) {
+        let AuthenticatedClient {
+            connection,
+            purpose,
+            holder,
+        } = client;
+        let (remote, own) = (connection.remote_address(), &self.settings.cluster);
+        let _counted = self.node_metrics.count_connection(&connection);
+        if purpose != Purpose::Peer && !self.settings.adoption.is_learned() {
+            // Boxed, so that later connections do not hold its memory.
+            Box::pin(trusted::await_peer_denials(&self.settings, &connection)).await;
+            if connection.close_reason().is_some() {
+                return;
+            }
+        }
+        let identity = match holder {
+            CertificateHolder::Identity(identity) => identity,
+            CertificateHolder::Applicant(applicant) => {
+                return Box::pin(self.serve_applicant(&connection, purpose, &applicant)).await;
+            }
+        };
+        let span = Span::current();
+        if identity.cluster != *own {
+            span.record("cluster", display(&identity.cluster));
+        }
+        span.record(identity.kind.as_str(), display(&identity.name));
+        let Some(_slot) = self.admission.enter(&identity, own) else {
+            self.metrics.refused(HandshakeRefusal::Overloaded);
+            let connections = self.admission.limit_of(&identity);
+            tracing::warn!(
+                target: LOG_TARGET,
+                %remote, %identity, connections,
+                "refused a connection: its identity has reached quic.connections_per_identity; check \
+                 whether a client reconnects in a loop, or many processes share one certificate"
+            );
+            let why = format!(
+                "this identity has too many connections here, {connections}: close some, or raise quic.connections_per_identity"
+            );
+            self.remember_refusal(&identity, &why);
+            connection.close(CloseCode::Overloaded.code().into(), why.as_bytes());
+            return;
+        };
+        tokio::select! {
+            biased;
+            never = final_end::enforce(&connection, &self.agents.env.clock) => match never {},
+            () = async {
+                match purpose {
+                    Purpose::Agent => self.agents.serve(connection, identity).await,
+                    Purpose::User => self.users.serve(connection, identity.name).await,
+                    // Boxed because this future is larger than those of agents, which are the most connections.
+                    Purpose::Peer => Box::pin(self.peers.serve(connection)).await,
+                }
+            } => {}
+        }
+    }
+}
+
+/// The span of a connection. The handshake adds the identity, so that each log line has it.
+pub(crate) fn span(remote: SocketAddr, transport: PacketTransport) -> Span {
+    tracing::info_span!(
+        target: LOG_TARGET,
+        "conn",
+        %remote,
+        transport = transport.as_str(),
+        claimed_remote = Empty,
+        agent = Empty,
+        cluster = Empty,
+        user = Empty,
+        proxy = Empty,
+    )
+}
+
+struct HandshakeFailure {
+    refusal: HandshakeRefusal,
+    why: String,
+}
+
+async fn handshake(
+    connecting: Result<Connecting, ConnectionError>,
+    timeout: Duration,
+) -> Result<(Connection, Purpose), HandshakeFailure> {
+    let protocol_failure = |error: ConnectionError| HandshakeFailure {
+        refusal: classify(&error),
+        why: error.to_string(),
+    };
+    let connecting = connecting.map_err(protocol_failure)?;
+    // Not `into_0rtt`: before the client's Finished, it is not authenticated, and nothing may be sent to it.
+    let connection = tokio::time::timeout(timeout, connecting.established())
+        .await
+        .map_err(|_| HandshakeFailure {
+            refusal: HandshakeRefusal::Timeout,
+            why: format!("the handshake took longer than quic.handshake_timeout ({timeout:?})"),
+        })?
+        .map_err(protocol_failure)?;
+    match identity::purpose(&connection) {
+        Ok(purpose) => Ok((connection, purpose)),
+        Err(error) => {
+            connection.close(
+                CloseCode::WrongKind.code().into(),
+                error.to_string().as_bytes(),
+            );
+            Err(HandshakeFailure {
+                refusal: HandshakeRefusal::WrongProtocol,
+                why: error.to_string(),
+            })
+        }
+    }
+}
+
+fn classify(error: &ConnectionError) -> HandshakeRefusal {
+    use CloseReason::{Aborted, AbortedByPeer, Local, Peer, Refused, Reset, TimedOut};
+    use rustls::AlertDescription as Alert;
+    match CloseReason::of(error) {
+        Aborted(Some(Alert::NoApplicationProtocol)) => HandshakeRefusal::WrongProtocol,
+        Aborted(Some(Alert::CertificateRequired)) => HandshakeRefusal::NoCertificate,
+        Aborted(Some(Alert::CertificateExpired)) => HandshakeRefusal::Expired,
+        Aborted(Some(Alert::UnknownCA)) => HandshakeRefusal::UnknownAuthority,
+        // A missing key usage is reported as "unsupported", and a key that does not match the certificate as a
+        // signature that cannot be "decrypted".
+        Aborted(Some(
+            Alert::BadCertificate
+            | Alert::UnsupportedCertificate
+            | Alert::CertificateUnknown
+            | Alert::AccessDenied
+            | Alert::DecryptError,
+        )) => HandshakeRefusal::BadCertificate,
+        Aborted(_) | Local => HandshakeRefusal::Protocol,
+        TimedOut => HandshakeRefusal::Timeout,
+        Peer(_) | Refused | AbortedByPeer(_) | Reset => HandshakeRefusal::Abandoned,
+    }
+}

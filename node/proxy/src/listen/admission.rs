@@ -1,0 +1,191 @@
+//! Limits the rate of handshakes and the number of QUIC connections.
+
+use std::collections::HashMap;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use certs::{Enrolment, Identity, Kind};
+use governor::{Quota, RateLimiter};
+use mesh_core::config::{ProxySpec, QuicConfig};
+use mesh_proto::name::Cluster;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+/// One user, or the holders of one enrolment file, get this fraction of `quic.connections_max`: one eighth.
+const SHARE: usize = 8;
+
+/// The rate limiter uses tokio's clock, so that it also runs in virtual time.
+#[derive(Debug, Clone, Default)]
+struct TokioClock;
+
+impl governor::clock::Clock for TokioClock {
+    type Instant = std::time::Instant;
+
+    fn now(&self) -> Self::Instant {
+        Instant::now().into_std()
+    }
+}
+
+type HandshakeLimiter = RateLimiter<
+    governor::state::NotKeyed,
+    governor::state::InMemoryState,
+    TokioClock,
+    governor::middleware::NoOpMiddleware<std::time::Instant>,
+>;
+
+/// Limits the handshakes of one transport.
+#[derive(Debug)]
+pub(crate) struct HandshakeRate(HandshakeLimiter);
+
+impl HandshakeRate {
+    pub(crate) fn new(per_second: u32) -> Self {
+        let per_second = NonZeroU32::new(per_second).unwrap_or(NonZeroU32::MIN);
+        Self(RateLimiter::direct_with_clock(
+            Quota::per_second(per_second),
+            TokioClock,
+        ))
+    }
+
+    /// Waits until the rate allows a handshake, and counts it.
+    pub(crate) async fn wait(&self) {
+        while let Err(denied) = self.0.check() {
+            tokio::time::sleep_until(denied.earliest_possible().into()).await;
+        }
+    }
+}
+
+/// The limits of the listener, shared by all shards.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    rate: HandshakeRate,
+    pub(crate) connections_max: usize,
+    live: Arc<Semaphore>,
+    per_identity_max: usize,
+    per_user_max: usize,
+    by_identity: Mutex<HashMap<String, usize>>,
+}
+
+/// Counts a connection of an identity until dropped.
+pub(crate) struct IdentitySlot<'a> {
+    admission: &'a Admission,
+    key: String,
+}
+
+impl Admission {
+    pub(crate) fn new(spec: &ProxySpec) -> Self {
+        let config = &spec.common.quic;
+        let connections_max = config.connections_max as usize;
+        Self {
+            rate: HandshakeRate::new(config.handshakes_per_second),
+            connections_max,
+            live: Arc::new(Semaphore::new(connections_max)),
+            per_identity_max: config.connections_per_identity as usize,
+            per_user_max: per_user_max(config, spec.has_default_identity_limit),
+            by_identity: Mutex::default(),
+        }
+    }
+
+    /// Counts a handshake. Returns `false` above `quic.handshakes_per_second`.
+    pub(crate) fn allows_handshake(&self) -> bool {
+        self.rate.0.check().is_ok()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.live.available_permits() == 0
+    }
+
+    /// Counts a connection while the permit exists. Returns `None` at the limit.
+    pub(crate) fn try_connect(&self) -> Option<OwnedSemaphorePermit> {
+        self.live.clone().try_acquire_owned().ok()
+    }
+
+    /// Counts one more connection of `identity`. Returns `None` at the limit. All proxies of another cluster count
+    /// as one identity, because that cluster decides their number and names.
+    pub(crate) fn enter(&self, identity: &Identity, own: &Cluster) -> Option<IdentitySlot<'_>> {
+        let key = if identity.cluster == *own {
+            format!("{}:{}", identity.kind.as_str(), identity.name)
+        } else {
+            format!("cluster:{}", identity.cluster)
+        };
+        self.count(key, self.limit_of(identity))
+    }
+
+    /// The most connections of `identity`.
+    pub(crate) fn limit_of(&self, identity: &Identity) -> usize {
+        if identity.kind == Kind::User {
+            self.per_user_max
+        } else {
+            self.per_identity_max
+        }
+    }
+
+    /// Like [`Self::enter`], for the machines that share an enrolment file.
+    pub(crate) fn enter_enrolling(&self, enrolment: &Enrolment) -> Option<IdentitySlot<'_>> {
+        let key = format!("enrol:{:x?}", enrolment.serial);
+        self.count(key, self.connections_max.div_ceil(SHARE))
+    }
+
+    fn count(&self, key: String, limit: usize) -> Option<IdentitySlot<'_>> {
+        let mut by_identity = self.by_identity();
+        let connections = by_identity.entry(key.clone()).or_default();
+        if *connections >= limit {
+            return None;
+        }
+        *connections += 1;
+        Some(IdentitySlot {
+            admission: self,
+            key,
+        })
+    }
+
+    fn by_identity(&self) -> MutexGuard<'_, HashMap<String, usize>> {
+        self.by_identity.lock()
+    }
+}
+
+impl Drop for IdentitySlot<'_> {
+    fn drop(&mut self) {
+        let mut by_identity = self.admission.by_identity();
+        if let Some(connections) = by_identity.get_mut(&self.key) {
+            *connections -= 1;
+            if *connections == 0 {
+                by_identity.remove(&self.key);
+            }
+        }
+    }
+}
+
+/// Each ssh process has a connection of its own, and Ansible keeps one for each host.
+fn per_user_max(config: &QuicConfig, is_key_absent: bool) -> usize {
+    let limit = config.connections_per_identity;
+    // An embedding program can change the value after it has loaded the file.
+    if is_key_absent && limit == QuicConfig::default().connections_per_identity {
+        (config.connections_max as usize / SHARE).max(limit as usize)
+    } else {
+        limit as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_get_a_share_unless_a_limit_is_set() {
+        for (connections_max, connections_per_identity, is_key_absent, expected) in [
+            (20_000, 256, true, 2500),
+            (1000, 256, true, 256),
+            (20_000, 256, false, 256),
+            (20_000, 10, true, 10),
+            (20_000, 5000, false, 5000),
+        ] {
+            let config = QuicConfig {
+                connections_max,
+                connections_per_identity,
+                ..QuicConfig::default()
+            };
+            assert_eq!(per_user_max(&config, is_key_absent), expected);
+        }
+    }
+}

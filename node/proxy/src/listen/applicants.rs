@@ -1,0 +1,196 @@
+//! Clients that may reach only the signer: machines with an enrolment file, and expired agents within their grace.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use certs::{Enrolment, ExpiredAgents, Identity, Kind, Subject, format_utc};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use mesh_core::link::quic::identity::{self, Purpose};
+use mesh_core::link::quic::{Connection, RecvStream, SendStream, transport};
+use mesh_core::link::renewal;
+use mesh_proto::close::CloseCode;
+use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::IpProtocol;
+use mesh_proto::wire::{DialKind, Open};
+use rustls_pki_types::CertificateDer;
+
+use crate::clients::check;
+use crate::context::metrics::HandshakeRefusal;
+use crate::context::settings::ProxySettings;
+use crate::directory::AgentDirectory;
+use crate::listen::accept::QuicAcceptor;
+use crate::router::DialScope;
+
+const LOG_TARGET: &str = "node::proxy::applicants";
+
+/// The longest duration of such a connection. A client that still waits for the signer connects again.
+const DURATION_MAX: Duration = Duration::from_secs(60);
+
+/// The control stream, a request, and its repetition.
+const STREAMS_MAX: u32 = 3;
+
+/// A client whose certificate gives it no right except to request another one.
+#[derive(Debug)]
+pub(crate) enum Applicant {
+    Enrolling(Enrolment),
+    /// An agent, with the end of its certificate in Unix seconds.
+    Expired(Identity, i64),
+}
+
+impl Applicant {
+    /// Recognizes the clients that [`certs::proxy_server_config_admitting`] accepts beyond the regular ones.
+    pub(crate) fn of(connection: &Connection, own: &Cluster, now: i64) -> Option<Self> {
+        let leaf = identity::inspect(connection)?;
+        match leaf.subject {
+            Subject::Identity(agent) => {
+                let is_expired =
+                    agent.kind == Kind::Agent && agent.cluster == *own && now > leaf.not_after;
+                is_expired.then_some(Self::Expired(agent, leaf.not_after))
+            }
+            Subject::Stranger(_) | Subject::Authority(_) => {
+                Enrolment::of(&identity::certificate(connection)?).map(Self::Enrolling)
+            }
+        }
+    }
+
+    fn principal(&self) -> Principal {
+        match self {
+            Self::Enrolling(enrolment) => renewal::enrolment_principal(enrolment),
+            Self::Expired(agent, _) => Principal::Agent(agent.name.clone()),
+        }
+    }
+
+    fn restriction(&self) -> String {
+        match self {
+            Self::Enrolling(_) => {
+                "an enrolment file can only request an identity from the signer in tls.renew".into()
+            }
+            Self::Expired(agent, not_after) => format!(
+                "the certificate of {agent} expired at {}, and can only be renewed, at the signer in tls.renew",
+                format_utc(*not_after)
+            ),
+        }
+    }
+}
+
+impl QuicAcceptor {
+    /// Serves the connection of an applicant until it ends.
+    pub(crate) async fn serve_applicant(
+        &self,
+        connection: &Connection,
+        purpose: Purpose,
+        applicant: &Applicant,
+    ) {
+        let close =
+            |code: CloseCode, why: &str| connection.close(code.code().into(), why.as_bytes());
+        let (slot, refusal) = match applicant {
+            Applicant::Enrolling(enrolment) => (
+                self.admission.enter_enrolling(enrolment),
+                HandshakeRefusal::WrongKind,
+            ),
+            Applicant::Expired(agent, _) => (
+                self.admission.enter(agent, &agent.cluster),
+                HandshakeRefusal::Expired,
+            ),
+        };
+        if slot.is_none() {
+            self.metrics.refused(HandshakeRefusal::Overloaded);
+            return close(
+                CloseCode::Overloaded,
+                "this certificate has too many connections here",
+            );
+        }
+        if purpose == Purpose::User {
+            let _ = tokio::time::timeout(DURATION_MAX, self.serve_requests(connection, applicant))
+                .await;
+            return close(CloseCode::Done, "the connection has reached its time limit");
+        }
+        if let (Purpose::Agent, Applicant::Enrolling(_)) = (purpose, applicant)
+            && check::serve_if_requested(
+                &self.agents.env,
+                connection,
+                self.settings.handshake_timeout(),
+            )
+            .await
+        {
+            return;
+        }
+        self.metrics.refused(refusal);
+        tracing::info!(
+            target: LOG_TARGET,
+            reason = refusal.as_str(),
+            why = applicant.restriction(),
+            "refused a connection"
+        );
+        if let Applicant::Expired(agent, _) = applicant {
+            self.remember_refusal(agent, &applicant.restriction());
+        }
+        close(CloseCode::Untrusted, &applicant.restriction());
+    }
+
+    async fn serve_requests(&self, connection: &Connection, applicant: &Applicant) {
+        transport::admit(connection, &self.settings.config().common.quic, STREAMS_MAX);
+        let mut streams = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                biased;
+                Some(()) = streams.next() => {}
+                stream = connection.accept_bi() => {
+                    let Ok((send, recv)) = stream else { return };
+                    if let Err(why) = self.settings.check_connection(connection) {
+                        return connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
+                    }
+                    streams.push(self.serve_request(applicant, send, recv));
+                }
+            }
+        }
+    }
+
+    async fn serve_request(&self, applicant: &Applicant, send: SendStream, recv: RecvStream) {
+        let (router, principal) = (&self.agents.router, applicant.principal());
+        let Some((inbound, open)) = router.accept(principal.to_string(), send, recv).await else {
+            return;
+        };
+        if let Open::Dial(dial) = open
+            && inbound.kind == DialKind::New(IpProtocol::Tcp)
+            && router.is_signer(&dial.agent, &dial.target)
+        {
+            if let Some(previous) = dial.previous_certificate()
+                && let Err(why) = self.settings.check_certificate(&previous.into())
+            {
+                tracing::info!(target: "audit", who = %principal, action = %"enrol", why, "refused");
+                return inbound.refuse(Reason::NotAllowed, &why).await;
+            }
+            inbound.dial(dial, principal, DialScope::Mesh).await;
+        } else {
+            inbound
+                .refuse(Reason::NotAllowed, &applicant.restriction())
+                .await;
+        }
+    }
+}
+
+/// Lists the expired agents that try to connect among the absent ones.
+#[derive(Debug)]
+pub(crate) struct ExpiryRecorder {
+    pub(crate) settings: Arc<ProxySettings>,
+    pub(crate) directory: Arc<AgentDirectory>,
+}
+
+impl ExpiredAgents for ExpiryRecorder {
+    fn record(&self, agent: &NodeName, not_after: i64, certificate: &CertificateDer<'_>) {
+        // An old copy of a certificate needs no operator if its agent is connected or denied.
+        if !self.directory.is_connected(&agent.into())
+            && self.settings.check_certificate(certificate).is_ok()
+            && self
+                .directory
+                .absent
+                .expired(agent, &self.settings.name, not_after)
+        {
+            tracing::warn!(target: LOG_TARGET, %agent, expired = %format_utc(not_after), "an agent with an expired certificate tries to connect");
+        }
+    }
+}

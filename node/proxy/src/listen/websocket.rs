@@ -1,0 +1,210 @@
+//! Accepts nodes whose QUIC packets travel in a WebSocket: on a TCP port of its own, or on that of an ingress.
+//!
+//! The WebSocket authenticates no client. It gives access to one QUIC handshake, as the UDP port does.
+
+mod connection;
+mod pending;
+mod port;
+mod request;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use mesh_core::config::{QuicConfig, WebSocketListen};
+use mesh_core::link::quic::driver::ServerConfigs;
+use mesh_core::link::quic::endpoint::EndpointError;
+use mesh_io::live::Live;
+use mesh_io::net::Socket;
+use mesh_io::ports::file_limits;
+use mesh_io::tasks::Tasks;
+use mesh_proto::close::CloseCode;
+use mesh_proto::transport_selection::PacketTransport;
+use mesh_quic::websocket::{WebSocketEndpoint, server_config};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tracing::Instrument as _;
+
+use self::pending::PendingConnections;
+use self::port::WebSocketPort;
+use self::request::ConnectionToken;
+pub(crate) use self::request::{AcceptedRequest, is_from_node};
+use super::accept::{self, QuicAcceptor};
+use super::admission::Admission;
+use crate::context::environment::Environment;
+use crate::context::lifecycle::Lifecycle;
+use crate::context::metrics::WebSocketResult;
+use crate::context::settings::ProxySettings;
+use crate::ingress::ACCEPT_PAUSE;
+
+const LOG_TARGET: &str = "node::proxy::websocket";
+
+/// The most TCP connections whose client is not authenticated. They also get at most a quarter of the open files.
+const PENDING_MAX: usize = 1024;
+
+/// A TCP connection of a node.
+#[derive(Debug)]
+pub(crate) struct NodeSocket {
+    socket: Box<dyn Socket>,
+    remote: SocketAddr,
+    /// Set if an ingress has answered the request.
+    request: Option<AcceptedRequest>,
+}
+
+#[derive(Debug)]
+pub(crate) struct WebSocketServer {
+    env: Arc<Environment>,
+    settings: Arc<ProxySettings>,
+    lifecycle: Arc<Lifecycle>,
+    admission: Arc<Admission>,
+    pub(crate) port: Arc<WebSocketPort>,
+    tls: Arc<rustls::ServerConfig>,
+    quic: Live<ServerConfigs>,
+    /// The endpoints of authenticated connections.
+    endpoints: Mutex<BTreeMap<ConnectionToken, WebSocketEndpoint>>,
+    from_ingress: mpsc::Sender<NodeSocket>,
+}
+
+impl WebSocketServer {
+    /// Creates the server, and the receiver for [`Self::run`]. `quic` and `quic_addr` are those of the UDP endpoint.
+    pub(crate) fn new(
+        env: Arc<Environment>,
+        settings: Arc<ProxySettings>,
+        lifecycle: Arc<Lifecycle>,
+        admission: Arc<Admission>,
+        quic: &ServerConfigs,
+        quic_addr: SocketAddr,
+    ) -> Result<(Arc<Self>, mpsc::Receiver<NodeSocket>), EndpointError> {
+        let (from_ingress, receiver) = mpsc::channel(1);
+        let listen = settings.config().transport.websocket_listen;
+        let server = Self {
+            port: WebSocketPort::new(listen.address(quic_addr), env.network.clone()),
+            tls: Arc::new(certs::unauthenticated_server_config()?),
+            quic: Live::new(server_config(
+                quic,
+                &(&settings.config().common.quic).into(),
+            )),
+            endpoints: Mutex::default(),
+            env,
+            settings,
+            lifecycle,
+            admission,
+            from_ingress,
+        };
+        Ok((Arc::new(server), receiver))
+    }
+
+    /// Binds the TCP port. A conflict at the default address is only a warning, because configs that use this port for
+    /// something else must keep working.
+    pub(crate) fn bind(&self) -> Result<(), EndpointError> {
+        let (Some(address), Err(error)) = (self.port.address, self.port.bind()) else {
+            return Ok(());
+        };
+        if self.settings.config().transport.websocket_listen != WebSocketListen::SameAsQuic {
+            return Err(EndpointError::websocket_bind(address, error));
+        }
+        self.port.warn_unbound(&error);
+        Ok(())
+    }
+
+    /// Replaces the configuration of new QUIC connections.
+    pub(crate) fn set_server_config(&self, server: &ServerConfigs, config: &QuicConfig) {
+        self.quic.replace(server_config(server, &config.into()));
+    }
+
+    /// Takes over a connection from an ingress, after the response to `request`.
+    pub(crate) async fn adopt(&self, request: AcceptedRequest, socket: Box<dyn Socket>) {
+        let node = NodeSocket {
+            socket,
+            remote: request.remote,
+            request: Some(request),
+        };
+        // Fails only when the proxy ends.
+        let _ = self.from_ingress.send(node).await;
+    }
+
+    /// Closes all QUIC connections.
+    pub(crate) fn close(&self, code: CloseCode, reason: &[u8]) {
+        for carrier in self.endpoints().values() {
+            carrier.endpoint.close(code.code().into(), reason);
+        }
+    }
+
+    /// Assigns connections to the shards in turn, until the proxy ends. It continues during a drain, because open
+    /// connections may have to replace their WebSocket.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        acceptor: Arc<QuicAcceptor>,
+        mut from_ingress: mpsc::Receiver<NodeSocket>,
+        shards: Vec<Handle>,
+    ) {
+        let files = file_limits()
+            .ok()
+            .and_then(|limits| usize::try_from(limits.soft).ok());
+        let rate = self.settings.config().common.quic.handshakes_per_second;
+        let pending =
+            PendingConnections::new(PENDING_MAX.min(files.unwrap_or(usize::MAX) / 4), rate);
+        let mut tasks = Tasks::new("WebSocket connection");
+        let mut shards = shards.iter().cycle();
+        loop {
+            let node = tokio::select! {
+                biased;
+                () = self.lifecycle.cut.cancelled() => break,
+                () = tasks.reap() => continue,
+                Some(node) = from_ingress.recv() => node,
+                node = next_socket(&self.port, &self.lifecycle) => node,
+            };
+            let (span, guard) = (
+                accept::span(node.remote, PacketTransport::WebSocket),
+                pending.insert(node.remote.ip()),
+            );
+            if let Some(shard) = shards.next() {
+                tasks.spawn_on(
+                    self.clone()
+                        .serve(acceptor.clone(), node, guard)
+                        .instrument(span),
+                    shard,
+                );
+            }
+            // Lets an evicted connection close its socket before the next one is accepted.
+            tokio::task::yield_now().await;
+        }
+        self.port.close();
+        drop(from_ingress);
+        tasks.join_all().await;
+    }
+
+    fn count(&self, result: WebSocketResult) {
+        self.env.metrics.websocket_request(result);
+    }
+
+    fn reject(&self, result: WebSocketResult, remote: SocketAddr, claimed_remote: Option<&str>) {
+        self.count(result);
+        tracing::debug!(target: LOG_TARGET, %remote, claimed_remote, result = result.as_str(), "rejected a WebSocket request");
+    }
+
+    fn endpoints(&self) -> MutexGuard<'_, BTreeMap<ConnectionToken, WebSocketEndpoint>> {
+        self.endpoints.lock()
+    }
+}
+
+async fn next_socket(port: &WebSocketPort, lifecycle: &Lifecycle) -> NodeSocket {
+    loop {
+        match port.accept(lifecycle).await {
+            Ok(socket) => {
+                if let Some(remote) = socket.peer_addr() {
+                    return NodeSocket {
+                        socket,
+                        remote,
+                        request: None,
+                    };
+                }
+            }
+            Err(error) => {
+                tracing::warn!(target: LOG_TARGET, %error, "cannot accept a TCP connection of a node; is the limit of open files (ulimit -n) reached?");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}

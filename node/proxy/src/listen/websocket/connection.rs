@@ -1,0 +1,199 @@
+//! One TCP connection of a node: TLS, the HTTP upgrade, the QUIC handshake, and then its QUIC connection.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use mesh_core::link::connect::CLOSE_GRACE;
+use mesh_core::link::quic::driver::ServerConfigs;
+use mesh_io::net::Socket;
+use mesh_io::net::rewound::Rewound;
+use mesh_io::net::tls::HANDSHAKE_RECORD;
+use mesh_proto::close::CloseCode;
+use mesh_proto::wire::websocket::HEAD_BYTES_MAX;
+use mesh_quic::websocket::{Role, WebSocket, WebSocketEndpoint};
+use tokio::io::AsyncReadExt as _;
+use tokio_rustls::{TlsAcceptor, TlsStream};
+use tracing::Span;
+
+use super::pending::PendingGuard;
+use super::request::ConnectionToken;
+use super::{AcceptedRequest, NodeSocket, WebSocketResult, WebSocketServer};
+use crate::context::lifecycle::Phase;
+use crate::listen::accept::{AuthenticatedClient, QuicAcceptor};
+
+/// Owns the endpoint of a QUIC connection. Dropping it closes the connection and invalidates its token.
+struct EndpointGuard<'a> {
+    server: &'a WebSocketServer,
+    token: ConnectionToken,
+    carrier: WebSocketEndpoint,
+}
+
+impl Drop for EndpointGuard<'_> {
+    fn drop(&mut self) {
+        self.server.endpoints().remove(&self.token);
+        self.carrier.disconnect();
+    }
+}
+
+impl EndpointGuard<'_> {
+    /// Waits until the client is notified of the end of its connection.
+    async fn close(self) {
+        self.carrier
+            .endpoint
+            .close(CloseCode::Done.code().into(), b"");
+        let _ = tokio::time::timeout(CLOSE_GRACE, self.carrier.endpoint.wait_idle()).await;
+    }
+}
+
+impl WebSocketServer {
+    pub(super) async fn serve(
+        self: Arc<Self>,
+        acceptor: Arc<QuicAcceptor>,
+        node: NodeSocket,
+        pending: PendingGuard,
+    ) {
+        let (remote, evicted) = (node.remote, pending.evicted.clone());
+        // Boxed, so that the task does not keep the memory of the handshakes.
+        let establish = Box::pin(self.establish(&acceptor, node, pending));
+        let established = tokio::select! {
+            biased;
+            () = self.lifecycle.cut.cancelled() => return,
+            () = evicted.cancelled() => Err(WebSocketResult::Evicted),
+            result = tokio::time::timeout(self.settings.handshake_timeout(), establish) => {
+                result.unwrap_or(Err(WebSocketResult::Timeout))
+            }
+        };
+        let (guard, client) = match established {
+            Ok(Some(established)) => established,
+            Ok(None) => return,
+            Err(result) => return self.reject(result, remote, None),
+        };
+        // Counted only now, so that unauthenticated TCP clients cannot use up the connections of UDP.
+        if let Some(_slot) = acceptor.admit(remote) {
+            self.count(WebSocketResult::Opened);
+            guard.carrier.await_replacements(&client.connection);
+            self.endpoints().insert(guard.token, guard.carrier.clone());
+            acceptor.serve(client).await;
+        } else {
+            self.reject(WebSocketResult::Refused, remote, None);
+            let is_draining = acceptor.lifecycle.phase() == Phase::Draining;
+            let code = if is_draining {
+                CloseCode::Draining
+            } else {
+                CloseCode::Overloaded
+            };
+            client
+                .connection
+                .close(code.code().into(), b"the proxy accepts no new connections");
+        }
+        guard.close().await;
+    }
+
+    /// Returns `None` if the request starts no QUIC connection, and was counted.
+    async fn establish(
+        &self,
+        acceptor: &QuicAcceptor,
+        node: NodeSocket,
+        mut pending: PendingGuard,
+    ) -> Result<Option<(EndpointGuard<'_>, AuthenticatedClient)>, WebSocketResult> {
+        let upgraded = match node.request {
+            Some(request) => Some((request, node.socket)),
+            None => Box::pin(self.upgrade(node.socket, node.remote, &mut pending))
+                .await
+                .map_err(|_| WebSocketResult::Protocol)?,
+        };
+        let Some((request, socket)) = upgraded else {
+            return Ok(None);
+        };
+        Span::current().record("claimed_remote", request.claimed_remote);
+        socket.tune_for_quic();
+        let websocket = WebSocket::new(socket, Role::Server);
+        if let Some(carrier) = request.resumes {
+            carrier.replace(websocket);
+            self.count(WebSocketResult::Resumed);
+            return Ok(None);
+        }
+        pending.take_turn().await;
+        let (config, runtime) = (
+            ServerConfigs::clone(&self.quic.now()),
+            self.env.network.quic_runtime(),
+        );
+        let carrier = WebSocketEndpoint::new(
+            websocket,
+            node.remote,
+            Some(config),
+            runtime,
+            &self.env.random,
+        );
+        let guard = EndpointGuard {
+            server: self,
+            token: request.token,
+            carrier: carrier.map_err(|_| WebSocketResult::Protocol)?,
+        };
+        let connecting = guard
+            .carrier
+            .accept()
+            .await
+            .ok_or(WebSocketResult::Protocol)?;
+        let Some(client) = acceptor.authenticate(connecting, node.remote).await else {
+            guard.close().await;
+            return Err(WebSocketResult::Protocol);
+        };
+        Ok(Some((guard, client)))
+    }
+
+    /// Serves TLS, if the client starts it, and one HTTP request. Returns `None` if the request was rejected, or if the
+    /// client sent nothing, as health checks do.
+    async fn upgrade(
+        &self,
+        socket: Box<dyn Socket>,
+        remote: SocketAddr,
+        pending: &mut PendingGuard,
+    ) -> std::io::Result<Option<(AcceptedRequest, Box<dyn Socket>)>> {
+        let mut socket = socket.rehome()?;
+        let Ok(first) = socket.read_u8().await else {
+            return Ok(None);
+        };
+        socket = Box::new(Rewound::new(vec![first], socket));
+        if first == HANDSHAKE_RECORD {
+            pending.take_turn().await;
+            socket = Box::new(TlsStream::from(
+                TlsAcceptor::from(self.tls.clone()).accept(socket).await?,
+            ));
+        }
+        let answered = OnceLock::new();
+        let service = service_fn(|mut request| {
+            let (response, accepted) = self.answer(&mut request, remote);
+            answered.get_or_init(|| accepted);
+            std::future::ready(Ok::<_, Infallible>(response))
+        });
+        // A failure leaves no answer, or fails the upgrade.
+        let _ = http1::Builder::new()
+            .max_buf_size(HEAD_BYTES_MAX)
+            .max_header_size(HEAD_BYTES_MAX)
+            .title_case_headers(true)
+            .serve_connection(TokioIo::new(socket), service)
+            .with_upgrades()
+            .await;
+        let Some(mut request) = answered
+            .into_inner()
+            .ok_or(std::io::ErrorKind::InvalidData)?
+        else {
+            return Ok(None);
+        };
+        let upgraded = (&mut request.upgrade)
+            .await
+            .map_err(std::io::Error::other)?;
+        let parts = upgraded
+            .downcast::<TokioIo<Box<dyn Socket>>>()
+            .map_err(|_| std::io::ErrorKind::InvalidData)?;
+        Ok(Some((
+            request,
+            Box::new(Rewound::new(parts.read_buf.to_vec(), parts.io.into_inner())),
+        )))
+    }
+}

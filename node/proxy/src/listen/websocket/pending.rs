@@ -1,0 +1,201 @@
+//! Limits the number and the handshake rate of TCP connections whose client is not authenticated yet. Both limits
+//! affect the source with the most connections first, so that a flood does not block agents at other addresses.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_io::throttle::Throttle;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::source::source_of;
+use crate::listen::admission::HandshakeRate;
+
+const LOG_TARGET: &str = "node::proxy::websocket::pending";
+
+/// The least time between two warnings about evictions.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct PendingConnections {
+    connections_max: usize,
+    rate: HandshakeRate,
+    /// The queue for the rate. It has at most one connection of each source, so that sources take turns.
+    queue: Semaphore,
+    table: Mutex<Table>,
+}
+
+#[derive(Debug)]
+struct Table {
+    sources: BTreeMap<IpAddr, Source>,
+    connections: usize,
+    next_number: u64,
+    warnings: Throttle<()>,
+}
+
+#[derive(Debug)]
+struct Source {
+    queue: Arc<Semaphore>,
+    connections: BTreeMap<Rank, CancellationToken>,
+}
+
+/// The order of eviction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    has_started: bool,
+    number: u64,
+}
+
+/// A pending connection. Dropping it frees its place.
+#[derive(Debug)]
+pub(super) struct PendingGuard {
+    all: Arc<PendingConnections>,
+    source: IpAddr,
+    source_queue: Arc<Semaphore>,
+    rank: Rank,
+    /// Cancelled when the connection must close.
+    pub(super) evicted: CancellationToken,
+}
+
+impl PendingConnections {
+    pub(super) fn new(connections_max: usize, handshakes_per_second: u32) -> Arc<Self> {
+        Arc::new(Self {
+            connections_max,
+            rate: HandshakeRate::new(handshakes_per_second),
+            queue: Semaphore::new(1),
+            table: Mutex::new(Table {
+                sources: BTreeMap::new(),
+                connections: 0,
+                next_number: 0,
+                warnings: Throttle::every(WARNING_INTERVAL),
+            }),
+        })
+    }
+
+    /// Adds a connection. At the limit, evicts another one first.
+    pub(super) fn insert(self: &Arc<Self>, address: IpAddr) -> PendingGuard {
+        let source = source_of(address);
+        let mut table = self.table();
+        if table.connections >= self.connections_max {
+            table.evict();
+        }
+        table.connections += 1;
+        table.next_number += 1;
+        let rank = Rank {
+            has_started: false,
+            number: table.next_number,
+        };
+        let entry = table.sources.entry(source).or_insert_with(|| Source {
+            queue: Arc::new(Semaphore::new(1)),
+            connections: BTreeMap::new(),
+        });
+        let evicted = CancellationToken::new();
+        entry.connections.insert(rank, evicted.clone());
+        PendingGuard {
+            all: self.clone(),
+            source,
+            source_queue: entry.queue.clone(),
+            rank,
+            evicted,
+        }
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock()
+    }
+}
+
+impl Table {
+    fn evict(&mut self) {
+        let candidates = self.sources.iter().filter_map(|(address, source)| {
+            let (rank, _) = source.connections.first_key_value()?;
+            Some((Reverse(source.connections.len()), *rank, *address))
+        });
+        if let Some((_, rank, remote)) = candidates.min()
+            && let Some(connection) = self.remove(remote, rank)
+        {
+            connection.cancel();
+            if let Some(unreported) = self.warnings.record((), Instant::now()) {
+                tracing::warn!(target: LOG_TARGET, closed = unreported + 1, %remote, "too many unauthenticated TCP connections: closed some");
+            }
+        }
+    }
+
+    fn remove(&mut self, address: IpAddr, rank: Rank) -> Option<CancellationToken> {
+        let source = self.sources.get_mut(&address)?;
+        let removed = source.connections.remove(&rank)?;
+        if source.connections.is_empty() {
+            self.sources.remove(&address);
+        }
+        self.connections -= 1;
+        Some(removed)
+    }
+}
+
+impl PendingGuard {
+    /// Waits until the connection may start its handshakes. Later calls complete at once.
+    pub(super) async fn take_turn(&mut self) {
+        if self.rank.has_started {
+            return;
+        }
+        let _first_of_source = self.source_queue.acquire().await;
+        let _first = self.all.queue.acquire().await;
+        self.all.rate.wait().await;
+        if let Some(source) = self.all.table().sources.get_mut(&self.source)
+            && let Some(connection) = source.connections.remove(&self.rank)
+        {
+            self.rank.has_started = true;
+            source.connections.insert(self.rank, connection);
+        }
+    }
+}
+
+impl Drop for PendingGuard {
+    fn drop(&mut self) {
+        self.all.table().remove(self.source, self.rank);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_largest_source_loses_its_oldest_waiting_connection() {
+        for flood in [["10.0.0.1", "::ffff:10.0.0.1"], ["fd00::1", "fd00::2"]] {
+            let all = PendingConnections::new(4, 100);
+            let insert = |address: &str| all.insert(address.parse().unwrap());
+            let mut guards = Vec::from(["fd00:0:0:1::1", flood[0], flood[1], flood[0]].map(insert));
+            guards[1].take_turn().await;
+            guards.push(insert("10.0.0.3"));
+            let evicted: Vec<_> = guards
+                .iter()
+                .map(|guard| guard.evicted.is_cancelled())
+                .collect();
+            assert_eq!(evicted, [false, false, true, false, false]);
+            drop(guards);
+            let table = all.table();
+            assert_eq!((table.connections, table.sources.len()), (0, 0));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sources_take_turns_at_the_rate() {
+        let (all, start) = (PendingConnections::new(100, 1), Instant::now());
+        let waits = [1, 1, 1, 1, 1, 2].map(|host| {
+            let mut guard = all.insert([10, 0, 0, host].into());
+            async move {
+                guard.take_turn().await;
+                start.elapsed().as_secs()
+            }
+        });
+        assert_eq!(join_all(waits).await, [0, 1, 3, 4, 5, 2]);
+    }
+}

@@ -1,0 +1,181 @@
+//! The TCP port for nodes. An ingress takes precedence over the proxy's own listener there, also in a reload.
+
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::{fmt, io};
+
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
+use mesh_io::net::{BoxFuture, Listener, Network, Socket};
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::context::lifecycle::Lifecycle;
+use crate::context::lifecycle::Phase;
+
+const LOG_TARGET: &str = "node::proxy::websocket::port";
+
+type AcceptResult = io::Result<Box<dyn Socket>>;
+
+pub(crate) struct WebSocketPort {
+    /// `None` if the proxy accepts no WebSockets.
+    pub(crate) address: Option<SocketAddr>,
+    network: Arc<dyn Network>,
+    state: Mutex<PortState>,
+}
+
+#[derive(Default)]
+struct PortState {
+    /// A stream, so that a reload can close the listener while an accept waits.
+    listener: Option<BoxStream<'static, AcceptResult>>,
+    /// The listener was closed for an ingress.
+    is_displaced: bool,
+    /// An ingress has closed its listener on this port.
+    is_vacated: bool,
+    acceptor: Option<Waker>,
+}
+
+impl WebSocketPort {
+    pub(super) fn new(address: Option<SocketAddr>, network: Arc<dyn Network>) -> Arc<Self> {
+        Arc::new(Self {
+            address,
+            network,
+            state: Mutex::default(),
+        })
+    }
+
+    /// Binds the proxy's own listener.
+    pub(super) fn bind(&self) -> io::Result<()> {
+        self.bind_locked(&mut self.state())
+    }
+
+    pub(super) fn close(&self) {
+        self.state().listener = None;
+    }
+
+    /// Accepts a connection on the proxy's own listener, which it binds when an ingress has left the port. Cancel safe.
+    pub(super) async fn accept(&self, lifecycle: &Lifecycle) -> AcceptResult {
+        poll_fn(|cx| {
+            let mut state = self.state();
+            state.acceptor = Some(cx.waker().clone());
+            // A drain closes the ports of users, so that they connect to another proxy.
+            if std::mem::take(&mut state.is_vacated)
+                && state.listener.is_none()
+                && lifecycle.phase() != Phase::Draining
+                && let Err(error) = self.bind_locked(&mut state)
+            {
+                self.warn_unbound(&error);
+            }
+            match state.listener.as_mut().map(|it| it.poll_next_unpin(cx)) {
+                Some(Poll::Ready(Some(accepted))) => Poll::Ready(accepted),
+                _ => Poll::Pending,
+            }
+        })
+        .await
+    }
+
+    /// Binds the listener of an ingress. If the proxy's own listener conflicts with it, that one is closed until the
+    /// result is dropped.
+    pub(crate) fn bind_ingress(
+        self: &Arc<Self>,
+        address: SocketAddr,
+    ) -> io::Result<Box<dyn Listener>> {
+        if !self.address.is_some_and(|own| may_conflict(own, address)) {
+            return self.network.listen(address);
+        }
+        // Declared before the lock, which its drop needs.
+        let guard = VacateGuard(self.clone());
+        let mut state = self.state();
+        let listener = match self.network.listen(address) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && state.listener.is_some() => {
+                state.listener = None;
+                state.is_displaced = true;
+                self.network.listen(address)
+            }
+            result => result,
+        }?;
+        Ok(Box::new(IngressListener {
+            listener,
+            _guard: guard,
+        }))
+    }
+
+    /// Warns if a reload has given the port to an ingress, and no ingress accepts nodes.
+    pub(crate) fn ingresses_replaced(&self, accepts_nodes: bool) {
+        if std::mem::take(&mut self.state().is_displaced) && !accepts_nodes {
+            self.warn_unbound(&io::ErrorKind::AddrInUse.into());
+        }
+    }
+
+    pub(super) fn warn_unbound(&self, error: &io::Error) {
+        let Some(address) = self.address else { return };
+        let why = if error.kind() == io::ErrorKind::AddrInUse {
+            "is in use".to_owned()
+        } else {
+            format!("cannot be bound ({error})")
+        };
+        tracing::warn!(
+            target: LOG_TARGET,
+            "no WebSocket listener: tcp {address} {why}; set quic.websocket_listen to a free address or \"off\""
+        );
+    }
+
+    fn bind_locked(&self, state: &mut PortState) -> io::Result<()> {
+        if let Some(address) = self.address {
+            let accepted = stream::unfold(self.network.listen(address)?, |listener| async move {
+                Some((listener.accept().await, listener))
+            });
+            state.listener = Some(accepted.boxed());
+            state.is_displaced = false;
+        }
+        Ok(())
+    }
+
+    fn state(&self) -> MutexGuard<'_, PortState> {
+        self.state.lock()
+    }
+}
+
+impl fmt::Debug for WebSocketPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("WebSocketPort").field(&self.address).finish()
+    }
+}
+
+/// The families are not compared, because `[::]` can include IPv4.
+fn may_conflict(a: SocketAddr, b: SocketAddr) -> bool {
+    let ips = [a, b].map(|address| address.ip().to_canonical());
+    a.port() == b.port() && (ips[0] == ips[1] || ips[0].is_unspecified() || ips[1].is_unspecified())
+}
+
+#[derive(Debug)]
+struct IngressListener {
+    listener: Box<dyn Listener>,
+    /// Declared last, so that the port is free when it is dropped.
+    _guard: VacateGuard,
+}
+
+impl Listener for IngressListener {
+    fn accept(&self) -> BoxFuture<'_, AcceptResult> {
+        self.listener.accept()
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+}
+
+/// Lets [`WebSocketPort::accept`] bind the port when dropped.
+#[derive(Debug)]
+struct VacateGuard(Arc<WebSocketPort>);
+
+impl Drop for VacateGuard {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.is_vacated = true;
+        if let Some(acceptor) = state.acceptor.take() {
+            acceptor.wake();
+        }
+    }
+}

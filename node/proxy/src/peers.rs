@@ -1,0 +1,107 @@
+//! Connections between the proxies of a cluster: one per pair. They carry gossip, routes and dials.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `maintain.rs` | dials the configured peers and the members of the mesh |
+//! | `dial.rs` | connects to an address, exchanges hellos, and replaces the connection |
+//! | `hello.rs` | the hellos at the start of a connection |
+//! | `connection.rs` | the control stream, gossip and streams of an open connection |
+//! | `denials.rs` | sends and receives deny lists |
+//! | `streams.rs` | the requests of a peer, one per stream |
+//! | `routes.rs` | sends and receives routes |
+//! | `epoch.rs` | handles reports of another start of this proxy |
+//!
+//! The proxy with the lower name dials, and the other one only if no connection arrives within a second. If both have
+//! dialled, the connection of the lower name is kept; the other one gets no new streams, and is closed when it is idle.
+//! The dialer of a connection replaces it in the same way: to return to UDP, and when either proxy has a new certificate.
+//!
+//! Gossip is sent in datagrams, which can be lost. A proxy therefore also sends changes of its own profile on the control
+//! stream, and the end of a connection starts a suspicion at once.
+
+mod connection;
+mod denials;
+pub(crate) mod deny_comparison;
+mod dial;
+mod epoch;
+mod hello;
+pub(crate) mod join;
+mod maintain;
+mod routes;
+mod streams;
+
+use std::sync::Arc;
+
+use mesh_core::link::connect::Transports;
+use mesh_core::link::quic::Connection;
+use mesh_proto::close::CloseCode;
+
+use self::hello::PeerError;
+pub(super) use self::maintain::peer_addresses;
+use super::directory::AgentDirectory;
+use super::router::Router;
+use crate::acme::Acme;
+use crate::clients::check;
+use crate::context::environment::Environment;
+use crate::context::lifecycle::Lifecycle;
+use crate::context::settings::ProxySettings;
+use crate::directory::members::Mesh;
+use crate::directory::peer_links::PeerLinks;
+
+const LOG_TARGET: &str = "node::proxy::peers";
+
+/// Opens and serves the connections to peers.
+#[derive(Debug)]
+pub(super) struct Peers {
+    pub(super) env: Arc<Environment>,
+    pub(super) settings: Arc<ProxySettings>,
+    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) directory: Arc<AgentDirectory>,
+    pub(super) mesh: Arc<Mesh>,
+    pub(super) links: Arc<PeerLinks>,
+    pub(super) acme: Arc<Acme>,
+    pub(super) router: Arc<Router>,
+    pub(super) transports: Arc<Transports>,
+}
+
+impl Peers {
+    /// Serves a connection that a peer has dialled.
+    pub(super) async fn serve(self: &Arc<Self>, connection: Connection) {
+        let timeout = self.settings.handshake_timeout();
+        let hellos = tokio::time::timeout(timeout, self.answer(&connection))
+            .await
+            .unwrap_or(Err(PeerError::Timeout(timeout)));
+        let error = match hellos {
+            Ok(hellos) => self.serve_link(hellos, None).await,
+            Err(PeerError::CheckOnly) => return check::keep_open(&connection).await,
+            Err(error) => error.or_close_reason(&connection),
+        };
+        let remote = connection.remote_address();
+        if error.is_normal_close() {
+            tracing::debug!(target: LOG_TARGET, %remote, %error, "a peer disconnected");
+        } else {
+            tracing::warn!(target: LOG_TARGET, %remote, %error, "a peer's connection ended");
+        }
+        self.close(&connection, &error);
+    }
+
+    /// Closes the connection and sends the peer the reason. Does nothing if it is already closed.
+    fn close(&self, connection: &Connection, error: &PeerError) {
+        let code = if matches!(
+            error,
+            PeerError::Itself
+                | PeerError::Superfluous
+                | PeerError::Superseded
+                | PeerError::OldEpoch
+                | PeerError::Older { .. }
+        ) {
+            CloseCode::Superseded
+        } else if matches!(error, PeerError::Denied(_)) {
+            CloseCode::Untrusted
+        } else if matches!(error, PeerError::Left) || self.lifecycle.cut.is_cancelled() {
+            CloseCode::Draining
+        } else {
+            CloseCode::ProtocolError
+        };
+        connection.close(code.code().into(), error.to_string().as_bytes());
+    }
+}

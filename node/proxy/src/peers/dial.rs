@@ -1,0 +1,358 @@
+//! Connects to the address of a peer and exchanges hellos. Replaces such a connection when necessary.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use mesh_core::link::connect::{
+    AddressUse, ClientRole, Connector, Dialled, HandshakeCertificates, Remote, ReplaceReason,
+    TransportGuard, check_room, fingerprint, log_replacement, race_then_greet,
+};
+use mesh_core::link::final_end;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::link::quic::{Connection, Endpoint, identity};
+use mesh_io::tasks::or_pending;
+use mesh_proto::name::NodeName;
+use mesh_proto::transport_selection::PacketTransport;
+use tokio::time::{Instant, timeout_at};
+use tracing::Instrument as _;
+
+use super::Peers;
+use super::hello::{PeerError, PeerHandshake};
+use super::maintain::{LOG_TARGET, peer_addresses};
+use crate::context::lifecycle::Phase;
+
+/// The wait between attempts to replace a silent connection.
+const SILENT_RETRY: Duration = Duration::from_secs(1);
+
+/// The endpoints from which peers are dialled.
+pub(super) struct DialEndpoints {
+    /// The endpoint on which the proxy also listens.
+    pub(super) endpoint: Endpoint,
+    /// The keys of endpoints that only dial.
+    pub(super) keys: EndpointKeys,
+}
+
+/// A connection that this proxy has dialled, after both hellos.
+pub(super) struct DialledPeer {
+    pub(super) hellos: PeerHandshake,
+    /// The `host:port` at which the peer answered.
+    pub(super) authority: String,
+    certificates: HandshakeCertificates,
+    transport: TransportGuard,
+}
+
+/// A connection before the hellos.
+struct PendingPeer {
+    dialled: Dialled,
+    authority: String,
+    certificates: HandshakeCertificates,
+    /// The deadline for the hellos.
+    until: Instant,
+}
+
+impl Peers {
+    /// Connects to the first peer that answers at one of `addresses`. With `name`, accepts only the proxy of that name.
+    pub(super) async fn dial(
+        &self,
+        source: &DialEndpoints,
+        addresses: &[(String, AddressUse)],
+        name: Option<&NodeName>,
+    ) -> Result<DialledPeer, PeerError> {
+        self.dial_for(None, source, addresses, name).await
+    }
+
+    /// Like [`Self::dial`]. With a `reason`, the connection replaces an open one.
+    async fn dial_for(
+        &self,
+        reason: Option<ReplaceReason>,
+        source: &DialEndpoints,
+        addresses: &[(String, AddressUse)],
+        name: Option<&NodeName>,
+    ) -> Result<DialledPeer, PeerError> {
+        let timeout = self.settings.handshake_timeout();
+        // One timeout for the resolver, and one for each name, however many addresses it has.
+        let end = addresses
+            .iter()
+            .fold(Instant::now() + timeout, |end, _| end + timeout);
+        let names: FuturesUnordered<_> = addresses
+            .iter()
+            .map(|(address, usage)| async move {
+                Ok(self.transports.resolve(address, *usage, timeout).await?)
+            })
+            .collect();
+        let handshake = |remote| {
+            let until = end.min(Instant::now() + timeout);
+            Box::pin(self.handshake(source, remote, name, false, until))
+        };
+        let greet = |pending| self.greet_if_new(pending, reason);
+        let greeted = race_then_greet(names, handshake, greet).await;
+        greeted.map_err(|errors| {
+            // An answer explains more than the silence of another address, which is noticed last.
+            let is_answer = |error: &PeerError| {
+                !matches!(
+                    error,
+                    PeerError::Timeout(_) | PeerError::Connect(_) | PeerError::Undialable(_)
+                )
+            };
+            let error = errors.into_iter().max_by_key(is_answer);
+            error.unwrap_or_else(|| PeerError::NoAddress(list(addresses)))
+        })
+    }
+
+    /// Connects to one configured address and exchanges hellos. With `fresh`, dials from a new port.
+    pub(super) async fn connect(
+        &self,
+        source: &DialEndpoints,
+        remote: Remote,
+        fresh: bool,
+    ) -> Result<DialledPeer, PeerError> {
+        let until = Instant::now() + self.settings.handshake_timeout();
+        let pending = Box::pin(self.handshake(source, remote, None, fresh, until)).await?;
+        self.greet_if_new(pending, None).await
+    }
+
+    /// Serves a connection to `address`, and those that replace it, until all have ended.
+    pub(super) async fn serve_dialled(
+        self: &Arc<Self>,
+        source: &DialEndpoints,
+        address: &str,
+        peer: DialledPeer,
+    ) -> PeerError {
+        let name = peer.hellos.peer.name.clone();
+        let mut open = vec![(peer.hellos.connection.clone(), peer.certificates.clone())];
+        let mut serving = FuturesUnordered::new();
+        serving.push(self.serve_connection(peer));
+        loop {
+            // A replaced connection is used again if its successor ends first.
+            open.retain(|(connection, _)| connection.close_reason().is_none());
+            let newest = open.last().cloned();
+            let mut successor = pin!(or_pending(newest.as_ref().map(
+                |(connection, certificates)| {
+                    self.successor(source, address, &name, connection, certificates)
+                }
+            )));
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(error) = serving.next() => {
+                        if serving.is_empty() {
+                            return error;
+                        }
+                        if newest.as_ref().is_some_and(|(newest, _)| newest.close_reason().is_some()) {
+                            break;
+                        }
+                    }
+                    peer = &mut successor => {
+                        open.push((peer.hellos.connection.clone(), peer.certificates.clone()));
+                        serving.push(self.serve_connection(peer));
+                        break;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Completes with the connection that replaces `connection`, which was dialled at `address`.
+    async fn successor(
+        &self,
+        source: &DialEndpoints,
+        address: &str,
+        name: &NodeName,
+        connection: &Connection,
+        certificates: &HandshakeCertificates,
+    ) -> DialledPeer {
+        let outdated = async {
+            certificates.outdated(|| Duration::ZERO).await;
+            let mut links = self.links.changes();
+            // If the peer has dialled the connection in use, the peer replaces it.
+            while self.lifecycle.phase() == Phase::Draining
+                || self
+                    .links
+                    .best(name)
+                    .is_none_or(|best| best.dialled.is_none())
+            {
+                links.changed().await;
+            }
+        };
+        let transport = connection.transport();
+        let attempt = |reason| self.dial_again(source, address, name, transport, Some(reason));
+        let replaced =
+            self.transports
+                .replace(name, transport, outdated, || Duration::ZERO, attempt);
+        tokio::select! {
+            biased;
+            (peer, reason) = replaced => {
+                log_replacement(name, &peer.hellos.connection, reason);
+                peer
+            }
+            peer = self.dial_while_silent(source, address, name, connection) => peer,
+        }
+    }
+
+    /// Completes with a new connection to a peer while all others are silent.
+    async fn dial_while_silent(
+        &self,
+        source: &DialEndpoints,
+        address: &str,
+        name: &NodeName,
+        connection: &Connection,
+    ) -> DialledPeer {
+        loop {
+            connection.until_silence_is(true).await;
+            self.transports.silent(connection, Duration::ZERO);
+            if self.links.answering(name).is_none()
+                && let Ok(peer) =
+                    Box::pin(self.dial_again(source, address, name, connection.transport(), None))
+                        .await
+            {
+                return peer;
+            }
+            tokio::time::sleep(SILENT_RETRY).await;
+        }
+    }
+
+    /// Each log line has the peer's address and name.
+    async fn serve_connection(self: &Arc<Self>, peer: DialledPeer) -> PeerError {
+        let DialledPeer {
+            hellos,
+            certificates,
+            transport,
+            ..
+        } = peer;
+        let connection = hellos.connection.clone();
+        let span = tracing::info_span!(
+            target: LOG_TARGET, "conn", remote = %connection.remote_address(),
+            transport = connection.transport().as_str(), proxy = %hellos.peer.name
+        );
+        let error = tokio::select! {
+            biased;
+            never = final_end::enforce(&connection, &self.env.clock) => match never {},
+            error = self.serve_link(hellos, Some(certificates)).instrument(span) => error,
+        };
+        self.close(&connection, &error);
+        drop(transport);
+        error
+    }
+
+    /// Dials a peer that is connected over `transport`: at the addresses that it advertises, and at the one that was
+    /// `dialled`. Without a `reason`, that connection is silent.
+    async fn dial_again(
+        &self,
+        source: &DialEndpoints,
+        dialled: &str,
+        name: &NodeName,
+        transport: PacketTransport,
+        reason: Option<ReplaceReason>,
+    ) -> Result<DialledPeer, String> {
+        check_room(self.links.of(name).len())?;
+        let mut members = self.mesh.members().into_iter();
+        let member = members.find(|known| known.profile.name == *name);
+        let member = member.ok_or("it is not a member of the mesh")?;
+        let mut addresses = peer_addresses(&member.profile).to_vec();
+        addresses.retain(|address| address != dialled);
+        addresses.push(dialled.to_owned());
+        let with_usage = |address| {
+            // Both proxies prefer UDP, so that a WebSocket cannot replace it while it answers.
+            let usage = if reason.is_some_and(|it| {
+                it == ReplaceReason::ReturnToUdp || transport == PacketTransport::Udp
+            }) {
+                AddressUse::ReturnToUdp
+            } else if self.settings.config().peers.contains(&address) {
+                AddressUse::Configured
+            } else {
+                AddressUse::Advertised
+            };
+            (address, usage)
+        };
+        let addresses: Vec<_> = addresses.into_iter().map(with_usage).collect();
+        self.dial_for(reason, source, &addresses, Some(name))
+            .await
+            .map_err(|error| format!("{}: {error}", list(&addresses)))
+    }
+
+    async fn handshake(
+        &self,
+        source: &DialEndpoints,
+        remote: Remote,
+        name: Option<&NodeName>,
+        fresh: bool,
+        until: Instant,
+    ) -> Result<PendingPeer, PeerError> {
+        let authority = remote.authority.clone();
+        let config = self.settings.config();
+        let parts = self.env.endpoint_parts(&config.common, &source.keys);
+        let mut connector = Connector::new(&self.transports, parts, ClientRole::Peer, remote);
+        connector.proxy = name;
+        connector.listener = (!fresh).then_some(&source.endpoint);
+        let dialled = connector.connect(until).await?;
+        let own = fingerprint(&config.common.credentials);
+        let certificates = HandshakeCertificates::new(own, &dialled.connection);
+        Ok(PendingPeer {
+            dialled,
+            authority,
+            certificates,
+            until,
+        })
+    }
+
+    async fn greet_if_new(
+        &self,
+        pending: PendingPeer,
+        reason: Option<ReplaceReason>,
+    ) -> Result<DialledPeer, PeerError> {
+        let PendingPeer {
+            dialled,
+            authority,
+            certificates,
+            until,
+        } = pending;
+        let connection = &dialled.connection;
+        let certified = identity::identity(connection)?.name;
+        // Before the peer is notified of this connection.
+        if self
+            .links
+            .answering(&certified)
+            .is_some_and(|best| match reason {
+                None => true,
+                Some(ReplaceReason::ReturnToUdp) => best.is_udp(),
+                Some(ReplaceReason::Certificate) => best.dialled.is_none(),
+            })
+        {
+            // Closing now could end the connection within the peer's handshake, which the peer would report as
+            // abandoned.
+            tokio::time::sleep(2 * connection.rtt()).await;
+            self.close(connection, &PeerError::Superfluous);
+            return Err(PeerError::Superfluous);
+        }
+        let Ok(greeted) = timeout_at(until, self.greet(connection)).await else {
+            self.transports.stalled(connection);
+            return Err(PeerError::Timeout(self.settings.handshake_timeout()));
+        };
+        match greeted {
+            Ok(hellos) => Ok(DialledPeer {
+                hellos,
+                authority,
+                certificates,
+                transport: self.transports.accepted(&certified, &dialled),
+            }),
+            Err(error) => {
+                let error = error.or_close_reason(connection);
+                self.close(connection, &error);
+                // The other end of the connection is this process, and has closed it first.
+                if certified == self.settings.name && error.is_superseded() {
+                    return Err(PeerError::Itself);
+                }
+                Err(error)
+            }
+        }
+    }
+}
+
+/// Formats addresses for a message.
+pub(super) fn list(addresses: &[(String, AddressUse)]) -> String {
+    let texts: Vec<_> = addresses.iter().map(|(text, _)| text.as_str()).collect();
+    texts.join(", ")
+}

@@ -1,0 +1,323 @@
+//! The start of a connection between two proxies: a control stream, and a hello in each direction.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::config::DenyList;
+use mesh_core::config::secret::Digest;
+use mesh_core::link::connect::{ConnectError, Fingerprint, FrameStream, HandshakeError};
+use mesh_core::link::quic::frames::{FrameError, FrameReader};
+use mesh_core::link::quic::{
+    CloseReason, Connection, ConnectionError, WriteError, identity, transport,
+};
+use mesh_proto::close::CloseCode;
+use mesh_proto::name::NodeName;
+use mesh_proto::wire::{
+    Answer, Open, OpenControl, Opened, PeerFrame, PeerHello, Profile, WireError,
+};
+
+use super::Peers;
+use crate::clients::{check, trusted};
+use crate::directory::peer_links::PeerDenyList;
+
+/// Why a connection to a peer failed or ended.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerError {
+    #[error("`{0}` has no address")]
+    NoAddress(String),
+    #[error("it took longer than quic.handshake_timeout ({0:?})")]
+    Timeout(Duration),
+    #[error("its hello has the name {claimed}, but its certificate has {certified}")]
+    NameMismatch {
+        claimed: NodeName,
+        certified: NodeName,
+    },
+    #[error("it is this proxy itself")]
+    Itself,
+    #[error("it only checks whether it would be accepted")]
+    CheckOnly,
+    #[error("this proxy is leaving")]
+    Left,
+    #[error("another connection to it is already open")]
+    Superfluous,
+    #[error(
+        "another proxy has this proxy's name, {0}: give each its own name, certificate and proxy.state_dir"
+    )]
+    SameName(NodeName),
+    #[error("peers know a later start of this proxy")]
+    Superseded,
+    #[error("this proxy has a higher epoch now")]
+    OldEpoch,
+    #[error("a later start of {name} is known, with epoch {epoch}")]
+    Older { name: NodeName, epoch: u64 },
+    #[error("the mesh has reached its maximum number of proxies")]
+    Full,
+    #[error("its profile is invalid: {0}")]
+    Profile(#[from] mesh_proto::wire::ProfileError),
+    #[error("it violated the protocol: {0}")]
+    Protocol(&'static str),
+    #[error("it refused the connection: {0}")]
+    Refused(String),
+    #[error(
+        "this proxy and the node at this address do not trust each other ({0}); \
+         check both certificates with `mesh certs show`: the same cluster, the same authority, kind proxy, not expired"
+    )]
+    Untrusted(ConnectionError),
+    #[error("{0}")]
+    Denied(String),
+    #[error(transparent)]
+    Identity(#[from] identity::IdentityError),
+    #[error(transparent)]
+    Connection(ConnectionError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error("cannot be dialled: {0}")]
+    Undialable(String),
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error(transparent)]
+    Encode(#[from] WireError),
+}
+
+impl PeerError {
+    /// Returns the close reason of the connection instead of a stream error that it caused, because it is more
+    /// precise.
+    pub(super) fn or_close_reason(self, connection: &Connection) -> Self {
+        match (&self, connection.close_reason()) {
+            (
+                Self::Frame(FrameError::Read(_) | FrameError::Ended | FrameError::Truncated)
+                | Self::Write(_),
+                Some(reason),
+            ) => reason.into(),
+            (_, _) => self,
+        }
+    }
+
+    /// Whether this is the normal end of a connection, or of one that is not needed.
+    pub(super) fn is_normal_close(&self) -> bool {
+        matches!(
+            self,
+            Self::Itself
+                | Self::Left
+                | Self::Superfluous
+                | Self::Superseded
+                | Self::OldEpoch
+                | Self::Older { .. }
+        ) || matches!(
+            self.close_reason(),
+            Some(
+                CloseReason::Local
+                    | CloseReason::Peer(Some(
+                        CloseCode::Superseded | CloseCode::Draining | CloseCode::Done
+                    ))
+            )
+        )
+    }
+
+    /// Whether the other side closed the connection because it does not need it.
+    pub(super) fn is_superseded(&self) -> bool {
+        self.close_reason() == Some(CloseReason::Peer(Some(CloseCode::Superseded)))
+    }
+
+    fn close_reason(&self) -> Option<CloseReason> {
+        let Self::Connection(error) = self else {
+            return None;
+        };
+        Some(CloseReason::of(error))
+    }
+}
+
+impl From<ConnectionError> for PeerError {
+    fn from(error: ConnectionError) -> Self {
+        if CloseReason::of(&error).is_untrusted() {
+            Self::Untrusted(error)
+        } else {
+            Self::Connection(error)
+        }
+    }
+}
+
+impl From<HandshakeError> for PeerError {
+    fn from(error: HandshakeError) -> Self {
+        match error {
+            HandshakeError::Closed(error) => error.into(),
+            HandshakeError::Connect(ConnectError::Timeout { timeout }) => Self::Timeout(timeout),
+            HandshakeError::Connect(ConnectError::Protocol(why)) => Self::Undialable(why),
+            HandshakeError::Connect(error) => error.into(),
+            HandshakeError::WebSocket(error) => Self::Undialable(error.explain()),
+        }
+    }
+}
+
+/// A connection after both hellos.
+pub(super) struct PeerHandshake {
+    pub(super) connection: Connection,
+    pub(super) control: FrameStream,
+    pub(super) peer: Profile,
+    /// The profile in the hello of this proxy.
+    pub(super) sent_profile: Profile,
+    /// The digests in the hello of this proxy.
+    pub(super) sent_digests: OwnDigests,
+    /// The digests in the hello of the peer.
+    pub(super) reported: PeerDigests,
+}
+
+/// The digests that this proxy sends with its profile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct OwnDigests {
+    pub(super) certificate: Fingerprint,
+    pub(super) deny_list: Digest,
+    /// Those of the grants and the sites.
+    pub(super) config: [Digest; 2],
+}
+
+impl OwnDigests {
+    /// Whether the deny list has entries, which follow the hello.
+    pub(super) fn has_denials(&self) -> bool {
+        self.deny_list != DenyList::default().digest()
+    }
+}
+
+/// The digests of a peer. Earlier versions report none.
+pub(super) struct PeerDigests {
+    /// The certificate may be newer than that of the handshake.
+    pub(super) certificate: Option<Fingerprint>,
+    pub(super) deny_list: Option<Digest>,
+    pub(super) deny_entries: PeerDenyList,
+    pub(super) config: Option<[Digest; 2]>,
+}
+
+impl Peers {
+    pub(super) fn own_digests(&self) -> OwnDigests {
+        OwnDigests {
+            certificate: self.settings.fingerprint(),
+            deny_list: self.settings.deny_digest(),
+            config: self.settings.config_digests(),
+        }
+    }
+
+    /// Sends the first hello on a connection that this proxy has dialled.
+    pub(super) async fn greet(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
+        let (sent_profile, sent_digests) = (self.mesh.own(), self.own_digests());
+        let mut bytes = self
+            .env
+            .hooks
+            .encode(&Open::Control(OpenControl::default()))?;
+        bytes.extend(
+            self.env
+                .hooks
+                .encode(&hello(sent_profile.clone(), sent_digests))?,
+        );
+        let (mut control, answer) = FrameStream::request(connection, &bytes).await?;
+        if let Answer::Refused(refused) = answer {
+            return Err(PeerError::Refused(refused.message));
+        }
+        let (peer, reported) = self.read_hello(connection, &mut control).await?;
+        self.admit(connection);
+        Ok(PeerHandshake {
+            connection: connection.clone(),
+            control,
+            peer,
+            sent_profile,
+            sent_digests,
+            reported,
+        })
+    }
+
+    /// Answers the hello on a connection that a peer has dialled.
+    pub(super) async fn answer(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
+        let (send, recv) = connection.accept_bi().await?;
+        let reader = FrameReader::default();
+        let mut control = FrameStream { send, recv, reader };
+        let Open::Control(open) = control.next().await? else {
+            return Err(PeerError::Protocol(
+                "its first stream is not a control stream",
+            ));
+        };
+        if open.is_check_only() {
+            control.send.write_all(&check::answer(&self.env)?).await?;
+            return Err(PeerError::CheckOnly);
+        }
+        let (peer, reported) = self.read_hello(connection, &mut control).await?;
+        let (sent_profile, sent_digests) = (self.mesh.own(), self.own_digests());
+        let mut bytes = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
+        bytes.extend(
+            self.env
+                .hooks
+                .encode(&hello(sent_profile.clone(), sent_digests))?,
+        );
+        control.send.write_all(&bytes).await?;
+        self.admit(connection);
+        Ok(PeerHandshake {
+            connection: connection.clone(),
+            control,
+            peer,
+            sent_profile,
+            sent_digests,
+            reported,
+        })
+    }
+
+    /// Allows `quic.streams_max` streams, because all users of one proxy may dial agents of the other.
+    fn admit(&self, connection: &Connection) {
+        let config = self.settings.config();
+        let quic = &config.common.quic;
+        transport::admit(connection, quic, quic.streams_max);
+    }
+
+    async fn read_hello(
+        &self,
+        connection: &Connection,
+        control: &mut FrameStream,
+    ) -> Result<(Profile, PeerDigests), PeerError> {
+        let PeerFrame::Hello(hello) = control.next().await? else {
+            return Err(PeerError::Protocol("its first message is not a hello"));
+        };
+        let digests = PeerDigests {
+            certificate: hello.certificate(),
+            deny_list: hello.deny_list(),
+            deny_entries: match hello.deny_part() {
+                None => PeerDenyList::NotSent,
+                Some((_, true)) => PeerDenyList::Announced,
+                Some((_, false)) => PeerDenyList::Complete(Arc::default()),
+            },
+            config: hello.config_digests(),
+        };
+        let profile = hello.profile;
+        control.reader.skip_without_limit();
+        trusted::record_peer_successor(&self.settings, &self.links, &profile, connection);
+        self.settings
+            .check_connection(connection)
+            .map_err(PeerError::Denied)?;
+        let certified = identity::identity(connection)?.name;
+        if profile.name != certified {
+            return Err(PeerError::NameMismatch {
+                claimed: profile.name,
+                certified,
+            });
+        }
+        if profile.name == self.settings.name {
+            return Err(if profile.epoch == self.mesh.start().epoch {
+                PeerError::Itself
+            } else {
+                // The later start continues. The earlier one learns of it here.
+                self.mesh.meet_namesake(profile.epoch);
+                PeerError::SameName(profile.name)
+            });
+        }
+        Ok((profile, digests))
+    }
+}
+
+fn hello(profile: Profile, digests: OwnDigests) -> PeerFrame {
+    let hello = PeerHello {
+        profile,
+        ext: Vec::new(),
+    };
+    let hello = hello.with_certificate(digests.certificate);
+    let hello = hello.with_deny_list(digests.deny_list);
+    let hello = hello.with_deny_part("", digests.has_denials());
+    PeerFrame::Hello(hello.with_config_digests(digests.config))
+}

@@ -1,0 +1,125 @@
+//! Joining: a proxy is not ready until it knows the agents of its peers, because it would refuse dials of agents
+//! that exist, and until it has their deny lists. This applies after its start, and after it was superseded.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::deny_comparison::DenyComparison;
+use crate::context::lifecycle::Lifecycle;
+use crate::context::settings::ProxySettings;
+use crate::directory::members::{Mesh, Start, is_active};
+use crate::directory::route_tables::RouteTable;
+
+const LOG_TARGET: &str = "node::proxy::join";
+
+/// How long the agents of all peers must be known, with no new peer, before this proxy has joined. The first peer
+/// reports only the members that it knows; further members dial this proxy when they learn of it.
+const SETTLE: Duration = Duration::from_secs(1);
+
+/// Decides when the proxy has joined the mesh.
+#[derive(Debug)]
+pub(crate) struct JoinMonitor {
+    pub(crate) settings: Arc<ProxySettings>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) mesh: Arc<Mesh>,
+    pub(crate) routes: Arc<RouteTable>,
+    pub(crate) deny_lists: Arc<DenyComparison>,
+}
+
+impl JoinMonitor {
+    /// Sets the proxy ready when it has joined, and not ready while it is superseded.
+    pub(crate) async fn run(self, mut is_joining: bool) {
+        let mut starts = self.mesh.starts();
+        loop {
+            if is_joining {
+                tokio::select! {
+                    biased;
+                    _ = starts.wait_for(Start::is_superseded) => {}
+                    () = self.join() => {}
+                }
+            }
+            // Cannot fail: `self.mesh` owns the sender.
+            let _ = starts.wait_for(Start::is_superseded).await;
+            self.lifecycle.set_joined(false);
+            let _ = starts.wait_for(|start| !start.is_superseded()).await;
+            is_joining = true;
+        }
+    }
+
+    /// Waits until the agents of all peers are known, but at most `proxy.join_deadline`. Then sets the proxy ready,
+    /// unless it drains.
+    async fn join(&self) {
+        let config = self.settings.config();
+        let deadline = config.join_deadline;
+        let joined = tokio::time::timeout(deadline, self.all_known()).await;
+        let missing = self.missing();
+        if config.adopt_denials && missing.as_ref().is_none_or(|peers| !peers.is_empty()) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                ?deadline,
+                peers = missing.as_ref().map(|peers| peers.join(", ")),
+                "not all deny lists of peers have arrived within proxy.join_deadline: this proxy serves, and may admit revoked certificates until they do"
+            );
+        }
+        self.settings.adoption.set_learned();
+        if self.lifecycle.set_joined(true) && joined.is_err() {
+            match missing {
+                None if config.peers.is_empty() => {}
+                None => tracing::warn!(
+                    target: LOG_TARGET,
+                    ?deadline,
+                    "no peer of proxy.peers has been reached within proxy.join_deadline: this proxy serves, but only knows its own agents"
+                ),
+                // All agents are known, but members kept changing, so that `SETTLE` never passed.
+                Some(peers) if peers.is_empty() => {}
+                Some(peers) => tracing::warn!(
+                    target: LOG_TARGET,
+                    ?deadline,
+                    peers = peers.join(", "),
+                    "the agents of these peers are still unknown after proxy.join_deadline: this proxy serves without them; see their addresses in `mesh peers`"
+                ),
+            }
+        }
+    }
+
+    /// Completes when the agents of all live peers have been known for [`SETTLE`].
+    async fn all_known(&self) {
+        let mut members = self.mesh.changes();
+        let mut copies = self.routes.copied.watch();
+        let mut deny_lists = self.deny_lists.compared.watch();
+        loop {
+            members.mark_unchanged();
+            copies.mark_unchanged();
+            deny_lists.mark_unchanged();
+            if self.missing().is_some_and(|peers| peers.is_empty()) {
+                tokio::select! {
+                    biased;
+                    () = members.changed() => {}
+                    () = tokio::time::sleep(SETTLE) => return,
+                }
+            } else {
+                tokio::select! {
+                    biased;
+                    () = members.changed() => {}
+                    () = copies.changed() => {}
+                    () = deny_lists.changed() => {}
+                }
+            }
+        }
+    }
+
+    /// The live peers whose agents or deny lists are not known; `None` if no peer is known.
+    fn missing(&self) -> Option<Vec<String>> {
+        let mut known = false;
+        let mut missing = Vec::new();
+        for member in self.mesh.members() {
+            let name = &member.profile.name;
+            let has_routes = self.routes.copy_head(name).is_some();
+            known |= has_routes || is_active(member.state);
+            if is_active(member.state) && !(has_routes && self.deny_lists.has_compared(name)) {
+                missing.push(name.to_string());
+            }
+        }
+        known.then_some(missing)
+    }
+}

@@ -1,0 +1,425 @@
+//! Maintains a connection to each peer, from the config and from gossip.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::link::connect::{AddressUse, Remote};
+use mesh_core::link::quic::Endpoint;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_io::net::race::Race;
+use mesh_io::tasks::{Tasks, sleep_until};
+use mesh_io::throttle::Throttle;
+use mesh_proto::backoff::Backoff;
+use mesh_proto::name::NodeName;
+use mesh_proto::wire::{MemberState, Profile};
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use tokio::time::Instant;
+
+use super::Peers;
+use super::dial::{DialEndpoints, DialledPeer, list};
+use super::hello::PeerError;
+use crate::directory::members::is_active;
+
+pub(super) const LOG_TARGET: &str = "node::proxy::peers::keep";
+
+/// The upper bound of the first wait after a failed connection attempt.
+const BACKOFF_FIRST: Duration = Duration::from_millis(500);
+
+/// The maximum of that bound, so that proxies reconnect within this time after a network failure.
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+
+/// How often the addresses of the config are resolved and dialled again while their proxies are connected, because
+/// they may lead to other proxies by now.
+const SEED_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The first such interval, and the next one after a new proxy was found. It doubles up to [`SEED_INTERVAL`].
+const SEED_INTERVAL_FIRST: Duration = Duration::from_secs(1);
+
+/// How long the proxy with the higher name waits for the other one to dial.
+const DIAL_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a superseded proxy waits before it asks a peer whether the later start of its name is still running.
+/// It doubles up to [`SEED_INTERVAL`].
+const POLL_INTERVAL_FIRST: Duration = Duration::from_secs(3);
+
+/// The most addresses that a superseded proxy races for one such question.
+const POLL_ADDRESSES_MAX: usize = 4;
+
+/// The maximum number of resolved addresses per configured name whose proxies are remembered.
+const KNOWN_MAX: usize = 256;
+
+impl Peers {
+    /// Maintains the connections until the proxy ends.
+    pub(crate) async fn run(self: Arc<Self>, endpoint: Endpoint) {
+        let source = Arc::new(DialEndpoints {
+            endpoint,
+            keys: EndpointKeys::random(&mut self.env.random.generator()),
+        });
+        let mut tasks = Tasks::new("connection to a peer");
+        for address in &self.settings.config().peers {
+            tasks.spawn(self.clone().maintain_seed(source.clone(), address.clone()));
+        }
+        tasks.spawn_until(
+            &self.lifecycle.cut,
+            self.clone().poll_while_superseded(source.clone()),
+        );
+        let mut changes = self.mesh.changes();
+        // Each member has a task while the mesh knows it.
+        let mut maintained = BTreeSet::new();
+        loop {
+            changes.mark_unchanged();
+            let members = self.mesh.members();
+            maintained.retain(|name| members.iter().any(|known| known.profile.name == *name));
+            for known in members {
+                let name = known.profile.name.clone();
+                if maintained.insert(name.clone()) {
+                    tasks.spawn(self.clone().maintain_member(source.clone(), name));
+                }
+            }
+            tokio::select! {
+                biased;
+                () = self.lifecycle.cut.cancelled() => break,
+                () = changes.changed() => {}
+                () = tasks.reap() => {}
+            }
+        }
+        tasks.join_all().await;
+    }
+
+    /// Waits while this proxy is superseded. Returns `false` when the proxy ends.
+    async fn wait_until_active(&self) -> bool {
+        let mut starts = self.mesh.starts();
+        let active = starts.wait_for(|start| !start.is_superseded());
+        matches!(
+            self.lifecycle.cut.run_until_cancelled(active).await,
+            Some(Ok(_))
+        )
+    }
+
+    /// While this proxy is superseded, connects to one peer after the other. Each reports whether the later start is
+    /// still running.
+    async fn poll_while_superseded(self: Arc<Self>, source: Arc<DialEndpoints>) {
+        let mut starts = self.mesh.starts();
+        let mut interval = Backoff::new(POLL_INTERVAL_FIRST, SEED_INTERVAL);
+        let mut turn = 0_usize;
+        loop {
+            if self.mesh.start().waits_for().is_none() {
+                interval.reset();
+                let superseded = starts.wait_for(|start| start.waits_for().is_some());
+                if superseded.await.is_err() {
+                    return;
+                }
+            }
+            tokio::time::sleep(interval.next_delay()).await;
+            let configured = self.settings.config().peers.clone().into_iter();
+            let mut addresses: Vec<_> = configured.map(|it| (it, AddressUse::Configured)).collect();
+            for known in self.mesh.members() {
+                if is_active(known.state) {
+                    addresses.extend(advertised(&known.profile));
+                }
+            }
+            turn = turn.wrapping_add(1);
+            let Some(at) = turn.checked_rem(addresses.len()) else {
+                continue;
+            };
+            addresses.rotate_left(at);
+            addresses.truncate(POLL_ADDRESSES_MAX);
+            match self.dial(&source, &addresses, None).await {
+                Ok(peer) => {
+                    let address = peer.authority.clone();
+                    self.serve_dialled(&source, &address, peer).await;
+                }
+                Err(error) => {
+                    tracing::debug!(target: LOG_TARGET, address = list(&addresses), %error, "a peer cannot be reached");
+                }
+            }
+        }
+    }
+
+    /// Maintains the connection to a member, at its current addresses, while the mesh knows it.
+    async fn maintain_member(self: Arc<Self>, source: Arc<DialEndpoints>, name: NodeName) {
+        let mut attempts = RetryState::new(&self, name.to_string());
+        let (mut links, mut members) = (self.links.changes(), self.mesh.changes());
+        let defers = self.settings.name > name;
+        // Not reset by other changes, because frequent changes in the mesh would postpone the dial forever.
+        let mut due: Option<Instant> = None;
+        while self.wait_until_active().await {
+            links.mark_unchanged();
+            members.mark_unchanged();
+            let is_connected = self.links.best(&name).is_some();
+            if is_connected {
+                attempts.succeeded();
+            }
+            let known = self
+                .mesh
+                .members()
+                .into_iter()
+                .find(|known| known.profile.name == name);
+            let Some(known) = known else {
+                return;
+            };
+            let addresses = advertised(&known.profile);
+            // A proxy that has left dials this one when it returns.
+            let asleep = is_connected || known.state == MemberState::Left || addresses.is_empty();
+            if asleep {
+                due = None;
+            } else if due.is_none() {
+                let wait = match attempts.backoff.attempts() {
+                    0 if defers => DIAL_DELAY,
+                    _ => attempts.wait(),
+                };
+                due = Some(Instant::now() + wait);
+            }
+            tokio::select! {
+                biased;
+                () = self.lifecycle.cut.cancelled() => return,
+                () = links.changed() => continue,
+                () = members.changed(), if asleep => continue,
+                () = sleep_until(due) => {}
+            }
+            due = None;
+            if attempts.backoff.attempts() == 0 {
+                // Only the first attempt waits for the peer to dial.
+                attempts.backoff.next_delay();
+            }
+            match self.dial(&source, &addresses, Some(&name)).await {
+                Ok(peer) => {
+                    attempts.succeeded();
+                    let address = peer.authority.clone();
+                    let error = self.serve_dialled(&source, &address, peer).await;
+                    attempts.failed(&address, &error);
+                }
+                Err(error) => attempts.failed(&list(&addresses), &error),
+            }
+        }
+    }
+
+    /// Dials an address of the config until the proxy there is connected, and again from time to time, because the
+    /// name may resolve to further addresses. Behind the address of a load balancer, each dial from a new port may
+    /// reach another proxy.
+    async fn maintain_seed(self: Arc<Self>, source: Arc<DialEndpoints>, address: String) {
+        let mut attempts = RetryState::new(&self, address.clone());
+        let mut tasks = Tasks::new("connection to a peer");
+        let mut known: BTreeMap<Remote, NodeName> = BTreeMap::new();
+        let mut interval = Backoff::new(SEED_INTERVAL_FIRST, SEED_INTERVAL);
+        let mut again = false;
+        while self.wait_until_active().await {
+            let dial_seed = self.dial_seed(&source, &address, &mut known, &mut tasks, again);
+            again = true;
+            let wait = match dial_seed.await {
+                Ok(SeedResult::Incomplete) => {
+                    attempts.succeeded();
+                    BACKOFF_MAX.mul_f64(attempts.rng.random_range(0.2..1.0))
+                }
+                Ok(found) => {
+                    attempts.succeeded();
+                    if found == SeedResult::New {
+                        interval.reset();
+                    }
+                    let jitter = attempts.rng.random_range(0.8..1.2);
+                    interval.next_delay().mul_f64(jitter)
+                }
+                Err(error) => {
+                    attempts.failed(&address, &error);
+                    attempts.wait()
+                }
+            };
+            let asleep = tokio::time::sleep(wait);
+            tokio::pin!(asleep);
+            let mut links = self.links.changes();
+            let mut linked = BTreeSet::new();
+            loop {
+                links.mark_unchanged();
+                let is_linked = |name: &&NodeName| self.links.best(name).is_some();
+                linked.extend(known.values().filter(is_linked));
+                // Members are dialled by name, unless they have left. Without any connection, this address is the only
+                // way back into the mesh; and the proxy behind it may have no `peers`, and wait to be dialled.
+                let has_lost_a_peer = self.links.all().is_empty() || !linked.iter().all(is_linked);
+                if has_lost_a_peer && wait > BACKOFF_MAX {
+                    let soon = attempts.wait();
+                    self.lifecycle
+                        .cut
+                        .run_until_cancelled(tokio::time::sleep(soon))
+                        .await;
+                    break;
+                }
+                tokio::select! {
+                    biased;
+                    () = self.lifecycle.cut.cancelled() => break,
+                    () = &mut asleep => break,
+                    () = links.changed() => {}
+                    () = tasks.reap() => {}
+                }
+            }
+        }
+        tasks.join_all().await;
+    }
+
+    /// Whether a proxy advertises this address. It then leads to that proxy only, and not to a load balancer.
+    fn is_advertised(&self, address: &str, remote: &Remote) -> bool {
+        let remote = remote.to_string();
+        let members = self.mesh.members();
+        let own = self.mesh.own();
+        let profiles = members.iter().map(|known| &*known.profile);
+        profiles.chain([&own]).any(|profile| {
+            let mut addresses = profile.addresses.iter().chain(&profile.peer_addresses);
+            addresses.any(|it| *it == remote || it == address)
+        })
+    }
+
+    /// Connects to all proxies behind a configured address that are not connected yet.
+    async fn dial_seed(
+        self: &Arc<Self>,
+        source: &Arc<DialEndpoints>,
+        address: &str,
+        known: &mut BTreeMap<Remote, NodeName>,
+        tasks: &mut Tasks,
+        fresh: bool,
+    ) -> Result<SeedResult, PeerError> {
+        let timeout = self.settings.handshake_timeout();
+        let mut resolved = self
+            .transports
+            .resolve(address, AddressUse::Configured, timeout)
+            .await?;
+        let mut result = Err(PeerError::NoAddress(address.to_owned()));
+        let own = &self.settings.name;
+        let is_connected = |remote: &Remote| {
+            let name = known.get(remote);
+            name.is_some_and(|name| name == own || self.links.best(name).is_some())
+        };
+        if resolved.iter().any(is_connected) {
+            result = Ok(SeedResult::Known);
+        }
+        resolved.retain(|remote| !(is_connected(remote) && self.is_advertised(address, remote)));
+        let attempt = |remote: Remote| async move {
+            let dialled = self.connect(source, remote.clone(), fresh).await;
+            (remote, dialled)
+        };
+        let mut is_incomplete = false;
+        let ended = |(remote, dialled): (Remote, Result<DialledPeer, PeerError>)| {
+            is_incomplete |= dialled
+                .as_ref()
+                .is_err_and(|error| !error.is_normal_close())
+                && known
+                    .get(&remote)
+                    .is_some_and(|name| self.links.best(name).is_none());
+            if known.len() >= KNOWN_MAX {
+                known.clear();
+            }
+            match dialled {
+                Ok(peer) => {
+                    known.insert(remote, peer.hellos.peer.name.clone());
+                    result = Ok(SeedResult::New);
+                    let (peers, source, address) =
+                        (self.clone(), source.clone(), address.to_owned());
+                    tasks.spawn(async move {
+                        peers.serve_dialled(&source, &address, peer).await;
+                    });
+                }
+                Err(PeerError::Itself) => {
+                    tracing::debug!(target: LOG_TARGET, address, %remote, "this address of proxy.peers is this proxy itself");
+                    known.insert(remote, own.clone());
+                    result = Ok(*result.as_ref().unwrap_or(&SeedResult::Known));
+                }
+                Err(PeerError::Superfluous) => {
+                    result = Ok(*result.as_ref().unwrap_or(&SeedResult::Known));
+                }
+                Err(error) if result.is_err() => result = Err(error),
+                Err(error) => {
+                    tracing::debug!(target: LOG_TARGET, address, %remote, %error, "a peer cannot be reached");
+                }
+            }
+        };
+        Race::PEERS.try_all(resolved, attempt, ended).await;
+        result.map(|found| {
+            if is_incomplete {
+                SeedResult::Incomplete
+            } else {
+                found
+            }
+        })
+    }
+}
+
+/// Computes waits with exponential backoff and full jitter, and logs each new failure once.
+struct RetryState<'a> {
+    peers: &'a Peers,
+    /// The peer's name, or the address of the config.
+    peer_or_address: String,
+    rng: StdRng,
+    backoff: Backoff,
+    warnings: Throttle<String>,
+}
+
+impl<'a> RetryState<'a> {
+    fn new(peers: &'a Peers, peer_or_address: String) -> Self {
+        Self {
+            peers,
+            peer_or_address,
+            rng: peers.env.random.generator(),
+            backoff: Backoff::new(BACKOFF_FIRST, BACKOFF_MAX),
+            warnings: Throttle::once(),
+        }
+    }
+
+    fn succeeded(&mut self) {
+        self.backoff.reset();
+        self.warnings.reset();
+        self.peers.links.succeeded(&self.peer_or_address);
+    }
+
+    fn failed(&mut self, address: &str, error: &PeerError) {
+        let peer_or_address = &self.peer_or_address;
+        let message = error.to_string();
+        if error.is_normal_close() || self.peers.lifecycle.cut.is_cancelled() {
+            tracing::debug!(
+                target: LOG_TARGET,
+                peer = peer_or_address,
+                address,
+                "the connection to a peer ended: {message}"
+            );
+            return;
+        }
+        if self.warnings.should_report(message.clone()) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                peer = peer_or_address,
+                address,
+                "no connection to a peer; retrying: {message}"
+            );
+        }
+        self.peers.links.failed(peer_or_address, message);
+    }
+
+    fn wait(&mut self) -> Duration {
+        let bound = self.backoff.next_delay();
+        self.rng.random_range(Duration::ZERO..=bound)
+    }
+}
+
+/// The addresses at which other proxies dial a proxy.
+pub(crate) fn peer_addresses(profile: &Profile) -> &[String] {
+    if profile.peer_addresses.is_empty() {
+        &profile.addresses
+    } else {
+        &profile.peer_addresses
+    }
+}
+
+fn advertised(profile: &Profile) -> Vec<(String, AddressUse)> {
+    let addresses = peer_addresses(profile).iter().cloned();
+    addresses.map(|it| (it, AddressUse::Advertised)).collect()
+}
+
+/// The result of dialling a configured address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SeedResult {
+    /// Some proxies are connected, but one that was connected at another resolved address does not respond.
+    Incomplete,
+    /// A proxy that was not connected.
+    New,
+    /// Only this proxy, or proxies that are already connected.
+    Known,
+}

@@ -1,0 +1,111 @@
+//! The requests of a peer, one per stream: dials that it forwards, routes, queries whether an agent is
+//! connected here, and queries of ACME.
+
+use std::sync::Arc;
+
+use mesh_core::link::quic::{RecvStream, SendStream, frames};
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::acme::{AcmeQuery, PeerOpening};
+use mesh_proto::wire::{Open, Opened};
+
+use super::Peers;
+use crate::directory::peer_links::PeerLink;
+use crate::directory::route_tables::RouteKind;
+use crate::router::{DialScope, InboundStream};
+
+impl Peers {
+    /// Serves one stream of a peer.
+    pub(super) async fn serve_stream(
+        self: Arc<Self>,
+        link: Arc<PeerLink>,
+        send: SendStream,
+        recv: RecvStream,
+    ) {
+        let who = format!("proxy:{}", link.name);
+        let Some((mut inbound, opening)) = self
+            .router
+            .accept_frame::<PeerOpening>(who, send, recv)
+            .await
+        else {
+            return;
+        };
+        let open = match opening {
+            PeerOpening::Common(opening) => inbound.unpack(opening),
+            PeerOpening::Acme(query) => {
+                return Box::pin(self.serve_acme(&link, inbound, &query)).await;
+            }
+        };
+        match open {
+            Open::Dial(dial) => {
+                let _in_use = link.connection.streams.token();
+                // The peer has verified the principal's certificate or token. This proxy trusts the proxies of its
+                // cluster for the identity, but checks the permission itself.
+                let principal = dial.principal.clone();
+                inbound.dial(dial, principal, DialScope::Here).await;
+            }
+            Open::Routes(routes) => {
+                if let Some(halves) = inbound.opened().await {
+                    self.serve_routes(&link, RouteKind::Agents, routes, halves)
+                        .await;
+                }
+            }
+            Open::ClusterRoutes(routes) => {
+                if let Some(halves) = inbound.opened().await {
+                    self.serve_routes(&link, RouteKind::Clusters, routes, halves)
+                        .await;
+                }
+            }
+            Open::Find(find) => {
+                let mut connections = self.directory.connections.reachable(&find.agent);
+                connections.retain(|it| find.instance().is_none_or(|wanted| it.instance == wanted));
+                let mut opened = Opened::default();
+                if find.checks_path() {
+                    opened = opened.with_checked_path();
+                }
+                let is_held = match connections.first() {
+                    Some(connection) => !find.checks_path() || connection.quic.answers().await,
+                    None => false,
+                };
+                if !is_held {
+                    let message = format!(
+                        "no agent `{0}` is connected to the proxy {1}",
+                        find.agent, self.settings.name
+                    );
+                    inbound.refuse(Reason::NoAgent, &message).await;
+                } else if let Some((mut send, _)) = inbound.opened_with(opened).await {
+                    let _ = send.finish();
+                }
+            }
+            Open::Admin(_) => {
+                let what = "only users can send requests to the admin API, and not other proxies";
+                inbound.refuse(Reason::Unsupported, what).await;
+            }
+            Open::Control(_) => {
+                let what = "this connection has a control stream already";
+                inbound.refuse(Reason::Unsupported, what).await;
+            }
+        }
+    }
+
+    async fn serve_acme(&self, link: &PeerLink, inbound: InboundStream<'_>, query: &AcmeQuery) {
+        let Some(report) = self
+            .acme
+            .report(&link.name, query, || self.env.clock.unix_time())
+            .await
+        else {
+            let what = "this proxy does not set proxy.share_acme_keys";
+            return inbound.refuse(Reason::NotAllowed, what).await;
+        };
+        // The hook `on_frame` must not see private keys.
+        let Ok(bytes) = frames::encode(&report) else {
+            return inbound
+                .refuse(Reason::Internal, "the report is too large")
+                .await;
+        };
+        if let Some((mut send, _recv)) = inbound.opened().await
+            && send.write_all(&bytes).await.is_ok()
+        {
+            let _ = send.finish();
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! The reports of the admin API about a proxy.
+
+mod agents;
+mod deny;
+mod explain;
+mod explain_access;
+mod explain_backend;
+mod fleet;
+mod handle;
+mod problems;
+mod services;
+mod sites;
+mod steps;
+mod streams;
+mod traffic;
+mod user_ingresses;
+mod view;
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+use std::sync::{Arc, OnceLock};
+
+use mesh_core::api::admin_api::{
+    Expiry, Peer, PeerConnection, PeerConnectionFields, PeerFields, Problem, ProxyStatus,
+    RefusedDials, Route, RouteEntry, RouteEntryFields, RouteFields, SessionReport,
+    SessionReportFields, Status, StatusFields, Traffic,
+};
+use mesh_core::config::ListenRange;
+use mesh_io::live::Live;
+use mesh_proto::grant::{InvalidPattern, Permission};
+use mesh_proto::name::{AgentName, InvalidName, NodeName};
+use mesh_proto::principal::Principal;
+
+pub use self::explain::ExplainQuery;
+pub use self::explain_access::AccessQuery;
+pub use self::handle::Reports;
+pub use self::sites::SitesReport;
+pub use self::traffic::UsageReport;
+pub use self::view::View;
+use super::directory::AgentDirectory;
+use super::peers::peer_addresses;
+use super::router::Router;
+use super::tunnels::Resources;
+use crate::acme::Acme;
+use crate::clients::users::UserConnections;
+use crate::context::environment::Environment;
+use crate::context::lifecycle::Lifecycle;
+use crate::context::lifecycle::Phase;
+use crate::context::settings::ProxySettings;
+use crate::directory::agent_connection::AgentConnection;
+use crate::directory::members::{Mesh, is_active, state_name};
+use crate::directory::peer_links::{PeerLink, PeerLinks};
+use crate::health::sites::SiteHealth;
+use crate::peers::deny_comparison::DenyComparison;
+
+/// A parameter of the request is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidQuery {
+    /// The pattern of agent names.
+    #[error("agent: {0}")]
+    Agent(InvalidPattern),
+    /// The pattern of principals.
+    #[error("principal: {0}")]
+    Principal(InvalidPattern),
+    /// The name after which the answer begins.
+    #[error("after: {0}")]
+    After(InvalidName),
+}
+
+/// Creates reports about a running proxy.
+#[derive(Debug, Clone)]
+pub struct Observer {
+    pub(super) env: Arc<Environment>,
+    pub(super) settings: Arc<ProxySettings>,
+    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) directory: Arc<AgentDirectory>,
+    pub(super) mesh: Arc<Mesh>,
+    pub(super) links: Arc<PeerLinks>,
+    pub(super) users: Arc<UserConnections>,
+    pub(super) router: Arc<Router>,
+    /// The tunnel resources, if the node has a store.
+    pub(super) tunnels: Option<Arc<Resources>>,
+    pub(super) acme: Arc<Acme>,
+    /// The TLS config for targets of the ingresses without `upstream_ca`.
+    pub(super) system_tls: Arc<OnceLock<Arc<rustls::ClientConfig>>>,
+    pub(super) ingress_addrs: Arc<Live<Vec<ListenRange>>>,
+    /// The problem of the state directory, if the last write failed.
+    pub(super) state_problem: Arc<Live<Option<Problem>>>,
+    pub(super) deny_comparison: Arc<DenyComparison>,
+    /// The problem of uneven shares, while it lasts.
+    pub(super) imbalance: Arc<Live<Option<Problem>>>,
+    /// The latest sample of the sites.
+    pub(super) sites: Arc<Live<Vec<SiteHealth>>>,
+    /// The same of the `tcp` and `udp` ingresses.
+    pub(super) ports: Arc<Live<Vec<SiteHealth>>>,
+}
+
+impl Observer {
+    /// The proxy's name.
+    pub fn name(&self) -> NodeName {
+        self.settings.name.clone()
+    }
+
+    /// The summary of `mesh status`.
+    pub fn status(&self) -> Status {
+        let config = self.settings.config();
+        let common = &config.common;
+        let connections = self.directory.connections.all();
+        let in_use = connections
+            .iter()
+            .filter(|connection| !connection.is_replaced());
+        let agents: BTreeSet<_> = in_use.map(|connection| &connection.agent).collect();
+        let members = self.mesh.members();
+        let phase = self.lifecycle.phase();
+        let missing = self.missing_agents();
+        let (ingresses, tunnels) = (self.ingress_addrs.now(), self.tunnels.as_deref());
+        StatusFields {
+            role: "proxy".into(),
+            name: common.name.to_string(),
+            cluster: common.cluster.to_string(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            state: match phase {
+                Phase::Joining => "joining",
+                Phase::Serving => "serving",
+                Phase::Notice => "notice",
+                Phase::Draining => "draining",
+            }
+            .into(),
+            uptime_seconds: self.lifecycle.started.elapsed().as_secs_f64(),
+            problems: self.problems_among(&members, &missing),
+            certificates: self.env.node_metrics.expiries(self.env.clock.unix_time()),
+            proxy: Some(ProxyStatus {
+                group: config.group.to_string(),
+                generation: config.generation.0,
+                epoch: self.mesh.start().epoch,
+                agents: agents.len(),
+                sessions: connections.len(),
+                agents_expected: self.directory.absent.expected().len(),
+                agents_missing: missing.len(),
+                peers_connected: self.links.all().len(),
+                peers_known: members
+                    .iter()
+                    .filter(|known| is_active(known.state))
+                    .count(),
+                streams: self.env.metrics.traffic.open_streams(),
+                ingresses: ingresses.iter().map(ToString::to_string).collect(),
+                store: tunnels.map(Resources::store_report),
+                tunnels: tunnels.map(Resources::by_state).unwrap_or_default(),
+            }),
+            agent: None,
+        }
+        .build()
+    }
+
+    /// The tunnel resources, if the node has a store.
+    pub fn tunnels(&self) -> Option<&Arc<Resources>> {
+        self.tunnels.as_ref()
+    }
+
+    /// Whether the policy permits this to a principal.
+    pub fn may(&self, principal: &Principal, may: Permission) -> bool {
+        self.settings.policy().may(principal, may)
+    }
+
+    /// All other proxies, ordered by name.
+    pub fn peers(&self) -> Vec<Peer> {
+        self.mesh
+            .members()
+            .into_iter()
+            .map(|known| {
+                let profile = known.profile;
+                let link = self.links.best(&profile.name);
+                PeerFields {
+                    connection: link.as_deref().map(peer_connection),
+                    config_differs: link
+                        .filter(|_| profile.group == self.settings.config().group)
+                        .map(|link| link.config_differences(self.settings.config_digests()))
+                        .unwrap_or_default(),
+                    routes: self
+                        .directory
+                        .agent_routes
+                        .copy_head(&profile.name)
+                        .map(|head| head.count),
+                    last_error: self.links.failure(profile.name.as_str()),
+                    name: profile.name.to_string(),
+                    group: profile.group.to_string(),
+                    generation: profile.generation.0,
+                    epoch: profile.epoch,
+                    state: state_name(known.state).into(),
+                    state_seconds: self.mesh.age(known.since).as_secs_f64(),
+                    addresses: peer_addresses(&profile).to_vec(),
+                }
+                .build()
+            })
+            .collect()
+    }
+
+    /// The transferred bytes, and the results of dials.
+    pub fn traffic(&self) -> Traffic {
+        Traffic {
+            dials: self.env.metrics.dials(),
+            streams: self.env.metrics.traffic.open_streams(),
+            ..self.env.node_metrics.traffic()
+        }
+    }
+
+    /// The recently refused dials, the latest first.
+    pub fn refusals(&self) -> Vec<RefusedDials> {
+        self.router.refusals.report()
+    }
+
+    /// The proxies to which an agent is connected.
+    pub fn route(&self, agent: &AgentName) -> Route {
+        RouteFields {
+            agent: agent.to_string(),
+            holders: self.holders(agent, &self.directory.connections.reachable(agent)),
+        }
+        .build()
+    }
+
+    /// The proxies to which an agent is connected: first this one with `connections`, then the others in the order in
+    /// which dials try them.
+    fn holders(&self, agent: &AgentName, connections: &[Arc<AgentConnection>]) -> Vec<RouteEntry> {
+        let mut holders = Vec::new();
+        if !connections.is_empty() {
+            let instances: BTreeSet<_> = connections
+                .iter()
+                .map(|connection| connection.instance)
+                .collect();
+            holders.push(
+                RouteEntryFields {
+                    proxy: self.settings.name.to_string(),
+                    here: true,
+                    reachable: true,
+                    instances: instances.iter().map(hex).collect(),
+                    sessions: connections
+                        .iter()
+                        .map(|connection| report(connection, self.env.clock.unix_time()))
+                        .collect(),
+                }
+                .build(),
+            );
+        }
+        let claims = self.directory.routes_of(agent).instances(agent);
+        if claims.is_empty() {
+            return holders;
+        }
+        let reachable = self.router.claimants(agent);
+        let mut order: Vec<NodeName> = reachable.iter().map(|link| link.name.clone()).collect();
+        for (owner, _) in &claims {
+            if !order.contains(owner) {
+                order.push(owner.clone());
+            }
+        }
+        for owner in order {
+            holders.push(
+                RouteEntryFields {
+                    here: false,
+                    reachable: reachable.iter().any(|link| link.name == owner),
+                    instances: claims
+                        .iter()
+                        .filter(|(of, _)| *of == owner)
+                        .map(|(_, instance)| hex(instance))
+                        .collect(),
+                    sessions: Vec::new(),
+                    proxy: owner.to_string(),
+                }
+                .build(),
+            );
+        }
+        holders
+    }
+}
+
+fn peer_connection(link: &PeerLink) -> PeerConnection {
+    PeerConnectionFields {
+        remote: link.connection.remote_address().to_string(),
+        transport: link.connection.transport().as_str().into(),
+        age_seconds: link.since.elapsed().as_secs_f64(),
+        rtt_seconds: link.connection.rtt().as_secs_f64(),
+        streams: link.connection.streams.len(),
+    }
+    .build()
+}
+
+/// `now` is in Unix seconds.
+fn report(connection: &AgentConnection, now: i64) -> SessionReport {
+    let link = connection.link();
+    SessionReportFields {
+        id: connection.id,
+        remote: connection.quic.remote_address().to_string(),
+        transport: connection.transport().as_str().into(),
+        version: connection.version.clone(),
+        proxy: connection.proxy.as_ref().map(ToString::to_string),
+        age_seconds: connection.since.elapsed().as_secs_f64(),
+        rtt_seconds: link.rtt.as_secs_f64(),
+        loss_ratio: link.to_agent.loss_ratio(),
+        rate_bytes_per_second: link.to_agent.bytes_per_second.map(u64::from),
+        agent_loss_ratio: link.from_agent.loss_ratio(),
+        agent_rate_bytes_per_second: link.from_agent.bytes_per_second.map(u64::from),
+        instance: hex(&connection.instance),
+        streams: connection.streams(),
+        leaving: connection.is_leaving(),
+        certificate: connection
+            .certificate_lifetime()
+            .map(|lifetime| Expiry::new(lifetime.not_after, now)),
+    }
+    .build()
+}
+
+/// Parses an optional parameter of a request.
+fn parse<T: FromStr>(text: Option<&String>) -> Result<Option<T>, T::Err> {
+    text.map(|text| text.parse()).transpose()
+}
+
+fn hex(bytes: &[u8; 16]) -> String {
+    format!("{:032x}", u128::from_be_bytes(*bytes))
+}

@@ -1,0 +1,94 @@
+//! The steps `deny` and `refused`. A test dial presents no certificate, so it can succeed for a user who is locked out.
+
+use std::time::Duration;
+
+use certs::{Identity, Kind, format_utc};
+use mesh_core::api::admin_api::StepState;
+use mesh_core::config::DenyEntry;
+use mesh_proto::principal::Principal;
+
+use crate::report::Observer;
+use crate::report::steps::Steps;
+
+/// The most entries of the deny list, and the most refusals, that an explanation lists.
+const LISTED_MAX: usize = 5;
+
+/// Older refusals are not listed.
+const AGE_MAX: Duration = Duration::from_secs(15 * 60);
+
+impl Observer {
+    /// Lists the deny entries and the recent refusals of a user or an agent. They are warnings, because the principal
+    /// may have another certificate.
+    pub(in crate::report) fn explain_refusals(&self, steps: &mut Steps, principal: &Principal) {
+        let (kind, name) = match principal {
+            Principal::User(name) => (Kind::User, name.clone()),
+            Principal::Agent(name) => (Kind::Agent, name.clone()),
+            Principal::Cluster(_) | Principal::Token(_) | Principal::Ingress(_) => return,
+        };
+        let cluster = self.settings.cluster.clone();
+        self.explain_denials(
+            steps,
+            principal,
+            &Identity {
+                cluster,
+                kind,
+                name,
+            },
+        );
+        let refusals = self.router.refusals.of(principal, AGE_MAX);
+        for refusal in refusals.into_iter().take(LISTED_MAX) {
+            let ago =
+                humantime::format_duration(Duration::from_secs(refusal.last.elapsed().as_secs()));
+            let what = match &refusal.dial {
+                Some((agent, target)) => format!("a dial of {principal} to {target} of {agent}"),
+                None => format!("a connection of {principal}"),
+            };
+            let times = match refusal.count {
+                1 => String::new(),
+                count => format!(" ({count} times in all)"),
+            };
+            let message = format!("{what} was refused {ago} ago{times}: {}", refusal.message);
+            steps.add_message("refused", StepState::Warning, &message);
+        }
+    }
+
+    fn explain_denials(&self, steps: &mut Steps, principal: &Principal, identity: &Identity) {
+        let (config, adopted) = (self.settings.config(), self.settings.adoption.denials.now());
+        let own = &config.deny.entries;
+        let entries = own.union(&adopted.merged().entries);
+        let found =
+            entries.filter_map(|entry| describe(entry, principal, identity).map(|it| (entry, it)));
+        let found: Vec<_> = found.collect();
+        // The latest time comes first, because it covers the earlier ones.
+        for (entry, (text, remedy)) in found.into_iter().rev().take(LISTED_MAX) {
+            let found = if own.contains(entry) {
+                format!("the deny list has the entry `{text}`")
+            } else {
+                format!("this proxy has adopted the entry `{text}` from the deny list of a peer")
+            };
+            steps.add("deny", StepState::Warning, found, Some(remedy.to_owned()));
+        }
+    }
+}
+
+/// Returns an entry as operators write it, and the remedy, if the entry names `identity`.
+fn describe(
+    entry: &DenyEntry,
+    principal: &Principal,
+    identity: &Identity,
+) -> Option<(String, &'static str)> {
+    match entry {
+        DenyEntry::Identity(who) if who == identity => Some((
+            principal.to_string(),
+            "every certificate of this name is refused: use another name, or remove the entry",
+        )),
+        DenyEntry::IssuedBefore(who, time) if who == identity => Some((
+            format!("{principal} issued-before {}", format_utc(*time)),
+            "only a later certificate is accepted: check the one in use with `mesh certs show`",
+        )),
+        DenyEntry::Identity(_)
+        | DenyEntry::IssuedBefore(..)
+        | DenyEntry::Serial(_)
+        | DenyEntry::EnrolledBy(_) => None,
+    }
+}

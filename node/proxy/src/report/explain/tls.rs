@@ -1,0 +1,103 @@
+//! The step `tls`: the handshake with the `https` target of a site.
+
+use mesh_core::api::admin_api::StepState;
+use mesh_core::config::KeyPin;
+use mesh_proto::refusal::Reason;
+use tokio::time::{Instant, timeout_at};
+use tokio_rustls::TlsConnector;
+
+use super::dial::close_stream;
+use crate::ingress::TargetConfigs;
+use crate::ingress::target_tls;
+use crate::ingress::target_tls::HandshakeFailure;
+use crate::report::Observer;
+use crate::report::explain_backend::ServedSite;
+use crate::report::steps::Steps;
+use crate::router::{DialError, DialRequest, DialScope};
+
+impl Observer {
+    /// Verifies the target as its ingress does. If a pin would make it pass, reports the line for the config.
+    pub(super) async fn explain_tls(
+        &self,
+        steps: &mut Steps,
+        request: &DialRequest,
+        served: &ServedSite,
+        until: Instant,
+    ) -> Result<(), DialError> {
+        let pins = served.site.target_identity.pins.as_deref();
+        let failure = self
+            .find_tls_failure(request, served, pins, until)
+            .await
+            .inspect_err(|error| steps.add_message("tls", StepState::Blocked, &error.message))?;
+        let Some(mut failure) = failure else {
+            let found = match pins {
+                Some(_) => "the target has a pinned key",
+                None => "the target has a valid certificate",
+            };
+            steps.ok("tls", found);
+            return Ok(());
+        };
+        let error = request.error(Reason::Unreachable, failure.to_string());
+        add_failure(steps, &failure);
+        // An empty list rejects each key, with an error that names it.
+        if failure.is_about_certificate()
+            && let Ok(Some(rejection)) = self
+                .find_tls_failure(request, served, Some(&[]), until)
+                .await
+        {
+            failure = rejection;
+            if failure.presented.is_none() {
+                add_failure(steps, &failure);
+            }
+        }
+        if let Some(pin) = failure.presented {
+            let found =
+                "the target presents this key; if it is the right one, pin it in the [[site]]";
+            let line = format!("target_pins = [\"{pin}\"]");
+            steps.add("tls", StepState::Warning, found, Some(line));
+        }
+        Err(error)
+    }
+
+    /// Returns `None` if the handshake succeeds with one of the target's names. Sends no request.
+    async fn find_tls_failure(
+        &self,
+        request: &DialRequest,
+        served: &ServedSite,
+        pins: Option<&[KeyPin]>,
+        until: Instant,
+    ) -> Result<Option<HandshakeFailure>, DialError> {
+        let names = target_tls::server_names(&request.target, &served.site.target_identity.name)
+            .map_err(|why| request.error(Reason::BadTarget, why))?;
+        let config = TargetConfigs::new(&self.system_tls, &self.env.clock)
+            .get(served.upstream_ca.as_ref())
+            .map_err(|why| request.error(Reason::Internal, why))?;
+        let connector = target_tls::with_pins(TlsConnector::from(config), pins);
+        let mut errors = Vec::new();
+        for name in names {
+            let handshake = Box::pin(async {
+                let tunnel = self.router.dial(request, DialScope::Mesh, None).await?;
+                Ok::<_, DialError>(connector.connect(name.clone(), tunnel).await)
+            });
+            let ended = timeout_at(until, handshake).await;
+            match ended.map_err(|_| target_tls::timed_out(request))?? {
+                Ok(stream) => {
+                    Box::pin(close_stream(stream)).await;
+                    return Ok(None);
+                }
+                Err(error) => errors.push((name, error)),
+            }
+        }
+        Ok(Some(HandshakeFailure::new(&errors, pins.is_some())))
+    }
+}
+
+fn add_failure(steps: &mut Steps, failure: &HandshakeFailure) {
+    let found = format!("TLS with the target failed: {}", failure.causes);
+    steps.add(
+        "tls",
+        StepState::Blocked,
+        found,
+        Some(failure.remedy().into()),
+    );
+}

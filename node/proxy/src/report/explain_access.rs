@@ -1,0 +1,171 @@
+//! The step `grant` of `mesh explain`, and the explanation of a decision without a dial.
+
+use std::time::Duration;
+
+use mesh_core::api::admin_api::{AccessDecision, AccessRequest, StepState};
+use mesh_proto::grant::GrantReview;
+use mesh_proto::name::AgentRef;
+use mesh_proto::principal::Principal;
+use mesh_proto::target::DialTarget;
+
+use super::Observer;
+use super::explain::BadRequest;
+use super::steps::Steps;
+use crate::router::{AllowedBy, DialRequest};
+
+/// The most further grants that an explanation lists.
+const LISTED_MAX: usize = 8;
+
+/// The parsed request.
+#[derive(Debug)]
+pub struct AccessQuery {
+    agent: AgentRef,
+    target: DialTarget,
+    pub principal: Option<Principal>,
+}
+
+impl TryFrom<&AccessRequest> for AccessQuery {
+    type Error = BadRequest;
+
+    fn try_from(request: &AccessRequest) -> Result<Self, BadRequest> {
+        if request.agent.contains(['*', '@']) {
+            return Err(BadRequest::SeveralAgents);
+        }
+        Ok(Self {
+            agent: request.agent.parse()?,
+            target: request.target.parse()?,
+            principal: request.principal.as_deref().map(str::parse).transpose()?,
+        })
+    }
+}
+
+impl Observer {
+    /// Decides on a dial as the router does, without making it.
+    pub fn explain_access(&self, query: AccessQuery) -> AccessDecision {
+        let principal = query.principal.unwrap_or_else(|| self.default_principal());
+        let trace = self.router.traces.begin();
+        let target = query.target.target.clone();
+        let mut request = DialRequest::new(query.agent, target, principal, Duration::ZERO, trace);
+        request.protocol = query.target.protocol;
+        let mut steps = Steps::default();
+        let allowed = self.explain_name(&mut steps, &request, true).is_some();
+        self.explain_other_grants(&mut steps, &request);
+        self.explain_refusals(&mut steps, &request.principal);
+        AccessDecision {
+            agent: request.agent.to_string(),
+            target: query.target.to_string(),
+            principal: request.principal.to_string(),
+            proxy: self.settings.name.to_string(),
+            allowed,
+            steps: steps.0,
+        }
+    }
+
+    /// Reports the rule that allows the dial, or the refusal. Returns whether the dial is allowed.
+    pub(super) fn explain_grant(
+        &self,
+        steps: &mut Steps,
+        request: &DialRequest,
+        names_target: bool,
+    ) -> bool {
+        let (principal, agent, target) = (&request.principal, &request.agent, &request.target);
+        let (destination, rule) = match self.router.check_access(request) {
+            Ok(allowed) => allowed,
+            Err(refusal) => {
+                steps.add_message("grant", StepState::Blocked, &refusal.message);
+                // The suggested grant would cover only the placeholder target of the test dial.
+                if !names_target
+                    && refusal.message.contains("[[grant]]")
+                    && let Some(step) = steps.0.last_mut()
+                {
+                    step.remedy = Some(format!(
+                        "a [[grant]] may cover only some targets: name one, as in `mesh explain {agent} 127.0.0.1:22`"
+                    ));
+                }
+                return false;
+            }
+        };
+        let why = match rule {
+            AllowedBy::Default => format!(
+                "by default, because no grant of \"dial\" names {} principals",
+                principal.kind()
+            ),
+            AllowedBy::Trust => "if the `allow` of its [[trust]] covers the target".to_owned(),
+            AllowedBy::Renewal => "because renewals need no grant".to_owned(),
+            AllowedBy::Grant(policy, position) => {
+                let review = policy.review(
+                    position,
+                    principal,
+                    destination.scope(agent),
+                    request.protocol,
+                    target,
+                );
+                let name = review.map(|review| self.describe_grant(&review));
+                format!("by {}", name.as_deref().unwrap_or("a grant"))
+            }
+        };
+        let what = if names_target {
+            format!("{} of {agent}", request.protocol.to(target))
+        } else {
+            agent.to_string()
+        };
+        steps.ok("grant", format!("{principal} may dial {what} {why}"));
+        true
+    }
+
+    /// Lists the further grants that allow the dial; after a refusal, the principal's grants that do not cover it.
+    fn explain_other_grants(&self, steps: &mut Steps, request: &DialRequest) {
+        let deciding = match self.router.check_access(request) {
+            Ok((_, AllowedBy::Grant(_, position))) => Some(position),
+            Ok(_) => return,
+            Err(_) => None,
+        };
+        let Some(destination) = self.router.resolve(&request.agent) else {
+            return;
+        };
+        let (policy, scope) = (self.settings.policy(), destination.scope(&request.agent));
+        let positions = policy.dial_grants(&request.principal).into_iter();
+        let mut reviews = positions
+            .filter(|position| Some(*position) != deciding)
+            .filter_map(|position| {
+                policy.review(
+                    position,
+                    &request.principal,
+                    scope,
+                    request.protocol,
+                    &request.target,
+                )
+            })
+            .filter(|review| (review.covers_agent && review.covers_target) == deciding.is_some());
+        for review in reviews.by_ref().take(LISTED_MAX) {
+            let (state, result) = match (review.covers_agent, review.covers_target) {
+                (true, true) => (StepState::Ok, "allows it too"),
+                (true, false) => (StepState::Warning, "does not cover the target"),
+                (false, true) => (StepState::Warning, "does not cover the agent"),
+                (false, false) => (
+                    StepState::Warning,
+                    "covers neither the agent nor the target",
+                ),
+            };
+            let found = format!("{} {result}", self.describe_grant(&review));
+            steps.add("also", state, found, None);
+        }
+        if reviews.next().is_some() {
+            let found = format!("only the first {LISTED_MAX} of these grants are listed");
+            steps.add("also", StepState::Warning, found, None);
+        }
+    }
+
+    /// Names a grant by its place and its matching entries. The others may name other principals.
+    fn describe_grant(&self, review: &GrantReview<'_>) -> String {
+        let config = self.settings.config();
+        let place = match config.grant_origins.of(review.position, review.grant) {
+            Some(origin) => format!("the grant at {origin}"),
+            None => format!("grant[{}]", review.position),
+        };
+        match &review.agent {
+            Some(agent) => format!("{place} (who: {}, agents: {agent})", review.who),
+            None => format!("{place} (who: {})", review.who),
+        }
+    }
+}

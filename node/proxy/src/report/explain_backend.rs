@@ -1,0 +1,212 @@
+//! The steps of `mesh explain` before the agent is known: the site of a URL, and the candidates of a pattern.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use http::Uri;
+use mesh_core::api::admin_api::StepState;
+use mesh_core::config::{AuthSpec, Authorities, Backend, IngressSpec, Site, SiteScheme};
+use mesh_proto::grant::AgentPattern;
+use mesh_proto::name::NodeName;
+use mesh_proto::principal::Principal;
+
+use super::Observer;
+use super::steps::Steps;
+use crate::router::{Condition, DialRequest};
+
+/// The maximum number of agent names in a step.
+const NAMED_MAX: usize = 8;
+
+/// The parts of a URL that select an ingress and a site.
+#[derive(Debug)]
+pub(super) struct SiteUrl {
+    is_tls: bool,
+    host: String,
+    port: u16,
+    path: String,
+}
+
+impl SiteUrl {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let uri: Uri = text.parse().ok()?;
+        let (is_tls, port) = match uri.scheme_str()? {
+            "http" => (false, 80),
+            "https" => (true, 443),
+            _ => return None,
+        };
+        Some(Self {
+            is_tls,
+            host: uri.host()?.trim_end_matches('.').to_ascii_lowercase(),
+            port: uri.port_u16().unwrap_or(port),
+            path: uri.path().to_owned(),
+        })
+    }
+
+    /// Has neither the credentials nor the query of the URL, which may be secret.
+    pub(super) fn label(&self) -> String {
+        format!("{}{}", self.host, self.path)
+    }
+}
+
+/// The site of a URL, and the `upstream_ca` of the ingress that serves it.
+#[derive(Debug)]
+pub(super) struct ServedSite {
+    pub(super) site: Site,
+    pub(super) upstream_ca: Option<Authorities>,
+}
+
+impl Observer {
+    /// Finds the site of a URL. Returns it, its backend, and `principal` or else that of the ingress.
+    pub(super) fn explain_site(
+        &self,
+        steps: &mut Steps,
+        url: &SiteUrl,
+        principal: Option<Principal>,
+    ) -> Option<(ServedSite, Backend, Principal)> {
+        let config = self.settings.config();
+        let found = config.sites.lookup(&url.host).and_then(|name| {
+            let site = name.for_path(&url.path)?;
+            let plain = site.http_backend(name.covered).filter(|_| !url.is_tls);
+            Some((site.clone(), plain.or_else(|| site.backend(name.covered))?))
+        });
+        let Some((site, backend)) = found else {
+            let found = format!("no site for {}", url.label());
+            let remedy = "add a [[site]] with this name and path to the config of every proxy";
+            steps.add("site", StepState::Blocked, found, Some(remedy.into()));
+            return None;
+        };
+        let (label, target, agents) = (&site.label, &backend.target, &backend.agents);
+        steps.ok("site", format!("{label} leads to {target} of {agents}"));
+        let (address, ingress) = self.explain_ingress(steps, url, &site)?;
+        let auth = site.auth_at(&ingress);
+        if auth.login().is_some() {
+            let message = "clients must be accepted by the login service, which was not queried; check it with a request to the URL";
+            steps.add_message("site", StepState::Warning, message);
+        } else if principal.is_none() && !matches!(auth, AuthSpec::Open) {
+            let message = "clients must authenticate, and their own grants apply; check one with --as token:NAME or --as user:NAME";
+            steps.add_message("site", StepState::Warning, message);
+        }
+        let principal = principal.unwrap_or_else(|| Principal::Ingress(address.to_string()));
+        let upstream_ca = ingress.upstream_ca;
+        Some((ServedSite { site, upstream_ca }, backend, principal))
+    }
+
+    /// Selects the ingress that fits the URL best. A load balancer in front may change the port and terminate TLS.
+    fn explain_ingress(
+        &self,
+        steps: &mut Steps,
+        url: &SiteUrl,
+        site: &Site,
+    ) -> Option<(SocketAddr, IngressSpec)> {
+        let is_passthrough = matches!(site.scheme, SiteScheme::Passthrough);
+        let needs_http_target = is_passthrough && !url.is_tls;
+        let serves = |ingress: &IngressSpec| {
+            if needs_http_target {
+                ingress.serves_http_target(site)
+            } else {
+                ingress.serves(site)
+            }
+        };
+        let has_other_scheme =
+            |ingress: &IngressSpec| !is_passthrough && ingress.has_tls() != url.is_tls;
+        let (config, addresses) = (self.settings.config(), self.ingress_addrs.now());
+        let best = addresses
+            .iter()
+            .map(|range| range.first)
+            .zip(config.ingresses.iter().cloned())
+            .filter(|(_, it)| serves(it))
+            .min_by_key(|(address, it)| (has_other_scheme(it), address.port() != url.port));
+        let Some((address, ingress)) = best else {
+            let message = if needs_http_target {
+                "this passthrough site accepts only TLS; use https://, or give it an http_target and an ingress without tls"
+            } else {
+                "no ingress serves sites; add an [[ingress]] with kind = \"sites\""
+            };
+            steps.add_message("ingress", StepState::Blocked, message);
+            return None;
+        };
+        let is_excluded = |it: &IngressSpec| {
+            it.serves_sites() && !it.serves(site) && it.listen.port() == url.port
+        };
+        if address.port() != url.port && config.ingresses.iter().any(is_excluded) {
+            let message = format!(
+                "the site is served at {address}, but not at port {}; to publish it there, name that ingress in the site's ingresses",
+                url.port
+            );
+            steps.add_message("ingress", StepState::Blocked, &message);
+            return None;
+        }
+        if has_other_scheme(&ingress) {
+            let scheme = if url.is_tls { "http" } else { "https" };
+            let message = format!(
+                "{address} serves the site as {scheme}://; use that scheme, unless a redirect or a proxy in front leads there"
+            );
+            steps.add_message("ingress", StepState::Warning, &message);
+        }
+        Some((address, ingress))
+    }
+
+    /// Reports the candidates from which the agent of `request` was chosen.
+    pub(super) fn explain_candidates(
+        &self,
+        steps: &mut Steps,
+        pattern: &AgentPattern,
+        request: &DialRequest,
+        names_target: bool,
+    ) {
+        let (agent, target) = (&request.agent, &request.target);
+        let candidates =
+            self.router
+                .matching(pattern, request.protocol, target, &request.principal);
+        if candidates.allowed.is_empty() {
+            // The step `grant` follows with the remedy.
+            let found = format!("the grants allow no agent that matches {pattern}");
+            return steps.add("agent", StepState::Warning, found, None);
+        }
+        let all = list(&candidates.allowed);
+        steps.ok("agent", format!("{agent}, chosen from {all}"));
+        if let Some(denied) = &candidates.denied {
+            let message = format!(
+                "agents without a grant get no traffic, such as {denied}; `mesh explain {denied} {target}` shows the missing grant"
+            );
+            steps.add_message("agent", StepState::Warning, &message);
+        }
+        let mut by_condition: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for name in &candidates.allowed {
+            let condition = self.router.condition(name, &request.dial_target());
+            by_condition
+                .entry(condition)
+                .or_default()
+                .push(name.clone());
+        }
+        for (condition, names) in by_condition {
+            let why = match condition {
+                Condition::Leaving => "about to leave",
+                Condition::FailsCheck => "failing the health check",
+                Condition::Paused => "paused after a failure",
+                Condition::Unreachable => "not answering",
+                Condition::LacksService if names_target => "without this service",
+                Condition::Ready | Condition::LacksService => continue,
+            };
+            let found = format!("{why}: {}", list(&names));
+            steps.add("agent", StepState::Warning, found, None);
+        }
+    }
+}
+
+/// Returns "a, b and c".
+fn list(names: &[NodeName]) -> String {
+    let mut parts: Vec<_> = names
+        .iter()
+        .take(NAMED_MAX)
+        .map(ToString::to_string)
+        .collect();
+    if names.len() > NAMED_MAX {
+        parts.push(format!("{} more", names.len() - NAMED_MAX));
+    }
+    let last = parts.pop().unwrap_or_default();
+    if parts.is_empty() {
+        return last;
+    }
+    format!("{} and {last}", parts.join(", "))
+}

@@ -1,0 +1,144 @@
+//! The steps of `mesh explain`, and how the journal of a dial becomes steps.
+
+use std::time::Duration;
+
+use mesh_core::api::admin_api::{Step, StepState};
+
+use crate::router::{JournalEntry, NextHop};
+
+/// The remedy for a failed hop without a known cause.
+const SILENT: &str = "check the host at its other end and the log there: the process may hang, or the network between may be down";
+
+/// The steps of an explanation.
+#[derive(Debug, Default)]
+pub(super) struct Steps(pub(super) Vec<Step>);
+
+impl Steps {
+    pub(super) fn ok(&mut self, step: &str, found: impl Into<String>) {
+        self.add(step, StepState::Ok, found, None);
+    }
+
+    pub(super) fn add(
+        &mut self,
+        step: &str,
+        state: StepState,
+        found: impl Into<String>,
+        remedy: Option<String>,
+    ) {
+        self.0.push(Step {
+            step: step.to_owned(),
+            state,
+            found: found.into(),
+            remedy,
+            seconds: None,
+        });
+    }
+
+    /// Adds a step from a message, which usually has the remedy after a semicolon.
+    pub(super) fn add_message(&mut self, step: &str, state: StepState, message: &str) {
+        let (found, remedy) = match message.split_once("; ") {
+            Some((found, remedy)) => (found, Some(remedy.to_owned())),
+            None => (message, None),
+        };
+        self.add(step, state, found, remedy);
+    }
+
+    /// Turns the failures so far into warnings, because another agent is tried.
+    pub(super) fn unblock(&mut self) {
+        for step in &mut self.0 {
+            if step.state == StepState::Blocked {
+                step.state = StepState::Warning;
+            }
+        }
+    }
+
+    pub(super) fn took(&mut self, time: Duration) {
+        if let Some(last) = self.0.last_mut() {
+            last.seconds = Some(time.as_secs_f64());
+        }
+    }
+}
+
+/// How far a dial has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// There was no hop to try.
+    NoHop,
+    /// All hops failed.
+    Failed,
+    /// A node has answered for the target.
+    Answered,
+}
+
+/// Reports the hops that were tried.
+pub(super) fn explain_hops(steps: &mut Steps, tried: &[JournalEntry]) -> Progress {
+    let mut progress = Progress::NoHop;
+    // The step of the last failed hop.
+    let mut last_failure = None;
+    for tried in tried {
+        match tried {
+            JournalEntry::QueriedPeers { peers: 0, .. } => {}
+            JournalEntry::QueriedPeers { peers, took, found } => {
+                let answer = if *found {
+                    "one holds it"
+                } else {
+                    "none holds it"
+                };
+                steps.ok(
+                    "route",
+                    format!("queried the other proxies ({peers}): {answer}"),
+                );
+                steps.took(*took);
+            }
+            JournalEntry::NextHop { hop, failure } => {
+                let step = match hop {
+                    NextHop::Agent(_) => "session",
+                    NextHop::Peer(_) => "peer",
+                };
+                match failure {
+                    None => {
+                        progress = Progress::Answered;
+                        steps.ok(step, described(hop));
+                    }
+                    Some(message) => {
+                        if progress == Progress::NoHop {
+                            progress = Progress::Failed;
+                        }
+                        steps.add_message(step, StepState::Warning, message);
+                        if let Some(step) = steps.0.last_mut() {
+                            step.remedy.get_or_insert_with(|| SILENT.to_owned());
+                        }
+                        last_failure = Some(steps.0.len() - 1);
+                    }
+                }
+                steps.took(hop.rtt());
+            }
+        }
+    }
+    if progress == Progress::Failed
+        && let Some(step) = last_failure.and_then(|index| steps.0.get_mut(index))
+    {
+        step.state = StepState::Blocked;
+    }
+    progress
+}
+
+fn described(hop: &NextHop) -> String {
+    match hop {
+        NextHop::Agent(connection) => {
+            let whose = match &connection.proxy {
+                Some(proxy) => format!("{proxy} of {}", connection.agent),
+                None => connection.agent.to_string(),
+            };
+            format!(
+                "{whose} is connected here from {}, version {}",
+                connection.remote, connection.version
+            )
+        }
+        NextHop::Peer(link) => format!(
+            "{} at {} forwarded the dial",
+            link.name,
+            link.connection.remote_address()
+        ),
+    }
+}

@@ -1,0 +1,128 @@
+//! `/api/v1/streams`: the open streams of dials and their traffic.
+
+use std::cmp::Reverse;
+
+use mesh_core::api::admin_api::{
+    ListedStream, StreamList, StreamOrder, StreamReport, StreamsQuery,
+};
+use mesh_proto::grant::{AgentPattern, PrincipalPattern};
+use mesh_proto::wire::ResumeAnswer;
+
+use super::{InvalidQuery, Observer, View, parse};
+use crate::router::open_streams::{OpenStream, StreamPath};
+
+/// The default number of streams in one answer.
+const STREAMS_DEFAULT: usize = 100;
+
+/// The maximum number of streams in one answer.
+const STREAMS_MAX: usize = 10_000;
+
+impl Observer {
+    /// The open streams that match the request, in the requested order.
+    pub fn streams(&self, view: &View, query: &StreamsQuery) -> Result<StreamList, InvalidQuery> {
+        let own = &self.settings.cluster;
+        let agent: Option<AgentPattern> =
+            parse(query.agent.as_ref()).map_err(InvalidQuery::Agent)?;
+        let who: Option<PrincipalPattern> =
+            parse(query.principal.as_ref()).map_err(InvalidQuery::Principal)?;
+        let matches = |stream: &OpenStream| {
+            let request = &stream.request;
+            agent
+                .as_ref()
+                .is_none_or(|pattern| pattern.matches(&request.agent, own))
+                && who
+                    .as_ref()
+                    .is_none_or(|pattern| pattern.matches(&request.principal))
+                && query
+                    .target
+                    .as_ref()
+                    .is_none_or(|text| request.dial_target().to_string().contains(text))
+        };
+        let limit = query.limit.unwrap_or(STREAMS_DEFAULT).clamp(1, STREAMS_MAX);
+        let order = query.sort.unwrap_or_default();
+        let mut found = Vec::new();
+        let (mut open, mut fitting) = (0, 0);
+        for mut page in self.router.streams.pages() {
+            page.retain(|(_, stream)| view.has_streams_of(&stream.request.principal));
+            open += page.len();
+            for (id, stream) in page {
+                if !matches(&stream) {
+                    continue;
+                }
+                // The stream may have ended meanwhile.
+                let Some(totals) = stream.totals() else {
+                    continue;
+                };
+                fitting += 1;
+                let key = match order {
+                    StreamOrder::Bytes => {
+                        Reverse(totals.sent_bytes.saturating_add(totals.received_bytes))
+                    }
+                    StreamOrder::Oldest => Reverse(u64::MAX - id),
+                    StreamOrder::Newest => Reverse(id),
+                };
+                found.push((key, id, stream));
+            }
+            // Limits the memory, however many streams are open.
+            if found.len() > limit + STREAMS_MAX {
+                found.sort_by_key(|(key, id, _)| (*key, *id));
+                found.truncate(limit);
+            }
+        }
+        found.sort_by_key(|(key, id, _)| (*key, *id));
+        found.truncate(limit);
+        Ok(StreamList {
+            open,
+            fitting,
+            streams: found
+                .iter()
+                .map(|(_, id, stream)| self.listed(*id, stream))
+                .collect(),
+        })
+    }
+
+    fn listed(&self, id: u64, stream: &OpenStream) -> ListedStream {
+        let (request, [sent, received]) = (&stream.request, self.router.streams.rates(stream));
+        ListedStream {
+            report: report(id, stream),
+            resumption: Some(resumption(stream).into()),
+            client: request.client_address().map(|it| it.to_string()),
+            site: request.ingress_and_site().1.map(str::to_owned),
+            sent_bytes_per_second: Some(sent),
+            received_bytes_per_second: Some(received),
+        }
+    }
+}
+
+fn resumption(stream: &OpenStream) -> &'static str {
+    let resumption = stream.request.resumption.as_ref();
+    match resumption.and_then(|resumption| resumption.answer()) {
+        None => "plain",
+        Some(ResumeAnswer::Ticket(_)) => "resumable",
+        Some(ResumeAnswer::Received(_)) => "resumed",
+    }
+}
+
+fn report(id: u64, stream: &OpenStream) -> StreamReport {
+    let request = &stream.request;
+    let totals = stream.totals().unwrap_or_default();
+    let (path, connection, peer) = match &stream.path {
+        StreamPath::Agent(connection) => ("local", Some(*connection), None),
+        StreamPath::Peer(peer) => ("peer", None, Some(peer.to_string())),
+        StreamPath::Direct => ("local", None, None),
+    };
+    StreamReport {
+        id,
+        principal: request.principal.to_string(),
+        claimed: request.claimed.as_ref().map(ToString::to_string),
+        agent: request.agent.to_string(),
+        target: request.dial_target().to_string(),
+        path: path.into(),
+        session: connection,
+        peer,
+        trace: request.trace.id().to_string(),
+        age_seconds: stream.since.elapsed().as_secs_f64(),
+        sent_bytes: totals.sent_bytes,
+        received_bytes: totals.received_bytes,
+    }
+}

@@ -1,0 +1,295 @@
+//! Tries the agents of a backend one after the other.
+//!
+//! A caller takes an [`Attempt`] from [`Attempts::next`], dials its request or reuses a connection to its agent, and
+//! reports the result. After a failure, `next` returns another agent or the error.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::config::{AgentSelector, Backend};
+use mesh_core::link::dial::EarlyBytes;
+use mesh_io::slots::{Application, ApplicationId};
+use mesh_proto::grant::AgentPattern;
+use mesh_proto::name::{AgentRef, NodeName};
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::{IpProtocol, Target};
+use mesh_proto::wire::TraceContext;
+use tokio::time::Instant;
+
+use super::flow::DialledFlow;
+use super::stream::Stream;
+use super::usage::LoadGuard;
+use super::{DialEntry, DialError, DialRequest, DialScope, Refusal, Router};
+use crate::context::lifecycle::Phase;
+use crate::context::metrics::Path;
+
+const LOG_TARGET: &str = "node::proxy::router::balance";
+
+/// The maximum number of agents that are tried for one connection or request.
+const ATTEMPTS_MAX: usize = 3;
+
+/// The attempts for one connection or request of a client.
+#[derive(Debug)]
+pub(crate) struct Attempts<'a> {
+    router: &'a Router,
+    agents: &'a AgentSelector,
+    target: &'a Target,
+    protocol: IpProtocol,
+    principal: &'a Principal,
+    sticky: Option<IpAddr>,
+    client: Option<IpAddr>,
+    entry: DialEntry,
+    application: Option<ApplicationId>,
+    trace: Option<TraceContext>,
+    is_probe: bool,
+    /// The part of the deadline that earlier attempts have not used.
+    time_left: Duration,
+    tried: Vec<NodeName>,
+    /// The error of the last attempt, and whether another agent may be tried after it.
+    failure: Option<(DialError, bool)>,
+}
+
+/// One agent's turn.
+#[derive(Debug)]
+pub(crate) struct Attempt {
+    /// The dial to make, unless there is a connection to its agent already.
+    pub(crate) request: DialRequest,
+    started: Instant,
+    /// `None` if the backend names one agent.
+    load: Option<LoadGuard>,
+}
+
+impl Router {
+    /// Begins the attempts at `agents`. With `sticky`, that client address determines their order.
+    pub(crate) fn candidates<'a>(
+        &'a self,
+        agents: &'a AgentSelector,
+        target: &'a Target,
+        principal: &'a Principal,
+        sticky: Option<IpAddr>,
+    ) -> Attempts<'a> {
+        Attempts {
+            router: self,
+            agents,
+            target,
+            principal,
+            protocol: IpProtocol::Tcp,
+            sticky,
+            client: None,
+            entry: DialEntry::Process,
+            application: None,
+            trace: None,
+            is_probe: false,
+            time_left: self.settings.config().dial_deadline,
+            tried: Vec::new(),
+            failure: None,
+        }
+    }
+
+    /// Connects a stream to the target of `backend` through one of its agents. Also returns the trace of the dial.
+    pub(crate) async fn dial_backend(
+        &self,
+        backend: &Backend,
+        application: Application,
+        principal: Principal,
+        client: Option<IpAddr>,
+        entry: DialEntry,
+        mut early: EarlyBytes<'_>,
+    ) -> Result<(Stream, TraceContext), DialError> {
+        let sticky = client.filter(|_| backend.sticky);
+        let mut attempts = self
+            .candidates(&backend.agents, &backend.target, &principal, sticky)
+            .with_application(application)
+            .with_client(client, entry);
+        loop {
+            let mut attempt = attempts.next()?;
+            // The stream keeps a copy of its request, and so counts as load until it ends.
+            attempt.request.load.clone_from(&attempt.load);
+            // Bytes that went to a silent agent could not be sent to another one.
+            early.defer(attempt.request.has_alternatives);
+            let dial = self.dial_with(&attempt.request, DialScope::Mesh, &mut early);
+            match dial.await {
+                Ok(stream) => {
+                    let trace = attempt.request.trace;
+                    attempts.succeeded(attempt);
+                    return Ok((stream, trace));
+                }
+                Err(error) => {
+                    attempt.request.has_alternatives &= !early.were_sent();
+                    attempts.failed(attempt, error);
+                }
+            }
+        }
+    }
+
+    /// Like [`Self::dial_backend`], for a UDP flow. Sends its `first` packet. Also returns the request that has succeeded.
+    pub(crate) async fn dial_backend_flow(
+        self: &Arc<Self>,
+        backend: &Backend,
+        principal: &Principal,
+        client: IpAddr,
+        entry: DialEntry,
+        first: Option<&[u8]>,
+    ) -> Result<(DialledFlow, DialRequest), DialError> {
+        let sticky = backend.sticky.then_some(client);
+        let mut attempts = self
+            .candidates(&backend.agents, &backend.target, principal, sticky)
+            .with_client(Some(client), entry)
+            .with_protocol(IpProtocol::Udp);
+        loop {
+            let mut attempt = attempts.next()?;
+            attempt.request.load.clone_from(&attempt.load);
+            match self
+                .dial_flow(&attempt.request, DialScope::Mesh, first)
+                .await
+            {
+                Ok(flow) => {
+                    let flow = flow.balanced(attempt.load, attempt.request.dial_target());
+                    return Ok((
+                        flow.movable(
+                            self.clone(),
+                            attempt.request.clone(),
+                            backend.agents.clone(),
+                        ),
+                        attempt.request,
+                    ));
+                }
+                Err(error) => attempts.failed(attempt, error),
+            }
+        }
+    }
+}
+
+impl Attempts<'_> {
+    /// Continues this trace in all attempts.
+    pub(crate) fn with_trace(mut self, trace: TraceContext) -> Self {
+        self.trace = Some(trace);
+        self
+    }
+
+    /// Sets the address of the client, and where it has arrived, for all attempts.
+    pub(crate) fn with_client(mut self, client: Option<IpAddr>, entry: DialEntry) -> Self {
+        (self.client, self.entry) = (client, entry);
+        self
+    }
+
+    /// Sets the site or target for which the streams of all attempts count.
+    pub(crate) fn with_application(mut self, application: Application) -> Self {
+        // Each hop identifies the target itself, because it knows which agent a pattern has selected.
+        self.application = Some(application.site);
+        self
+    }
+
+    /// Sets the protocol of all attempts.
+    pub(crate) fn with_protocol(mut self, protocol: IpProtocol) -> Self {
+        self.protocol = protocol;
+        self
+    }
+
+    /// Makes the attempts probes, which are not counted and neither begin nor end a pause.
+    pub(crate) fn probing(mut self, deadline_max: Duration) -> Self {
+        self.is_probe = true;
+        self.time_left = self.time_left.min(deadline_max);
+        self
+    }
+
+    /// Returns the next agent to try, or the error for the client if there is none.
+    pub(crate) fn next(&mut self) -> Result<Attempt, DialError> {
+        let failure = match self.failure.take() {
+            Some((error, false)) => return Err(error),
+            failure => failure.map(|(error, _)| error),
+        };
+        let pattern = match self.agents {
+            AgentSelector::One(agent) => return Ok(self.attempt(agent.clone())),
+            AgentSelector::Pattern(pattern) => pattern,
+        };
+        let router = self.router;
+        let matching = router.matching(pattern, self.protocol, self.target, self.principal);
+        let mut untried: Vec<_> = matching.allowed.iter().collect();
+        untried.retain(|agent| !self.tried.contains(agent));
+        let Some(agent) = router.choose(&mut untried, &self.protocol.to(self.target), self.sticky)
+        else {
+            return match (failure, &matching.denied) {
+                (Some(error), _) => Err(error),
+                // The refusal of this dial names the missing grant.
+                (None, Some(denied)) => Ok(self.attempt(denied.clone().into())),
+                (None, None) => Err(self.no_agent(pattern)),
+            };
+        };
+        if let Some(error) = failure.filter(|_| !self.is_probe) {
+            router.env.metrics.failover(error.reason);
+        }
+        self.tried.push(agent.clone());
+        let mut attempt = self.attempt(agent.clone().into());
+        if untried.len() > 1 && self.tried.len() < ATTEMPTS_MAX {
+            attempt.request.has_alternatives = true;
+            // A target that drops packets must leave time for the others.
+            attempt.request.deadline /= 2;
+        }
+        attempt.load = (!self.is_probe).then(|| router.usage.add_load(agent));
+        Ok(attempt)
+    }
+
+    /// Reports that the target was reached. The agent counts as busy until the guard is dropped.
+    pub(crate) fn succeeded(&self, attempt: Attempt) -> Option<LoadGuard> {
+        let load = attempt.load?;
+        self.router
+            .usage
+            .resume(load.agent(), &attempt.request.dial_target());
+        Some(load)
+    }
+
+    /// Reports a failure. Call [`Self::next`] afterwards only if the client's bytes may be sent again.
+    pub(crate) fn failed(&mut self, attempt: Attempt, error: DialError) {
+        let (request, load) = (attempt.request, attempt.load);
+        let used = attempt.started.elapsed().min(request.deadline);
+        self.time_left = self.time_left.saturating_sub(used);
+        // A draining proxy refuses all dials itself.
+        let is_draining = self.router.lifecycle.phase() == Phase::Draining;
+        // These can depend on the client's protocol or principal, and one client must not pause an agent for all.
+        let is_about_client = matches!(error.reason, Reason::Unsupported | Reason::NotAllowed)
+            || (self.protocol == IpProtocol::Udp && error.reason == Reason::Overloaded);
+        if let Some(load) = load.filter(|_| !is_draining && !is_about_client)
+            && let Some(pause) = self
+                .router
+                .usage
+                .pause(load.agent(), &request.dial_target())
+        {
+            tracing::info!(target: LOG_TARGET, agents = %self.agents, %error, ?pause, "pausing an agent that failed");
+        }
+        let may_continue =
+            request.has_alternatives && !is_draining && error.reason != Reason::BadTarget;
+        self.failure = Some((error, may_continue));
+    }
+
+    fn attempt(&mut self, agent: AgentRef) -> Attempt {
+        let (target, principal) = (self.target.clone(), self.principal.clone());
+        let trace = self.router.traces.continue_trace(self.trace);
+        self.trace = Some(trace);
+        Attempt {
+            request: DialRequest {
+                protocol: self.protocol,
+                is_probe: self.is_probe,
+                client: self.client,
+                entry: self.entry.clone(),
+                application: self.application,
+                ..DialRequest::new(agent, target, principal, self.time_left, trace)
+            },
+            started: Instant::now(),
+            load: None,
+        }
+    }
+
+    /// Records a refused dial under the name of the cluster, because a pattern is not a name.
+    fn no_agent(&mut self, pattern: &AgentPattern) -> DialError {
+        let attempt = self.attempt(self.router.cluster().clone().into());
+        let message = format!(
+            "no agent that matches `{pattern}` is connected; check that one runs and that the pattern is correct (`mesh agents`)"
+        );
+        let refusal = Refusal::new(Reason::NoAgent, message);
+        self.router
+            .refuse(&attempt.request, Path::None, attempt.started, refusal)
+    }
+}

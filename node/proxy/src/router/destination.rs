@@ -1,0 +1,141 @@
+//! Resolves the agent name of a dial, and authorizes the dial.
+
+use std::sync::Arc;
+
+use mesh_proto::grant::{DialScope, Policy};
+use mesh_proto::name::{AgentName, AgentRef, Cluster, NodeName};
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+
+use super::{DialRequest, Refusal, Router};
+
+/// The destination of a dial.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Destination {
+    /// An agent of this cluster.
+    Agent(NodeName),
+    /// Another cluster: its proxies, or agents behind them.
+    Cluster(Cluster),
+    /// A target to which this proxy connects itself.
+    Here,
+}
+
+/// The rule that allows a dial.
+#[derive(Debug)]
+pub(crate) enum AllowedBy {
+    /// The default of the principal's kind.
+    Default,
+    /// The grant at this position.
+    Grant(Arc<Policy>, usize),
+    /// The `[[trust]]` of the cluster that dials.
+    Trust,
+    /// Renewals need no grant.
+    Renewal,
+}
+
+impl Destination {
+    /// The subject of the grants, for a dial of the name `written`.
+    pub(crate) fn scope<'a>(&'a self, written: &'a AgentRef) -> DialScope<'a> {
+        match self {
+            Self::Agent(name) => DialScope::Agent(name),
+            Self::Cluster(_) | Self::Here => DialScope::Cluster(written),
+        }
+    }
+
+    /// The name under which the connections for this destination are registered.
+    pub(crate) fn name(&self) -> Option<AgentName> {
+        match self {
+            Self::Agent(name) => Some(name.into()),
+            Self::Cluster(cluster) => Some(cluster.into()),
+            Self::Here => None,
+        }
+    }
+
+    /// Returns the same name for `a1` and `a1.<own cluster>`.
+    pub(crate) fn canonical(&self, written: AgentRef) -> AgentRef {
+        match self {
+            Self::Agent(name) => name.clone().into(),
+            Self::Cluster(_) | Self::Here => written,
+        }
+    }
+}
+
+impl Router {
+    /// Resolves a name. If it matches both an agent of this cluster and a trusted cluster, it is the cluster, because
+    /// the agent also has a shorter name.
+    pub(crate) fn resolve(&self, agent: &AgentRef) -> Option<Destination> {
+        let own = &self.settings.cluster;
+        if agent.is_cluster(own) {
+            return Some(Destination::Here);
+        }
+        let cluster = agent.cluster_in(|cluster| self.settings.trust.contains(cluster));
+        match (cluster, agent.local_name(own)) {
+            (Some(cluster), Some(_)) if agent.is_cluster(&cluster) => {
+                Some(Destination::Cluster(cluster))
+            }
+            (_, Some(name)) => Some(Destination::Agent(name)),
+            (Some(cluster), None) => Some(Destination::Cluster(cluster)),
+            (None, None) => None,
+        }
+    }
+
+    /// Resolves the destination of a dial, and checks that its principal may dial it. Also returns the rule that
+    /// allows the dial.
+    pub(crate) fn check_access(
+        &self,
+        request: &DialRequest,
+    ) -> Result<(Destination, AllowedBy), Refusal> {
+        let own = &self.settings.cluster;
+        let not_allowed = |why: String| Refusal::new(Reason::NotAllowed, why);
+        // A principal that is denied here may have connected to another proxy.
+        self.settings
+            .check_principal(&request.principal)
+            .map_err(not_allowed)?;
+        let destination = self.resolve(&request.agent);
+        if let Principal::Cluster(cluster) = &request.principal {
+            if !self.settings.trust.contains(cluster) {
+                let why = format!("the cluster {cluster} is not trusted by this one, {own}");
+                return Err(not_allowed(why));
+            }
+            // Checked before an unknown name is reported, so that the answer does not reveal which other clusters are
+            // connected.
+            if !matches!(destination, Some(Destination::Agent(_) | Destination::Here)) {
+                let why = format!(
+                    "`{}` is not in the cluster {own}, which passes nothing on from {cluster} to a third one",
+                    request.agent
+                );
+                return Err(not_allowed(why));
+            }
+        }
+        let Some(destination) = destination else {
+            let message = format!(
+                "`{}` is neither an agent of the cluster {own} nor of one that is connected to it",
+                request.agent
+            );
+            return Err(Refusal::new(Reason::NoAgent, message));
+        };
+        // For targets of this proxy itself, only `[[trust]]` decides what another cluster may reach.
+        let by_trust = matches!(
+            (&destination, &request.principal),
+            (Destination::Here, Principal::Cluster(_))
+        );
+        if by_trust {
+            return Ok((destination, AllowedBy::Trust));
+        }
+        if self.is_renewal(request) {
+            return Ok((destination, AllowedBy::Renewal));
+        }
+        let (policy, scope) = (self.settings.policy(), destination.scope(&request.agent));
+        let grant = policy
+            .decide_dial(
+                &request.principal,
+                scope,
+                &request.agent,
+                request.protocol,
+                &request.target,
+            )
+            .map_err(|denied| not_allowed(denied.why))?;
+        let rule = grant.map_or(AllowedBy::Default, |grant| AllowedBy::Grant(policy, grant));
+        Ok((destination, rule))
+    }
+}

@@ -1,0 +1,88 @@
+//! Dials of an application that embeds the proxy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::link::renewal;
+use mesh_proto::name::AgentRef;
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::Target;
+
+use super::stream::Stream;
+use super::{DialError, DialRequest, DialScope, Router};
+
+/// Dials the targets of one agent through a proxy in this process.
+#[derive(Debug, Clone)]
+pub struct Dialer {
+    router: Arc<Router>,
+    agent: AgentRef,
+    principal: Principal,
+    deadline: Duration,
+}
+
+/// An embedded dial failed.
+#[derive(Debug, thiserror::Error)]
+pub enum DialerError {
+    /// The target is invalid.
+    #[error(transparent)]
+    Target(#[from] mesh_proto::target::InvalidTarget),
+    /// The dial was refused.
+    #[error(transparent)]
+    Dial(#[from] DialError),
+}
+
+impl Dialer {
+    /// Dials on behalf of the embedding application.
+    pub(crate) fn new(router: Arc<Router>, agent: AgentRef, deadline: Duration) -> Self {
+        Self {
+            router,
+            agent,
+            principal: Principal::Ingress("embedded".into()),
+            deadline,
+        }
+    }
+
+    /// Dials on behalf of `principal`, instead of the embedding application.
+    #[must_use]
+    pub fn on_behalf_of(mut self, principal: Principal) -> Self {
+        self.principal = principal;
+        self
+    }
+
+    /// Dials with this deadline instead of the proxy's `dial_deadline`.
+    #[must_use]
+    pub fn deadline(mut self, deadline: Duration) -> Self {
+        self.deadline = deadline;
+        self
+    }
+
+    /// Connects to `target`, in the syntax of the config: `host:port`, `unix:/path`, `service:name`. The stream is
+    /// connected when this returns.
+    ///
+    /// # Errors
+    /// [`DialerError`], with the reason of the refusal.
+    pub async fn dial(&self, target: &str) -> Result<Stream, DialerError> {
+        Ok(self.dial_target(target.parse()?).await?)
+    }
+
+    /// Connects to a parsed target.
+    ///
+    /// # Errors
+    /// [`DialError`].
+    pub async fn dial_target(&self, target: Target) -> Result<Stream, DialError> {
+        let request = DialRequest::new(
+            self.agent.clone(),
+            target,
+            self.principal.clone(),
+            self.deadline,
+            self.router.traces.begin(),
+        );
+        // The application may relay dials of its clients, which the signer would mistake for those of a proxy.
+        if renewal::is_proxy(&self.principal) && self.router.is_renewal(&request) {
+            let why = "only the proxy itself may dial the signer as ingress:embedded; dial on behalf of a user or an agent";
+            return Err(request.error(Reason::NotAllowed, why.into()));
+        }
+        self.router.dial(&request, DialScope::Mesh, None).await
+    }
+}

@@ -1,0 +1,164 @@
+//! Dials that this proxy makes itself, under the name of its cluster, so that services next to a proxy need no
+//! agent.
+
+use std::sync::Arc;
+
+use mesh_core::link::flow::{FlowAddresses, FlowEnd as _};
+use mesh_core::link::targets::Targets;
+use mesh_core::observe::metrics::StreamMeter;
+use mesh_proto::allow::AllowList;
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::Refused;
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::Instant;
+
+use super::flow::DialledFlow;
+use super::open_streams::StreamPath;
+use super::record::record_end;
+use super::stream::{DirectStream, Stream};
+use super::{DialRequest, Environment, Refusal, Router, StreamRoute};
+use crate::context::metrics::Path;
+
+impl Router {
+    /// Connects to the target of `request`, and sends `header` first.
+    pub(super) async fn connect_directly(
+        &self,
+        request: &DialRequest,
+        header: &[u8],
+    ) -> Result<Stream, Refusal> {
+        // Counted from the start of the attempt, so that a drain waits for it.
+        let meter = StreamMeter::open(&self.env.node_metrics);
+        let until = Instant::now() + request.deadline;
+        let connect = async |targets: &Targets<'_>| targets.connect(&request.target, until).await;
+        let socket = self.with_targets(request, connect).await?;
+        let mut stream = DirectStream::new(socket, meter.clone());
+        stream.write_all(header).await.map_err(|error| {
+            let message = format!(
+                "cannot send the PROXY header to {}: {error}",
+                request.target
+            );
+            Refusal::new(Reason::Lost, message)
+        })?;
+        self.add_direct(request, &meter);
+        Ok(Stream::Direct(stream))
+    }
+
+    /// Connects a UDP socket to the target of `request`, and sends the `first` packet.
+    pub(super) async fn connect_flow_directly(
+        &self,
+        request: &DialRequest,
+        first: Option<&[u8]>,
+    ) -> Result<DialledFlow, Refusal> {
+        let meter = StreamMeter::open(&self.env.node_metrics);
+        let connect = async |targets: &Targets<'_>| targets.connect_flow(&request.target).await;
+        let mut end = Box::new(
+            self.with_targets(request, connect)
+                .await?
+                .counted_by(meter.clone()),
+        );
+        if let Some(first) = first {
+            end.send(first);
+        }
+        self.add_direct(request, &meter);
+        Ok(DialledFlow {
+            route: StreamRoute::default(),
+            direct: Some(end.addresses()),
+            end,
+            meter,
+        })
+    }
+
+    /// Whether the allow list still permits an open flow to a target of this proxy.
+    pub(super) fn permits_direct_flow(
+        &self,
+        request: &DialRequest,
+        addresses: &FlowAddresses,
+    ) -> bool {
+        self.direct_rules(&request.principal)
+            .targets(&self.env)
+            .permits_flow(&request.target, addresses)
+    }
+
+    /// Lists a stream until it ends, and logs it then.
+    fn add_direct(&self, request: &DialRequest, meter: &Arc<StreamMeter>) {
+        let open = self.streams.add(request, StreamPath::Direct, meter);
+        meter.on_end(Box::new(move |totals| {
+            record_end(&open, Path::Local, totals);
+        }));
+    }
+
+    /// Returns `proxy.allow` or, for another cluster, the `allow` of its `[[trust]]`.
+    fn direct_rules(&self, principal: &Principal) -> DirectRules {
+        let config = self.settings.config();
+        let (allow, list, reveals_dns) = match principal {
+            Principal::Cluster(cluster) => (
+                // If the cluster has lost its trust since the dial was admitted, the list is empty.
+                self.settings.trust.allow(cluster).unwrap_or_default(),
+                format!("allow of the [[trust]] of {cluster} in its config"),
+                false,
+            ),
+            Principal::User(_)
+            | Principal::Agent(_)
+            | Principal::Token(_)
+            | Principal::Ingress(_) => (
+                AllowList::clone(&config.allow),
+                "proxy.allow in its config".to_owned(),
+                true,
+            ),
+        };
+        let node = format!("the proxy {}", config.common.name);
+        DirectRules {
+            allow,
+            node,
+            list,
+            reveals_dns,
+        }
+    }
+
+    /// Calls `connect` within the deadline, with the targets that the principal may reach.
+    async fn with_targets<T>(
+        &self,
+        request: &DialRequest,
+        connect: impl AsyncFnOnce(&Targets<'_>) -> Result<T, Refused>,
+    ) -> Result<T, Refusal> {
+        let rules = self.direct_rules(&request.principal);
+        let (targets, node) = (rules.targets(&self.env), &rules.node);
+        match tokio::time::timeout(request.deadline, connect(&targets)).await {
+            Ok(connected) => {
+                connected.map_err(|refused| Refusal::new(refused.reason, refused.message))
+            }
+            Err(_) => {
+                let message = format!(
+                    "{} did not answer {node} within {:?}",
+                    request.dial_target(),
+                    request.deadline
+                );
+                Err(Refusal::new(Reason::Timeout, message))
+            }
+        }
+    }
+}
+
+/// The values that the [`Targets`] of one principal borrow.
+struct DirectRules {
+    allow: AllowList,
+    node: String,
+    list: String,
+    reveals_dns: bool,
+}
+
+impl DirectRules {
+    fn targets<'a>(&'a self, env: &'a Environment) -> Targets<'a> {
+        Targets {
+            network: &env.network,
+            random: &env.random,
+            allow: &self.allow,
+            services: &[],
+            workloads: &[],
+            node: &self.node,
+            list: &self.list,
+            reveals_dns: self.reveals_dns,
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Decides when an open stream should leave a silent hop.
+//!
+//! That costs a flow its source port, starts the timeout of a resumable stream, and repeats a request. So it happens only
+//! when the agent has just answered on another hop, or another agent that can take over has.
+
+use std::future::{pending, ready};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use mesh_core::config::AgentSelector;
+use mesh_core::link::dial::DialFailure;
+use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::silence::LOOK_INTERVAL;
+use mesh_proto::target::IpProtocol;
+use tokio::time::{sleep, timeout};
+
+use super::candidates::Condition;
+use super::hop::NextHop;
+use super::{DialError, DialRequest, DialScope, Router, StreamRoute};
+
+/// The longest wait for the answers on other hops, after which newer ones are asked too.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most other agents of a pattern that are asked.
+const OTHER_AGENTS_MAX: usize = 3;
+
+impl Router {
+    /// Completes when `route` is silent and `request` would find a better one. Returns an error if that leads to one of the
+    /// `others`, and not to the same agent.
+    pub(crate) async fn superseded(
+        &self,
+        route: &StreamRoute,
+        request: &DialRequest,
+        scope: DialScope,
+        others: Option<&AgentSelector>,
+    ) -> Option<DialError> {
+        let Some((hop, agent)) = &route.hop else {
+            return pending().await;
+        };
+        // A peer to which the agent returns moves flows and resumable streams itself, but cannot repeat a request.
+        let is_request_at_peer = matches!(hop, NextHop::Peer(_))
+            && request.protocol == IpProtocol::Tcp
+            && request.resumption.is_none();
+        let revision = || self.directory.changes.revision(agent);
+        loop {
+            hop.silence(agent).await;
+            let before = revision();
+            let is_stranded = || route.is_silent() || (is_request_at_peer && revision() != before);
+            while is_stranded() {
+                // Boxed, so that streams on a working path do not reserve memory for its state.
+                let answering = Box::pin(self.first_to_answer(agent, request, scope, others)).await;
+                if let Some(answering) = answering.filter(|_| is_stranded()) {
+                    let refusal = hop.refusal(&DialFailure::Silent, request.deadline);
+                    return (answering != *agent)
+                        .then(|| request.error(refusal.reason, refusal.message));
+                }
+            }
+        }
+    }
+
+    /// Probes `agent` and a few `others` on their hops. Takes at least [`LOOK_INTERVAL`] if none answers.
+    async fn first_to_answer(
+        &self,
+        agent: &AgentName,
+        request: &DialRequest,
+        scope: DialScope,
+        others: Option<&AgentSelector>,
+    ) -> Option<AgentName> {
+        let mut agents = vec![agent.clone()];
+        if let Some(AgentSelector::Pattern(pattern)) = others {
+            let matching = self.matching(
+                pattern,
+                request.protocol,
+                &request.target,
+                &request.principal,
+            );
+            let is_reachable = |other: &&NodeName| {
+                self.reported_condition(other, &request.target) < Condition::Unreachable
+            };
+            let reachable = matching
+                .allowed
+                .iter()
+                .filter(is_reachable)
+                .map(AgentName::from);
+            agents.extend(
+                reachable
+                    .filter(|other| other != agent)
+                    .take(OTHER_AGENTS_MAX),
+            );
+        }
+        let answers = FuturesUnordered::new();
+        for agent in agents {
+            for hop in self.usable_hops(&agent, request, scope) {
+                answers.push(self.probe(hop, agent.clone(), request));
+            }
+        }
+        let mut answers = answers.filter_map(ready);
+        let answering = timeout(ANSWER_TIMEOUT, answers.next()).await.ok().flatten();
+        if answering.is_none() {
+            sleep(LOOK_INTERVAL).await;
+        }
+        answering
+    }
+
+    /// Returns `agent` if it answers on `hop`.
+    async fn probe(
+        &self,
+        hop: NextHop,
+        agent: AgentName,
+        request: &DialRequest,
+    ) -> Option<AgentName> {
+        let answers = match &hop {
+            NextHop::Agent(connection) => connection.quic.answers().await,
+            NextHop::Peer(link) => {
+                self.answers_at(link, &agent, instance(&agent, request))
+                    .await
+            }
+        };
+        answers.then_some(agent)
+    }
+
+    /// Returns the hops that are not silent, and lead to a process that can serve `request`.
+    pub(super) fn usable_hops(
+        &self,
+        agent: &AgentName,
+        request: &DialRequest,
+        scope: DialScope,
+    ) -> Vec<NextHop> {
+        let mut hops = self.hops(agent, scope);
+        hops.retain(|hop| !hop.is_silent(agent));
+        if let Some(instance) = instance(agent, request) {
+            let at_peers = self.directory.routes_of(agent).instances(agent);
+            hops.retain(|hop| match hop {
+                NextHop::Agent(connection) => connection.instance == instance,
+                NextHop::Peer(link) => at_peers.contains(&(link.name.clone(), instance)),
+            });
+        }
+        hops
+    }
+}
+
+/// Returns the only process that can serve `request`. Only the last cluster knows the processes.
+fn instance(agent: &AgentName, request: &DialRequest) -> Option<[u8; 16]> {
+    request
+        .resumption
+        .as_ref()
+        .filter(|_| !agent.is_cluster())?
+        .instance()
+}

@@ -1,0 +1,174 @@
+//! Finds the peers that hold an agent: those that claim it or, if there are none, those that confirm it when
+//! queried.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use mesh_core::link::quic::frames::FrameReader;
+use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::wire::{Answer, MemberState, Open, OpenFind};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::Router;
+use crate::directory::peer_links::PeerLink;
+
+/// The limit for the answers of all peers to one search.
+const FIND_DEADLINE: Duration = Duration::from_secs(1);
+
+/// How long the result of a search is cached, so that frequent dials of one name do not start a search each.
+const RESULT_TTL: Duration = Duration::from_secs(1);
+
+/// The maximum number of cached results.
+const RESULTS_MAX: usize = 1024;
+
+/// The maximum number of concurrent searches.
+const LOOKUPS_MAX: usize = 64;
+
+/// The maximum number of concurrent checks of paths. All streams of a dead peer need one at the same time.
+const CHECKS_MAX: usize = 256;
+
+/// Round-trip times within one step count as the same distance, so that peers at one location share the load.
+const DISTANCE_STEP: Duration = Duration::from_millis(10);
+
+/// Searches for agents that no peer claims.
+#[derive(Debug)]
+pub(super) struct PeerLookups {
+    /// The cached results: the peer that holds the agent, or `None`.
+    results: Mutex<BTreeMap<AgentName, (Instant, Option<NodeName>)>>,
+    running: Semaphore,
+    checking: Semaphore,
+    turn: AtomicUsize,
+}
+
+impl PeerLookups {
+    pub(super) fn new() -> Self {
+        Self {
+            results: Mutex::default(),
+            running: Semaphore::new(LOOKUPS_MAX),
+            checking: Semaphore::new(CHECKS_MAX),
+            turn: AtomicUsize::new(0),
+        }
+    }
+
+    fn recent(&self, agent: &AgentName) -> Option<Option<NodeName>> {
+        let results = self.results.lock();
+        let (at, found) = results.get(agent)?;
+        (at.elapsed() < RESULT_TTL).then(|| found.clone())
+    }
+
+    fn record(&self, agent: &AgentName, found: Option<NodeName>) {
+        let mut results = self.results.lock();
+        if results.len() >= RESULTS_MAX {
+            results.retain(|_, (at, _)| at.elapsed() < RESULT_TTL);
+        }
+        if results.len() < RESULTS_MAX {
+            results.insert(agent.clone(), (Instant::now(), found));
+        }
+    }
+}
+
+impl Router {
+    /// The connected peers that claim an agent, in the order in which to try them: silent peers last, draining ones
+    /// before those, then by round-trip time, and round-robin among equals.
+    pub(crate) fn claimants(&self, agent: &AgentName) -> Vec<Arc<PeerLink>> {
+        let holders = self.directory.routes_of(agent).holders(agent);
+        let turn = self.lookups.turn.fetch_add(1, Ordering::Relaxed);
+        let mut claimants: Vec<_> = holders
+            .iter()
+            .enumerate()
+            .filter_map(|(index, name)| {
+                let link = self.links.best(name)?;
+                let distance = link.connection.rtt().as_nanos() / DISTANCE_STEP.as_nanos();
+                let leaves = self.mesh.state(name) == Some(MemberState::Draining);
+                let in_turn = (index + turn) % holders.len().max(1);
+                Some(((link.is_silent_for(agent), leaves, distance, in_turn), link))
+            })
+            .collect();
+        claimants.sort_by_key(|(key, _)| *key);
+        claimants.into_iter().map(|(_, link)| link).collect()
+    }
+
+    /// Queries all peers except `tried` in parallel. Returns the first one that holds the agent, or `None`.
+    pub(super) async fn query_peers(
+        &self,
+        agent: &AgentName,
+        tried: &BTreeSet<NodeName>,
+        until: Instant,
+    ) -> Option<Arc<PeerLink>> {
+        match self.lookups.recent(agent) {
+            Some(None) => return None,
+            Some(Some(peer)) if !tried.contains(&peer) => {
+                let link = self.links.best(&peer);
+                if link.is_some() {
+                    return link;
+                }
+            }
+            Some(Some(_)) | None => {}
+        }
+        let until = until.min(Instant::now() + FIND_DEADLINE);
+        // A search that got no permit is not cached as a failure: a flood of searches must not hide an agent.
+        let running = tokio::time::timeout_at(until, self.lookups.running.acquire());
+        let Ok(Ok(_running)) = running.await else {
+            return None;
+        };
+        let query = async {
+            let mut answers: FuturesUnordered<_> = self
+                .links
+                .all()
+                .into_iter()
+                .filter(|link| !tried.contains(&link.name) && !link.connection.is_silent())
+                .map(|link| async move {
+                    let holds = self.holds(&link, find(agent)).await;
+                    holds.then_some(link)
+                })
+                .collect();
+            while let Some(answer) = answers.next().await {
+                if answer.is_some() {
+                    return answer;
+                }
+            }
+            None
+        };
+        let found = tokio::time::timeout_at(until, query).await.ok().flatten();
+        let peer = found.as_ref().map(|link| link.name.clone());
+        self.lookups.record(agent, peer);
+        found
+    }
+
+    /// Returns whether an agent answers a probe of a peer.
+    pub(super) async fn answers_at(
+        &self,
+        link: &PeerLink,
+        agent: &AgentName,
+        instance: Option<[u8; 16]>,
+    ) -> bool {
+        let _running = self.lookups.checking.acquire().await;
+        self.holds(link, find(agent).checking_path(instance)).await
+    }
+
+    /// Asks a peer whether it holds an agent. Returns `false` if the peer does not answer.
+    async fn holds(&self, link: &PeerLink, find: OpenFind) -> bool {
+        let checks_path = find.checks_path();
+        let request = async {
+            let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
+            let open = self.env.hooks.encode(&Open::Find(find));
+            send.write_all(&open.ok()?).await.ok()?;
+            let _ = send.finish();
+            FrameReader::default().next::<Answer>(&mut recv).await.ok()
+        };
+        matches!(request.await, Some(Answer::Opened(opened)) if !checks_path || opened.has_checked_path())
+    }
+}
+
+fn find(agent: &AgentName) -> OpenFind {
+    OpenFind {
+        agent: agent.clone(),
+        ext: Vec::new(),
+    }
+}

@@ -1,0 +1,117 @@
+//! Dials of UDP flows. They take the same path as streams.
+
+use std::sync::Arc;
+
+use mesh_core::config::AgentSelector;
+use mesh_core::link::flow::{self, FlowAddresses, FlowEnd, FlowError};
+use mesh_core::observe::metrics::StreamMeter;
+use mesh_io::changes::Watcher;
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::DialTarget;
+use tokio::time::Instant;
+
+use super::stream::Stream;
+use super::{
+    Destination, DialError, DialRequest, DialScope, FlowVerdict, LoadGuard, Router, StreamRoute,
+    on_verdict,
+};
+use crate::context::metrics::Path;
+
+const LOG_TARGET: &str = "node::proxy::router::flow";
+
+/// A flow whose dial has succeeded.
+pub(crate) struct DialledFlow {
+    pub(crate) end: Box<dyn FlowEnd>,
+    pub(super) meter: Arc<StreamMeter>,
+    pub(super) route: StreamRoute,
+    /// Set if this proxy sends to the target itself.
+    pub(crate) direct: Option<FlowAddresses>,
+}
+
+impl DialledFlow {
+    /// Ends the flow when it has a better path, which its next packet then takes.
+    pub(super) fn movable(
+        mut self,
+        router: Arc<Router>,
+        request: DialRequest,
+        agents: AgentSelector,
+    ) -> Self {
+        let route = std::mem::take(&mut self.route);
+        self.end = flow::until(self.end, async move {
+            router
+                .superseded(&route, &request, DialScope::Mesh, Some(&agents))
+                .await;
+        });
+        self
+    }
+
+    /// With the `load` of an agent that a pattern has chosen, a closed port pauses that agent.
+    pub(super) fn balanced(mut self, load: Option<LoadGuard>, target: DialTarget) -> Self {
+        if let Some(load) = load {
+            self.end = on_verdict(self.end, move |verdict| {
+                let (usage, agent, error) = (load.usage(), load.agent(), FlowError::Refused);
+                if verdict == FlowVerdict::Answered {
+                    usage.resume(agent, &target);
+                } else if verdict == FlowVerdict::Refused
+                    && let Some(pause) = usage.pause(agent, &target)
+                {
+                    tracing::info!(target: LOG_TARGET, %agent, %target, %error, ?pause, "pausing an agent that failed");
+                }
+            });
+        }
+        self
+    }
+}
+
+impl Router {
+    /// Whether this proxy still permits an open flow. `direct` is that of its [`DialledFlow`].
+    pub(crate) fn permits_flow(
+        &self,
+        request: &DialRequest,
+        direct: Option<&FlowAddresses>,
+    ) -> bool {
+        self.check_access(request).is_ok()
+            && direct.is_none_or(|addresses| self.permits_direct_flow(request, addresses))
+    }
+
+    /// Subscribes to the changes on which [`Self::permits_flow`] depends.
+    pub(crate) fn access_changes(&self) -> [Watcher; 2] {
+        [self.settings.changes(), self.settings.trust.changes()]
+    }
+
+    /// Like [`Self::dial`], for a request of UDP. Sends the `first` packet.
+    pub(crate) async fn dial_flow(
+        &self,
+        request: &DialRequest,
+        scope: DialScope,
+        first: Option<&[u8]>,
+    ) -> Result<DialledFlow, DialError> {
+        if self.resolve(&request.agent) == Some(Destination::Here) {
+            let started = Instant::now();
+            let (path, result) = match self.admit(request, scope).await {
+                Ok(_) => (
+                    Path::Local,
+                    self.connect_flow_directly(request, first).await,
+                ),
+                Err(refusal) => (Path::None, Err(refusal)),
+            };
+            return self.record(request, path, started, result);
+        }
+        let stream = self
+            .dial(request, scope, Some(flow::early_bytes(first)))
+            .await?;
+        let route = self.route_of(request, &stream);
+        match stream {
+            Stream::Tunnel(stream) => Ok(DialledFlow {
+                meter: stream.meter().clone(),
+                end: flow::over(stream),
+                direct: None,
+                route,
+            }),
+            Stream::Direct(_) => Err(request.error(
+                Reason::Internal,
+                "a flow has reached a TCP socket".to_owned(),
+            )),
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! The next hop towards an agent: one of its connections here, or a peer that holds it.
+
+use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::link::connections::TrackedConnection;
+use mesh_core::link::dial::{DialFailure, EarlyBytes, PendingDial};
+use mesh_io::clock::whole_ms;
+use mesh_io::slots::{Application, ApplicationId, SlotLimit};
+use mesh_proto::name::AgentName;
+use mesh_proto::target::IpProtocol;
+use mesh_proto::wire::Dial;
+use tokio::time::Instant;
+
+use super::open_streams;
+use super::record::record_end;
+use super::stream::Stream;
+use super::{DialRequest, Refusal, Router};
+use crate::context::metrics::Path;
+use crate::directory::agent_connection::AgentConnection;
+use crate::directory::peer_links::PeerLink;
+
+/// The time without an acknowledgement after which the first bytes of a dial wait for the answer, if there are other hops.
+const QUIET_MAX: Duration = Duration::from_secs(2);
+
+/// How long before the deadline the answer must be sent, besides one round-trip time.
+const ANSWER_MARGIN: Duration = Duration::from_millis(20);
+
+/// The next hop towards an agent.
+#[derive(Debug, Clone)]
+pub(crate) enum NextHop {
+    /// A connection of the agent at this proxy.
+    Agent(Arc<AgentConnection>),
+    /// A peer that holds the agent.
+    Peer(Arc<PeerLink>),
+}
+
+/// Names the hop in messages for users.
+impl fmt::Display for NextHop {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Agent(connection) => match &connection.proxy {
+                Some(proxy) => write!(formatter, "the proxy {proxy} of {}", connection.agent),
+                None => formatter.write_str("the agent"),
+            },
+            Self::Peer(link) => write!(formatter, "the proxy {}", link.name),
+        }
+    }
+}
+
+impl NextHop {
+    pub(super) fn connection(&self) -> &TrackedConnection {
+        match self {
+            Self::Agent(connection) => &connection.quic,
+            Self::Peer(link) => &link.connection,
+        }
+    }
+
+    /// Its round-trip time.
+    pub(crate) fn rtt(&self) -> Duration {
+        self.connection().rtt()
+    }
+
+    pub(super) fn path(&self) -> Path {
+        match self {
+            Self::Agent(_) => Path::Local,
+            Self::Peer(_) => Path::Peer,
+        }
+    }
+
+    /// Whether its other end is a proxy of another cluster.
+    pub(super) fn leads_to_cluster(&self) -> bool {
+        match self {
+            Self::Agent(connection) => connection.agent.is_cluster(),
+            Self::Peer(_) => false,
+        }
+    }
+
+    pub(super) fn leads_to_proxy(&self) -> bool {
+        self.path() == Path::Peer || self.leads_to_cluster()
+    }
+
+    fn stream_path(&self) -> open_streams::StreamPath {
+        match self {
+            Self::Agent(connection) => open_streams::StreamPath::Agent(connection.id),
+            Self::Peer(link) => open_streams::StreamPath::Peer(link.name.clone()),
+        }
+    }
+
+    /// Whether the connection is silent, or those of `agent` at the peer are.
+    pub(super) fn is_silent(&self, agent: &AgentName) -> bool {
+        match self {
+            Self::Agent(connection) => connection.quic.is_silent(),
+            Self::Peer(link) => link.is_silent_for(agent),
+        }
+    }
+
+    /// Completes when [`Self::is_silent`] is true.
+    pub(super) async fn silence(&self, agent: &AgentName) {
+        let own = self.connection().until_silence_is(true);
+        let Self::Peer(link) = self else {
+            return own.await;
+        };
+        tokio::select! {
+            biased;
+            () = own => {}
+            () = link.silent_agents.until_listed(agent) => {}
+        }
+    }
+
+    /// Whether the connection may be dead, although it is still open.
+    pub(super) fn is_doubtful(&self) -> bool {
+        self.connection().quiet_time() > QUIET_MAX
+    }
+
+    /// Tries this hop once. Gives up when it is silent, unless the target may have received bytes.
+    pub(super) async fn open(
+        &self,
+        router: &Router,
+        request: &DialRequest,
+        until: Instant,
+        agent: &AgentName,
+        early: &mut EarlyBytes<'_>,
+    ) -> Result<Stream, DialFailure> {
+        if self.is_silent(agent) {
+            early.begin_attempt();
+            return Err(DialFailure::Silent);
+        }
+        let connection = self.connection();
+        let in_use = connection.streams.token();
+        // `agent` is a cluster if the dial leaves this one, so the name within that cluster counts too.
+        let first_label = request.agent.as_str().split('.').next();
+        let application = Application {
+            site: request.application.unwrap_or_default(),
+            target: ApplicationId::of((agent, first_label, &request.target)),
+        };
+        let slot = connection
+            .slots
+            .take(application, self.stream_limit(router, request, until));
+        let slot = router.stream_waits.during(slot).await;
+        let slot = slot.ok_or(DialFailure::ApplicationLimit)?;
+        let opening = PendingDial::open(connection, until, &router.env.node_metrics, early);
+        let mut pending = router.stream_waits.during(opening).await?;
+        pending.set_protocol(
+            request.protocol,
+            self.path() == Path::Local && !self.leads_to_cluster(),
+        );
+        pending.set_resumption(request.resumption.as_deref());
+        let meter = pending.meter().clone();
+        // Pinned here, because each function that takes the future itself would reserve memory for it.
+        let silence = pin!(self.silence(agent));
+        let dial = self.dial_frame(request, until);
+        let stream = pending
+            .request(dial, until, silence, &router.budget)
+            .await?;
+        let open = router.streams.add(request, self.stream_path(), &meter);
+        let path = self.path();
+        meter.on_end(Box::new(move |totals| {
+            drop((in_use, slot));
+            record_end(&open, path, totals);
+        }));
+        Ok(Stream::Tunnel(stream))
+    }
+
+    fn stream_limit(&self, router: &Router, request: &DialRequest, until: Instant) -> SlotLimit {
+        let streams_max = match self {
+            Self::Agent(connection) => connection.streams_max,
+            Self::Peer(_) => Some(router.settings.config().common.quic.streams_max),
+        };
+        // Flows have their own limit, and a stream that resumes was admitted before.
+        let is_new_stream = request.protocol == IpProtocol::Tcp && request.resume().is_none();
+        match streams_max.filter(|_| is_new_stream && request.application.is_some()) {
+            // quinn allows new streams only when more than an eighth of its limit have ended.
+            Some(max) => SlotLimit::Shared {
+                capacity: (max - max / 8) as usize,
+                wait: until.saturating_duration_since(Instant::now()),
+            },
+            None => SlotLimit::Unlimited,
+        }
+    }
+
+    fn dial_frame(&self, request: &DialRequest, until: Instant) -> Dial {
+        let remaining = until.saturating_duration_since(Instant::now());
+        // The other end gets an earlier deadline, so that its answer about the target arrives in time.
+        let margin = self.rtt() + ANSWER_MARGIN;
+        let remaining = remaining.saturating_sub(margin.min(remaining / 4));
+        let dial = Dial {
+            target: request.target.clone(),
+            agent: request.agent.clone(),
+            principal: request.principal.clone(),
+            // Another cluster may forward the dial once. Agents and peers do not forward it.
+            hops_left: u8::from(self.leads_to_cluster()),
+            deadline_ms: whole_ms(remaining),
+            trace: Some(request.trace),
+            ext: Vec::new(),
+        };
+        let dial = match (self, request.client) {
+            (Self::Peer(_), Some(client)) => dial.with_client(client),
+            _ => dial,
+        };
+        let dial = match request.application.filter(|_| self.leads_to_proxy()) {
+            Some(application) => dial.with_application(application.0),
+            None => dial,
+        };
+        match request.probe_by() {
+            Some(requester) => dial.as_probe_by(requester),
+            None => dial,
+        }
+    }
+
+    /// Describes a failure of [`Self::open`].
+    pub(super) fn refusal(&self, failure: &DialFailure, deadline: Duration) -> Refusal {
+        let mut refusal = Refusal::new(failure.reason(), failure.message(self, deadline));
+        if let (DialFailure::TooOld(_), Self::Agent(connection)) = (failure, self)
+            && !self.leads_to_cluster()
+        {
+            refusal.message = failure.message(format_args!("agent {}", connection.agent), deadline);
+        }
+        if let (DialFailure::Silent, Self::Peer(link)) = (failure, self)
+            && !link.connection.is_silent()
+        {
+            refusal.message = failure.message(format_args!("the agent at {self}"), deadline);
+        }
+        if let DialFailure::Refused(refused) = failure {
+            refusal.by_other_side = true;
+            refusal.by_other_cluster = self.leads_to_cluster() || refused.is_by_other_cluster();
+        }
+        refusal
+    }
+}

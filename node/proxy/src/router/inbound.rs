@@ -1,0 +1,370 @@
+//! Streams that users, agents and peers open to this proxy: their request and the answer.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use mesh_core::link::answer::{answer, refuse};
+use mesh_core::link::dial::Resumption;
+use mesh_core::link::flow;
+use mesh_core::link::quic::frames::{FrameError, FrameReader};
+use mesh_core::link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
+use mesh_core::observe::metrics::StreamMeter;
+use mesh_io::forward;
+use mesh_io::slots::ApplicationId;
+use mesh_io::tasks::when_woken;
+use mesh_proto::close::ResetCode;
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::IpProtocol;
+use mesh_proto::wire::{
+    Answer, Dial, DialKind, Frame, Open, Opened, Opening, Refused, Resume, WireError,
+};
+
+use super::stream::Stream;
+use super::{DialEntry, DialError, DialRequest, DialScope, Router};
+use crate::context::lifecycle::Phase;
+
+const LOG_TARGET: &str = "node::proxy::inbound";
+
+/// A stream whose first frame has not been answered yet.
+pub(crate) struct InboundStream<'a> {
+    router: &'a Router,
+    send: SendStream,
+    recv: RecvStream,
+    /// Counts the stream from its start until its last byte was forwarded.
+    meter: Arc<StreamMeter>,
+    /// The client that opened it, for the log.
+    who: String,
+    /// What the dial requests, if the request is one.
+    pub(crate) kind: DialKind,
+    /// The sender is a proxy of another cluster, which can choose [`DialScope::Here`] as a peer does.
+    pub(crate) is_from_other_cluster: bool,
+}
+
+impl Router {
+    /// Reads the request on a stream that `who` has opened. Returns `None` after it has refused or reset the stream. The
+    /// requests for a flow and to resume are returned as dials.
+    pub(crate) async fn accept(
+        &self,
+        who: String,
+        send: SendStream,
+        recv: RecvStream,
+    ) -> Option<(InboundStream<'_>, Open)> {
+        let (mut inbound, opening) = self.accept_frame::<Opening>(who, send, recv).await?;
+        let open = inbound.unpack(opening);
+        Some((inbound, open))
+    }
+
+    /// Like [`Self::accept`], for any set of first frames.
+    pub(crate) async fn accept_frame<F: Frame>(
+        &self,
+        who: String,
+        mut send: SendStream,
+        mut recv: RecvStream,
+    ) -> Option<(InboundStream<'_>, F)> {
+        let meter = StreamMeter::open(&self.env.node_metrics);
+        let timeout = self.settings.handshake_timeout();
+        let mut reader = FrameReader::default();
+        let read = tokio::time::timeout(timeout, reader.next::<F>(&mut recv)).await;
+        let request = match read {
+            Ok(Ok(frame)) => Ok(frame),
+            Ok(Err(FrameError::Wire(error @ WireError::UnknownFrame { .. }))) => Err((
+                Reason::Unsupported,
+                format!(
+                    "this proxy does not support the request ({error}); it may be older than the client"
+                ),
+            )),
+            Ok(Err(FrameError::Wire(error))) => {
+                tracing::info!(target: LOG_TARGET, who, %error, "a malformed request");
+                Err((
+                    Reason::Internal,
+                    format!("the request is malformed: {error}"),
+                ))
+            }
+            Ok(Err(FrameError::Ended | FrameError::Truncated | FrameError::Read(_))) => {
+                // Reset, because the client could mistake a regular end for an answer.
+                let _ = send.reset(ResetCode::Cancelled.code().into());
+                return None;
+            }
+            Err(_) => Err((Reason::Timeout, "no request arrived on the stream".into())),
+        };
+        let inbound = InboundStream {
+            router: self,
+            send,
+            recv,
+            meter,
+            who,
+            kind: DialKind::New(IpProtocol::Tcp),
+            is_from_other_cluster: false,
+        };
+        match request {
+            Ok(open) => return Some((inbound, open)),
+            Err((reason, message)) => inbound.refuse(reason, &message).await,
+        }
+        None
+    }
+}
+
+impl InboundStream<'_> {
+    /// Returns the request, and records its kind if it is a dial.
+    pub(crate) fn unpack(&mut self, opening: Opening) -> Open {
+        let (kind, open) = opening.into_parts();
+        self.kind = kind;
+        open
+    }
+
+    /// Refuses the request with a reason.
+    pub(crate) async fn refuse(mut self, reason: Reason, message: &str) {
+        let refused = Refused::new(reason, message);
+        if let Ok(answer) = self.router.env.hooks.encode(&Answer::Refused(refused))
+            && self.send.write_all(&answer).await.is_ok()
+        {
+            // Fails only if the stream has ended already.
+            let _ = self.send.finish();
+        }
+        let _ = self.recv.stop(ResetCode::Refused.code().into());
+    }
+
+    /// Refuses a dial as `not_allowed` because of the user's certificate. If it requests to resume a stream, notifies the
+    /// agent.
+    pub(crate) async fn refuse_dial(self, dial: Dial, principal: Principal, message: &str) {
+        let (router, kind) = (self.router, self.kind.clone());
+        router.refusals.record_connection(&principal, message);
+        self.refuse(Reason::NotAllowed, message).await;
+        if let DialKind::Resume(refused) = kind {
+            router
+                .notify_refusal(
+                    *refused,
+                    dial.agent,
+                    dial.target,
+                    principal,
+                    DialScope::Mesh,
+                )
+                .await;
+        }
+    }
+
+    /// Passes on the notice of a refusal. Only within this cluster does a peer learn whether it has arrived.
+    async fn pass_notice(
+        self,
+        refused: Resume,
+        dial: Dial,
+        principal: Principal,
+        scope: DialScope,
+    ) {
+        let (router, message) = (self.router, "a notice opens no path");
+        let reveals_result =
+            scope == DialScope::Here && !matches!(principal, Principal::Cluster(_));
+        let notice = router.notify_refusal(refused, dial.agent, dial.target, principal, scope);
+        if reveals_result {
+            let reason = notice.await;
+            self.refuse(reason, message).await;
+        } else {
+            self.refuse(Reason::NoAgent, message).await;
+            notice.await;
+        }
+    }
+
+    /// Accepts the request. The returned halves carry its data, and a drain no longer waits for them.
+    pub(crate) async fn opened(self) -> Option<(SendStream, RecvStream)> {
+        self.opened_with(Opened::default()).await
+    }
+
+    /// Like [`Self::opened`], with this answer.
+    pub(crate) async fn opened_with(mut self, opened: Opened) -> Option<(SendStream, RecvStream)> {
+        let answer = self.router.env.hooks.encode(&Answer::Opened(opened)).ok()?;
+        self.send.write_all(&answer).await.ok()?;
+        Some((self.send, self.recv))
+    }
+
+    /// Dials the target, and forwards bytes until one side ends the stream.
+    pub(crate) async fn dial(self, dial: Dial, principal: Principal, scope: DialScope) {
+        if let DialKind::Resume(resume) = &self.kind
+            && let Some(attempt) = dial.refused_attempt()
+        {
+            let refused = Resume {
+                attempt,
+                ..**resume
+            };
+            return Box::pin(self.pass_notice(refused, dial, principal, scope)).await;
+        }
+        let Self {
+            router,
+            send,
+            mut recv,
+            meter,
+            who,
+            kind,
+            is_from_other_cluster,
+        } = self;
+        let deadline =
+            Duration::from_millis(dial.deadline_ms).min(router.settings.config().dial_deadline);
+        // Any other sender could disguise its traffic as a probe, or as that of another address.
+        let is_from_peer = scope == DialScope::Here && !is_from_other_cluster;
+        let is_probe = is_from_peer && dial.is_probe();
+        let client = dial.client().filter(|_| is_from_peer);
+        let is_from_proxy = scope == DialScope::Here || matches!(principal, Principal::Cluster(_));
+        let application = if is_from_proxy {
+            dial.application().map(ApplicationId)
+        } else {
+            Some(ApplicationId::of((&dial.agent, &dial.target)))
+        };
+        let requester = dial.probe_by().filter(|_| is_from_proxy).map(Arc::from);
+        let resumption = kind.resume_request(&dial).map(Resumption::new);
+        let claimed = matches!(principal, Principal::Cluster(_)).then_some(dial.principal);
+        let entry = if is_from_peer {
+            DialEntry::Peer
+        } else {
+            DialEntry::Node(recv.remote_address().ip().to_canonical())
+        };
+        let request = DialRequest {
+            entry,
+            claimed,
+            protocol: kind.protocol(),
+            resumption: resumption.map(Arc::new),
+            is_probe,
+            requester,
+            client,
+            application,
+            ..DialRequest::new(
+                dial.agent,
+                dial.target,
+                principal,
+                deadline,
+                router.traces.continue_trace(dial.trace),
+            )
+        };
+        let mut send = TunnelSend::new(send, meter.clone());
+        if request.protocol == IpProtocol::Udp {
+            // Boxed, so that streams do not pay for its state.
+            return Box::pin(router.serve_flow(&request, scope, send, recv)).await;
+        }
+        // The dial ends if the client cancels the stream. Its payload is not read yet, because users repeat a
+        // refused dial at another proxy.
+        let dialled = tokio::select! {
+            biased;
+            dialled = router.dial(&request, scope, None) => dialled,
+            () = send.stopped() => {
+                tracing::debug!(target: LOG_TARGET, who, agent = %request.agent, trace = %request.trace.id(), "the client cancelled a dial");
+                return;
+            }
+        };
+        match dialled {
+            Ok(tunnel) => {
+                // Only this answer of the agent is passed on, and none that this version does not know.
+                let (mut opened, is_resumable) =
+                    match request.resumption.as_ref().and_then(|it| it.answer()) {
+                        Some(answer) => (Opened::default().with_resume_answer(answer), true),
+                        None => (Opened::default(), false),
+                    };
+                if is_from_proxy {
+                    opened = opened.with_report(router.route_of(&request, &tunnel).report(&tunnel));
+                }
+                if !answer(&mut send, &Answer::Opened(opened)).await {
+                    return;
+                }
+                meter.share_client_of(tunnel.meter());
+                let recv = TunnelRecv::new(recv, meter, &router.budget);
+                let client = TunnelStream::of(send, recv);
+                let route = is_resumable.then(|| router.route_of(&request, &tunnel));
+                let forwarded = match (tunnel, route) {
+                    (Stream::Tunnel(tunnel), Some(route)) => {
+                        let superseded =
+                            Box::pin(router.superseded(&route, &request, scope, None).map(drop));
+                        forward::resumable::pass(client, tunnel, when_woken(superseded)).await
+                    }
+                    (Stream::Tunnel(tunnel), None) => forward::tunnels(client, tunnel).await,
+                    (Stream::Direct(socket), _) => forward::socket(Box::new(socket), client).await,
+                };
+                if let Err(error) = forwarded {
+                    tracing::debug!(target: LOG_TARGET, who, trace = %request.trace.id(), %error, "a stream failed");
+                }
+            }
+            Err(error) => {
+                let mut refused = router.refusal_of(&error);
+                if request.resume().is_some() {
+                    refused = refused.understood();
+                }
+                refuse(&mut send, &mut recv, refused).await;
+                if let (Some(&refused), Reason::NotAllowed) = (request.resume(), error.reason) {
+                    drop((send, recv, meter));
+                    let (agent, target) = (error.agent, error.target);
+                    Box::pin(router.notify_refusal(
+                        refused,
+                        agent,
+                        target,
+                        request.principal,
+                        scope,
+                    ))
+                    .await;
+                }
+            }
+        }
+    }
+}
+
+impl Router {
+    /// Dials a flow, and relays its packets until it ends.
+    async fn serve_flow(
+        &self,
+        request: &DialRequest,
+        scope: DialScope,
+        mut send: TunnelSend,
+        mut recv: RecvStream,
+    ) {
+        let node = format!("the proxy {}", self.settings.name);
+        let dialled = match flow::admit(&mut send, node) {
+            Ok(()) => tokio::select! {
+                biased;
+                dialled = Box::pin(self.dial_flow(request, scope, None)) => dialled.map_err(|error| self.refusal_of(&error)),
+                () = send.stopped() => return,
+            },
+            Err(refused) => Err(refused),
+        };
+        let target = match dialled {
+            Ok(target) => target,
+            Err(refused) => return refuse(&mut send, &mut recv, refused.understood()).await,
+        };
+        // Between proxies, packets take the stream.
+        let opened =
+            if scope == DialScope::Mesh && !matches!(request.principal, Principal::Cluster(_)) {
+                flow::opened(&mut send)
+            } else {
+                Opened::default()
+            };
+        if answer(&mut send, &Answer::Opened(opened)).await {
+            let meter = send.meter().clone();
+            meter.share_client_of(&target.meter);
+            let client = flow::over(TunnelStream::of(
+                send,
+                TunnelRecv::new(recv, meter, &self.budget),
+            ));
+            let leaving = pin!(self.lifecycle.wait_for(|phase| phase == Phase::Draining));
+            let route = target.route;
+            let target = flow::while_valid(target.end, self.access_changes(), move || {
+                self.permits_flow(request, target.direct.as_ref())
+            });
+            let target = flow::until(target, async {
+                let superseded = self.superseded(&route, request, scope, None);
+                self.lifecycle
+                    .cut_flows
+                    .run_until_cancelled(superseded)
+                    .await;
+            });
+            flow::pass(client, target, &self.env.node_metrics.flows, leaving).await;
+        }
+    }
+
+    fn refusal_of(&self, error: &DialError) -> Refused {
+        let mut refused = Refused::new(error.reason, &error.message);
+        if error.by_other_cluster {
+            refused = refused.by_other_cluster();
+        }
+        if self.lifecycle.phase() == Phase::Draining {
+            refused = refused.by_leaving_proxy();
+        }
+        refused
+    }
+}

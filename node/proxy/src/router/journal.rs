@@ -1,0 +1,69 @@
+//! Records the hops that a dial tries, in order, for callers that set [`super::DialRequest::journal`].
+
+use std::time::Duration;
+
+use mesh_proto::refusal::Reason;
+use parking_lot::Mutex;
+
+use super::Refusal;
+use super::hop::NextHop;
+
+/// The record of one dial.
+#[derive(Debug, Default)]
+pub(crate) struct Journal(Mutex<Vec<JournalEntry>>);
+
+/// One step of a dial.
+#[derive(Debug, Clone)]
+pub(crate) enum JournalEntry {
+    /// A connection of the agent here, or a peer that holds one.
+    NextHop {
+        hop: NextHop,
+        /// The message of its failure; `None` if its other end has answered for the target.
+        failure: Option<String>,
+    },
+    /// All other peers were queried whether they hold the agent.
+    QueriedPeers {
+        /// The number of peers that were queried.
+        peers: usize,
+        took: Duration,
+        /// Whether one of them holds it.
+        found: bool,
+    },
+}
+
+impl Journal {
+    pub(super) fn hop(&self, hop: &NextHop, refusal: Option<&Refusal>) {
+        let failure = refusal.filter(|refusal| !is_about_target(refusal));
+        self.record(JournalEntry::NextHop {
+            hop: hop.clone(),
+            failure: failure.map(|refusal| refusal.message.clone()),
+        });
+    }
+
+    pub(super) fn record(&self, tried: JournalEntry) {
+        self.0.lock().push(tried);
+    }
+
+    /// Returns all steps so far.
+    pub(crate) fn read(&self) -> Vec<JournalEntry> {
+        self.0.lock().clone()
+    }
+}
+
+/// Returns `false` if the other end did not answer, has no connection of the agent, or accepts no dials.
+fn is_about_target(refusal: &Refusal) -> bool {
+    match refusal.reason {
+        Reason::BadTarget
+        | Reason::NotAllowed
+        | Reason::Refused
+        | Reason::Unreachable
+        | Reason::ResolveFailed
+        | Reason::Unsupported
+        | Reason::Timeout => refusal.by_other_side,
+        Reason::NoAgent
+        | Reason::Lost
+        | Reason::Draining
+        | Reason::Overloaded
+        | Reason::Internal => false,
+    }
+}

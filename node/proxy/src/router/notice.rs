@@ -1,0 +1,107 @@
+//! Notifies an agent that a request to resume was refused, so that it does not keep the target's connection until its timeout.
+//!
+//! A notice needs no grant: it opens no path, and affects only a stream of its own principal. It follows the answer to
+//! the client, so that the client learns nothing about the agent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::link::dial::{EarlyBytes, Resumption};
+use mesh_proto::name::{AgentName, AgentRef};
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::Target;
+use mesh_proto::wire::Resume;
+use tokio::sync::Semaphore;
+
+use super::{Destination, DialRequest, DialScope, Router};
+use crate::context::lifecycle::Phase;
+
+/// The most notices that wait or are on their way. Further ones are dropped, and their streams end at their timeout.
+const PENDING_MAX: usize = 4096;
+
+/// The most notices on their way, so that clients without a right cannot use up the streams of an agent.
+const SENDING_MAX: usize = 64;
+
+/// The time limit for one notice, without its wait.
+const DEADLINE: Duration = Duration::from_secs(3);
+
+/// The pauses before the user's proxy repeats a notice. After a restart, the user may connect earlier than the agent.
+const PAUSES_SECS: [u64; 6] = [1, 2, 4, 8, 16, 32];
+
+#[derive(Debug)]
+pub(super) struct NoticeLimits {
+    pending: Semaphore,
+    sending: Semaphore,
+}
+
+impl NoticeLimits {
+    pub(super) fn new() -> Self {
+        Self {
+            pending: Semaphore::new(PENDING_MAX),
+            sending: Semaphore::new(SENDING_MAX),
+        }
+    }
+}
+
+impl Router {
+    /// Sends the notice that the request of `principal` for a stream to `target` of `agent` was `refused`. Returns the
+    /// last answer, which is `bad_target` if the notice has arrived.
+    pub(super) async fn notify_refusal(
+        &self,
+        refused: Resume,
+        agent: AgentRef,
+        target: Target,
+        principal: Principal,
+        scope: DialScope,
+    ) -> Reason {
+        let name = match (self.resolve(&agent), &principal) {
+            // Nothing passes from one cluster to a third one.
+            (Some(Destination::Cluster(_)), Principal::Cluster(_)) | (None, _) => None,
+            (Some(destination), _) => destination.name(),
+        };
+        let (Some(name), Ok(_pending)) = (name, self.notices.pending.try_acquire()) else {
+            return Reason::NoAgent;
+        };
+        let is_first_proxy = scope == DialScope::Mesh && matches!(principal, Principal::User(_));
+        let request = DialRequest {
+            resumption: Some(Arc::new(Resumption::notice(refused))),
+            // A probe tries each hop only once.
+            is_probe: true,
+            ..DialRequest::new(
+                agent,
+                target,
+                principal,
+                DEADLINE,
+                self.traces.continue_trace(None),
+            )
+        };
+        let mut reason = self.send_notice(&name, &request, scope).await;
+        for pause in PAUSES_SECS.map(Duration::from_secs) {
+            if !is_first_proxy || matches!(reason, Reason::BadTarget | Reason::NotAllowed) {
+                break;
+            }
+            let draining = self.lifecycle.wait_for(|phase| phase == Phase::Draining);
+            if tokio::time::timeout(pause, draining).await.is_ok() {
+                break;
+            }
+            reason = self.send_notice(&name, &request, scope).await;
+        }
+        reason
+    }
+
+    async fn send_notice(
+        &self,
+        name: &AgentName,
+        request: &DialRequest,
+        scope: DialScope,
+    ) -> Reason {
+        let _sending = self.notices.sending.acquire().await;
+        let mut early = EarlyBytes::default();
+        let (_, answer) = Box::pin(self.search(name, request, scope, &mut early)).await;
+        // Every node answers a notice with a refusal.
+        answer
+            .err()
+            .map_or(Reason::Internal, |refusal| refusal.reason)
+    }
+}

@@ -1,0 +1,253 @@
+//! The open streams of dials at this proxy, for the reports of the admin API and the samples of their traffic.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::{Bound, Deref};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use mesh_core::link::drain::{DrainGate, Work};
+use mesh_core::link::quic::stall::StreamClient;
+use mesh_core::observe::metrics::{StreamMeter, StreamTotals};
+use mesh_proto::name::{AgentRef, Cluster, NodeName};
+use mesh_proto::principal::Principal;
+use mesh_proto::target::IpProtocol;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+use crate::access_log::{FullName, OpenLine, OpenLines};
+use crate::context::metrics::traffic;
+use crate::context::metrics::traffic::{SampledCounts, TrafficLedger};
+use crate::context::source::source_of;
+use crate::router::{DialEntry, DialRequest};
+
+/// The maximum number of streams that are read under one lock, which delays dials.
+const PAGE_SIZE: usize = 256;
+
+/// The connection that carries a stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum StreamPath {
+    /// The connection of the agent, or of another cluster's proxy, with this id.
+    Agent(u64),
+    /// The connection to this peer.
+    Peer(NodeName),
+    /// A socket of this proxy.
+    Direct,
+}
+
+/// A successful dial whose stream is open.
+#[derive(Debug)]
+pub(crate) struct OpenStream {
+    pub(crate) request: DialRequest,
+    pub(crate) path: StreamPath,
+    pub(crate) since: Instant,
+    meter: Weak<StreamMeter>,
+    /// The agent's name in the ledger.
+    agent: AgentRef,
+    /// The bytes that the ledger has.
+    settled: Mutex<SampledCounts>,
+    lines: OpenLines,
+}
+
+impl OpenStream {
+    /// The transferred bytes; `None` if the stream has just ended.
+    pub(crate) fn totals(&self) -> Option<StreamTotals> {
+        self.meter.upgrade().map(|meter| meter.totals())
+    }
+}
+
+impl StreamClient for OpenStream {
+    fn name(&self) -> String {
+        client_name(&self.request.principal, self.request.client)
+    }
+}
+
+/// Returns the name under which the stalled streams of a client count together.
+pub(crate) fn client_name(principal: &Principal, address: Option<IpAddr>) -> String {
+    match address.map(source_of) {
+        Some(IpAddr::V6(network)) => format!("{principal} from {network}/64"),
+        Some(address) => format!("{principal} from {address}"),
+        None => principal.to_string(),
+    }
+}
+
+/// All open streams, by an increasing id.
+#[derive(Debug)]
+pub(crate) struct Streams {
+    open: Mutex<BTreeMap<u64, Arc<OpenStream>>>,
+    last: AtomicU64,
+    ledger: Arc<TrafficLedger>,
+    cluster: Cluster,
+    gate: Arc<DrainGate>,
+}
+
+impl Streams {
+    pub(crate) fn new(
+        ledger: Arc<TrafficLedger>,
+        cluster: Cluster,
+        gate: Arc<DrainGate>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            open: Mutex::default(),
+            last: AtomicU64::new(0),
+            ledger,
+            cluster,
+            gate,
+        })
+    }
+
+    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<OpenStream>>> {
+        self.open.lock()
+    }
+
+    /// Adds the stream of a successful dial until the guard is dropped.
+    pub(crate) fn add(
+        self: &Arc<Self>,
+        request: &DialRequest,
+        path: StreamPath,
+        meter: &Arc<StreamMeter>,
+    ) -> StreamGuard {
+        let id = self.last.fetch_add(1, Ordering::Relaxed) + 1;
+        let stream = Arc::new(OpenStream {
+            request: request.clone(),
+            path,
+            since: Instant::now(),
+            meter: Arc::downgrade(meter),
+            agent: self.short_name(&request.agent),
+            settled: Mutex::default(),
+            lines: OpenLines::default(),
+        });
+        self.ledger.open(&stream.agent, request);
+        meter.set_client(&stream);
+        self.open().insert(id, stream.clone());
+        StreamGuard {
+            streams: self.clone(),
+            id,
+            stream,
+            _work: (request.protocol == IpProtocol::Tcp).then(|| self.gate.continued()),
+        }
+    }
+
+    /// Counts a refused dial. `was_found`: its agent is connected.
+    pub(crate) fn refused(&self, request: &DialRequest, was_found: bool) {
+        let agent = self.short_name(&request.agent);
+        self.ledger.refused(&agent, &request.principal, was_found);
+    }
+
+    /// The name as `mesh agents` shows it.
+    fn short_name(&self, agent: &AgentRef) -> AgentRef {
+        agent
+            .name_in(&self.cluster)
+            .map_or_else(|| agent.clone(), Into::into)
+    }
+
+    /// The streams with their ids, oldest first. Those that open meanwhile are left out, so that the pages end.
+    pub(crate) fn pages(&self) -> impl Iterator<Item = Vec<(u64, Arc<OpenStream>)>> {
+        let (mut after, until) = (0, self.last.load(Ordering::Relaxed));
+        std::iter::from_fn(move || {
+            let page: Vec<_> = self
+                .open()
+                .range((Bound::Excluded(after), Bound::Included(until)))
+                .take(PAGE_SIZE)
+                .map(|(id, stream)| (*id, stream.clone()))
+                .collect();
+            after = page.last()?.0;
+            Some(page)
+        })
+    }
+
+    /// The bytes per second to and from the target.
+    pub(crate) fn rates(&self, stream: &OpenStream) -> [u64; 2] {
+        self.ledger.rates(&stream.settled.lock())
+    }
+
+    /// Counts the bytes of open streams as they flow, and logs the long ones. Never completes.
+    pub(crate) async fn sample(self: Arc<Self>) {
+        loop {
+            self.ledger.active().await;
+            tokio::time::sleep(traffic::INTERVAL).await;
+            for page in self.pages() {
+                let now = Instant::now();
+                for (_, stream) in page {
+                    if let Some(totals) = stream.totals() {
+                        self.settle(&stream, &totals, false);
+                        self.log_open(&stream, now);
+                    }
+                }
+                tokio::task::yield_now().await;
+            }
+            self.ledger.end_sample();
+        }
+    }
+
+    fn settle(&self, stream: &OpenStream, totals: &StreamTotals, is_closed: bool) {
+        let dial = (&stream.agent, &stream.request);
+        self.ledger
+            .settle(dial, &mut stream.settled.lock(), totals, is_closed);
+    }
+
+    fn log_open(&self, stream: &OpenStream, now: Instant) {
+        let (request, age) = (&stream.request, now - stream.since);
+        let is_logged_elsewhere = matches!(
+            request.entry,
+            DialEntry::Peer
+                | DialEntry::Ingress {
+                    is_pooled: true,
+                    ..
+                }
+        );
+        if is_logged_elsewhere || !stream.lines.take_due(age) {
+            return;
+        }
+        let (listen, site) = request.ingress_and_site();
+        let line = OpenLine {
+            agent: FullName(&request.agent, &self.cluster),
+            target: &request.dial_target(),
+            principal: &request.principal,
+            claimed: request.claimed.as_ref(),
+            client: request.client_address(),
+            listen,
+            site,
+            is_resumed: request.resume().is_some(),
+            probe_by: request.probe_by(),
+            claimed_probe_by: request.claimed_probe_by(),
+            age,
+            trace: request.trace,
+        };
+        line.write();
+    }
+}
+
+/// Keeps a stream in [`Streams`] until dropped.
+#[derive(Debug)]
+pub(crate) struct StreamGuard {
+    streams: Arc<Streams>,
+    id: u64,
+    stream: Arc<OpenStream>,
+    _work: Option<Work>,
+}
+
+impl StreamGuard {
+    /// Counts the last bytes and the end of the stream. Call it once.
+    pub(crate) fn close(&self, totals: &StreamTotals) {
+        self.streams.settle(&self.stream, totals, true);
+    }
+
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.streams.cluster
+    }
+}
+
+impl Deref for StreamGuard {
+    type Target = OpenStream;
+
+    fn deref(&self) -> &OpenStream {
+        &self.stream
+    }
+}
+
+impl Drop for StreamGuard {
+    fn drop(&mut self) {
+        self.streams.open().remove(&self.id);
+    }
+}

@@ -1,0 +1,121 @@
+//! Counts dials, and writes them to the access log.
+
+use mesh_core::observe::metrics::StreamTotals;
+use mesh_io::clock::whole_ms;
+use mesh_proto::name::Cluster;
+use mesh_proto::refusal::Reason;
+use tokio::time::Instant;
+
+use super::open_streams::StreamGuard;
+use super::{DialError, DialRequest, Refusal, Router};
+use crate::access_log::FullName;
+use crate::context::metrics::Path;
+
+impl Router {
+    /// Counts a dial unless it is a probe, and logs it if it was refused.
+    pub(super) fn record<T>(
+        &self,
+        request: &DialRequest,
+        path: Path,
+        started: Instant,
+        result: Result<T, Refusal>,
+    ) -> Result<T, DialError> {
+        let stream = result.map_err(|refusal| self.refuse(request, path, started, refusal))?;
+        self.count(request, path, started, None);
+        Ok(stream)
+    }
+
+    /// Requests to resume are counted apart, because origins repeat them, and dashboards watch failed dials.
+    fn count(&self, request: &DialRequest, path: Path, started: Instant, refused: Option<Reason>) {
+        if request.resume().is_some() {
+            self.env.metrics.resumed(refused);
+        } else if !request.is_probe {
+            self.env.metrics.dialled(path, started.elapsed(), refused);
+            if refused.is_some() {
+                self.streams.refused(
+                    request,
+                    path != Path::None && refused != Some(Reason::NoAgent),
+                );
+            }
+        }
+    }
+
+    /// Logs a refused dial, and counts it unless it is a probe.
+    pub(super) fn refuse(
+        &self,
+        request: &DialRequest,
+        path: Path,
+        started: Instant,
+        refusal: Refusal,
+    ) -> DialError {
+        let (reason, message) = (refusal.reason, refusal.message);
+        // Otherwise each node of a cluster without a signer would cause a refusal every hour.
+        if self.lacks_signer(request, reason) {
+            return request.error(reason, message);
+        }
+        self.count(request, path, started, Some(reason));
+        if !request.is_probe && (request.resume().is_none() || reason == Reason::NotAllowed) {
+            self.refusals.record(request, reason, &message);
+        }
+        let totals = StreamTotals::default();
+        log_dial(
+            request,
+            self.cluster(),
+            path,
+            Some(reason),
+            started,
+            &totals,
+        );
+        DialError {
+            by_other_cluster: refusal.by_other_cluster,
+            ..request.error(reason, message)
+        }
+    }
+}
+
+/// Counts and logs the end of a stream.
+pub(super) fn record_end(open: &StreamGuard, path: Path, totals: &StreamTotals) {
+    open.close(totals);
+    log_dial(
+        &open.request,
+        open.cluster(),
+        path,
+        None,
+        open.since,
+        totals,
+    );
+}
+
+fn log_dial(
+    request: &DialRequest,
+    own: &Cluster,
+    path: Path,
+    refused: Option<Reason>,
+    started: Instant,
+    totals: &StreamTotals,
+) {
+    let (listen, site) = request.ingress_and_site();
+    tracing::info!(
+        target: "access",
+        kind = "dial",
+        agent = %request.agent,
+        target = %request.dial_target(),
+        principal = %request.principal,
+        claimed = request.claimed.as_ref().map(ToString::to_string),
+        resumed = request.resume().map(|_| true),
+        path = path.as_str(),
+        result = refused.map_or("ok", Reason::as_str),
+        duration_ms = whole_ms(started.elapsed()),
+        sent_bytes = totals.sent_bytes,
+        received_bytes = totals.received_bytes,
+        cut = totals.cut,
+        trace = %request.trace.id(),
+        agent_fqdn = %FullName(&request.agent, own),
+        client = request.client_address().map(display),
+        listen = listen.map(display),
+        site,
+        probe_by = request.probe_by(),
+        claimed_probe_by = request.claimed_probe_by(),
+        "dial"
+    );
+}

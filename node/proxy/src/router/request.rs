@@ -1,0 +1,201 @@
+//! A request to dial, and its errors.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::config::ListenRange;
+use mesh_core::link::dial::Resumption;
+use mesh_io::slots::ApplicationId;
+use mesh_proto::name::AgentRef;
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::target::{DialTarget, IpProtocol, Target};
+use mesh_proto::wire::{Resume, ResumeRequest, TraceContext};
+
+use super::{Journal, LoadGuard};
+
+/// Through which connections a dial may go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DialScope {
+    /// Connections of agents here, and peers.
+    Mesh,
+    /// Connections of agents here only, because a peer has forwarded the dial.
+    Here,
+}
+
+/// Where a dial has entered this cluster.
+#[derive(Debug, Clone)]
+pub(crate) enum DialEntry {
+    /// At this proxy, which dials for itself or for an embedding program.
+    Process,
+    /// At a peer, which knows more.
+    Peer,
+    /// Over the connection of a user, an agent or another cluster at this address.
+    Node(IpAddr),
+    Ingress {
+        listen: ListenRange,
+        site: Option<String>,
+        /// The stream carries the HTTP requests of several clients, which have their own lines in the log.
+        is_pooled: bool,
+    },
+}
+
+/// A request to dial a target through this proxy.
+#[derive(Debug, Clone)]
+pub struct DialRequest {
+    /// The agent whose target is dialled.
+    pub agent: AgentRef,
+    /// The target to connect to.
+    pub target: Target,
+    /// The principal that dials.
+    pub principal: Principal,
+    /// The limit for the whole dial.
+    pub deadline: Duration,
+    /// The trace of the dial: all nodes on the path log its id.
+    pub trace: TraceContext,
+    /// For a dial from another cluster: the principal there, as that cluster claims. Only for the log.
+    pub claimed: Option<Principal>,
+    /// For UDP, dial with `Router::dial_flow`.
+    pub(crate) protocol: IpProtocol,
+    /// The address of the ingress's client, which distinguishes clients of one principal.
+    pub(crate) client: Option<IpAddr>,
+    pub(crate) entry: DialEntry,
+    /// The site or target whose streams are limited together, so that it cannot fill a connection.
+    pub(super) application: Option<ApplicationId>,
+    /// A probe: its result is logged, but it is not counted, and a refusal is not remembered.
+    pub(crate) is_probe: bool,
+    /// The caller that has requested a probe. Without `is_probe`, this is the claim of another cluster.
+    pub(crate) requester: Option<Arc<str>>,
+    /// Records the hops that the dial tries, if the caller needs them.
+    pub(crate) journal: Option<Arc<Journal>>,
+    /// An origin's offer of a resumable stream, or its request to resume one.
+    pub(crate) resumption: Option<Arc<Resumption>>,
+    /// Whether another agent is tried if this dial fails.
+    pub(crate) has_alternatives: bool,
+    /// Held for the life of the stream.
+    pub(super) load: Option<LoadGuard>,
+}
+
+impl DialRequest {
+    /// Creates a request to dial `target` through `agent`.
+    #[must_use]
+    pub fn new(
+        agent: AgentRef,
+        target: Target,
+        principal: Principal,
+        deadline: Duration,
+        trace: TraceContext,
+    ) -> Self {
+        Self {
+            agent,
+            target,
+            principal,
+            deadline,
+            trace,
+            claimed: None,
+            protocol: IpProtocol::Tcp,
+            client: None,
+            entry: DialEntry::Process,
+            application: None,
+            is_probe: false,
+            requester: None,
+            journal: None,
+            resumption: None,
+            has_alternatives: false,
+            load: None,
+        }
+    }
+
+    /// The requester, if this dial is a probe.
+    pub(crate) fn probe_by(&self) -> Option<&str> {
+        let requester = self.requester.as_deref().unwrap_or_default();
+        self.is_probe.then_some(requester)
+    }
+
+    /// The requester, if another cluster calls this dial a probe. Only for the log.
+    pub(crate) fn claimed_probe_by(&self) -> Option<&str> {
+        self.requester.as_deref().filter(|_| !self.is_probe)
+    }
+
+    /// The address of the client that caused the dial.
+    pub(crate) fn client_address(&self) -> Option<IpAddr> {
+        match self.entry {
+            DialEntry::Node(address) => Some(address),
+            DialEntry::Process | DialEntry::Peer | DialEntry::Ingress { .. } => self.client,
+        }
+    }
+
+    /// The ingress and the site at which the client has arrived.
+    pub(crate) fn ingress_and_site(&self) -> (Option<ListenRange>, Option<&str>) {
+        match &self.entry {
+            DialEntry::Ingress { listen, site, .. } => (Some(*listen), site.as_deref()),
+            DialEntry::Process | DialEntry::Peer | DialEntry::Node(_) => (None, None),
+        }
+    }
+
+    /// The target with its protocol, as users write it.
+    pub(crate) fn dial_target(&self) -> DialTarget {
+        self.protocol.to(&self.target)
+    }
+
+    /// The request, if this dial is for a new path of an open stream.
+    pub(crate) fn resume(&self) -> Option<&Resume> {
+        match &self.resumption.as_ref()?.request {
+            ResumeRequest::Resume(resume) => Some(resume),
+            ResumeRequest::Offer(_) => None,
+        }
+    }
+
+    /// Returns the error for a failure of this dial within this cluster.
+    pub(crate) fn error(&self, reason: Reason, message: String) -> DialError {
+        DialError {
+            agent: self.agent.clone(),
+            target: self.target.clone(),
+            reason,
+            message,
+            by_other_cluster: false,
+            trace: self.trace,
+        }
+    }
+}
+
+/// A failed dial. It has changed nothing at the target, unless the reason is `lost`.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("cannot reach {target} through agent {agent}: {reason}: {message}")]
+pub struct DialError {
+    /// The agent whose target is dialled.
+    pub agent: AgentRef,
+    /// The target that was dialled.
+    pub target: Target,
+    /// The reason of the failure.
+    pub reason: Reason,
+    /// The reason as a sentence for users, with the remedy.
+    pub message: String,
+    /// Whether the other cluster refused the dial, and not this one.
+    pub by_other_cluster: bool,
+    /// The trace of the dial: its id is in the log of every node that the dial reached.
+    pub trace: TraceContext,
+}
+
+/// Why one hop did not connect the stream.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    pub(super) reason: Reason,
+    pub(crate) message: String,
+    /// The other cluster refused the dial, and not a node of this one.
+    pub(super) by_other_cluster: bool,
+    /// The other end of the hop refused the dial. `false` if this proxy gave up without an answer.
+    pub(super) by_other_side: bool,
+}
+
+impl Refusal {
+    pub(super) fn new(reason: Reason, message: impl Into<String>) -> Self {
+        Self {
+            reason,
+            message: message.into(),
+            by_other_cluster: false,
+            by_other_side: false,
+        }
+    }
+}

@@ -1,0 +1,343 @@
+//! Tries one hop after the other, until one leads to the agent or the deadline has passed.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::link::dial::{DialFailure, EarlyBytes};
+use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::refusal::Reason;
+use mesh_proto::silence::LOOK_INTERVAL;
+use tokio::time::Instant;
+
+use super::hop::NextHop;
+use super::stream::Stream;
+use super::{DialRequest, DialScope, Refusal, Router};
+use crate::context::metrics::Path;
+use crate::directory::absent::DisconnectCause;
+use crate::directory::peer_links::PeerLink;
+
+/// The most times that one dial tries the same hops.
+const ROUNDS_MAX: u32 = 8;
+
+/// An agent closes a connection that it does not need within this time: the wait for the peers, and a round trip.
+const DUPLICATE_LIFETIME_MAX: Duration = Duration::from_secs(2);
+
+/// How long an agent whose last proxy has gone is expected at another one.
+const MOVE_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// The search of one dial.
+pub(super) struct Search<'a, 'e> {
+    router: &'a Router,
+    agent: &'a AgentName,
+    request: &'a DialRequest,
+    scope: DialScope,
+    pub(super) until: Instant,
+    early: &'a mut EarlyBytes<'e>,
+    /// Peers that were tried. Each is tried once in a round.
+    pub(super) tried: BTreeSet<NodeName>,
+    /// The only process of the agent that can serve the dial.
+    instance: Option<&'a [u8; 16]>,
+    /// The refusals of the hops that failed.
+    refusals: Vec<(Path, Refusal)>,
+    rounds: u32,
+    /// A hop was silent, or the agent behind it.
+    has_silent_hop: bool,
+    /// The deadline passed before all hops were tried.
+    is_timed_out: bool,
+    /// The final result, once there is one.
+    end: Option<(Path, Result<Stream, Refusal>)>,
+}
+
+impl<'a, 'e> Search<'a, 'e> {
+    pub(super) fn new(
+        router: &'a Router,
+        agent: &'a AgentName,
+        request: &'a DialRequest,
+        scope: DialScope,
+        early: &'a mut EarlyBytes<'e>,
+    ) -> Self {
+        // Only the last cluster knows the processes. Peers choose for themselves, because their routes lack a process
+        // that is about to leave.
+        let resume = request.resume().filter(|_| !agent.is_cluster());
+        Self {
+            router,
+            agent,
+            request,
+            scope,
+            until: Instant::now() + request.deadline,
+            early,
+            tried: BTreeSet::new(),
+            instance: resume.map(|resume| &resume.instance),
+            refusals: Vec::new(),
+            rounds: 1,
+            has_silent_hop: false,
+            is_timed_out: false,
+            end: None,
+        }
+    }
+
+    /// Whether no connection of the agent was found so far, and there is time to query other peers.
+    pub(super) fn is_missing(&self) -> bool {
+        self.end.is_none()
+            && self.has_time_left()
+            && self.refusals.iter().all(|(path, refusal)| {
+                *path == Path::Peer && matches!(refusal.reason, Reason::NoAgent | Reason::Lost)
+            })
+    }
+
+    /// Waits for a hop if the agent may only be paused or moving, and begins another round. Returns whether it did.
+    pub(super) async fn next_round(&mut self) -> bool {
+        let (router, agent, request) = (self.router, self.agent, self.request);
+        let is_patient = !request.has_alternatives && !request.is_probe && self.rounds < ROUNDS_MAX;
+        if self.end.is_some() || !is_patient || !(self.has_silent_hop || self.has_lost_its_proxy())
+        {
+            return false;
+        }
+        let until = match self.scope {
+            DialScope::Mesh => self.until,
+            DialScope::Here => {
+                router.directory.changes.notify_silent(agent);
+                // The peer that has forwarded the dial may know other hops.
+                self.until - request.deadline / 2
+            }
+        };
+        loop {
+            tokio::time::sleep_until(until.min(Instant::now() + LOOK_INTERVAL)).await;
+            if Instant::now() >= until {
+                return false;
+            }
+            if !router.usable_hops(agent, request, self.scope).is_empty() {
+                break;
+            }
+            if self.scope == DialScope::Here
+                && !router
+                    .usable_hops(agent, request, DialScope::Mesh)
+                    .is_empty()
+            {
+                return false;
+            }
+        }
+        self.rounds += 1;
+        self.tried.clear();
+        true
+    }
+
+    fn has_lost_its_proxy(&self) -> bool {
+        let directory = &self.router.directory;
+        let last = self
+            .agent
+            .node()
+            .and_then(|name| directory.absent.last_disconnect(&name));
+        self.scope == DialScope::Mesh
+            && !directory.is_connected(self.agent)
+            && last.is_some_and(|last| {
+                last.cause == DisconnectCause::WithPeer && last.at.elapsed() < MOVE_TIME_MAX
+            })
+    }
+
+    fn has_time_left(&self) -> bool {
+        Instant::now() < self.until
+    }
+
+    /// Tries a peer that does not claim the agent, but has answered that it holds it.
+    pub(super) async fn found(&mut self, link: Arc<PeerLink>) {
+        self.all(vec![NextHop::Peer(link)]).await;
+        if let Some((_, Ok(stream))) = &mut self.end {
+            stream.set_single_use();
+        }
+    }
+
+    /// Tries hops in this order, until one has a final result.
+    pub(super) async fn all(&mut self, mut hops: Vec<NextHop>) {
+        if let Some(instance) = self.instance {
+            hops.retain(|hop| !matches!(hop, NextHop::Agent(other) if other.instance != *instance));
+        }
+        let count = hops.len();
+        for (index, hop) in hops.into_iter().enumerate() {
+            if self.end.is_some() {
+                return;
+            }
+            if !self.has_time_left() {
+                self.is_timed_out = true;
+                return;
+            }
+            if let NextHop::Peer(link) = &hop
+                && !self.tried.insert(link.name.clone())
+            {
+                continue;
+            }
+            let others = count - index - 1;
+            // Bytes that went to a dead hop could not be sent to another one.
+            if self.has_silent_hop
+                || (others > 0 && hop.is_doubtful())
+                || self.may_be_duplicate(&hop)
+            {
+                self.early.defer(true);
+            }
+            let result = hop
+                .open(
+                    self.router,
+                    self.request,
+                    self.until,
+                    self.agent,
+                    self.early,
+                )
+                .await;
+            self.has_silent_hop |= match &result {
+                Err(DialFailure::Refused(refused)) => refused.reason == Reason::Lost,
+                Err(failure) => matches!(failure, DialFailure::Silent),
+                Ok(_) => false,
+            };
+            let result = result.map_err(|failure| hop.refusal(&failure, self.request.deadline));
+            if let Some(journal) = &self.request.journal {
+                journal.hop(&hop, result.as_ref().err());
+            }
+            let path = hop.path();
+            match result {
+                Ok(mut stream) => {
+                    if let NextHop::Agent(connection) = &hop
+                        && connection.is_leaving()
+                    {
+                        stream.set_single_use();
+                    }
+                    self.end = Some((path, Ok(stream)));
+                }
+                // The refusals of the earlier rounds have the cause.
+                Err(refusal) if self.rounds > 1 && refusal.reason == Reason::Timeout => {
+                    self.until = Instant::now();
+                }
+                Err(refusal) if self.is_final(path, &refusal) => {
+                    self.end = Some((path, Err(refusal)));
+                }
+                Err(refusal) => self.refusals.push((path, refusal)),
+            }
+        }
+    }
+
+    /// Whether the hop is a new connection of a process that has other ones. The agent closes it if it does not need it.
+    fn may_be_duplicate(&self, hop: &NextHop) -> bool {
+        let NextHop::Agent(connection) = hop else {
+            return false;
+        };
+        if connection.since.elapsed() >= DUPLICATE_LIFETIME_MAX {
+            return false;
+        }
+        let (directory, agent) = (&self.router.directory, &connection.agent);
+        let here = directory.connections.of(agent).into_iter();
+        let here = here.filter(|other| other.id != connection.id);
+        let at_peers = directory.routes_of(agent).instances(agent).into_iter();
+        here.map(|other| other.instance)
+            .chain(at_peers.map(|(_, instance)| instance))
+            .any(|instance| instance == connection.instance)
+    }
+
+    /// Whether the search ends with this refusal, because other hops would give the same answer or another attempt
+    /// could do harm.
+    fn is_final(&self, path: Path, refusal: &Refusal) -> bool {
+        let reason = refusal.reason;
+        match reason {
+            // The target may have received the bytes that follow `Open`. They must not be sent twice. A proxy that
+            // refuses has not forwarded them.
+            Reason::Lost => self.early.were_sent() && !refusal.by_other_side,
+            // The route of a peer may be outdated.
+            Reason::NoAgent => path != Path::Peer || refusal.by_other_cluster,
+            // A peer that is too old for this kind of dial, during an upgrade.
+            Reason::Unsupported if path == Path::Peer && !refusal.by_other_side => false,
+            Reason::BadTarget
+            | Reason::NotAllowed
+            | Reason::Refused
+            | Reason::Unreachable
+            | Reason::ResolveFailed
+            | Reason::Unsupported
+            | Reason::Draining
+            | Reason::Overloaded
+            | Reason::Timeout
+            | Reason::Internal => !reason.may_try_elsewhere(),
+        }
+    }
+
+    /// Returns the result of the dial.
+    pub(super) fn end(self) -> (Path, Result<Stream, Refusal>) {
+        let (agent, has_time_left) = (self.agent, self.has_time_left());
+        if let Some(end) = self.end {
+            return end;
+        }
+        let refusals = self.refusals;
+        let mut found = refusals
+            .iter()
+            .filter(|(_, refusal)| refusal.reason != Reason::NoAgent);
+        // The last refusal of a node that holds the agent comes first in the message, and the others follow.
+        let Some((path, last)) = found.next_back() else {
+            if self.is_timed_out {
+                let message = format!(
+                    "the deadline of {:?} passed before {agent} could be dialled",
+                    self.request.deadline
+                );
+                return (Path::None, Err(Refusal::new(Reason::Timeout, message)));
+            }
+            if self.instance.is_some() && self.router.directory.is_connected(agent) {
+                let message = format!(
+                    "the process of the agent {agent} that held the stream is not connected; it may have restarted"
+                );
+                return (Path::None, Err(Refusal::new(Reason::NoAgent, message)));
+            }
+            return (
+                Path::None,
+                Err(self::missing(self.router, agent, self.scope)),
+            );
+        };
+        let mut message = last.message.clone();
+        if self.has_silent_hop
+            && !has_time_left
+            && refusals
+                .iter()
+                .all(|(path, refusal)| *path == Path::Local && !refusal.by_other_side)
+        {
+            let message = format!("no answer within {:?}: {message}", self.request.deadline);
+            return (*path, Err(Refusal::new(Reason::Timeout, message)));
+        }
+        let mut seen = BTreeSet::from([last.message.as_str()]);
+        for (_, refusal) in &refusals {
+            if refusal.reason != Reason::NoAgent && seen.insert(&refusal.message) {
+                let _ = write!(message, "; before, {}: {}", refusal.reason, refusal.message);
+            }
+        }
+        let refusal = Refusal {
+            by_other_cluster: last.by_other_cluster,
+            ..Refusal::new(last.reason, message)
+        };
+        (*path, Err(refusal))
+    }
+}
+
+fn missing(router: &Router, agent: &AgentName, scope: DialScope) -> Refusal {
+    let what = if agent.is_cluster() {
+        "cluster"
+    } else {
+        "agent"
+    };
+    if router.directory.connections.is_leaving(agent) {
+        let message = format!("the {what} {agent} is about to leave");
+        return Refusal::new(Reason::Draining, message);
+    }
+    let own = &router.settings.name;
+    let peers = router.links.all().len();
+    let place = match (scope, peers) {
+        (DialScope::Here, _) | (DialScope::Mesh, 0) => format!("the proxy {own}"),
+        (DialScope::Mesh, 1) => format!("the proxy {own} or its one peer"),
+        (DialScope::Mesh, peers) => format!("the proxy {own} or one of its {peers} peers"),
+    };
+    if agent.is_cluster() {
+        let message = format!(
+            "no proxy of the cluster {agent} is connected to {place}; \
+             check there that a tunnel to this cluster is connected (`mesh tunnel ls`), and read the log of its proxies"
+        );
+        return Refusal::new(Reason::NoAgent, message);
+    }
+    let message = format!(
+        "no agent `{agent}` is connected to {place}; check that it runs and that the name is correct, and read its log"
+    );
+    Refusal::new(Reason::NoAgent, message)
+}

@@ -1,0 +1,187 @@
+//! The result of a dial: a stream through the mesh, or a socket of this proxy.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use mesh_core::link::quic::TunnelStream;
+use mesh_core::observe::metrics::StreamMeter;
+use mesh_io::net::{ResetOnDrop, Socket, delegate};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// A connection to a target. It is reset if dropped before [`AsyncWrite::poll_shutdown`] has completed.
+#[derive(Debug)]
+pub enum Stream {
+    /// A stream through an agent or another cluster.
+    Tunnel(TunnelStream),
+    /// A socket of this proxy.
+    Direct(DirectStream),
+}
+
+/// A socket that this proxy has connected itself, counted as streams are.
+#[derive(Debug)]
+pub struct DirectStream {
+    socket: Box<dyn Socket>,
+    meter: Arc<StreamMeter>,
+}
+
+impl DirectStream {
+    pub(crate) fn new(socket: Box<dyn Socket>, meter: Arc<StreamMeter>) -> Self {
+        // Any end before an orderly shutdown is a failure.
+        socket.set_reset_on_close(true);
+        Self { socket, meter }
+    }
+}
+
+impl Stream {
+    pub(crate) fn meter(&self) -> &Arc<StreamMeter> {
+        match self {
+            Self::Tunnel(stream) => stream.meter(),
+            Self::Direct(stream) => &stream.meter,
+        }
+    }
+
+    /// Marks the stream for one request only, because the agent may wait for its end before it leaves.
+    pub(crate) fn set_single_use(&mut self) {
+        if let Self::Tunnel(stream) = self {
+            stream.single_use = true;
+        }
+    }
+
+    /// Whether the stream must be closed after its first request, and not be pooled.
+    pub(crate) fn is_single_use(&self) -> bool {
+        match self {
+            Self::Tunnel(stream) => stream.single_use,
+            Self::Direct(_) => false,
+        }
+    }
+}
+
+impl AsyncRead for DirectStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut *this.socket).poll_read(cx, buf))?;
+        this.meter.add_received(buf.filled().len() - before);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for DirectStream {
+    delegate!(socket: is_write_vectored, poll_flush);
+
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let written = ready!(Pin::new(&mut *this.socket).poll_write(cx, buf))?;
+        this.meter.add_sent(written);
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let written = ready!(Pin::new(&mut *this.socket).poll_write_vectored(cx, bufs))?;
+        this.meter.add_sent(written);
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        ready!(Pin::new(&mut *this.socket).poll_shutdown(cx))?;
+        this.socket.set_reset_on_close(false);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Socket for DirectStream {
+    delegate!(socket: wrapped, set_reset_on_close, peer_addr, rehome);
+}
+
+impl ResetOnDrop for Stream {}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Tunnel(stream) => Pin::new(stream).poll_read(cx, buf),
+            Self::Direct(stream) => Pin::new(stream).poll_read(cx, buf),
+        }
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Tunnel(stream) => Pin::new(stream).poll_write(cx, buf),
+            Self::Direct(stream) => Pin::new(stream).poll_write(cx, buf),
+        }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Tunnel(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+            Self::Direct(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        match self {
+            Self::Tunnel(stream) => stream.is_write_vectored(),
+            Self::Direct(stream) => stream.is_write_vectored(),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Tunnel(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Direct(stream) => Pin::new(stream).poll_flush(cx),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Tunnel(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Direct(stream) => Pin::new(stream).poll_shutdown(cx),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mesh_core::observe::metrics::NodeMetrics;
+    use mesh_io::net::assert_writes_vectored;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn direct_writes_are_vectored_and_counted() {
+        let metrics = NodeMetrics::new(&prometheus::Registry::new()).unwrap();
+        let meter = StreamMeter::open(&metrics);
+        assert_writes_vectored(|socket| Stream::Direct(DirectStream::new(socket, meter.clone())))
+            .await;
+        assert_eq!(meter.totals().sent_bytes, 8);
+    }
+}

@@ -1,0 +1,125 @@
+//! The route of an open stream: whether it is silent, and how long data takes between this proxy and the agent.
+
+use std::time::Duration;
+
+use mesh_proto::name::AgentName;
+use mesh_proto::silence::LOOK_INTERVAL;
+use mesh_proto::transport_selection::PacketTransport;
+use mesh_proto::wire::measured::{DialReport, OnwardPath};
+use tokio::time::{sleep, timeout};
+
+use super::stream::Stream;
+use super::{DialRequest, NextHop, Router};
+
+/// An upload up to this size needs about one round trip, whatever the rate.
+const SMALL_UPLOAD_BYTES: u64 = 16 << 10;
+
+/// The route of a stream. Its first hop is measured continuously, and the others when the stream was dialled.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StreamRoute {
+    /// The first hop, and the agent. A socket of this proxy has neither.
+    pub(super) hop: Option<(NextHop, AgentName)>,
+    /// `None` if the first hop ends at the agent.
+    onward_rtt: Option<Duration>,
+    onward_bytes_per_second: Option<u32>,
+}
+
+impl Router {
+    /// Returns the route of the stream that `request` has opened.
+    pub(crate) fn route_of(&self, request: &DialRequest, stream: &Stream) -> StreamRoute {
+        let agent = self.resolve(&request.agent).and_then(|it| it.name());
+        let (Stream::Tunnel(tunnel), Some(agent)) = (stream, agent) else {
+            return StreamRoute::default();
+        };
+        let here = self.directory.connections.of(&agent);
+        let peers = std::iter::once_with(|| self.links.including_superfluous()).flatten();
+        let hop = here
+            .into_iter()
+            .map(NextHop::Agent)
+            .chain(peers.map(NextHop::Peer))
+            .find(|hop| tunnel.is_on(hop.connection()));
+        let (took, report) = stream.meter().dial();
+        let to_proxy = hop.as_ref().filter(|hop| hop.leads_to_proxy());
+        let onward_rtt = to_proxy.map(|hop| match report.onward {
+            Some(onward) => onward.rtt,
+            // An older proxy reports nothing, but the dial has crossed the same path.
+            None => took.saturating_sub(report.connect_time + hop.rtt()),
+        });
+        StreamRoute {
+            hop: hop.zip(Some(agent)),
+            onward_rtt,
+            onward_bytes_per_second: report
+                .onward
+                .and_then(|it| it.link.to_agent.bytes_per_second),
+        }
+    }
+}
+
+impl StreamRoute {
+    pub(crate) fn is_silent(&self) -> bool {
+        self.hop
+            .as_ref()
+            .is_some_and(|(hop, agent)| hop.is_silent(agent))
+    }
+
+    /// Waits until the silence ends or `time` has passed. Returns whether it lasts.
+    pub(crate) async fn stays_silent_for(&self, time: Duration) -> bool {
+        let ended = async {
+            while self.is_silent() {
+                sleep(LOOK_INTERVAL).await;
+            }
+        };
+        timeout(time, ended).await.is_err()
+    }
+
+    /// The round-trip time to the agent.
+    pub(crate) fn rtt(&self) -> Duration {
+        self.first_hop().map_or(Duration::ZERO, NextHop::rtt) + self.onward_rtt.unwrap_or_default()
+    }
+
+    /// Whether no packets arrive on the first hop.
+    pub(crate) fn is_down(&self) -> bool {
+        let connection = self.first_hop().map(NextHop::connection);
+        connection.is_some_and(|it| it.is_silent() || !it.is_open())
+    }
+
+    /// The time that the slowest hop needs for `bytes`; `None` if its rate is unknown.
+    pub(crate) fn upload_time(&self, bytes: u64) -> Option<Duration> {
+        let Some(hop) = self.first_hop().filter(|_| bytes > SMALL_UPLOAD_BYTES) else {
+            return Some(Duration::ZERO);
+        };
+        if hop.connection().transport() != PacketTransport::Udp {
+            return None;
+        }
+        // If the first hop had delayed this upload, it would have a rate now.
+        let mut rate = hop
+            .connection()
+            .quality()
+            .bytes_per_second
+            .unwrap_or(u32::MAX);
+        if self.onward_rtt.is_some() {
+            rate = rate.min(self.onward_bytes_per_second?);
+        }
+        Duration::from_secs(bytes).checked_div(rate)
+    }
+
+    /// Returns the measurements from this proxy to the target of `stream`, whose route this is.
+    pub(crate) fn report(&self, stream: &Stream) -> DialReport {
+        let (_, report) = stream.meter().dial();
+        let link = match self.first_hop() {
+            Some(NextHop::Agent(connection)) if self.onward_rtt.is_none() => {
+                Some(connection.link())
+            }
+            Some(_) | None => report.onward.map(|onward| onward.link),
+        };
+        let onward = link.map(|link| OnwardPath {
+            rtt: self.rtt(),
+            link,
+        });
+        DialReport { onward, ..report }
+    }
+
+    fn first_hop(&self) -> Option<&NextHop> {
+        self.hop.as_ref().map(|(hop, _)| hop)
+    }
+}

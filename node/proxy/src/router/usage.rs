@@ -1,0 +1,140 @@
+//! The load and the pauses of agents that were chosen by a pattern.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::backoff::Backoff;
+use mesh_proto::name::NodeName;
+use mesh_proto::target::DialTarget;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+/// How long an agent is skipped after consecutive failures.
+const PAUSES: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
+
+/// The maximum number of stored pauses. Beyond it all are forgotten, which costs a failover for each.
+const PAUSES_MAX: usize = 16_384;
+
+/// The load and the pauses of agents, as this proxy has observed them.
+#[derive(Debug, Default)]
+pub(super) struct AgentUsage(Mutex<UsageTables>);
+
+#[derive(Debug, Default)]
+struct UsageTables {
+    /// Open connections and requests of clients. Idle streams of a pool do not count: an agent with one more of them
+    /// would not be chosen until they expire.
+    loads: HashMap<NodeName, usize>,
+    /// The end of the last pause, and the lengths of further ones.
+    pauses: HashMap<(NodeName, DialTarget), (Instant, Backoff)>,
+}
+
+/// Counts as load of an agent until all its clones are dropped.
+pub(crate) type LoadGuard = Arc<AgentLoad>;
+
+/// One connection or request at an agent.
+#[derive(Debug)]
+pub(crate) struct AgentLoad {
+    usage: Arc<AgentUsage>,
+    agent: NodeName,
+}
+
+impl AgentUsage {
+    fn lock(&self) -> MutexGuard<'_, UsageTables> {
+        self.0.lock()
+    }
+
+    pub(super) fn load(&self, agent: &NodeName) -> usize {
+        self.lock().loads.get(agent).copied().unwrap_or(0)
+    }
+
+    pub(super) fn add_load(self: &Arc<Self>, agent: &NodeName) -> LoadGuard {
+        *self.lock().loads.entry(agent.clone()).or_default() += 1;
+        Arc::new(AgentLoad {
+            usage: self.clone(),
+            agent: agent.clone(),
+        })
+    }
+
+    pub(super) fn is_paused(&self, agent: &NodeName, target: &DialTarget) -> bool {
+        let tables = self.lock();
+        let pause = tables.pauses.get(&(agent.clone(), target.clone()));
+        pause.is_some_and(|(until, _)| Instant::now() < *until)
+    }
+
+    /// Begins a pause and returns its length. Returns `None` during a pause, so that concurrent failures count once.
+    pub(super) fn pause(&self, agent: &NodeName, target: &DialTarget) -> Option<Duration> {
+        let now = Instant::now();
+        let pauses = &mut self.lock().pauses;
+        if pauses.len() >= PAUSES_MAX {
+            pauses.clear();
+        }
+        let entry = pauses.entry((agent.clone(), target.clone()));
+        let (until, backoff) = entry.or_insert((now, PAUSES));
+        let pause = (*until <= now).then(|| backoff.next_delay())?;
+        *until = now + pause;
+        Some(pause)
+    }
+
+    /// Ends a pause and forgets earlier failures.
+    pub(super) fn resume(&self, agent: &NodeName, target: &DialTarget) {
+        self.lock().pauses.remove(&(agent.clone(), target.clone()));
+    }
+}
+
+impl AgentLoad {
+    pub(super) fn agent(&self) -> &NodeName {
+        &self.agent
+    }
+
+    pub(super) fn usage(&self) -> &AgentUsage {
+        &self.usage
+    }
+}
+
+impl Drop for AgentLoad {
+    fn drop(&mut self) {
+        let loads = &mut self.usage.lock().loads;
+        match loads.get_mut(&self.agent) {
+            Some(load) if *load > 1 => *load -= 1,
+            Some(_) | None => drop(loads.remove(&self.agent)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_double_until_a_success() {
+        let usage = AgentUsage::default();
+        let (agent, web) = ("a1".parse().unwrap(), "service:web".parse().unwrap());
+        for pause in [10, 20, 40, 60, 60].map(Duration::from_secs) {
+            assert_eq!(usage.pause(&agent, &web), Some(pause));
+            tokio::time::advance(pause / 2).await;
+            assert_eq!(usage.pause(&agent, &web), None);
+            assert!(usage.is_paused(&agent, &web));
+            assert!(!usage.is_paused(&agent, &"udp:service:web".parse().unwrap()));
+            assert!(!usage.is_paused(&agent, &"service:db".parse().unwrap()));
+            tokio::time::advance(pause / 2).await;
+            assert!(!usage.is_paused(&agent, &web));
+        }
+        usage.resume(&agent, &web);
+        assert_eq!(usage.pause(&agent, &web), Some(Duration::from_secs(10)));
+    }
+
+    #[test]
+    fn tables_are_bounded() {
+        let usage = Arc::new(AgentUsage::default());
+        let agent = "a1".parse().unwrap();
+        let guards = [usage.add_load(&agent), usage.add_load(&agent)];
+        assert_eq!(usage.load(&agent), 2);
+        drop(guards);
+        assert!(usage.lock().loads.is_empty());
+        for number in 0..=PAUSES_MAX {
+            usage.pause(&agent, &format!("service:s{number}").parse().unwrap());
+        }
+        assert!(usage.lock().pauses.len() <= PAUSES_MAX);
+    }
+}

@@ -1,0 +1,83 @@
+//! The dial of a UDP flow succeeds whether or not its target runs. Only the flow itself shows that.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mesh_core::link::flow::{FlowEnd, FlowError};
+use tokio::time::{Sleep, sleep};
+
+/// The time within which the refusal of a closed port arrives.
+const REFUSAL_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// What a flow has shown about its target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FlowVerdict {
+    Answered,
+    /// It has not refused in time. Many targets never answer, such as those of syslog.
+    Silent,
+    Refused,
+}
+
+/// Calls `report` at most once for each verdict.
+pub(crate) fn on_verdict(
+    end: Box<dyn FlowEnd>,
+    report: impl Fn(FlowVerdict) + Send + 'static,
+) -> Box<dyn FlowEnd> {
+    Box::new(JudgedFlow {
+        end,
+        report,
+        silence: Box::pin(sleep(REFUSAL_TIME_MAX)),
+        verdict: None,
+    })
+}
+
+struct JudgedFlow<F> {
+    end: Box<dyn FlowEnd>,
+    report: F,
+    silence: Pin<Box<Sleep>>,
+    verdict: Option<FlowVerdict>,
+}
+
+impl<F: Fn(FlowVerdict)> JudgedFlow<F> {
+    fn judge(&mut self, verdict: FlowVerdict) {
+        if self.verdict.replace(verdict) != Some(verdict) {
+            (self.report)(verdict);
+        }
+    }
+}
+
+impl<F: Fn(FlowVerdict) + Send> FlowEnd for JudgedFlow<F> {
+    fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, FlowError>> {
+        if self.verdict.is_none() && self.silence.as_mut().poll(cx).is_ready() {
+            self.judge(FlowVerdict::Silent);
+        }
+        let received = ready!(self.end.poll_recv(cx));
+        match received {
+            Ok(Some(_)) => self.judge(FlowVerdict::Answered),
+            Err(FlowError::Refused) => self.judge(FlowVerdict::Refused),
+            Ok(None) | Err(FlowError::Stream(_)) => {}
+        }
+        Poll::Ready(received)
+    }
+
+    fn send(&mut self, packet: &[u8]) -> u64 {
+        self.end.send(packet)
+    }
+
+    fn flush(&mut self, cx: &mut Context<'_>) {
+        self.end.flush(cx);
+    }
+
+    fn take_dropped(&mut self) -> u64 {
+        self.end.take_dropped()
+    }
+
+    fn close(&mut self, error: Option<&FlowError>) {
+        if error.is_none() && self.verdict.is_none() {
+            self.judge(FlowVerdict::Silent);
+        }
+        self.end.close(error);
+    }
+}

@@ -1,0 +1,369 @@
+//! Starts a proxy from a config.
+
+mod epoch;
+pub(crate) mod reload;
+mod renewal;
+mod tasks;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use mesh_core::config::{ProxyConfig, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
+use mesh_core::link::flow::NodePorts;
+use mesh_core::link::hooks::Hooks;
+use mesh_core::link::quic::endpoint::EndpointError;
+use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::link::quic::state_dir::{StateDir, StateError};
+use mesh_core::observe::metrics::{MetricsError, NodeMetrics, shards};
+use mesh_core::store::{self, StoreError};
+use mesh_io::clock::WallClock;
+use mesh_io::live::Live;
+use mesh_io::net::{Network, SystemNetwork};
+use mesh_io::tasks::Tasks;
+use mesh_proto::wire::{Profile, ProfileError};
+use mesh_quic::random::Random;
+use prometheus::Registry;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::Proxy;
+use super::directory::AgentDirectory;
+use super::ingress::{self, IngressContext, Ingresses, Shards};
+use super::listen::{listen, server_config};
+use super::router::Router;
+use super::tunnels::{Resources, Tunnels};
+use crate::acme::Acme;
+use crate::clients::administer::AdminApi;
+use crate::clients::users::UserServer;
+use crate::context::environment::Environment;
+use crate::context::lifecycle::Lifecycle;
+use crate::context::metrics::ProxyMetrics;
+use crate::context::settings::ProxySettings;
+use crate::directory::agent_connection::AgentConnections;
+use crate::directory::members::Mesh;
+use crate::directory::peer_links::PeerLinks;
+use crate::health::isolation::IsolationMonitor;
+use crate::listen::admission::Admission;
+use crate::listen::websocket::WebSocketServer;
+use crate::report::Observer;
+
+const LOG_TARGET: &str = "node::proxy::start";
+
+/// A proxy could not start. Nothing keeps running.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The QUIC endpoint could not be created.
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+    /// The state directory could not be used.
+    #[error("{0}; {remedy}", remedy = .0.remedy())]
+    State(#[from] StateError),
+    /// An ingress could not listen.
+    #[error(transparent)]
+    Ingress(#[from] ingress::IngressError),
+    /// The profile of the proxy is too large for gossip.
+    #[error("quic.advertise and quic.peer_advertise are more than gossip can carry: {0}")]
+    Profile(#[from] ProfileError),
+    /// The store of tunnel resources could not be opened.
+    #[error("store.url: {0}")]
+    Store(#[from] StoreError),
+    /// The metrics could not be registered.
+    #[error("cannot register metrics: {0}; does the registry hold another node's?")]
+    Metrics(#[from] MetricsError),
+}
+
+/// The parts from which a proxy is created, besides its config. The defaults are those of the `mesh` binary.
+#[derive(Debug)]
+pub struct ProxyParts {
+    /// The network for all sockets.
+    pub network: Arc<dyn Network>,
+    /// The registry for the metrics.
+    pub registry: Registry,
+    /// The source of randomness.
+    pub random: Random,
+    /// The clock that decides whether certificates are valid.
+    pub clock: WallClock,
+    /// The hooks of the embedding application.
+    pub hooks: Hooks,
+    /// One runtime per shard; the first one also accepts the connections of ingresses, and all of them serve those.
+    pub shards: Vec<Handle>,
+}
+
+impl ProxyParts {
+    /// The network and clock of the system, no hooks, and one shard on the runtime of the caller.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    #[must_use]
+    pub fn new() -> Self {
+        Self {
+            network: Arc::new(SystemNetwork),
+            registry: Registry::new(),
+            random: Random::system(),
+            clock: WallClock::system(),
+            hooks: Hooks::default(),
+            shards: vec![Handle::current()],
+        }
+    }
+}
+
+impl Default for ProxyParts {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Proxy {
+    /// Starts a proxy without the metrics and admin listeners of `app::start`. All its own
+    /// listeners are bound when this returns.
+    ///
+    /// # Errors
+    /// If the settings are an agent's, or the proxy cannot start.
+    pub async fn from_settings(
+        settings: Settings,
+        parts: ProxyParts,
+    ) -> Result<Self, RoleStartError<StartError>> {
+        let RoleSpec::Proxy(spec) = settings.0.into_role() else {
+            return Err(RoleStartError::OtherRole(Role::Agent));
+        };
+        Self::from_spec(*spec, parts)
+            .await
+            .map_err(RoleStartError::Start)
+    }
+
+    #[doc(hidden)]
+    pub async fn from_spec(config: ProxySpec, parts: ProxyParts) -> Result<Self, StartError> {
+        let mut rng = parts.random.generator();
+        let mut state_dir = match &config.state_dir {
+            Some(path) => Some(StateDir::open(path, &mut rng)?),
+            None => None,
+        };
+        let stored = state_dir.as_ref().and_then(StateDir::last_epoch);
+        let epoch = mesh_proto::epoch::at_start(stored, parts.clock.unix_seconds());
+        let state_problem = Arc::new(Live::new(None));
+        if let Some(state_dir) = &mut state_dir {
+            epoch::store(state_dir, epoch, &state_problem);
+        }
+        let keys = match &state_dir {
+            Some(state_dir) => state_dir.keys().clone(),
+            None => EndpointKeys::random(&mut rng),
+        };
+
+        let env = Arc::new(environment(&config, &parts)?);
+        let resources = resources(&config, &parts).await?;
+        let settings = Arc::new(ProxySettings::new(
+            config,
+            env.clock.clone(),
+            env.node_metrics.clone(),
+        ));
+        let config = settings.config();
+        let lifecycle = Arc::new(Lifecycle::new(!config.waits_for_peers()));
+        let connections = AgentConnections::new(env.metrics.clone(), env.node_metrics.clone());
+        let expected = config.expected_agents.clone();
+        let directory = Arc::new(AgentDirectory::new(connections, epoch, expected));
+        let seed = u64::from_be_bytes(env.random.bytes());
+        let mesh = Arc::new(Mesh::new(profile(&config, epoch), seed)?);
+        let connected_peers = env.metrics.mesh.connected_peers.clone();
+        let links = Arc::new(PeerLinks::new(settings.name.clone(), connected_peers));
+        let router = Arc::new(Router::new(
+            env.clone(),
+            settings.clone(),
+            lifecycle.clone(),
+            directory.clone(),
+            mesh.clone(),
+            links.clone(),
+        ));
+
+        let server = server_config(
+            &env.endpoint_parts(&config.common, &keys),
+            &settings,
+            &directory,
+        )?;
+        let (quic_addr, endpoints) = listen(&env, &settings, &keys, &server, &parts.shards)?;
+        mesh.update_own(|own| {
+            own.addresses = advertised(&config.common.quic.advertise, quic_addr);
+        })?;
+        let first = parts
+            .shards
+            .first()
+            .cloned()
+            .unwrap_or_else(Handle::current);
+        let admission = Arc::new(Admission::new(&config));
+        let (websocket, from_ingress) = WebSocketServer::new(
+            env.clone(),
+            settings.clone(),
+            lifecycle.clone(),
+            admission.clone(),
+            &server,
+            quic_addr,
+        )?;
+        let acme = Arc::new(Acme::new());
+        let context = IngressContext {
+            udp_ports: NodePorts::new(env.node_metrics.flows.clone()),
+            acme: acme.clone(),
+            links: links.clone(),
+            websocket: websocket.clone(),
+            env: env.clone(),
+            settings: settings.clone(),
+            lifecycle: lifecycle.clone(),
+            router: router.clone(),
+            shards: Arc::new(Shards::new(if parts.shards.is_empty() {
+                vec![first.clone()]
+            } else {
+                parts.shards.clone()
+            })),
+        };
+        let mut ingresses = Ingresses::new(context, first.clone());
+        // All ingresses are bound before any is served, so that a port in use leaves nothing running.
+        let prepared = ingresses.prepare(&config)?;
+        // All listeners and tasks except the acceptors run on the first shard.
+        let _entered = first.enter();
+        let is_shared = prepared.iter().any(|ingress| ingress.accepts_nodes());
+        if !is_shared {
+            websocket.bind()?;
+        }
+        ingresses.replace(prepared, &config);
+
+        let isolation = IsolationMonitor {
+            settings: settings.clone(),
+            mesh: mesh.clone(),
+            links: links.clone(),
+            connections: directory.connections.clone(),
+            is_isolated: watch::Sender::new(true),
+        };
+        let users = Arc::default();
+        let mut proxy = Self {
+            users: Arc::new(UserServer {
+                settings: settings.clone(),
+                lifecycle: lifecycle.clone(),
+                router: router.clone(),
+                node_metrics: env.node_metrics.clone(),
+                admin_api: AdminApi::default(),
+                clock: env.clock.clone(),
+                is_isolated: isolation.is_isolated.subscribe(),
+                connections: Arc::clone(&users),
+            }),
+            observer: Observer {
+                env: env.clone(),
+                settings: settings.clone(),
+                lifecycle: lifecycle.clone(),
+                directory: directory.clone(),
+                mesh: mesh.clone(),
+                links: links.clone(),
+                router: router.clone(),
+                state_problem: state_problem.clone(),
+                users,
+                deny_comparison: Arc::default(),
+                imbalance: Arc::new(Live::new(None)),
+                sites: Arc::new(Live::new(Vec::new())),
+                ports: Arc::new(Live::new(Vec::new())),
+                tunnels: resources,
+                acme,
+                system_tls: ingresses.system_tls.clone(),
+                ingress_addrs: ingresses.addresses.clone(),
+            },
+            env,
+            settings,
+            lifecycle,
+            directory,
+            mesh,
+            router,
+            quic_addr,
+            keys,
+            ingresses: Arc::new(ingresses.into()),
+            drain_deadline: None,
+            drain: None,
+            endpoints,
+            websocket: websocket.clone(),
+            connections: Tasks::new("quic listener"),
+            background: Tasks::new("background work of a proxy"),
+            tunnels: Arc::new(Tunnels::new()),
+            tunnel_tasks: Tasks::new("tunnels"),
+        };
+        let acceptor = proxy.spawn_acceptors(&links, admission, &parts.shards);
+        let peers = acceptor.peers.clone();
+        proxy
+            .connections
+            .spawn(websocket.run(acceptor, from_ingress, parts.shards.clone()));
+        proxy.spawn_monitors(links, isolation);
+        proxy.spawn_tunnels(&parts.shards)?;
+        proxy.spawn_mesh(peers);
+        let orders = proxy.ingresses.lock().order_certificates();
+        proxy.background.spawn_until(&proxy.lifecycle.cut, orders);
+        proxy.spawn_renewal();
+        if let Some(state_dir) = state_dir {
+            let (starts, cut) = (proxy.starts(), proxy.lifecycle.cut.clone());
+            let store = epoch::store_changes(state_dir, starts, state_problem, cut);
+            proxy.background.spawn(store);
+        }
+        tracing::info!(
+            target: LOG_TARGET,
+            proxy = %proxy.name(), cluster = %proxy.cluster(),
+            group = %config.group, generation = %config.generation, epoch,
+            quic = %quic_addr, shards = parts.shards.len(), "proxy started"
+        );
+        Ok(proxy)
+    }
+}
+
+/// Registers the metrics, and combines them with the other `parts`.
+fn environment(config: &ProxyConfig, parts: &ProxyParts) -> Result<Environment, MetricsError> {
+    let node_metrics = NodeMetrics::new(&parts.registry)?;
+    node_metrics.identify(&parts.registry, &config.common.credentials)?;
+    shards::register(&parts.registry, &parts.shards)?;
+    Ok(Environment {
+        network: parts.network.clone(),
+        clock: parts.clock.clone(),
+        random: parts.random.clone(),
+        hooks: parts.hooks.clone(),
+        metrics: Arc::new(ProxyMetrics::new(&parts.registry, &config.common.quic)?),
+        node_metrics,
+    })
+}
+
+/// The first profile of this proxy. Its addresses follow when the endpoints are bound.
+fn profile(config: &ProxyConfig, epoch: u64) -> Profile {
+    Profile {
+        name: config.common.name.clone(),
+        epoch,
+        revision: 0,
+        group: config.group.clone(),
+        generation: config.generation,
+        addresses: Vec::new(),
+        peer_addresses: config.common.quic.peer_advertise.iter().cloned().collect(),
+        draining: false,
+        ext: Vec::new(),
+    }
+}
+
+/// Opens the store of tunnel resources, if one is configured.
+async fn resources(
+    config: &ProxyConfig,
+    parts: &ProxyParts,
+) -> Result<Option<Arc<Resources>>, StartError> {
+    let (store, store_name) = match (&parts.hooks.store, &config.store) {
+        (Some(store), _) => (store.clone(), None),
+        (None, Some(url)) => {
+            let store = store::open(url, parts.clock.for_store()).await?;
+            (store, Some(url.to_string()))
+        }
+        (None, None) => return Ok(None),
+    };
+    let resources = Resources::new(
+        store,
+        store_name,
+        config.common.cluster.clone(),
+        parts.clock.clone(),
+        &parts.registry,
+    )?;
+    Ok(Some(resources))
+}
+
+/// The addresses that this proxy advertises to agents: the configured ones, or the bound address if it is not a
+/// wildcard.
+pub(super) fn advertised(configured: &[String], bound: SocketAddr) -> Vec<String> {
+    if configured.is_empty() && !bound.ip().is_unspecified() {
+        return vec![bound.to_string()];
+    }
+    configured.to_vec()
+}

@@ -1,0 +1,137 @@
+//! Applies a new config to a running proxy.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use mesh_core::config::{AuthFiles, ProxySpec, Reloaded};
+use mesh_core::link::quic::Endpoint;
+use mesh_core::link::quic::keys::EndpointKeys;
+use parking_lot::Mutex;
+
+use super::StartError;
+use super::advertised;
+use crate::context::environment::Environment;
+use crate::context::lifecycle::Lifecycle;
+use crate::context::lifecycle::Phase;
+use crate::context::settings::ProxySettings;
+use crate::directory::AgentDirectory;
+use crate::directory::members::Mesh;
+use crate::ingress::Ingresses;
+use crate::listen::websocket::WebSocketServer;
+use crate::router::Router;
+use crate::{Proxy, listen};
+
+/// The parts of a proxy that a reload changes. It stays usable while [`Proxy::shutdown`] runs.
+#[derive(Debug)]
+pub struct ProxyReload {
+    env: Arc<Environment>,
+    pub settings: Arc<ProxySettings>,
+    lifecycle: Arc<Lifecycle>,
+    directory: Arc<AgentDirectory>,
+    mesh: Arc<Mesh>,
+    router: Arc<Router>,
+    quic_addr: SocketAddr,
+    keys: EndpointKeys,
+    ingresses: Arc<Mutex<Ingresses>>,
+    endpoints: Vec<Endpoint>,
+    websocket: Arc<WebSocketServer>,
+}
+
+impl Proxy {
+    #[doc(hidden)]
+    pub fn reload_handle(&self) -> ProxyReload {
+        ProxyReload {
+            env: self.env.clone(),
+            settings: self.settings.clone(),
+            lifecycle: self.lifecycle.clone(),
+            directory: self.directory.clone(),
+            mesh: self.mesh.clone(),
+            router: self.router.clone(),
+            quic_addr: self.quic_addr,
+            keys: self.keys.clone(),
+            ingresses: self.ingresses.clone(),
+            endpoints: self.endpoints.clone(),
+            websocket: self.websocket.clone(),
+        }
+    }
+}
+
+impl ProxyReload {
+    /// Applies those settings of another config that can change while the proxy runs. The config must have the
+    /// same identity. Open connections continue, except those to clusters and nodes that the new config does not
+    /// trust. After an error, nothing has changed.
+    ///
+    /// # Errors
+    /// When the certificates cannot be used, a new ingress cannot listen, or the profile of the proxy is too large
+    /// for gossip.
+    pub fn apply(&self, new: ProxySpec) -> Result<Reloaded, StartError> {
+        let before = self.settings.config();
+        let (mut config, reloaded) = before.apply_reload(new);
+        let mut ingresses = self.ingresses.lock();
+        if self.lifecycle.phase() == Phase::Draining {
+            // The listeners are closed, and the next process may have bound the new ports. Several can have the port 0.
+            let mut running: BTreeMap<_, Vec<_>> = BTreeMap::new();
+            for ingress in &before.ingresses {
+                running.entry(ingress.range()).or_default().push(ingress);
+            }
+            for new in std::mem::take(&mut config.ingresses) {
+                match running.get_mut(&new.range()).and_then(Vec::pop) {
+                    Some(_) => config.ingresses.push(new),
+                    None => config.unbound_auth.push(new.auth),
+                }
+            }
+        }
+        // Every step that can fail comes first, so that an error changes nothing.
+        let server = listen::server_config(
+            &self.env.endpoint_parts(&config.common, &self.keys),
+            &self.settings,
+            &self.directory,
+        )?;
+        let prepared = ingresses.prepare(&config)?;
+        let quic = &config.common.quic;
+        let old_quic = &before.common.quic;
+        if (&quic.advertise, &quic.peer_advertise)
+            != (&old_quic.advertise, &old_quic.peer_advertise)
+        {
+            self.mesh.update_own(|own| {
+                own.addresses = advertised(&quic.advertise, self.quic_addr);
+                own.peer_addresses = quic.peer_advertise.iter().cloned().collect();
+            })?;
+        }
+        for endpoint in &self.endpoints {
+            endpoint.set_server_config(Some(server.clone()));
+        }
+        self.websocket.set_server_config(&server, quic);
+        self.router.budget.set_streams_max(quic.streams_max);
+        self.directory
+            .absent
+            .set_expected(config.expected_agents.clone());
+        let notifies_agents = before.agent_connection_count != config.agent_connection_count
+            || before.reconnects_per_second != config.reconnects_per_second
+            || before.rebalance != config.rebalance;
+        // The deny list applies before a new ingress accepts a client.
+        self.settings.replace(config);
+        ingresses.replace(prepared, &self.settings.config());
+        if notifies_agents {
+            self.mesh.notify_agents();
+        }
+        Ok(reloaded)
+    }
+
+    /// Limits the tokens and authorities in force to those that `files` contain.
+    ///
+    /// # Errors
+    /// When the TLS settings of an ingress cannot be created.
+    pub fn limit_auth(&self, files: &AuthFiles) -> Result<(), StartError> {
+        let mut config = ProxySpec::clone(&self.settings.config());
+        if !config.limit_auth(files) {
+            return Ok(());
+        }
+        let mut ingresses = self.ingresses.lock();
+        let prepared = ingresses.prepare(&config)?;
+        self.settings.config.replace(config);
+        ingresses.replace(prepared, &self.settings.config());
+        Ok(())
+    }
+}

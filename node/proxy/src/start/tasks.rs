@@ -1,0 +1,172 @@
+//! Spawns the tasks of a proxy whose listeners are bound.
+
+use std::sync::Arc;
+
+use mesh_agent::metrics::AgentMetrics;
+use mesh_agent::tunnel::PoolParts;
+use mesh_core::link::connect::Transports;
+use mesh_core::link::hooks::Hooks;
+use mesh_core::observe::metrics::MetricsError;
+use prometheus::Registry;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use crate::Proxy;
+use crate::clients::control::AgentServer;
+use crate::clients::trusted::{enforce_denials, enforce_trust};
+use crate::directory::members;
+use crate::directory::members::GossipDriver;
+use crate::directory::peer_links::PeerLinks;
+use crate::health::imbalance::ImbalanceMonitor;
+use crate::health::isolation::IsolationMonitor;
+use crate::health::sites::SiteMonitor;
+use crate::listen::accept::{DENIED_HELLOS_MAX, QuicAcceptor};
+use crate::listen::admission::Admission;
+use crate::peers::Peers;
+use crate::peers::join::JoinMonitor;
+use crate::tunnels::TunnelContext;
+
+impl Proxy {
+    /// Accepts QUIC connections on each shard.
+    pub(super) fn spawn_acceptors(
+        &mut self,
+        links: &Arc<PeerLinks>,
+        admission: Arc<Admission>,
+        shards: &[Handle],
+    ) -> Arc<QuicAcceptor> {
+        let acceptor = Arc::new(QuicAcceptor {
+            settings: self.settings.clone(),
+            lifecycle: self.lifecycle.clone(),
+            users: self.users.clone(),
+            metrics: self.env.metrics.clone(),
+            node_metrics: self.env.node_metrics.clone(),
+            admission,
+            denied_hellos: Semaphore::new(DENIED_HELLOS_MAX),
+            agents: AgentServer {
+                env: self.env.clone(),
+                settings: self.settings.clone(),
+                lifecycle: self.lifecycle.clone(),
+                directory: self.directory.clone(),
+                mesh: self.mesh.clone(),
+                router: self.router.clone(),
+            },
+            peers: Arc::new(Peers {
+                transports: Transports::new(
+                    self.settings.config.clone(),
+                    self.env.network.clone(),
+                    self.env.random.clone(),
+                    self.env.node_metrics.clone(),
+                ),
+                env: self.env.clone(),
+                settings: self.settings.clone(),
+                lifecycle: self.lifecycle.clone(),
+                directory: self.directory.clone(),
+                mesh: self.mesh.clone(),
+                router: self.router.clone(),
+                acme: self.observer.acme.clone(),
+                links: links.clone(),
+            }),
+        });
+        for (shard, endpoint) in shards.iter().zip(&self.endpoints) {
+            self.connections
+                .spawn_on(acceptor.clone().run(endpoint.clone()), shard);
+        }
+        acceptor
+    }
+
+    /// Watches for stalled streams, revoked trust, differing deny lists, missing agents, broken sites, isolation and uneven shares.
+    pub(super) fn spawn_monitors(&mut self, links: Arc<PeerLinks>, isolation: IsolationMonitor) {
+        let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
+        let (settings, connections) = (self.settings.clone(), self.directory.connections.clone());
+        tasks.spawn(self.router.budget.clone().enforce());
+        tasks.spawn_until(cut, enforce_trust(settings.clone(), connections.clone()));
+        let (directory, metrics) = (self.directory.clone(), self.env.metrics.clone());
+        tasks.spawn_until(
+            cut,
+            directory.count_missing(self.lifecycle.clone(), metrics),
+        );
+        let comparison = self.observer.deny_comparison.clone();
+        tasks.spawn_until(cut, comparison.run(settings.clone(), links.clone()));
+        let sites = SiteMonitor {
+            settings: self.settings.clone(),
+            lifecycle: self.lifecycle.clone(),
+            directory: self.directory.clone(),
+            router: self.router.clone(),
+            env: self.env.clone(),
+            sites: self.observer.sites.clone(),
+            ports: self.observer.ports.clone(),
+            running_ports: self.ingresses.lock().ports.clone(),
+            acme: self.observer.acme.clone(),
+        };
+        tasks.spawn_until(cut, sites.run());
+        tasks.spawn_until(cut, self.router.streams.clone().sample());
+        tasks.spawn_until(cut, enforce_denials(settings, connections, links));
+        tasks.spawn_until(cut, isolation.run());
+        let imbalance = ImbalanceMonitor {
+            settings: self.settings.clone(),
+            mesh: self.mesh.clone(),
+            directory: self.directory.clone(),
+            ratio: self.env.metrics.balance.clone(),
+            problem: self.observer.imbalance.clone(),
+        };
+        tasks.spawn_until(cut, imbalance.run());
+    }
+
+    pub(super) fn spawn_tunnels(&mut self, shards: &[Handle]) -> Result<(), MetricsError> {
+        let env = &self.env;
+        let context = Arc::new(TunnelContext {
+            settings: self.settings.clone(),
+            lifecycle: self.lifecycle.clone(),
+            router: self.router.clone(),
+            parts: PoolParts {
+                network: env.network.clone(),
+                random: env.random.clone(),
+                clock: env.clock.clone(),
+                hooks: Hooks {
+                    on_frame: env.hooks.on_frame.clone(),
+                    ..Hooks::default()
+                },
+                instance: env.random.bytes(),
+                keys: self.keys.clone(),
+                node_metrics: env.node_metrics.clone(),
+                metrics: AgentMetrics::new(&Registry::new())?,
+                budget: self.router.budget.clone(),
+                shards: shards.to_vec(),
+            },
+        });
+        self.tunnel_tasks.spawn(self.tunnels.clone().run(context));
+        if let Some(resources) = &self.observer.tunnels {
+            let runner = env.hooks.tunnels.clone();
+            resources.set_runner(runner.unwrap_or_else(|| self.tunnels.clone()));
+            let watch = resources.clone().watch(env.random.generator());
+            self.background.spawn(watch);
+        }
+        Ok(())
+    }
+
+    /// Connects to peers, and joins their mesh.
+    pub(super) fn spawn_mesh(&mut self, peers: Arc<Peers>) {
+        let Some(endpoint) = self.endpoints.first() else {
+            return;
+        };
+        let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
+        tasks.spawn(peers.clone().run(endpoint.clone()));
+        tasks.spawn(members::run(GossipDriver {
+            mesh: self.mesh.clone(),
+            directory: self.directory.clone(),
+            settings: self.settings.clone(),
+            links: peers.links.clone(),
+            metrics: self.env.metrics.clone(),
+            cut: cut.clone(),
+        }));
+        tasks.spawn_until(cut, peers.announce_routes());
+        let join = JoinMonitor {
+            settings: self.settings.clone(),
+            lifecycle: self.lifecycle.clone(),
+            mesh: self.mesh.clone(),
+            routes: self.directory.agent_routes.clone(),
+            deny_lists: self.observer.deny_comparison.clone(),
+        };
+        tasks.spawn_until(cut, join.run(self.settings.config().waits_for_peers()));
+    }
+}
