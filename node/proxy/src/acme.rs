@@ -42,6 +42,19 @@ use self::offers::CertificateOffers;
 use self::relay::ChallengeRound;
 use self::retry::RetryRequests;
 use self::state::{SiteCertificate, WaitFile};
+use crate::context::environment::Environment;
+use crate::context::lifecycle::Lifecycle;
+use crate::context::settings::ProxySettings;
+use crate::directory::peer_links::PeerLinks;
+
+/// The parts of the proxy that the task for certificates uses.
+pub(crate) struct AcmeContext {
+    pub(crate) env: Arc<Environment>,
+    pub(crate) settings: Arc<ProxySettings>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) links: Arc<PeerLinks>,
+    pub(crate) acme: Arc<Acme>,
+}
 
 /// The state that the ingresses of a proxy share with the task that orders certificates.
 pub(crate) struct Acme {

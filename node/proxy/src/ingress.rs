@@ -18,7 +18,7 @@ mod running;
 mod shards;
 mod sites;
 mod tcp;
-pub(crate) mod tls;
+mod tls;
 mod tls_context;
 mod udp;
 
@@ -43,26 +43,22 @@ use tokio_util::sync::CancellationToken;
 
 pub(super) use self::http::target_tls;
 use self::ports::{BoundPorts, Listeners};
-pub(super) use self::running::Ingresses;
 use self::running::{ConfigEntry, PreparedIngress};
+pub(super) use self::running::{Ingresses, RunningPort};
 pub(super) use self::shards::Shards;
 use self::tls::ClientTls;
 pub(super) use self::tls_context::TargetConfigs;
-use super::router::Router;
 use crate::acme::Acme;
 use crate::context::environment::Environment;
-use crate::context::lifecycle::Lifecycle;
-use crate::context::lifecycle::Phase;
+use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::outcomes::OutcomeCounters;
 use crate::context::settings::ProxySettings;
-use crate::directory::peer_links::PeerLinks;
+use crate::listen::ACCEPT_PAUSE;
 use crate::listen::websocket::WebSocketServer;
+use crate::router::Router;
 use crate::router::stream::Stream;
 
 const LOG_TARGET: &str = "node::proxy::ingress";
-
-/// The delay after a failed accept. The usual cause is a lack of file descriptors.
-pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Why an ingress could not start.
 #[derive(Debug, thiserror::Error)]
@@ -137,7 +133,6 @@ pub(super) struct IngressContext {
     pub(super) router: Arc<Router>,
     pub(super) websocket: Arc<WebSocketServer>,
     pub(super) acme: Arc<Acme>,
-    pub(super) links: Arc<PeerLinks>,
     pub(super) shards: Arc<Shards>,
     pub(super) udp_ports: Arc<NodePorts>,
 }

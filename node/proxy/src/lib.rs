@@ -88,7 +88,6 @@ use mesh_io::tasks::{Tasks, sleep_until};
 use mesh_proto::close::CloseCode;
 use mesh_proto::drain::{Drain, Stop};
 use mesh_proto::name::{Cluster, InvalidName, NodeName};
-use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -119,9 +118,6 @@ pub use self::start::{ProxyParts, StartError};
 use self::tunnels::Tunnels;
 
 const LOG_TARGET: &str = "node::proxy";
-
-/// The ALPN protocols that a proxy's endpoint accepts.
-const ALPNS: [&[u8]; 3] = [ALPN_AGENT, ALPN_PEER, ALPN_USER];
 
 /// Time for gossip to announce that this proxy leaves.
 const LEAVE_GRACE: Duration = Duration::from_millis(20);

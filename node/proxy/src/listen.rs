@@ -7,6 +7,7 @@ pub(crate) mod websocket;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mesh_core::config::WebSocketListen;
 use mesh_core::link::quic::Endpoint;
@@ -14,14 +15,19 @@ use mesh_core::link::quic::driver::ServerConfigs;
 use mesh_core::link::quic::endpoint::{self, EndpointError, EndpointParts, Shard};
 use mesh_core::link::quic::keys::EndpointKeys;
 use mesh_core::observe::metrics::gauge_value;
+use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
 use tokio::runtime::Handle;
 
-use super::ALPNS;
-use super::directory::AgentDirectory;
+use self::applicants::ExpiryRecorder;
 use crate::context::environment::Environment;
 use crate::context::settings::ProxySettings;
-use crate::listen::applicants::ExpiryRecorder;
-use crate::start::StartError;
+use crate::directory::AgentDirectory;
+
+/// The ALPN protocols that a proxy's endpoint accepts.
+const ALPNS: [&[u8]; 3] = [ALPN_AGENT, ALPN_PEER, ALPN_USER];
+
+/// The delay after a failed accept. The usual cause is a lack of file descriptors.
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Binds the endpoints. If the system chooses the port, tries to get one that is free for TCP too.
 pub(super) fn listen(
@@ -30,7 +36,7 @@ pub(super) fn listen(
     keys: &EndpointKeys,
     server: &ServerConfigs,
     shards: &[Handle],
-) -> Result<(SocketAddr, Vec<Endpoint>), StartError> {
+) -> Result<(SocketAddr, Vec<Endpoint>), EndpointError> {
     const ATTEMPTS_MAX: usize = 16;
     let needs_both = settings.config().common.quic.listen.port() == 0
         && settings.config().transport.websocket_listen == WebSocketListen::SameAsQuic;
@@ -56,7 +62,7 @@ fn bind_shards(
     keys: &EndpointKeys,
     server: &ServerConfigs,
     shards: &[Handle],
-) -> Result<(SocketAddr, Vec<Endpoint>), StartError> {
+) -> Result<(SocketAddr, Vec<Endpoint>), EndpointError> {
     let mut endpoints = Vec::new();
     let config = settings.config();
     let mut address = config.common.quic.listen;

@@ -37,15 +37,15 @@ use mesh_proto::close::CloseCode;
 
 use self::hello::PeerError;
 pub(super) use self::maintain::peer_addresses;
-use super::directory::AgentDirectory;
-use super::router::Router;
 use crate::acme::Acme;
 use crate::clients::check;
 use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::settings::ProxySettings;
+use crate::directory::AgentDirectory;
 use crate::directory::members::Mesh;
 use crate::directory::peer_links::PeerLinks;
+use crate::router::Router;
 
 const LOG_TARGET: &str = "node::proxy::peers";
 

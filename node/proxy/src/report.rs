@@ -1,5 +1,6 @@
 //! The reports of the admin API about a proxy.
 
+mod acme_retry;
 mod agents;
 mod deny;
 mod explain;
@@ -37,21 +38,21 @@ pub use self::handle::Reports;
 pub use self::sites::SitesReport;
 pub use self::traffic::UsageReport;
 pub use self::view::View;
-use super::directory::AgentDirectory;
-use super::peers::peer_addresses;
-use super::router::Router;
-use super::tunnels::Resources;
 use crate::acme::Acme;
 use crate::clients::users::UserConnections;
 use crate::context::environment::Environment;
-use crate::context::lifecycle::Lifecycle;
-use crate::context::lifecycle::Phase;
+use crate::context::lifecycle::{Lifecycle, Phase};
+use crate::context::member_state::{is_active, state_name};
 use crate::context::settings::ProxySettings;
+use crate::directory::AgentDirectory;
 use crate::directory::agent_connection::AgentConnection;
-use crate::directory::members::{Mesh, is_active, state_name};
+use crate::directory::members::Mesh;
 use crate::directory::peer_links::{PeerLink, PeerLinks};
 use crate::health::sites::SiteHealth;
 use crate::peers::deny_comparison::DenyComparison;
+use crate::peers::peer_addresses;
+use crate::router::Router;
+use crate::tunnels::Resources;
 
 /// A parameter of the request is invalid.
 #[derive(Debug, thiserror::Error)]

@@ -77,6 +77,8 @@ pub(super) use self::hop::NextHop;
 pub(super) use self::inbound::InboundStream;
 pub(super) use self::journal::{Journal, JournalEntry};
 use self::notice::NoticeLimits;
+use self::open_streams::Streams;
+use self::refusals::Refusals;
 pub(super) use self::request::{DialEntry, DialScope, Refusal};
 pub use self::request::{DialError, DialRequest};
 use self::search::Search;
@@ -87,16 +89,13 @@ use self::trace::Traces;
 use self::usage::AgentUsage;
 pub(super) use self::usage::LoadGuard;
 pub(super) use self::verdict::{FlowVerdict, on_verdict};
-use super::directory::AgentDirectory;
 use crate::context::environment::Environment;
-use crate::context::lifecycle::Lifecycle;
-use crate::context::lifecycle::Phase;
+use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::Path;
 use crate::context::settings::ProxySettings;
+use crate::directory::AgentDirectory;
 use crate::directory::members::Mesh;
 use crate::directory::peer_links::PeerLinks;
-use crate::router::open_streams::Streams;
-use crate::router::refusals::Refusals;
 
 /// The versions of everything that decides whether a dial is allowed and which path it takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -26,12 +26,7 @@ use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::Proxy;
-use super::directory::AgentDirectory;
-use super::ingress::{self, IngressContext, Ingresses, Shards};
-use super::listen::{listen, server_config};
-use super::router::Router;
-use super::tunnels::{Resources, Tunnels};
+use crate::Proxy;
 use crate::acme::Acme;
 use crate::clients::administer::AdminApi;
 use crate::clients::users::UserServer;
@@ -39,13 +34,18 @@ use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::metrics::ProxyMetrics;
 use crate::context::settings::ProxySettings;
+use crate::directory::AgentDirectory;
 use crate::directory::agent_connection::AgentConnections;
 use crate::directory::members::Mesh;
 use crate::directory::peer_links::PeerLinks;
 use crate::health::isolation::IsolationMonitor;
+use crate::ingress::{self, IngressContext, Ingresses, Shards};
 use crate::listen::admission::Admission;
 use crate::listen::websocket::WebSocketServer;
+use crate::listen::{listen, server_config};
 use crate::report::Observer;
+use crate::router::Router;
+use crate::tunnels::{Resources, Tunnels};
 
 const LOG_TARGET: &str = "node::proxy::start";
 
@@ -201,7 +201,6 @@ impl Proxy {
         let context = IngressContext {
             udp_ports: NodePorts::new(env.node_metrics.flows.clone()),
             acme: acme.clone(),
-            links: links.clone(),
             websocket: websocket.clone(),
             env: env.clone(),
             settings: settings.clone(),
@@ -285,11 +284,10 @@ impl Proxy {
         proxy
             .connections
             .spawn(websocket.run(acceptor, from_ingress, parts.shards.clone()));
-        proxy.spawn_monitors(links, isolation);
+        proxy.spawn_monitors(links.clone(), isolation);
         proxy.spawn_tunnels(&parts.shards)?;
         proxy.spawn_mesh(peers);
-        let orders = proxy.ingresses.lock().order_certificates();
-        proxy.background.spawn_until(&proxy.lifecycle.cut, orders);
+        proxy.spawn_certificate_orders(links);
         proxy.spawn_renewal();
         if let Some(state_dir) = state_dir {
             let (starts, cut) = (proxy.starts(), proxy.lifecycle.cut.clone());

@@ -12,7 +12,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::AsyncWriteExt as _;
 use tokio_rustls::TlsAcceptor;
 
-use crate::ingress::tls::HANDSHAKE_TIMEOUT;
+use crate::context::web_tls::HANDSHAKE_TIMEOUT;
 
 /// The protocol that an authority offers when it validates a name.
 pub(crate) const ALPN: &[u8] = b"acme-tls/1";

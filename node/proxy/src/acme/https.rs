@@ -17,9 +17,9 @@ use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use tokio_rustls::TlsConnector;
 
+use super::AcmeContext;
 use super::failure::{AcmeFailure, AcmeFailureKind, parse_retry_after};
-use crate::ingress::IngressContext;
-use crate::ingress::target_tls;
+use crate::context::web_tls;
 
 /// The time from the start of a request to the end of its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,11 +53,8 @@ impl HttpClient for DirectoryClient {
 }
 
 impl DirectoryClient {
-    pub(super) fn new(
-        context: &IngressContext,
-        settings: &AcmeSettings,
-    ) -> Result<Self, AcmeFailure> {
-        let tls = target_tls::client_config(settings.directory_ca.as_deref(), &context.env.clock);
+    pub(super) fn new(context: &AcmeContext, settings: &AcmeSettings) -> Result<Self, AcmeFailure> {
+        let tls = web_tls::client_config(settings.directory_ca.as_deref(), &context.env.clock);
         Ok(Self {
             network: context.env.network.clone(),
             clock: context.env.clock.clone(),

@@ -19,12 +19,11 @@ use super::files::StateFiles;
 use super::https::DirectoryClient;
 use super::offers::ClaimGuard;
 use super::order::OrderAttempt;
-use super::peers;
 use super::renewal::RenewalEndpoint;
 use super::schedule::{self, AcmeTask, AuthorityPauses, NameState};
 use super::state::{AccountFile, SiteCertificate};
+use super::{AcmeContext, peers};
 use crate::context::lifecycle::Phase;
-use crate::ingress::IngressContext;
 
 const LOG_TARGET: &str = "node::proxy::ingress::acme::manager";
 
@@ -46,7 +45,7 @@ const ORDER: &str = "order.json";
 const WAIT: &str = "wait.json";
 
 /// Runs until the proxy drains, because no challenge can be answered after that.
-pub(crate) async fn run(context: Arc<IngressContext>) {
+pub(crate) async fn run(context: Arc<AcmeContext>) {
     let _loaded = context.acme.loaded.clone().drop_guard();
     let state_dir = context.settings.config().state_dir.clone();
     let orders = async {
@@ -75,7 +74,7 @@ pub(crate) async fn run(context: Arc<IngressContext>) {
 }
 
 struct OrderManager {
-    context: Arc<IngressContext>,
+    context: Arc<AcmeContext>,
     root: PathBuf,
     accounts: Option<AccountFile>,
     names: BTreeMap<String, NameState>,
@@ -95,7 +94,7 @@ struct AcmeAuthority<'a> {
 }
 
 impl AcmeAuthority<'_> {
-    fn client(&mut self, context: &IngressContext) -> Result<DirectoryClient, AcmeFailure> {
+    fn client(&mut self, context: &AcmeContext) -> Result<DirectoryClient, AcmeFailure> {
         let client = self.client.take();
         let client = client.map_or_else(|| DirectoryClient::new(context, self.settings), Ok)?;
         Ok(self.client.insert(client).clone())

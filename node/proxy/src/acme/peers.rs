@@ -13,9 +13,8 @@ use mesh_proto::wire::acme::{
 };
 
 use super::offers::RETRIES_EARLY;
-use super::turns;
+use super::{AcmeContext, turns};
 use crate::directory::peer_links::PeerLink;
-use crate::ingress::IngressContext;
 
 const LOG_TARGET: &str = "node::proxy::ingress::acme::peers";
 
@@ -29,7 +28,7 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns the reports of all peers that answer.
 pub(super) async fn query_all(
-    context: &IngressContext,
+    context: &AcmeContext,
     directory: &str,
     subject: AcmeSubject,
 ) -> Vec<(NodeName, NameReport)> {
@@ -52,7 +51,7 @@ pub(super) async fn query_all(
 }
 
 /// Announces this proxy's new certificates, and fetches those of its peers. Never returns.
-pub(super) async fn sync(context: &IngressContext) {
+pub(super) async fn sync(context: &AcmeContext) {
     let acme = &context.acme;
     acme.loaded().await;
     let (mut reloads, mut links) = (acme.wanted.changes(), context.links.changes());
@@ -94,7 +93,7 @@ pub(super) async fn sync(context: &IngressContext) {
 
 /// Serves a peer's certificate if it is valid and newer. The manager stores it when its running order has ended.
 pub(super) fn receive(
-    context: &IngressContext,
+    context: &AcmeContext,
     peer: &NodeName,
     name: &str,
     directory: &str,
@@ -120,7 +119,7 @@ pub(super) fn receive(
 
 /// Returns the sequence number up to which the peer's certificates are handled.
 async fn fetch_page(
-    context: &IngressContext,
+    context: &AcmeContext,
     link: &PeerLink,
     directory: &str,
     mut after: u64,
@@ -154,7 +153,7 @@ async fn fetch_page(
 }
 
 fn is_needed(
-    context: &IngressContext,
+    context: &AcmeContext,
     name: &str,
     directory: &str,
     offered: &CertificateVersion,
@@ -171,7 +170,7 @@ fn is_needed(
 
 /// Returns `None` if the peer does not answer, is too old, or does not share its keys.
 async fn query(
-    context: &IngressContext,
+    context: &AcmeContext,
     link: &PeerLink,
     directory: &str,
     subject: AcmeSubject,

@@ -4,14 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use certs::format_utc;
-use mesh_core::api::admin_api::{AcmeOrder, AcmeOrderState, AcmeRetry};
+use mesh_core::api::admin_api::{AcmeOrder, AcmeOrderState};
 use mesh_io::changes::Changes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Acme, CertificateState};
-use crate::context::lifecycle::Phase;
-use crate::report::Observer;
 
 /// How long a request waits for the results. The command line waits 30 s for a response.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,41 +30,17 @@ impl RetryRequests {
     }
 }
 
-impl Observer {
-    /// Requests the orders, and returns a future for their results. The orders do not depend on that future.
-    ///
-    /// # Errors
-    /// Returns the reason and its remedy, if this proxy cannot order one of the certificates.
-    pub fn retry_orders<'a>(
-        &'a self,
-        sites: &[String],
-    ) -> Result<impl Future<Output = AcmeRetry> + use<'a>, String> {
-        let proxy = self.name();
-        if self.lifecycle.phase() == Phase::Draining {
-            return Err(format!(
-                "{proxy} is draining, and orders no certificates: select another proxy"
-            ));
-        }
-        let names = self.acme.request_retry(sites, self.env.clock.unix_time());
-        let names = names.map_err(|site| {
-            format!("{proxy} orders no certificate for {site:?}: name a site of an ingress with tls.acme, or select another proxy")
-        })?;
-        Ok(async move {
-            AcmeRetry {
-                proxy: proxy.to_string(),
-                orders: self.acme.retry_results(names).await,
-            }
-        })
-    }
-}
-
 impl Acme {
     /// Requests an attempt for each of `sites` or, if there are none, for each name whose certificate is missing or
     /// was not renewed. Returns the requested names. `now` is in Unix seconds.
     ///
     /// # Errors
     /// Returns a site that gets no certificate through ACME, and then requests nothing.
-    fn request_retry(&self, sites: &[String], now: i64) -> Result<BTreeSet<String>, String> {
+    pub(crate) fn request_retry(
+        &self,
+        sites: &[String],
+        now: i64,
+    ) -> Result<BTreeSet<String>, String> {
         let wanted = self.wanted.now();
         let mut names: BTreeSet<_> = sites.iter().map(|site| site.to_ascii_lowercase()).collect();
         if let Some(unknown) = names.difference(&wanted.names).next() {
@@ -82,7 +56,7 @@ impl Acme {
     }
 
     /// Waits for the requested attempts, for at most [`RESULT_TIMEOUT`].
-    async fn retry_results(&self, names: BTreeSet<String>) -> Vec<AcmeOrder> {
+    pub(crate) async fn retry_results(&self, names: BTreeSet<String>) -> Vec<AcmeOrder> {
         let mut ended = self.retries.ended.watch();
         let is_finished = || self.retries.names.lock().is_disjoint(&names);
         let finished = async {

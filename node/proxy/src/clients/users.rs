@@ -19,8 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{administer, trusted};
-use crate::context::lifecycle::Lifecycle;
-use crate::context::lifecycle::Phase;
+use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::settings::ProxySettings;
 use crate::router::{DialScope, InboundStream, Router};
 

@@ -21,13 +21,13 @@ use prometheus::{
     IntGaugeVec, Opts, Registry,
 };
 
-use self::health::HealthMetrics;
+pub(crate) use self::health::HealthMetrics;
 use self::mesh::MeshMetrics;
 pub(crate) use self::sites::ProxyHeaderResult;
 use self::sites::SiteMetrics;
+use self::traffic::TrafficLedger;
 use self::versions::VersionMetrics;
 use super::disconnect::DisconnectReason;
-use super::metrics::traffic::TrafficLedger;
 
 /// The status codes with their own label values. Others are counted by class.
 const CODES: [&str; 21] = [

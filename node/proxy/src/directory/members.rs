@@ -1,18 +1,16 @@
 //! The members of the mesh, learned by gossip. Drives [`mesh_proto::membership`], and notifies agents and the rest
 //! of the proxy of changes.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mesh_io::changes::{Changes, Watcher};
 use mesh_io::clock::whole_ms;
-use mesh_proto::Generation;
 use mesh_proto::membership::{
     Event, GossipError, KnownMember, Membership, Output, PeerAdmission, Settings,
 };
-use mesh_proto::name::{Group, NodeName};
+use mesh_proto::name::NodeName;
 use mesh_proto::time::Time;
 use mesh_proto::wire::{Member, MemberState, Profile, ProfileError, RoutesHead};
 use parking_lot::{Mutex, MutexGuard};
@@ -22,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::AgentDirectory;
 use super::peer_links::PeerLinks;
+use crate::context::member_state::{is_active, state_name};
 use crate::context::metrics::ProxyMetrics;
 use crate::context::settings::ProxySettings;
 
@@ -367,29 +366,6 @@ fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Optio
     mesh.lock().next_wake()
 }
 
-/// Returns the highest generation of each group. Agents leave the proxies of lower ones.
-pub(crate) fn highest_generations<'a>(
-    proxies: impl Iterator<Item = (&'a Group, Generation)>,
-) -> BTreeMap<&'a Group, Generation> {
-    let mut highest = BTreeMap::new();
-    for (group, generation) in proxies {
-        let known = highest.entry(group).or_insert(generation);
-        *known = generation.max(*known);
-    }
-    highest
-}
-
-/// Whether a proxy in this state may serve.
-pub(crate) fn is_active(state: MemberState) -> bool {
-    match state {
-        MemberState::Alive
-        | MemberState::Suspect
-        | MemberState::Draining
-        | MemberState::Other(_) => true,
-        MemberState::Left | MemberState::Down => false,
-    }
-}
-
 fn handle(driver: &GossipDriver, event: Event, orphaned: &mut Vec<(NodeName, Instant)>) -> bool {
     let mesh = &driver.mesh;
     match event {
@@ -425,17 +401,5 @@ fn handle(driver: &GossipDriver, event: Event, orphaned: &mut Vec<(NodeName, Ins
             tracing::info!(target: LOG_TARGET, "peers marked this proxy dead; rejoined");
             true
         }
-    }
-}
-
-/// The name of a state in logs, metrics and the admin API.
-pub(crate) fn state_name(state: MemberState) -> &'static str {
-    match state {
-        MemberState::Alive => "alive",
-        MemberState::Suspect => "suspect",
-        MemberState::Draining => "draining",
-        MemberState::Left => "left",
-        MemberState::Down => "down",
-        MemberState::Other(_) => "other",
     }
 }

@@ -14,10 +14,11 @@ use mesh_proto::wire::{Member, MemberState};
 use prometheus::Gauge;
 use tokio::time::Instant;
 
+use crate::context::member_state::highest_generations;
 use crate::context::settings::ProxySettings;
 use crate::context::spread::spread_ms;
 use crate::directory::AgentDirectory;
-use crate::directory::members::{Mesh, highest_generations};
+use crate::directory::members::Mesh;
 
 /// The interval between checks, while there are several proxies.
 const INTERVAL: Duration = Duration::from_secs(15);

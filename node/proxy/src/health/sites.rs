@@ -6,19 +6,20 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{AgentSelector, PortSpec, Site};
+use mesh_core::config::{AgentSelector, Site};
 use mesh_io::live::Live;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::target::Target;
 use tokio::time::Instant;
 
+use super::gauges;
 use crate::acme::{Acme, CertificateState};
 use crate::context::environment::Environment;
 use crate::context::lifecycle::{Lifecycle, Phase};
-use crate::context::metrics::outcomes::History;
-use crate::context::metrics::outcomes::{OutcomeCounters, Tally};
+use crate::context::metrics::outcomes::{History, OutcomeCounters, Tally};
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
+use crate::ingress::RunningPort;
 use crate::router::{Condition, Destination, Router};
 
 /// The time between samples. A site must also lack agents for this long, so that a restart is not a problem.
@@ -52,14 +53,6 @@ pub(crate) struct SiteHealth {
     /// The time from the first to the latest failure, while most requests fail.
     pub(crate) failing_for: Option<Duration>,
     pub(crate) certificate: CertificateState,
-}
-
-/// A `tcp` or `udp` ingress.
-#[derive(Debug)]
-pub(crate) struct RunningPort {
-    pub(crate) label: String,
-    pub(crate) spec: PortSpec,
-    pub(crate) outcomes: Arc<OutcomeCounters>,
 }
 
 /// What earlier samples have shown about a site.
@@ -144,10 +137,10 @@ impl SiteMonitor {
             changes.mark_unchanged();
             port_changes.mark_unchanged();
             let sites = self.sample(&mut records, started).await;
-            self.env.metrics.site_health.set(&self.sites.now(), &sites);
+            gauges::export(&self.env.metrics.site_health, &self.sites.now(), &sites);
             self.sites.replace(sites);
             let ports = self.sample_ports(&mut port_records, started).await;
-            self.env.metrics.port_health.set(&self.ports.now(), &ports);
+            gauges::export(&self.env.metrics.port_health, &self.ports.now(), &ports);
             self.ports.replace(ports);
             let pause = INTERVAL.max(started.elapsed() * PAUSE_FACTOR);
             tokio::select! {

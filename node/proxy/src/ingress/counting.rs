@@ -5,9 +5,8 @@ use std::time::Duration;
 use mesh_core::config::{IngressProtocol, PortSpec, UdpSpec};
 use mesh_proto::refusal::Reason;
 
-use super::{Ingress, IngressSettings};
+use super::{Ingress, IngressSettings, RunningPort};
 use crate::context::metrics::outcomes::Outcome;
-use crate::health::sites::RunningPort;
 use crate::router::DialEntry;
 
 impl Ingress {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
-use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, ProxySpec, Site};
+use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, PortSpec, ProxySpec, Site};
 use mesh_io::live::Live;
 use mesh_io::net::BoxFuture;
 use mesh_io::tasks::Tasks;
@@ -24,7 +24,7 @@ use super::{
     Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, open_files,
     proxy_protocol, serve, tls, udp,
 };
-use crate::health::sites::RunningPort;
+use crate::context::metrics::outcomes::OutcomeCounters;
 
 /// The number of ingresses that report the expiry of their certificate even if an earlier one has the same. Each
 /// series becomes a problem and an alert.
@@ -47,6 +47,14 @@ pub(crate) struct Ingresses {
     pub(crate) ports: Arc<Live<Vec<RunningPort>>>,
 }
 
+/// A `tcp` or `udp` ingress.
+#[derive(Debug)]
+pub(crate) struct RunningPort {
+    pub(crate) label: String,
+    pub(crate) spec: PortSpec,
+    pub(crate) outcomes: Arc<OutcomeCounters>,
+}
+
 impl Ingresses {
     /// Creates an empty set. Ingresses will be served on `runtime`.
     pub(crate) fn new(context: IngressContext, runtime: Handle) -> Self {
@@ -59,11 +67,6 @@ impl Ingresses {
             running: Vec::new(),
             system_tls: Arc::default(),
         }
-    }
-
-    /// Returns the task that orders the certificates of ingresses with `acme`.
-    pub(crate) fn order_certificates(&self) -> BoxFuture<'static, ()> {
-        Box::pin(crate::acme::run(self.context.clone()))
     }
 
     /// Prepares the ingresses of `config`, and binds the new listeners. An ingress is identified by

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use mesh_core::config::{AuthSpec, Authorities, IngressSpec, ProxySpec};
 use mesh_io::live::Live;
@@ -18,9 +17,7 @@ use super::certificates::CertificateResolver;
 use super::tls_context::ServerContext;
 use super::{Ingress, IngressContext};
 use crate::context::settings::ProxySettings;
-
-/// The time from the accepted connection to the end of the handshake.
-pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::context::web_tls::HANDSHAKE_TIMEOUT;
 
 /// The reason for which `auth.users` refuses a client.
 pub(super) const ONLY_USERS: &str = "this ingress admits only users of its cluster: present a certificate of `mesh certs bundle user NAME`";

@@ -19,7 +19,7 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
 
 use super::IngressError;
-use super::http::target_tls;
+use crate::context::web_tls;
 
 /// The verifiers of clients, for all ingresses with TLS.
 pub(super) struct ServerContext {
@@ -166,7 +166,7 @@ impl<'a> TargetConfigs<'a> {
             return Ok(config.clone());
         }
         let certificates = authorities.map(Authorities::certificates);
-        let config = Arc::new(target_tls::client_config(certificates, self.clock)?);
+        let config = Arc::new(web_tls::client_config(certificates, self.clock)?);
         Ok(match authorities {
             Some(authorities) => self
                 .by_authorities

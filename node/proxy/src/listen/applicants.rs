@@ -17,11 +17,11 @@ use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{DialKind, Open};
 use rustls_pki_types::CertificateDer;
 
+use super::accept::QuicAcceptor;
 use crate::clients::check;
 use crate::context::metrics::HandshakeRefusal;
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
-use crate::listen::accept::QuicAcceptor;
 use crate::router::DialScope;
 
 const LOG_TARGET: &str = "node::proxy::applicants";

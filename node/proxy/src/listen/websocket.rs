@@ -30,13 +30,13 @@ use self::pending::PendingConnections;
 use self::port::WebSocketPort;
 use self::request::ConnectionToken;
 pub(crate) use self::request::{AcceptedRequest, is_from_node};
+use super::ACCEPT_PAUSE;
 use super::accept::{self, QuicAcceptor};
 use super::admission::Admission;
 use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::metrics::WebSocketResult;
 use crate::context::settings::ProxySettings;
-use crate::ingress::ACCEPT_PAUSE;
 
 const LOG_TARGET: &str = "node::proxy::websocket";
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use super::deny_comparison::DenyComparison;
 use crate::context::lifecycle::Lifecycle;
+use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
-use crate::directory::members::{Mesh, Start, is_active};
+use crate::directory::members::{Mesh, Start};
 use crate::directory::route_tables::RouteTable;
 
 const LOG_TARGET: &str = "node::proxy::join";

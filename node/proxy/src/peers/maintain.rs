@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::Peers;
 use super::dial::{DialEndpoints, DialledPeer, list};
 use super::hello::PeerError;
-use crate::directory::members::is_active;
+use crate::context::member_state::is_active;
 
 pub(super) const LOG_TARGET: &str = "node::proxy::peers::keep";
 

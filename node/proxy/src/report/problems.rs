@@ -15,7 +15,7 @@ use super::Observer;
 use super::agents::EXPIRED_REMEDY;
 use super::sites::{port_problems, site_problems};
 use crate::context::lifecycle::Phase;
-use crate::directory::members::{highest_generations, is_active, state_name};
+use crate::context::member_state::{highest_generations, is_active, state_name};
 
 /// How long the attempt of an expired agent is a problem. An agent that cannot start tries only once.
 const EXPIRED_ATTEMPT_AGE_MAX: Duration = Duration::from_secs(24 * 3600);

@@ -14,10 +14,9 @@ use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 
-use super::open_streams;
 use super::record::record_end;
 use super::stream::Stream;
-use super::{DialRequest, Refusal, Router};
+use super::{DialRequest, Refusal, Router, open_streams};
 use crate::context::metrics::Path;
 use crate::directory::agent_connection::AgentConnection;
 use crate::directory::peer_links::PeerLink;

@@ -15,11 +15,11 @@ use mesh_proto::target::IpProtocol;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::{DialEntry, DialRequest};
 use crate::access_log::{FullName, OpenLine, OpenLines};
 use crate::context::metrics::traffic;
-use crate::context::metrics::traffic::{SampledCounts, TrafficLedger};
+use crate::context::metrics::traffic::{SampledCounts, StreamAccounts, TrafficLedger};
 use crate::context::source::source_of;
-use crate::router::{DialEntry, DialRequest};
 
 /// The maximum number of streams that are read under one lock, which delays dials.
 const PAGE_SIZE: usize = 256;
@@ -47,6 +47,18 @@ pub(crate) struct OpenStream {
     /// The bytes that the ledger has.
     settled: Mutex<SampledCounts>,
     lines: OpenLines,
+}
+
+impl OpenStream {
+    fn accounts(&self) -> StreamAccounts<'_> {
+        let (ingress, site) = self.request.ingress_and_site();
+        StreamAccounts {
+            agent: &self.agent,
+            principal: (!self.request.is_probe).then_some(&self.request.principal),
+            ingress,
+            site,
+        }
+    }
 }
 
 impl OpenStream {
@@ -117,7 +129,8 @@ impl Streams {
             settled: Mutex::default(),
             lines: OpenLines::default(),
         });
-        self.ledger.open(&stream.agent, request);
+        let counts_as_dial = !request.is_probe && request.resume().is_none();
+        self.ledger.open(stream.accounts(), counts_as_dial);
         meter.set_client(&stream);
         self.open().insert(id, stream.clone());
         StreamGuard {
@@ -181,9 +194,12 @@ impl Streams {
     }
 
     fn settle(&self, stream: &OpenStream, totals: &StreamTotals, is_closed: bool) {
-        let dial = (&stream.agent, &stream.request);
-        self.ledger
-            .settle(dial, &mut stream.settled.lock(), totals, is_closed);
+        self.ledger.settle(
+            stream.accounts(),
+            &mut stream.settled.lock(),
+            totals,
+            is_closed,
+        );
     }
 
     fn log_open(&self, stream: &OpenStream, now: Instant) {

@@ -10,7 +10,7 @@ use mesh_proto::target::DialTarget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::router::DialRequest;
+use super::DialRequest;
 
 /// The maximum number of remembered refusals. Repeated ones count as one, so that a client that retries does not displace the
 /// others.

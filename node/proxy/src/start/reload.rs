@@ -9,11 +9,9 @@ use mesh_core::link::quic::Endpoint;
 use mesh_core::link::quic::keys::EndpointKeys;
 use parking_lot::Mutex;
 
-use super::StartError;
-use super::advertised;
+use super::{StartError, advertised};
 use crate::context::environment::Environment;
-use crate::context::lifecycle::Lifecycle;
-use crate::context::lifecycle::Phase;
+use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 use crate::directory::members::Mesh;

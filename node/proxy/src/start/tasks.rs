@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::Proxy;
+use crate::acme::{self, AcmeContext};
 use crate::clients::control::AgentServer;
 use crate::clients::trusted::{enforce_denials, enforce_trust};
 use crate::directory::members;
@@ -72,6 +73,18 @@ impl Proxy {
                 .spawn_on(acceptor.clone().run(endpoint.clone()), shard);
         }
         acceptor
+    }
+
+    /// Orders the certificates of ingresses with `acme`.
+    pub(super) fn spawn_certificate_orders(&mut self, links: Arc<PeerLinks>) {
+        let orders = Box::pin(acme::run(Arc::new(AcmeContext {
+            env: self.env.clone(),
+            settings: self.settings.clone(),
+            lifecycle: self.lifecycle.clone(),
+            links,
+            acme: self.observer.acme.clone(),
+        })));
+        self.background.spawn_until(&self.lifecycle.cut, orders);
     }
 
     /// Watches for stalled streams, revoked trust, differing deny lists, missing agents, broken sites, isolation and uneven shares.

@@ -9,7 +9,7 @@ use mesh_proto::name::Group;
 use mesh_proto::wire::{MemberState, Profile};
 use prometheus::{IntGauge, IntGaugeVec, Registry};
 
-use crate::directory::members::{highest_generations, is_active, state_name};
+use crate::context::member_state::{highest_generations, is_active, state_name};
 
 /// The states of other proxies. Their series exist from the start.
 const STATES: [MemberState; 6] = [

@@ -23,13 +23,23 @@ use tokio::time::Instant;
 use self::accounts::{Account, AccountList, ConfiguredAccounts, RecentAccounts};
 pub(crate) use self::counts::SampledCounts;
 use self::counts::{Counts, SampleClock};
-use crate::router::{DialEntry, DialRequest};
 
 /// The time between two samples.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long the samples of the whole proxy are kept.
 const HISTORY: Duration = Duration::from_secs(300);
+
+/// The accounts that count a stream.
+#[derive(Clone, Copy)]
+pub(crate) struct StreamAccounts<'a> {
+    /// It has one spelling for each agent.
+    pub(crate) agent: &'a AgentRef,
+    /// `None` for a probe.
+    pub(crate) principal: Option<&'a Principal>,
+    pub(crate) ingress: Option<ListenRange>,
+    pub(crate) site: Option<&'a str>,
+}
 
 /// The traffic of a proxy since its start.
 #[derive(Debug)]
@@ -99,22 +109,22 @@ impl TrafficLedger {
         self.open.get()
     }
 
-    /// Counts a stream as open until [`Self::settle`] closes it. `agent` has one spelling for each agent.
-    pub(crate) fn open(&self, agent: &AgentRef, request: &DialRequest) {
+    /// Counts a stream as open until [`Self::settle`] closes it.
+    pub(crate) fn open(&self, accounts: StreamAccounts<'_>, counts_as_dial: bool) {
         let counts = Counts {
-            dials: (!request.is_probe && request.resume().is_none()).into(),
+            dials: counts_as_dial.into(),
             ..Counts::default()
         };
         let mut books = self.books.lock();
         self.open.inc();
         self.activate(&mut books);
-        books.add(agent, request, counts, 1);
+        books.add(accounts, counts, 1);
     }
 
     /// Adds the bytes in `totals` that `settled` does not have yet.
     pub(crate) fn settle(
         &self,
-        (agent, request): (&AgentRef, &DialRequest),
+        accounts: StreamAccounts<'_>,
         settled: &mut SampledCounts,
         totals: &StreamTotals,
         is_closed: bool,
@@ -126,7 +136,7 @@ impl TrafficLedger {
         let mut books = self.books.lock();
         self.open.sub(is_closed.into());
         settled.add(counts, books.clock);
-        books.add(agent, request, counts, -i64::from(is_closed));
+        books.add(accounts, counts, -i64::from(is_closed));
     }
 
     /// Counts a refused dial. An agent gets no account unless it `was_found`, because clients can invent names.
@@ -218,16 +228,16 @@ impl TrafficLedger {
 
 impl Books {
     /// `opened` is the change of the number of open streams.
-    fn add(&mut self, agent: &AgentRef, request: &DialRequest, counts: Counts, opened: i64) {
+    fn add(&mut self, accounts: StreamAccounts<'_>, counts: Counts, opened: i64) {
         let clock = self.clock;
         let add = |account: &mut Account| account.add(counts, opened, clock);
         self.current += counts;
-        self.agents.update(agent, add);
-        if !request.is_probe {
-            self.principals.update(&request.principal, add);
+        self.agents.update(accounts.agent, add);
+        if let Some(principal) = accounts.principal {
+            self.principals.update(principal, add);
         }
-        if let DialEntry::Ingress { listen, site, .. } = &request.entry {
-            self.add_at(*listen, site.as_deref(), counts, opened);
+        if let Some(ingress) = accounts.ingress {
+            self.add_at(ingress, accounts.site, counts, opened);
         }
     }
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::speed::explain_link;
 use super::suggestions::{COMPARED_MAX, similar};
-use crate::directory::members::{is_active, state_name};
+use crate::context::member_state::{is_active, state_name};
 use crate::report::steps::{Progress, Steps, explain_hops};
 use crate::report::{Observer, View};
 use crate::router::{Destination, DialError, DialRequest, DialScope, Journal};

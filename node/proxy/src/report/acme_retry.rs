@@ -1,0 +1,34 @@
+//! The proxy's part of `mesh certs retry`.
+
+use mesh_core::api::admin_api::AcmeRetry;
+
+use super::Observer;
+use crate::context::lifecycle::Phase;
+
+impl Observer {
+    /// Requests the orders, and returns a future for their results. The orders do not depend on that future.
+    ///
+    /// # Errors
+    /// Returns the reason and its remedy, if this proxy cannot order one of the certificates.
+    pub fn retry_orders<'a>(
+        &'a self,
+        sites: &[String],
+    ) -> Result<impl Future<Output = AcmeRetry> + use<'a>, String> {
+        let proxy = self.name();
+        if self.lifecycle.phase() == Phase::Draining {
+            return Err(format!(
+                "{proxy} is draining, and orders no certificates: select another proxy"
+            ));
+        }
+        let names = self.acme.request_retry(sites, self.env.clock.unix_time());
+        let names = names.map_err(|site| {
+            format!("{proxy} orders no certificate for {site:?}: name a site of an ingress with tls.acme, or select another proxy")
+        })?;
+        Ok(async move {
+            AcmeRetry {
+                proxy: proxy.to_string(),
+                orders: self.acme.retry_results(names).await,
+            }
+        })
+    }
+}
