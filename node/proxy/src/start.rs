@@ -18,7 +18,7 @@ use mesh_core::observe::metrics::{MetricsError, NodeMetrics, shards};
 use mesh_core::store::{self, StoreError};
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
-use mesh_io::net::{Network, SystemNetwork};
+use mesh_io::net::{BoxFuture, Network, SystemNetwork};
 use mesh_io::tasks::Tasks;
 use mesh_proto::wire::{Profile, ProfileError};
 use mesh_quic::random::Random;
@@ -131,8 +131,17 @@ impl Proxy {
             .map_err(RoleStartError::Start)
     }
 
+    /// The future is boxed so that this crate compiles the tasks that it spawns. Otherwise each calling crate would, at
+    /// its own level of optimization.
     #[doc(hidden)]
-    pub async fn from_spec(config: ProxySpec, parts: ProxyParts) -> Result<Self, StartError> {
+    pub fn from_spec(
+        config: ProxySpec,
+        parts: ProxyParts,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::build(config, parts))
+    }
+
+    async fn build(config: ProxySpec, parts: ProxyParts) -> Result<Self, StartError> {
         let mut rng = parts.random.generator();
         let mut state_dir = match &config.state_dir {
             Some(path) => Some(StateDir::open(path, &mut rng)?),
