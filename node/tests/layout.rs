@@ -1,4 +1,5 @@
-//! The folders of `node` and `mesh-core` against their table in `docs/internals/architecture.md`, and the log events against their list.
+//! The folders of `mesh-proxy` and `mesh-core` against their tables in `docs/internals/architecture.md`, and the log events
+//! against their list.
 
 mod log_events;
 
@@ -6,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Returns the row of each folder, from 0 at the top.
-fn rows() -> BTreeMap<&'static str, usize> {
+/// The directories of the crates that have layers. The compiler checks the order of the crates.
+const LAYERED: [&str; 2] = ["proxy", "core"];
+
+/// Returns the row of each folder of a crate, from 0 at the top.
+fn rows(directory: &str) -> BTreeMap<&'static str, usize> {
     let page = include_str!("../../docs/internals/architecture.md");
-    let table = page
-        .lines()
-        .skip_while(|line| *line != "| folder | crate | contents |");
+    let head = format!("| folder of `mesh-{directory}` | contents |");
+    let table = page.lines().skip_while(|line| *line != head);
     let rows = table.skip(2).take_while(|line| line.starts_with('|'));
     let cells = rows.map(|row| row.split('|').nth(1).unwrap());
     cells
@@ -67,55 +70,122 @@ fn sources(directory: &str) -> Vec<Source> {
     sources
 }
 
-/// Reads the crates that have layers. The compiler checks the order of the crates.
-fn layered_sources() -> Vec<Source> {
-    let all = sources("core/src").into_iter();
-    all.filter(|source| source.folder != "lib").collect()
+impl Source {
+    /// Returns the names in the root of the crate that this file reaches through `crate::` or `super::`.
+    fn imports(&self) -> Vec<&str> {
+        let (depth, mut names) = (self.path.iter().count(), Vec::new());
+        for keyword in ["crate::", "super::"] {
+            for (start, _) in self.code.match_indices(keyword) {
+                if !self.code[..start].ends_with("::") {
+                    root_names(&self.code[start..], depth, &mut names);
+                }
+            }
+        }
+        names
+    }
+}
+
+/// Follows the path at the start of `code` from a module that is `depth` levels below the root.
+fn root_names<'a>(code: &'a str, depth: usize, names: &mut Vec<&'a str>) {
+    let code = code.trim_start();
+    if let Some(rest) = code.strip_prefix("crate::") {
+        root_names(rest, 0, names);
+    } else if let Some(rest) = code.strip_prefix("super::") {
+        root_names(rest, depth.saturating_sub(1), names);
+    } else if code.starts_with('{') {
+        let mut braces = 0;
+        for (index, character) in code.char_indices() {
+            braces += i32::from(character == '{') - i32::from(character == '}');
+            match (braces, character) {
+                (0, _) => break,
+                (1, '{' | ',') => root_names(&code[index + 1..], depth, names),
+                _ => {}
+            }
+        }
+    } else if depth == 0 && !code.starts_with('}') {
+        names.extend(
+            code.split(|c: char| !c.is_alphanumeric() && c != '_')
+                .next(),
+        );
+    }
+}
+
+fn layered_sources(directory: &str) -> Vec<Source> {
+    let mut all = sources(&format!("{directory}/src"));
+    all.retain(|source| source.folder != "lib");
+    all
 }
 
 #[test]
-fn the_table_has_every_folder() {
-    let sources = layered_sources();
-    let found: BTreeSet<&str> = sources.iter().map(|source| &*source.folder).collect();
-    assert_eq!(found, rows().into_keys().collect());
+fn the_tables_have_every_folder() {
+    for directory in LAYERED {
+        let sources = layered_sources(directory);
+        let found: BTreeSet<&str> = sources.iter().map(|source| &*source.folder).collect();
+        assert_eq!(found, rows(directory).into_keys().collect());
+    }
 }
 
 #[test]
 fn no_import_runs_upwards() {
-    let rows = rows();
     let mut faults = BTreeSet::new();
-    for Source { path, folder, code } in layered_sources() {
-        let above_folder = "super::".repeat(path.iter().count());
-        let imports = code.split("crate::").skip(1);
-        for import in imports.chain(code.split(&above_folder).skip(1)) {
-            let mut words = import.split(|c: char| !c.is_alphanumeric() && c != '_');
-            let name = words.next().unwrap();
-            let fault = match rows.get(name) {
-                Some(row) if *row < rows[&*folder] => "is in a row above",
-                Some(_) => continue,
-                // A module of `mesh-quic`.
-                None if name == "random" => continue,
-                None => "is no folder: import the item by the path of its file",
-            };
-            faults.insert(format!("{}: `{name}` {fault}", path.display()));
+    for directory in LAYERED {
+        let rows = rows(directory);
+        for source in layered_sources(directory) {
+            for name in source.imports() {
+                // `lib.rs` declares the type, and `start/` builds it.
+                let fault = match rows.get(if name == "Proxy" { "start" } else { name }) {
+                    Some(row) if *row < rows[&*source.folder] => "is in a row above",
+                    Some(_) => continue,
+                    None => "is no folder: import the item by the path of its file",
+                };
+                let path = source.path.display();
+                faults.insert(format!("{directory}/src/{path}: `{name}` {fault}"));
+            }
         }
     }
     assert!(faults.is_empty(), "{faults:#?}");
 }
 
 #[test]
+fn imports_are_found_in_every_spelling() {
+    for (code, names) in [
+        ("use crate::a::B;", &["a"][..]),
+        ("let b = super::super::a::b();", &["a"]),
+        ("use super::sibling;", &[]),
+        ("use crate::{\n    a::{B, C},\n    d,\n};", &["a", "d"]),
+        ("use super::super::{a, b::C};", &["a", "b"]),
+        ("use super::{sibling, super::a};", &["a"]),
+    ] {
+        let source = Source {
+            path: "folder/file.rs".into(),
+            folder: "folder".into(),
+            code: code.into(),
+        };
+        assert_eq!(source.imports(), names, "{code}");
+    }
+}
+
+#[test]
+fn the_checks_of_a_host_import_no_verb() {
+    let mut sources = sources("cli/src");
+    sources.retain(|source| source.folder == "checks");
+    assert!(!sources.is_empty());
+    for source in sources {
+        for name in source.imports() {
+            assert_eq!(name, "checks", "{}", source.path.display());
+        }
+    }
+}
+
+#[test]
 fn the_agents_parts_for_sessions_form_no_circle() {
     // Each may import only the later ones.
     const PARTS: [&str; 4] = ["workload", "kubernetes", "tap", "intercepts"];
-    for Source { path, code, .. } in sources("agent/src") {
-        let module = path.with_extension("");
-        let is_own = |part: &&str| module.starts_with(part);
-        let row = PARTS.iter().position(is_own).unwrap_or(0);
-        let relative = "super::".repeat(path.iter().count());
-        for above in &PARTS[..row] {
-            for import in [format!("crate::{above}"), format!("{relative}{above}")] {
-                assert!(!code.contains(&import), "{}: {import}", path.display());
-            }
+    for source in sources("agent/src") {
+        let row = PARTS.iter().position(|part| *part == source.folder);
+        let above = &PARTS[..row.unwrap_or(0)];
+        for name in source.imports() {
+            assert!(!above.contains(&name), "{}: {name}", source.path.display());
         }
     }
 }
