@@ -1,4 +1,16 @@
-//! What all parts of a proxy share: its settings, its phase, its metrics, and its interfaces to the process.
+//! What all parts of a proxy share.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `environment.rs` | network, clock, randomness and hooks |
+//! | `settings.rs` | the current config, policy and trust |
+//! | `lifecycle.rs` | the phase: joining, serving or draining |
+//! | `metrics.rs` | the metrics, the traffic by name, and the results of requests |
+//! | `disconnect.rs` | the reasons for which connections of agents end |
+//! | `member_state.rs` | what the states and generations of proxies mean |
+//! | `source.rs` | groups addresses into clients |
+//! | `spread.rs` | spreads reconnects over time |
+//! | `web_tls.rs` | TLS with programs that are not nodes |
 
 pub(crate) mod disconnect;
 pub(crate) mod environment;

@@ -1,4 +1,13 @@
 //! Locates agents: at this proxy, at a peer, or nowhere.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `agent_connection.rs` | the agents at this proxy |
+//! | `route_tables.rs` | the agents at its peers |
+//! | `absent.rs` | the agents that have disconnected, or are missing |
+//! | `agent_changes.rs` | the events that can change the result of a dial to an agent |
+//! | `members.rs`, `peer_links.rs` | the members of the mesh; the open connections to them |
+//! | `silent_agents.rs`, `failing_services.rs` | what a peer learns about the state of the agents here |
 
 pub(crate) mod absent;
 pub(crate) mod agent_changes;

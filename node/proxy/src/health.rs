@@ -1,4 +1,10 @@
 //! Tasks that watch the proxy and its sites, and detect problems.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `sites.rs`, `gauges.rs` | samples the health of sites and ports; exports the samples |
+//! | `isolation.rs` | detects that no peer and no agent responds |
+//! | `imbalance.rs` | detects that the proxies have uneven shares of the agents |
 
 mod gauges;
 pub(crate) mod imbalance;

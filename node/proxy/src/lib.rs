@@ -1,40 +1,9 @@
 //! The proxy accepts agents and users, and connects users to the targets of agents.
 //!
-//! `start.rs` creates the parts and connects them. Each struct lists the parts that it uses; it uses none from a later
-//! table.
+//! `start.rs` creates the parts and connects them, and each struct lists the parts that it uses. The folders form
+//! layers, which docs/internals/architecture.md lists.
 //!
-//! | state | contents |
-//! |---|---|
-//! | `environment.rs`, `metrics.rs` | network, clock, randomness, hooks and metrics |
-//! | `settings.rs` | the current config, policy and trust; `default_access.rs` reports a policy that has lost its grants |
-//! | `lifecycle.rs` | the phase: joining, serving or draining |
-//! | `directory.rs` | the locations of agents: here (`agent_connection.rs`), at peers (`routing.rs`) or nowhere (`absent.rs`) |
-//! | `mesh.rs`, `links.rs` | the members of the mesh; the open connections to them |
-//! | `agent_changes.rs` | the events that can change the result of a dial to an agent |
-//!
-//! | dials | contents |
-//! |---|---|
-//! | `router.rs` | from a dial request to a connected stream (`stream.rs`) |
-//! | `streams.rs`, `refusals.rs` | the lists of open and of refused dials |
-//!
-//! | servers and tasks | contents |
-//! |---|---|
-//! | `listen.rs`, `accept.rs`, `admission.rs` | binds the endpoints; authenticates and limits QUIC connections |
-//! | `applicants.rs` | enrolling machines and expired agents, which may reach only the signer |
-//! | `websocket.rs` | accepts QUIC connections over TCP |
-//! | `control.rs`, `agent_dials.rs`, `check.rs` | agents: the control stream; their own dials; `mesh doctor` |
-//! | `users.rs`, `administer.rs` | users with a certificate; their requests to the admin API |
-//! | `peers/`, `tunnels/` | other proxies; other clusters |
-//! | `ingress/`, `dialer.rs` | listeners for users; dials of an embedding application |
-//! | `join.rs`, `trusted.rs`, `epoch.rs` | readiness; closes untrusted connections; stores the epoch |
-//! | `deny_comparison.rs` | detects peers with another deny list |
-//! | `isolation.rs`, `imbalance.rs` | detect that no peer and no agent responds; that the shares of the proxies are uneven |
-//! | `renewal.rs`, `deny.rs` | renews the proxy's certificate; adds the entries of `mesh certs deny` |
-//! | `reload.rs` | applies a new config, also during a drain |
-//! | `report.rs` | the reports of the admin API |
-//!
-//! Helpers: `source.rs` groups addresses into clients, `spread.rs` spreads reconnects, and `disconnect.rs` has the
-//! reasons for which connections of agents end.
+//! This crate is a part of `node`, and only what `node` re-exports is stable.
 //!
 //! # Shutdown
 //!

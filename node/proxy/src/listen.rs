@@ -1,4 +1,10 @@
-//! Binds the UDP endpoints of a proxy.
+//! Binds the UDP endpoints of a proxy, and accepts QUIC connections.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `accept.rs`, `admission.rs` | authenticates QUIC connections; limits their rate and number |
+//! | `applicants.rs` | enrolling machines and expired agents, which may reach only the signer |
+//! | `websocket.rs` | accepts QUIC connections over TCP |
 
 pub(crate) mod accept;
 pub(crate) mod admission;

@@ -7,6 +7,8 @@
 //! | `hello.rs` | the hellos at the start of a connection |
 //! | `connection.rs` | the control stream, gossip and streams of an open connection |
 //! | `denials.rs` | sends and receives deny lists |
+//! | `deny_comparison.rs` | detects peers with another deny list |
+//! | `join.rs` | delays readiness until this proxy knows the agents of its peers |
 //! | `streams.rs` | the requests of a peer, one per stream |
 //! | `routes.rs` | sends and receives routes |
 //! | `epoch.rs` | handles reports of another start of this proxy |

@@ -10,6 +10,9 @@
 //! | file | contents |
 //! |---|---|
 //! | `request.rs` | a request to dial, and its errors |
+//! | `stream.rs` | the result of a dial |
+//! | `dialer.rs` | the dials of an embedding application |
+//! | `open_streams.rs`, `refusals.rs` | the lists of open and of refused dials |
 //! | `balance.rs` | tries the agents of a backend one after the other |
 //! | `candidates.rs` | the agents that match a pattern, and the choice among them |
 //! | `usage.rs` | the load and the pauses of those agents |

@@ -1,4 +1,11 @@
 //! Starts a proxy from a config.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `tasks.rs` | spawns the tasks |
+//! | `reload.rs` | applies a new config, also during a drain |
+//! | `renewal.rs` | renews the proxy's certificate |
+//! | `epoch.rs` | stores the epoch |
 
 mod epoch;
 pub(crate) mod reload;

@@ -15,7 +15,7 @@ const PAGE: &str = concat!(
 const INTRODUCTION: &str = "\
 # Commands
 
-<!-- This page comes from the help in node/cli/src: `BLESS=1 cargo test cli::help` rewrites it. -->
+<!-- This page comes from the help in node/cli/src: `BLESS=1 cargo test -p mesh-cli help::` rewrites it. -->
 
 Without a command, [`mesh`](#mesh) runs a proxy or an agent. `mesh help COMMAND` and the man pages have the same
 information as this page. Unless noted otherwise, a command exits with 0 on success, with 1 if it fails, and with 2 if
@@ -30,7 +30,7 @@ fn the_command_reference_is_current() {
     }
     assert!(
         fs::read_to_string(PAGE).is_ok_and(|stored| stored == page),
-        "docs/reference/commands.md is out of date: run `BLESS=1 cargo test cli::help`"
+        "docs/reference/commands.md is out of date: run `BLESS=1 cargo test -p mesh-cli help::`"
     );
 }
 
