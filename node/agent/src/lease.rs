@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::AgentConfig;
+use mesh_core::config::AgentBase;
 use mesh_io::changes::{Changes, Watcher};
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::pool::{
@@ -64,7 +64,7 @@ impl JitterSource for Jitter {
 
 impl PoolState {
     /// Creates a pool of connections to the proxies of `cluster`.
-    pub(super) fn new(config: &AgentConfig, cluster: &Cluster, rng: StdRng) -> Self {
+    pub(super) fn new(config: &AgentBase, cluster: &Cluster, rng: StdRng) -> Self {
         let pool = Pool::new(
             config.common.name.clone(),
             cluster.as_str(),

@@ -27,7 +27,7 @@ pub(super) async fn run(context: Arc<AgentContext>, shards: Vec<Handle>) {
     let mut config_changes = context.config.changes();
     let mut shards = shards.iter().cycle();
     while leaving.borrow_and_update().is_none() && !context.cut.is_cancelled() {
-        let (actions, wake_at) = pool.poll(context.config().rebalance.own);
+        let (actions, wake_at) = pool.poll(context.config().rebalance);
         pool.update_metrics(&context.metrics);
         for action in actions {
             match action {

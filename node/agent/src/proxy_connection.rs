@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use mesh_core::api::expiry::Lifetime;
-use mesh_core::config::AgentConfig;
+use mesh_core::config::AgentBase;
 use mesh_core::link::connect::{AddressUse, CLOSE_GRACE, FrameStream, fingerprint};
 use mesh_core::link::final_end;
 use mesh_core::link::quic::frames::FrameError;
@@ -448,7 +448,7 @@ impl Drop for ProxyConnection<'_> {
 }
 
 /// Whether proxies must be notified of a reload. A needless notice would end the NTLM logins of their clients.
-fn concerns_proxies(before: &AgentConfig, now: &AgentConfig) -> bool {
+fn concerns_proxies(before: &AgentBase, now: &AgentBase) -> bool {
     before.allow != now.allow
         || before.services != now.services
         || before.common.credentials.chain() != now.common.credentials.chain()

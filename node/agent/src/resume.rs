@@ -43,7 +43,7 @@ pub(super) struct NewStream {
 /// Returns the offer of `dial` with the agent's limit applied, unless the stream is to be a plain one.
 pub(super) fn accept_offer(context: &AgentContext, dial: &Dial) -> Option<ResumeOffer> {
     let mut offer = dial.resume_offer()?;
-    let timeout_ms_max = context.config().resume_timeout.0.as_millis();
+    let timeout_ms_max = context.config().resume_timeout.as_millis();
     offer.timeout_ms = offer
         .timeout_ms
         .min(timeout_ms_max.try_into().unwrap_or(u64::MAX));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mesh_core::config::{AgentConfig, AgentSpec, DenyList};
+use mesh_core::config::{AgentBase, AgentSpec, DenyList};
 use mesh_core::link::connect::CLOSE_GRACE;
 use mesh_io::tasks::Tasks;
 use mesh_proto::close::CloseCode;
@@ -43,7 +43,7 @@ impl TunnelPool {
 
     /// Replaces the settings with those that `settings` derives from the current ones. Open connections keep their
     /// identity and limits, except that denied proxies are disconnected.
-    pub fn configure(&self, settings: impl FnOnce(AgentConfig) -> AgentSpec) {
+    pub fn configure(&self, settings: impl FnOnce(AgentBase) -> AgentSpec) {
         let base = self.context.config().base.clone();
         self.context.config.replace(settings(base));
     }

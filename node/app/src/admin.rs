@@ -28,7 +28,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use mesh_core::config::{AdminListen, CommonConfig};
+use mesh_core::config::{AdminListen, CommonSpec};
 use mesh_io::http::serve;
 use mesh_io::tasks::Tasks;
 use mesh_proxy::{Caller, Phase, Start};
@@ -161,7 +161,7 @@ impl Drop for SocketFile {
 }
 
 /// Binds the configured listeners on `runtime`.
-pub(crate) async fn bind(config: &CommonConfig, runtime: &Handle) -> Result<Listeners, AdminError> {
+pub(crate) async fn bind(config: &CommonSpec, runtime: &Handle) -> Result<Listeners, AdminError> {
     let _entered = runtime.enter();
     let metrics = match &config.metrics {
         Some(metrics) => Some(bind_tcp(metrics.listen, "metrics.listen")?),

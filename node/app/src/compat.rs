@@ -7,7 +7,7 @@ mod tests;
 
 use mesh_core::compat::attachment::Attachment;
 use mesh_core::config::{
-    AgentSpec, ConfigErrors, Extensions, NodeConfig, NodeSpec, ProxySpec, Reloaded,
+    AgentSpec, ConfigErrors, Extensions, NodeConfig, ProxySpec, Reloaded, Settings,
 };
 
 use crate::{Bound, BuildError, Parts, ReloadError, Role, start};
@@ -76,11 +76,11 @@ impl Bound {
         Ok(reloaded)
     }
 
-    /// Returns the running settings, without the struct of the role.
-    fn running_settings(&self) -> NodeSpec<()> {
+    /// Returns the running settings.
+    fn running_settings(&self) -> Settings {
         match &self.role {
-            Role::Proxy(proxy) => ProxySpec::clone(&proxy.settings().config()).split().1,
-            Role::Agent(agent) => AgentSpec::clone(&agent.shared().config()).split().1,
+            Role::Proxy(proxy) => ProxySpec::clone(&proxy.settings().config()).into_settings(),
+            Role::Agent(agent) => AgentSpec::clone(&agent.shared().config()).into_settings(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use certs::{Credentials, Identity};
 use mesh_core::config::{
-    AuthFile, AuthFiles, CommonConfig, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
+    AuthFile, AuthFiles, CommonSpec, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
 };
 use mesh_core::link::renewal::RenewalHistory;
 use mesh_core::observe::log::Log;
@@ -207,7 +207,7 @@ impl ReloadHandle {
         }
     }
 
-    fn common(&self) -> CommonConfig {
+    fn common(&self) -> CommonSpec {
         match &self.role {
             RoleHandle::Proxy(proxy) => proxy.settings.config().common.clone(),
             RoleHandle::Agent(agent) => agent.config().common.clone(),

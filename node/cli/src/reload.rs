@@ -83,7 +83,7 @@ struct RunningConfig {
 impl RunningConfig {
     fn of(loaded: &Resolved) -> Self {
         Self {
-            trigger: loaded.settings.0.reload_on,
+            trigger: loaded.settings.0.keys.root.reload_on,
             texts: loaded.texts.clone(),
             denials: Denials::of(loaded),
         }

@@ -3,8 +3,9 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `roles.rs`, `ingress.rs` | the config structs, as views of the settings |
 //! | `extensions.rs` | `Extensions`; converts between a config with its extensions and the settings |
-//! | `attachment.rs` | the settings that a loaded config keeps without its extensions |
+//! | `attachment.rs` | the settings that a loaded config carries, and the rules by which they apply |
 //! | `settings.rs` | the public conversions of `Settings` |
 //! | `user.rs` | a released name of a function |
 //! | `unwind.rs` | the marker traits of released types |
@@ -13,8 +14,12 @@
 
 pub mod attachment;
 mod extensions;
+mod ingress;
+mod roles;
 mod settings;
 mod unwind;
 mod user;
 
 pub use self::extensions::Extensions;
+pub use self::ingress::{IngressConfig, IngressKind};
+pub use self::roles::{AgentConfig, CommonConfig, NodeConfig, ProxyConfig};

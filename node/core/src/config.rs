@@ -8,7 +8,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `sections` | **the declaration of every key**, and the rules between keys |
-//! | [`model`] | the public structs that the sections declare |
+//! | [`model`] | the released structs |
 //! | `spec`, `settings` | all settings of a node as one value; its public form |
 //! | `deny_list`, `http_proxy` | the entries of `tls.deny`; the HTTP proxy of a node |
 //! | `cores` | the number of shards that suits the host |
@@ -26,8 +26,8 @@
 //! | [`secret`] | tables of tokens |
 //! | [`units`], `filter`, `role` | `"30s"` and `"4MiB"`, log filters, roles |
 //!
-//! To add a key, declare it in its file of `sections`. Then `BLESS=1 cargo test config::` updates
-//! `docs/reference/config.md`, the examples that `mesh config init` writes, and the expected errors of the tests.
+//! To add a key, declare it with a default in its file of `sections`. Then `BLESS=1 cargo test config::`
+//! updates `docs/reference/config.md`, the examples that `mesh config init` writes, and the expected errors of the tests.
 
 mod annotate;
 mod auth_files;
@@ -97,26 +97,31 @@ pub use reload::Reloaded;
 pub use role::Role;
 pub use schema::schema;
 pub use secret::TokenTable;
+pub use sections::RoleBase;
 pub use sections::acme::AcmeSettings;
-pub use sections::agent::NO_TARGETS_WARNING;
+pub use sections::agent::{AgentBase, AgentKeys, NO_TARGETS_WARNING};
 pub use sections::auth::{AuthFile, AuthSpec};
 pub use sections::authorities::Authorities;
 pub use sections::backend::{AgentSelector, Backend, ProxyVersion};
 pub use sections::clients::ClientNetworks;
+pub use sections::common::CommonSpec;
 pub use sections::header_edits::HeaderEdits;
 pub use sections::health::HealthCheck;
+pub(crate) use sections::ingress::ListenerKeys;
 pub use sections::ingress_gateway::GatewayProtocol;
+pub(crate) use sections::ingress_kind::KindKeys;
 pub use sections::ingress_port::{PortSpec, UdpSpec};
 pub use sections::ingress_spec::{IngressProtocol, IngressSpec};
 pub use sections::ingress_tls::IngressCertificate;
 pub use sections::kubernetes_access::AccessRule;
 pub use sections::listeners::ListenRange;
 pub use sections::login::LoginService;
-pub(crate) use sections::rebalance::RebalanceSettings;
+pub use sections::proxy::{ProxyBase, ProxyKeys};
 pub use sections::renewal::RenewalSettings;
 pub use sections::renewal::{CredentialFiles, DEFAULT_SIGNER, Enrolled, ReplacedCertificates};
 pub use sections::saved::{MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name};
 pub use sections::site::{KeyPin, Site, SiteScheme, TargetIdentity, TargetTlsName};
+pub(crate) use sections::stored::NodeKeys;
 pub(crate) use sections::tls::expired_text;
 pub use sections::transport::{TransportMode, TransportSettings, WebSocketListen};
 pub use sections::volume::PodVolumeAccess;

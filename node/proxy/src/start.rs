@@ -15,7 +15,7 @@ mod tasks;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_core::config::{ProxyConfig, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
+use mesh_core::config::{ProxyBase, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
 use mesh_core::link::flow::NodePorts;
 use mesh_core::link::hooks::Hooks;
 use mesh_core::link::quic::endpoint::EndpointError;
@@ -321,7 +321,7 @@ impl Proxy {
 }
 
 /// Registers the metrics, and combines them with the other `parts`.
-fn environment(config: &ProxyConfig, parts: &ProxyParts) -> Result<Environment, MetricsError> {
+fn environment(config: &ProxyBase, parts: &ProxyParts) -> Result<Environment, MetricsError> {
     let node_metrics = NodeMetrics::new(&parts.registry)?;
     node_metrics.identify(&parts.registry, &config.common.credentials)?;
     shards::register(&parts.registry, &parts.shards)?;
@@ -336,7 +336,7 @@ fn environment(config: &ProxyConfig, parts: &ProxyParts) -> Result<Environment, 
 }
 
 /// The first profile of this proxy. Its addresses follow when the endpoints are bound.
-fn profile(config: &ProxyConfig, epoch: u64) -> Profile {
+fn profile(config: &ProxyBase, epoch: u64) -> Profile {
     Profile {
         name: config.common.name.clone(),
         epoch,
@@ -352,7 +352,7 @@ fn profile(config: &ProxyConfig, epoch: u64) -> Profile {
 
 /// Opens the store of tunnel resources, if one is configured.
 async fn resources(
-    config: &ProxyConfig,
+    config: &ProxyBase,
     parts: &ProxyParts,
 ) -> Result<Option<Arc<Resources>>, StartError> {
     let (store, store_name) = match (&parts.hooks.store, &config.store) {

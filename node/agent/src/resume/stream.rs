@@ -223,7 +223,7 @@ impl ServedStream {
         let give_up = |why: String| Waited::Break(Err(RelayError::NotResumed { loss, why }));
         (self.connection, self.pending_move) = (None, None);
         let (principal, config) = (&entry.dial.dial.principal, context.config());
-        let (streams_max, timeout) = (config.common.quic.streams_max, config.resume_timeout.0);
+        let (streams_max, timeout) = (config.common.quic.streams_max, config.resume_timeout);
         drop(config);
         let Some(_counted) = context.resumable.detach(principal, streams_max) else {
             return give_up(format!(

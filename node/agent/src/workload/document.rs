@@ -13,7 +13,7 @@ use mesh_core::api::workload::{
 };
 use mesh_core::config::input::{describe, read_open};
 use mesh_core::config::{
-    AgentConfig, PodVolumeAccess, SessionsConfig, WorkloadConfig, writable_volumes,
+    AgentBase, PodVolumeAccess, SessionsConfig, WorkloadConfig, writable_volumes,
 };
 use mesh_proto::principal::Principal;
 use mesh_proto::target::IpProtocol;
@@ -37,7 +37,7 @@ pub(super) struct Document {
 
 /// Reads the sources of `workload`. An error names the source, and none of its content.
 pub(super) fn read(
-    agent: &AgentConfig,
+    agent: &AgentBase,
     sessions: &SessionsConfig,
     workload: &WorkloadConfig,
     user: &Principal,
@@ -297,7 +297,7 @@ fn without_editor_marks(text: &str) -> String {
 
 /// Returns the services of a protocol that have a port, in the order of their names.
 fn services(
-    agent: &AgentConfig,
+    agent: &AgentBase,
     sessions: &SessionsConfig,
     discovered: Vec<WorkloadService>,
     protocol: IpProtocol,

@@ -8,7 +8,7 @@ use axum::extract::{Path, Query, State};
 use http::StatusCode;
 use mesh_core::api::workload::names::{NameQuery, RecordKind, covers, is_localhost};
 use mesh_core::api::workload::{DNS_SETTINGS, HOST_ALIASES, Workload};
-use mesh_core::config::{AgentConfig, SessionsConfig};
+use mesh_core::config::{AgentBase, SessionsConfig};
 use mesh_io::dns::{self, Transport};
 use mesh_io::net::Network;
 use mesh_proto::name::NodeName;
@@ -30,7 +30,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 const ADDRESSES_MAX: usize = 1024;
 
 /// Returns the names that the agent resolves.
-pub(super) fn patterns(agent: &AgentConfig) -> impl Iterator<Item = String> {
+pub(super) fn patterns(agent: &AgentBase) -> impl Iterator<Item = String> {
     let of_services = agent
         .services
         .iter()
@@ -48,7 +48,7 @@ pub(super) fn patterns(agent: &AgentConfig) -> impl Iterator<Item = String> {
 /// Adds the settings by which a workload in `namespace` resolves names. Call it after `resolves` is set. It blocks.
 pub(super) fn add_settings(
     document: &mut Workload,
-    agent: &AgentConfig,
+    agent: &AgentBase,
     sessions: &SessionsConfig,
     namespace: Option<&NodeName>,
     pod: &PodContents,

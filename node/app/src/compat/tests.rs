@@ -45,10 +45,9 @@ fn loaded_settings_have_every_ingress_in_order_and_share_their_files() {
     settings.edit_config(|_| ());
     let all = &settings.0.ingresses;
     assert!(all.iter().map(|it| it.listen.port()).eq(1..=600));
-    let authorities = all.iter().flat_map(|it| &it.upstream_ca);
+    let authorities = all.iter().flat_map(|it| &it.kind_keys.upstream_ca);
     let copies: BTreeSet<_> = authorities.map(|it| it.certificates().as_ptr()).collect();
     assert_eq!(copies.len(), 1);
-    assert!(matches!(&settings.0.base, NodeConfig::Proxy(proxy) if proxy.ingresses.is_empty()));
 }
 
 #[tokio::test]
@@ -121,7 +120,7 @@ fn a_config_alone_keeps_an_ingress_with_newer_keys_unless_it_replaces_it() {
     let before = loaded(&files, &[login.clone(), other.clone()]).into_settings();
     for first in [login, plain] {
         let next = loaded(&files, &[first, other.clone()]);
-        let extensions = Extensions::of(before.0.clone().split().1);
+        let extensions = Extensions::of(before.clone());
         let extensions = extensions.for_reload(before.credentials(), &next.config);
         let merged = extensions.merge(next.config.clone());
         assert_eq!(merged.0.ingresses, next.into_settings().0.ingresses);
@@ -145,5 +144,4 @@ fn both_homes_of_denials_become_one_list() {
     let entries = ["serial 4f", "user:added", "user:set"];
     let entries = entries.map(|entry| DenyEntry::parse(entry, &cluster).unwrap());
     assert_eq!(settings.0.deny.entries, entries.into());
-    assert!(settings.0.common().denied.is_empty());
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{CommonConfig, QuicConfig, TransportMode, TransportSettings};
+use mesh_core::config::{CommonSpec, QuicConfig, TransportMode, TransportSettings};
 use mesh_core::link::connect::{
     ClientRole, ConnectError, Connector, Dialled, FrameStream, HandshakeError, Remote, Transports,
 };
@@ -38,7 +38,7 @@ const KEEPALIVE: Duration = Duration::from_millis(50);
 /// Dials with the config of the node.
 #[derive(Debug)]
 pub(super) struct Prober {
-    pub(super) common: CommonConfig,
+    pub(super) common: CommonSpec,
     pub(super) role: ClientRole<'static>,
     pub(super) mode: TransportMode,
     pub(super) transports: Arc<Transports>,
@@ -84,7 +84,7 @@ impl From<DialFailure> for Finding {
 
 impl Prober {
     pub(super) fn new(
-        common: &CommonConfig,
+        common: &CommonSpec,
         transport: &TransportSettings,
         role: ClientRole<'static>,
     ) -> Result<Self, MetricsError> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use certs::format_utc;
 use futures_util::stream::{self, StreamExt as _};
 use mesh_core::api::expiry::Lifetime;
-use mesh_core::config::{AgentConfig, CommonConfig, DefaultShards, NodeConfig, NodeSpec};
+use mesh_core::config::{AgentBase, CommonSpec, DefaultShards, NodeSpec, RoleBase};
 use mesh_io::clock::WallClock;
 use mesh_io::net::{self, Network as _, connector};
 use mesh_io::ports::file_limits;
@@ -34,7 +34,7 @@ pub struct OpenFiles {
 
 /// Reports the identity and expiry of the certificate. Returns `None` if it expires soon, because the config check
 /// warns of that.
-pub(super) fn certificate(common: &CommonConfig, clock: &WallClock) -> Option<Finding> {
+pub(super) fn certificate(common: &CommonSpec, clock: &WallClock) -> Option<Finding> {
     let credentials = &common.credentials;
     let warning = Lifetime::of(credentials).warning(clock.unix_time());
     warning.is_none().then(|| {
@@ -49,7 +49,7 @@ pub(super) fn certificate(common: &CommonConfig, clock: &WallClock) -> Option<Fi
 }
 
 /// Reports when the renewal of the certificate is due. A cluster need not have a signer, so this is never a warning.
-pub(super) fn renewal(spec: &NodeSpec<NodeConfig>) -> Finding {
+pub(super) fn renewal(spec: &NodeSpec<RoleBase>) -> Finding {
     let found = match &spec.renewal.signer {
         Some(signer) => {
             let due = mesh_core::link::renewal::due(&spec.common().credentials);
@@ -61,7 +61,7 @@ pub(super) fn renewal(spec: &NodeSpec<NodeConfig>) -> Finding {
 }
 
 /// Compares the limit of open files with the streams of one connection, because each stream may need a descriptor.
-pub(super) fn files(common: Option<&CommonConfig>, running: Option<OpenFiles>) -> Finding {
+pub(super) fn files(common: Option<&CommonSpec>, running: Option<OpenFiles>) -> Finding {
     let streams = common.map_or_else(
         || mesh_core::config::QuicConfig::default().streams_max,
         |common| common.quic.streams_max,
@@ -147,7 +147,7 @@ pub(super) fn cores() -> Finding {
 }
 
 /// Connects to each TCP service of an agent.
-pub(super) async fn services(agent: &AgentConfig) -> Vec<Finding> {
+pub(super) async fn services(agent: &AgentBase) -> Vec<Finding> {
     let checks = agent.services.iter().map(|service| async move {
         let (name, address) = (&service.name, &service.address);
         if service.protocol == Protocol::UDP {

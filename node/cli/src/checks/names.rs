@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use mesh_core::config::{HttpProxy, NodeConfig, TransportMode, TransportSettings};
+use mesh_core::config::{HttpProxy, RoleBase, TransportMode, TransportSettings};
 use mesh_core::store::StoreUrl;
 use mesh_io::net::resolve_address;
 use mesh_proto::target::Target;
@@ -18,7 +18,7 @@ use super::{CONCURRENCY, Finding, Health, NETWORK};
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Resolves each name once, even if several keys have it.
-pub(super) async fn check(node: &NodeConfig, transport: &TransportSettings) -> Vec<Finding> {
+pub(super) async fn check(node: &RoleBase, transport: &TransportSettings) -> Vec<Finding> {
     stream::iter(names(node))
         .map(|(address, key)| async move {
 let finding = check_name(&address, key).await;
@@ -77,7 +77,7 @@ fn failed(address: &str, key: &str, why: &str) -> Finding {
 }
 
 /// Returns each name as `host:port`, with the first key that has it.
-fn names(node: &NodeConfig) -> BTreeMap<String, &'static str> {
+fn names(node: &RoleBase) -> BTreeMap<String, &'static str> {
     let mut names = BTreeMap::new();
     let mut add = |address: &str, key| {
         let address = match address.parse::<DialAddress>() {
@@ -89,7 +89,7 @@ fn names(node: &NodeConfig) -> BTreeMap<String, &'static str> {
         }
     };
     match node {
-        NodeConfig::Agent(agent) => {
+        RoleBase::Agent(agent) => {
             for proxy in &agent.proxies {
                 add(proxy, "agent.proxies");
             }
@@ -99,7 +99,7 @@ fn names(node: &NodeConfig) -> BTreeMap<String, &'static str> {
                 }
             }
         }
-        NodeConfig::Proxy(proxy) => {
+        RoleBase::Proxy(proxy) => {
             let quic = &proxy.common.quic;
             for peer in &proxy.peers {
                 add(peer, "proxy.peers");

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mesh_core::config::ProxyConfig;
+use mesh_core::config::ProxyBase;
 use mesh_core::link::connect::{AddressUse, ClientRole, Remote};
 use mesh_io::net::{Network as _, resolve_address};
 use mesh_proto::name::NodeName;
@@ -243,7 +243,7 @@ impl OwnProxy {
 }
 
 /// Checks whether the proxy runs here, and whether it can be reached at its advertised addresses.
-pub(super) async fn check_self(prober: &Prober, proxy: &ProxyConfig) -> OwnProxy {
+pub(super) async fn check_self(prober: &Prober, proxy: &ProxyBase) -> OwnProxy {
     let quic = &proxy.common.quic;
     match NETWORK.bind_udp(quic.listen, 1) {
         Ok(_) => {

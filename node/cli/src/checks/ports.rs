@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
-use mesh_core::config::{AdminListen, ListenRange, NodeConfig, NodeSpec, WebSocketListen};
+use mesh_core::config::{AdminListen, ListenRange, NodeSpec, RoleBase, WebSocketListen};
 use mesh_io::net::Network as _;
 use mesh_proto::IpProtocol;
 #[cfg(target_os = "linux")]
@@ -36,22 +36,22 @@ impl SocketOwner {
 }
 
 /// Checks each port. `is_running`: a proxy of this config answers at its `quic.listen`.
-pub(super) fn check(spec: &NodeSpec<NodeConfig>, is_running: bool) -> Vec<Finding> {
+pub(super) fn check(spec: &NodeSpec<RoleBase>, is_running: bool) -> Vec<Finding> {
     let node = &spec.base;
     let sockets = LazyCell::new(ListeningSockets::read);
     let own = match node {
-        NodeConfig::Proxy(proxy) if is_running => {
+        RoleBase::Proxy(proxy) if is_running => {
             sockets.owner(IpProtocol::Udp, proxy.common.quic.listen)
         }
-        NodeConfig::Proxy(_) | NodeConfig::Agent(_) => None,
+        RoleBase::Proxy(_) | RoleBase::Agent(_) => None,
     };
     let is_own = |owner: Option<&SocketOwner>| match (node, own, owner) {
         // A running agent can only be recognized by its program name.
-        (NodeConfig::Agent(_), _, Some(owner)) => is_node(owner),
+        (RoleBase::Agent(_), _, Some(owner)) => is_node(owner),
         (_, Some(own), Some(owner)) => owner.has_same_owner(own),
         // The system hides the owners of sockets.
         (_, _, None) => is_running,
-        (NodeConfig::Proxy(_), None, Some(_)) => false,
+        (RoleBase::Proxy(_), None, Some(_)) => false,
     };
     // One finding for a range: that of its first unusable port, if it has one.
     let check_port = |key: &str, range: ListenRange| {
@@ -85,7 +85,7 @@ pub(super) fn check(spec: &NodeSpec<NodeConfig>, is_running: bool) -> Vec<Findin
         .iter()
         .map(|(key, range)| check_port(key, *range))
         .collect();
-    if let NodeConfig::Proxy(_) = node {
+    if let RoleBase::Proxy(_) = node {
         findings.extend(websocket_port(spec, &listeners, check_port));
     }
     findings
@@ -93,7 +93,7 @@ pub(super) fn check(spec: &NodeSpec<NodeConfig>, is_running: bool) -> Vec<Findin
 
 /// Checks the port of the WebSocket listener. `others` are the other listeners of the proxy.
 fn websocket_port(
-    spec: &NodeSpec<NodeConfig>,
+    spec: &NodeSpec<RoleBase>,
     others: &[(String, ListenRange)],
     check_port: impl Fn(&str, ListenRange) -> Finding,
 ) -> Option<Finding> {
@@ -180,13 +180,13 @@ fn in_use(
 }
 
 /// Returns the listeners of a config except that of QUIC, each with its key.
-fn listeners(spec: &NodeSpec<NodeConfig>) -> Vec<(String, ListenRange)> {
+fn listeners(spec: &NodeSpec<RoleBase>) -> Vec<(String, ListenRange)> {
     let common = spec.common();
     let ingresses = spec.ingresses.iter().enumerate();
     let mut listeners: Vec<_> = ingresses
         .map(|(index, ingress)| (format!("ingress[{index}].listen"), ingress.range()))
         .collect();
-    if let NodeConfig::Agent(agent) = &spec.base {
+    if let RoleBase::Agent(agent) = &spec.base {
         for (index, service) in agent.services.iter().enumerate() {
             let listen = spec.sessions.listeners.get(&service.name);
             listeners.extend(listen.map(|listen| {

@@ -1,8 +1,11 @@
-//! The settings that a loaded config keeps without its extensions: those whose defaults permit more than a config file
-//! may, and the ingresses that it omits only because of their number.
+//! The settings that a loaded config carries, and the rules by which they apply.
 //!
-//! A program can start a node with `Loaded::config` alone, and the config structs cannot get new fields. These
-//! settings are therefore attached to the credentials, which every loaded config contains.
+//! A program can start a node with `Loaded::config` alone, and the config structs cannot get new fields. All settings
+//! are therefore attached to the credentials, which every loaded config contains. They apply in two ways:
+//!
+//! - The stored keys, the deny list, the transport and the signer always apply, unless a field overrides them.
+//! - The rest adds to what the program sees: further ingresses, sites, workloads and files to write. These *additions*
+//!   apply only while the program has changed no field, because it could not apply its change to them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,62 +13,107 @@ use std::sync::Arc;
 use certs::Credentials;
 use mesh_proto::IpProtocol;
 
-use super::extensions::{Extensions, PUBLIC_INGRESSES_MAX};
-use crate::config::{
-    CommonConfig, DenyList, IngressConfig, IngressSpec, NodeConfig, RebalanceSettings,
-    RenewalSettings, TransportSettings,
-};
+use super::extensions::{Extensions, PUBLIC_INGRESSES_MAX, StoredKeys};
+use super::{IngressConfig, NodeConfig};
+use crate::config::{IngressSpec, NodeSpec, Reloaded, RenewalSettings, RoleSpec, Settings};
 
 /// What is attached to the credentials of a loaded config.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Attachment {
-    pub(super) deny: Arc<DenyList>,
-    transport: TransportSettings,
-    renewal: RenewalSettings,
-    rebalance: RebalanceSettings,
-    dial_needs_grant: bool,
-    adopt_denials: bool,
-    read_needs_grant: bool,
-    plain_ingresses: Arc<[IngressSpec]>,
+    /// Its credentials do not have this attachment, so the two form no cycle.
+    settings: Settings,
+    /// The same, without the fields of the config.
+    pub(super) extensions: Extensions,
 }
 
 impl Attachment {
-    pub(super) fn attach(config: &mut NodeConfig, extensions: &Extensions) {
-        Arc::make_mut(&mut config.common_mut().credentials).attach(Arc::new(Self {
-            deny: extensions.rest.deny.clone(),
-            transport: extensions.transport.clone(),
-            renewal: extensions.renewal.clone(),
-            rebalance: extensions.rest.rebalance,
-            dial_needs_grant: extensions.rest.dial_needs_grant,
-            adopt_denials: extensions.rest.adopt_denials,
-            read_needs_grant: extensions.rest.read_needs_grant,
-            plain_ingresses: extensions.plain_ingresses.clone(),
-        }));
+    pub(super) fn attach(config: &mut NodeConfig, settings: Settings, extensions: Extensions) {
+        let attachment = Arc::new(Self {
+            settings,
+            extensions,
+        });
+        Arc::make_mut(&mut config.common_mut().credentials).attach(attachment);
     }
 
     /// Returns `None` for credentials that were not loaded with a config.
     pub fn of(credentials: &Credentials) -> Option<Arc<Self>> {
         credentials.attachment()
     }
+
+    /// Whether all fields of `config` still have their loaded values.
+    fn is_shown_by(&self, config: &NodeConfig) -> bool {
+        let (loaded, shown) = (
+            &self.settings.0,
+            self.extensions.clone().merge(config.clone()).0,
+        );
+        // A reload ignores the names, and the order of ingresses.
+        let (old, new) = (loaded.common(), shown.common());
+        if old.name != new.name || old.cluster != new.cluster || loaded.ingresses != shown.ingresses
+        {
+            return false;
+        }
+        let report = match (loaded.clone().into_role(), shown.into_role()) {
+            (RoleSpec::Proxy(old), RoleSpec::Proxy(new)) => old.apply_reload(*new).1,
+            (RoleSpec::Agent(old), RoleSpec::Agent(new)) => old.apply_reload(*new).1,
+            (RoleSpec::Proxy(_), RoleSpec::Agent(_)) | (RoleSpec::Agent(_), RoleSpec::Proxy(_)) => {
+                return false;
+            }
+        };
+        report == Reloaded::default()
+    }
+}
+
+impl StoredKeys {
+    /// Takes the keys that differ between two loaded configs.
+    pub(super) fn follow(&mut self, before: &Extensions, after: &Extensions) {
+        let defaults = Self::default();
+        let [before, after] = [before, after].map(|it| it.keys.as_ref().unwrap_or(&defaults));
+        self.node.follow(&before.node, &after.node);
+        self.agent.follow(&before.agent, &after.agent);
+        // It hands out the private keys of sites, so it is an addition like them.
+        let shares_acme_keys = self.proxy.share_acme_keys;
+        self.proxy.follow(&before.proxy, &after.proxy);
+        self.proxy.share_acme_keys = shares_acme_keys;
+    }
 }
 
 impl Extensions {
-    /// Returns the extensions for a start with a config alone.
+    /// Returns the extensions for a start with `config` alone.
     #[doc(hidden)]
-    pub fn for_start(common: &CommonConfig, ingresses: &[IngressConfig]) -> Self {
-        let attached = Attachment::of(&common.credentials).unwrap_or_default();
-        Self::default().with_changes(&Attachment::default(), &attached, ingresses)
+    pub fn for_start(config: &NodeConfig) -> Self {
+        let mut defaults = Self::default();
+        defaults.rest.is_from_view = true;
+        defaults.with_config(&Self::default(), config)
     }
 
     /// Turns the extensions of a running node into those for a reload with `config` alone. `before` are the credentials
     /// of its last loaded config.
     #[doc(hidden)]
-    pub fn for_reload(mut self, before: &Credentials, config: &NodeConfig) -> Self {
-        let ingresses = public_ingresses(config);
+    pub fn for_reload(self, before: &Credentials, config: &NodeConfig) -> Self {
+        match Attachment::of(before) {
+            Some(before) => self.with_config(&before.extensions, config),
+            None => self.with_config(&Self::default(), config),
+        }
+    }
+
+    fn with_config(mut self, before: &Self, config: &NodeConfig) -> Self {
+        let ingresses = match config {
+            NodeConfig::Proxy(proxy) => proxy.ingresses.as_slice(),
+            NodeConfig::Agent(_) => &[],
+        };
+        let after = Attachment::of(&config.common().credentials);
         self.plain_ingresses = Arc::default();
-        if let Some(after) = Attachment::of(&config.common().credentials) {
-            let before = Attachment::of(before).unwrap_or_default();
-            self = self.with_changes(&before, &after, ingresses);
+        if let Some(after) = &after {
+            self = self.with_changes(before, &after.extensions, ingresses);
+        }
+        // A program that has supplied the additions itself keeps them.
+        if self.rest.is_from_view {
+            let unchanged = after.filter(|after| after.is_shown_by(config));
+            return self.with_additions(
+                unchanged
+                    .map(|it| it.extensions.clone())
+                    .unwrap_or_default(),
+            );
         }
         // An ingress that has lost its extended keys replaces the running one at its address.
         let public = ingresses.iter().map(|ingress| ingress.listen);
@@ -80,17 +128,16 @@ impl Extensions {
 
     /// Applies the differences between two loaded configs, and keeps what the program has set itself. `ingresses`
     /// are those of the config that has `after`.
-    fn with_changes(
-        mut self,
-        before: &Attachment,
-        after: &Attachment,
-        ingresses: &[IngressConfig],
-    ) -> Self {
-        let deny = Arc::make_mut(&mut self.rest.deny);
-        deny.entries
-            .retain(|entry| !before.deny.entries.contains(entry));
-        deny.entries.extend(after.deny.entries.iter().cloned());
-        deny.file.clone_from(&after.deny.file);
+    fn with_changes(mut self, before: &Self, after: &Self, ingresses: &[IngressConfig]) -> Self {
+        self.keys.get_or_insert_default().follow(before, after);
+        let (deny, old, new) = (
+            Arc::make_mut(&mut self.rest.deny),
+            &before.rest.deny,
+            &after.rest.deny,
+        );
+        deny.entries.retain(|entry| !old.entries.contains(entry));
+        deny.entries.extend(new.entries.iter().cloned());
+        deny.file.clone_from(&new.file);
         let (own, old, new) = (&mut self.transport, &before.transport, &after.transport);
         follow(&mut own.mode, &old.mode, &new.mode);
         follow(
@@ -99,28 +146,6 @@ impl Extensions {
             &new.websocket_listen,
         );
         follow(&mut own.http_proxy, &old.http_proxy, &new.http_proxy);
-        let (own, old, new) = (
-            &mut self.rest.rebalance,
-            &before.rebalance,
-            &after.rebalance,
-        );
-        follow(&mut own.own, &old.own, &new.own);
-        follow(&mut own.announced, &old.announced, &new.announced);
-        follow(
-            &mut self.rest.dial_needs_grant,
-            &before.dial_needs_grant,
-            &after.dial_needs_grant,
-        );
-        follow(
-            &mut self.rest.adopt_denials,
-            &before.adopt_denials,
-            &after.adopt_denials,
-        );
-        follow(
-            &mut self.rest.read_needs_grant,
-            &before.read_needs_grant,
-            &after.read_needs_grant,
-        );
         follow(
             &mut self.renewal.signer,
             &before.renewal.signer,
@@ -142,18 +167,36 @@ impl Extensions {
         }
         self
     }
+
+    /// Replaces the additions with those of `other`.
+    pub(super) fn with_additions(self, other: Self) -> Self {
+        let mut keys = self.keys.unwrap_or_default();
+        keys.proxy.share_acme_keys = other.keys.is_some_and(|it| it.proxy.share_acme_keys);
+        Self {
+            sessions: other.sessions,
+            transport: self.transport,
+            renewal: RenewalSettings {
+                files: other.renewal.files,
+                state_dir: other.renewal.state_dir,
+                fallback: other.renewal.fallback,
+                ..self.renewal
+            },
+            plain_ingresses: self.plain_ingresses,
+            extended_ingresses: other.extended_ingresses,
+            keys: Some(keys),
+            rest: NodeSpec {
+                deny: self.rest.deny,
+                unbound_auth: self.rest.unbound_auth,
+                is_from_view: self.rest.is_from_view,
+                ..other.rest
+            },
+        }
+    }
 }
 
 /// Sets `value` if the file has changed it.
 fn follow<T: Clone + PartialEq>(value: &mut T, before: &T, after: &T) {
     if before != after {
         value.clone_from(after);
-    }
-}
-
-pub(super) fn public_ingresses(config: &NodeConfig) -> &[IngressConfig] {
-    match config {
-        NodeConfig::Proxy(proxy) => &proxy.ingresses,
-        NodeConfig::Agent(_) => &[],
     }
 }

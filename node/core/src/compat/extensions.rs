@@ -5,10 +5,10 @@ use std::mem::take;
 use std::sync::Arc;
 
 use super::attachment::Attachment;
+use super::{AgentConfig, CommonConfig, IngressConfig, NodeConfig, ProxyConfig};
 use crate::config::{
-    AgentConfig, AgentSpec, AuthSpec, CommonConfig, DenyEntry, IngressConfig, IngressSpec,
-    InvalidDenyEntry, NodeConfig, NodeSpec, ProxyConfig, ProxySpec, RenewalSettings,
-    SessionsConfig, Settings, TransportSettings,
+    AgentKeys, AgentSpec, DenyEntry, IngressSpec, InvalidDenyEntry, NodeKeys, NodeSpec, ProxyKeys,
+    ProxySpec, RenewalSettings, RoleBase, SessionsConfig, Settings, TransportSettings,
 };
 
 /// The most ingresses that [`split`] stores in [`ProxyConfig::ingresses`], where each has a copy of its certificates.
@@ -34,8 +34,18 @@ pub struct Extensions {
     /// The other ingresses, by their position among all. Each is stored whole, so that a program that drops the
     /// extensions never runs an ingress without some of its restrictions.
     pub(super) extended_ingresses: BTreeMap<usize, IngressSpec>,
+    /// `None` in extensions that a program has created, which then use those of a loaded config.
+    pub(super) keys: Option<StoredKeys>,
     /// All other settings. [`CommonConfig::denied`] decides on the whole identities of the deny list.
     pub(super) rest: NodeSpec<()>,
+}
+
+/// The stored keys of all sections but ingresses, sites and workloads. The fields of a config override them.
+#[derive(Debug, Clone, Default)]
+pub(super) struct StoredKeys {
+    pub(super) node: NodeKeys,
+    pub(super) proxy: ProxyKeys,
+    pub(super) agent: AgentKeys,
 }
 
 impl Extensions {
@@ -53,60 +63,79 @@ impl Extensions {
         Ok(())
     }
 
-    /// Returns the extensions that have the settings in `rest`.
+    /// Returns the extensions that have `settings`.
     #[doc(hidden)]
-    pub fn of(mut rest: NodeSpec<()>) -> Self {
+    pub fn of(settings: Settings) -> Self {
+        let (base, mut rest) = settings.0.split();
+        let mut keys = StoredKeys {
+            node: take(&mut rest.keys),
+            ..StoredKeys::default()
+        };
+        match base {
+            RoleBase::Proxy(proxy) => keys.proxy = proxy.keys,
+            RoleBase::Agent(agent) => keys.agent = agent.keys,
+        }
         let (plain, extended): (Vec<_>, Vec<_>) = take(&mut rest.ingresses)
             .into_iter()
             .enumerate()
-            .partition(|(_, ingress)| is_plain(ingress));
+            .partition(|(_, ingress)| ingress.is_plain());
         Self {
             sessions: take(&mut rest.sessions),
             transport: take(&mut rest.transport),
             renewal: take(&mut rest.renewal),
             plain_ingresses: plain.into_iter().map(|(_, ingress)| ingress).collect(),
             extended_ingresses: extended.into_iter().collect(),
+            keys: Some(keys),
             rest,
         }
     }
 
     #[doc(hidden)]
     pub fn merge(self, config: NodeConfig) -> Settings {
-        Settings(match config {
-            NodeConfig::Proxy(proxy) => {
-                let (proxy, rest) = self.merge_proxy(*proxy).split();
-                rest.with_base(NodeConfig::Proxy(Box::new(proxy)))
-            }
-            NodeConfig::Agent(agent) => {
-                let (agent, rest) = self.merge_agent(*agent).split();
-                rest.with_base(NodeConfig::Agent(Box::new(agent)))
-            }
-        })
+        match config {
+            NodeConfig::Proxy(proxy) => self.merge_proxy(*proxy).into_settings(),
+            NodeConfig::Agent(agent) => self.merge_agent(*agent).into_settings(),
+        }
     }
 
     #[doc(hidden)]
     pub fn merge_proxy(mut self, mut config: ProxyConfig) -> ProxySpec {
         self.rest.ingresses = self.all_ingresses(take(&mut config.ingresses));
-        self.merge_common(&mut config.common).with_base(config)
+        let keys = self.take_keys(&config.common);
+        let rest = self.merge_common(keys.node, &mut config.common);
+        rest.with_base(config.into_base(keys.proxy))
     }
 
     #[doc(hidden)]
-    pub fn merge_agent(self, mut config: AgentConfig) -> AgentSpec {
-        self.merge_common(&mut config.common).with_base(config)
+    pub fn merge_agent(mut self, mut config: AgentConfig) -> AgentSpec {
+        let keys = self.take_keys(&config.common);
+        let rest = self.merge_common(keys.node, &mut config.common);
+        rest.with_base(config.into_base(keys.agent))
+    }
+
+    fn take_keys(&mut self, common: &CommonConfig) -> StoredKeys {
+        self.keys.take().unwrap_or_else(|| {
+            let mut keys = StoredKeys::default();
+            if let Some(attached) = Attachment::of(&common.credentials) {
+                keys.follow(&Self::default(), &attached.extensions);
+            }
+            keys
+        })
     }
 
     /// Moves the denied identities into the deny list. The entries of a loaded config also apply beside other
     /// extensions than its own.
-    fn merge_common(self, common: &mut CommonConfig) -> NodeSpec<()> {
+    fn merge_common(self, keys: NodeKeys, common: &mut CommonConfig) -> NodeSpec<()> {
         let mut spec = NodeSpec {
             sessions: self.sessions,
             transport: self.transport,
             renewal: self.renewal,
+            keys,
             ..self.rest
         };
         let entries = &mut Arc::make_mut(&mut spec.deny).entries;
         if let Some(attached) = Attachment::of(&common.credentials) {
-            entries.extend(attached.deny.entries.iter().cloned());
+            entries.extend(attached.extensions.rest.deny.entries.iter().cloned());
         }
         entries.retain(|entry| !matches!(entry, DenyEntry::Identity(_)));
         let identities = take(&mut common.denied).into_iter();
@@ -140,22 +169,12 @@ impl Extensions {
 
 /// The inverse of [`Extensions::merge`].
 pub(super) fn split(settings: Settings) -> (NodeConfig, Extensions) {
-    let (mut config, rest) = settings.0.split();
-    config.common_mut().denied = rest.deny.identities().cloned().collect();
-    let extensions = Extensions::of(rest);
+    let mut config = NodeConfig::of(&settings.0.base);
+    config.common_mut().denied = settings.0.deny.identities().cloned().collect();
+    let extensions = Extensions::of(settings);
     if let NodeConfig::Proxy(proxy) = &mut config {
         let public = extensions.plain_ingresses.iter().take(PUBLIC_INGRESSES_MAX);
         proxy.ingresses = public.filter_map(IngressSpec::to_config).collect();
     }
     (config, extensions)
-}
-
-/// Whether an [`IngressConfig`] can express the ingress. Does not copy its authorities, which may be large.
-fn is_plain(ingress: &IngressSpec) -> bool {
-    let mut bare = ingress.clone();
-    bare.upstream_ca = None;
-    if matches!(bare.auth, AuthSpec::ClientCa(_)) {
-        bare.auth = AuthSpec::Open;
-    }
-    bare.to_config().is_some()
 }

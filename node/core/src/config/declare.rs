@@ -17,7 +17,18 @@ pub(super) trait Section: 'static {
 /// with its value and a function that returns its [`Setting`](super::setting::Setting).
 ///
 /// The first paragraph of the comment is a short noun phrase: errors and example files quote it.
+///
+/// In a section that is `stored in` a struct, a key with a default, `name: Type = default => setting`, also becomes a
+/// field of that struct, and needs no other code. The section's module converts and reloads the other keys.
 macro_rules! section {
+    ($section:ident, stored in $keys:ident {
+        $($(#[doc = $doc:literal])+ $key:ident: $type:ty $(= $default:expr)? => $setting:expr,)*
+    }) => {
+        $crate::config::declare::section! {
+            $section { $($(#[doc = $doc])+ $key: $type => $setting$(.or($default))?,)* }
+        }
+        $crate::config::declare::stored_keys! { $keys from $section { $($($key: $type = $default,)?)* } }
+    };
     ($section:ident { $($(#[doc = $doc:literal])+ $key:ident: $type:ty => $setting:expr,)* }) => {
         #[allow(dead_code, reason = "some sections are read key by key")]
         pub(in crate::config) struct $section {
@@ -42,7 +53,61 @@ macro_rules! section {
     };
 }
 
-/// Declares a public config struct together with the section that it is read from.
+/// Declares the struct with the keys of a section that have a default. A method builds the setting of a key only if
+/// its values differ.
+macro_rules! stored_keys {
+    ($keys:ident from $section:ident { $($key:ident: $type:ty = $default:expr,)* }) => {
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub struct $keys {
+            $(pub $key: $type,)*
+        }
+
+        impl Default for $keys {
+            fn default() -> Self {
+                Self { $($key: $default,)* }
+            }
+        }
+
+        #[allow(unused, reason = "no section needs all methods, and one may have no such key")]
+        impl $keys {
+            /// Returns the values of a section that was read as a whole, if they are valid.
+            pub(super) fn of(section: &$section) -> Option<Self> {
+                Some(Self { $($key: section.$key.clone()?,)* })
+            }
+
+            /// Reads only these keys of the table at `table`.
+            pub(super) fn read(check: &mut $crate::config::checker::Checker<'_>, table: &str) -> Option<Self> {
+                $(let $key = $section::$key().read_if_used(check, table);)*
+                Some(Self { $($key: $key?,)* })
+            }
+
+            /// Reports the keys in which `new` differs, and reverts those that need a restart.
+            pub(in crate::config) fn reload(&self, new: &mut Self, table: &str, report: &mut $crate::config::Reloaded) {
+                $(if self.$key != new.$key && !report.record(table, &$section::$key().key) {
+                    new.$key.clone_from(&self.$key);
+                })*
+            }
+
+            /// Takes the values in which `after` differs from `before`.
+            pub(crate) fn follow(&mut self, before: &Self, after: &Self) {
+                $(if before.$key != after.$key {
+                    self.$key.clone_from(&after.$key);
+                })*
+            }
+
+            /// Returns the name and the text of each key that does not have its default.
+            pub(in crate::config) fn texts(&self) -> Vec<(&'static str, String)> {
+                let (defaults, mut texts) = (Self::default(), Vec::new());
+                $(if self.$key != defaults.$key {
+                    texts.push($section::$key().text(&self.$key));
+                })*
+                texts
+            }
+        }
+    };
+}
+
+/// Declares a config struct together with the section that it is read from.
 ///
 /// | group | entry | is a key | is a field |
 /// |---|---|---|---|
@@ -52,11 +117,12 @@ macro_rules! section {
 /// | `other_fields` | `name: Type` | no | yes |
 ///
 /// An entry of `optional` needs no other code. The section's module converts `other_keys` to
-/// `other_fields`, and reloads those.
+/// `other_fields`, and reloads those. A released struct gets no new field, so its section is `stored in` a second
+/// struct, which has the entries of `other_keys` with a default.
 macro_rules! settings {
     (
         $(#[$attribute:meta])*
-        pub struct $config:ident from $section:ident;
+        pub struct $config:ident from $section:ident $(, stored in $keys:ident)?;
         $(required {
             $($(#[doc = $req_doc:literal])+ $req:ident: $req_type:ty => $req_setting:expr,)*
         })?
@@ -74,7 +140,7 @@ macro_rules! settings {
         }
 
         $crate::config::declare::section! {
-            $section {
+            $section $(, stored in $keys)? {
                 $($($(#[doc = $req_doc])+ $req: $req_type => $req_setting,)*)?
                 $($($(#[doc = $opt_doc])+ $opt: $opt_type => $opt_setting.or($default),)*)?
                 $($($other_keys)*)?
@@ -83,7 +149,6 @@ macro_rules! settings {
 
         impl $section {
             /// Builds the config if all of its values are valid.
-            #[allow(dead_code, reason = "an ingress is read into another struct")]
             pub(super) fn build(self, $($($field: $field_type,)*)?) -> Option<$config> {
                 Some($config {
                     $($($req: self.$req?,)*)?
@@ -117,4 +182,4 @@ macro_rules! settings {
     };
 }
 
-pub(super) use {section, settings};
+pub(super) use {section, settings, stored_keys};

@@ -43,7 +43,7 @@ impl ProxySpec {
         let mut lines = BTreeSet::new();
         for site in self.sites.iter() {
             for (key, value) in site.canonical_values() {
-                lines.extend(value.map(|value| format!("{}\t{key}\t{value}\n", site.label)));
+                lines.insert(format!("{}\t{key}\t{value}\n", site.label));
             }
         }
         lines

@@ -24,6 +24,10 @@ pub(super) struct Key {
     pub(super) effect: Effect,
     /// The only role that uses the key, if the other one does not.
     pub(super) role: Option<Role>,
+    /// The only kinds of ingresses that have the key; empty if all have it.
+    pub(super) kinds: &'static [&'static str],
+    /// Completes "No effect …" for values that are accepted only because a release has accepted them.
+    pub(super) no_effect: Option<&'static str>,
 }
 
 /// The TOML type of a value.
@@ -76,6 +80,12 @@ impl Key {
             first.make_ascii_lowercase();
         }
         summary.trim_end_matches('.').to_owned()
+    }
+
+    /// Whether a table whose key `kind` has this value may have this key.
+    pub(super) fn is_for_kind(&self, kind: Option<&Value>) -> bool {
+        let kind = kind.and_then(Value::as_str).unwrap_or_default();
+        self.kinds.is_empty() || self.kinds.contains(&kind)
     }
 
     /// The remedy for a missing or empty value.

@@ -12,11 +12,12 @@ use super::{ConfigErrors, Extensions, NodeConfig, Settings};
 /// A validated configuration.
 #[derive(Debug, Clone)]
 pub struct Loaded {
-    /// The settings that the config structs have fields for. A node that is started with them alone still applies
-    /// `tls.deny`, `tls.renew` and the transport and rebalance settings, unless the program replaces the credentials.
+    /// A view of the settings, whose fields override them. A node that is started with it alone has all settings of
+    /// the file. After a change of a field, it has none of the ingresses, sites and workloads that the view does not
+    /// show. With replaced credentials, it has only the fields.
     #[deprecated(
-        note = "use `into_settings`: this field omits sites, workloads, health checks, ingresses with newer keys, \
-            and the files for renewed certificates; with replaced credentials also denied certificates"
+        note = "use `into_settings`: after a change, this field omits sites, workloads, health checks, ingresses with \
+            newer keys, and the files for renewed certificates; with replaced credentials also denied certificates"
     )]
     pub config: NodeConfig,
     /// The settings that `config` has no fields for.

@@ -1,6 +1,6 @@
 //! The result of applying a reloaded config to a running node.
 
-use super::key::Effect;
+use super::key::{Effect, Key, full_key};
 
 /// The result of a reload, as config keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -20,15 +20,47 @@ impl Reloaded {
         running: &T,
         new: &mut T,
     ) {
-        if running == new {
-            return;
+        if running != new && !self.push(key, effect) {
+            new.clone_from(running);
         }
+    }
+
+    /// Reports a change of `key` in `table`. Returns whether a running node applies it.
+    pub(super) fn record(&mut self, table: &str, key: &Key) -> bool {
+        self.push(full_key(table, key.name), key.effect)
+    }
+
+    fn push(&mut self, key: String, effect: Effect) -> bool {
         match effect {
             Effect::AtOnce | Effect::NewConnections => self.changed.push(key),
-            Effect::Restart => {
-                self.needs_restart.push(key);
-                new.clone_from(running);
-            }
+            Effect::Restart => self.needs_restart.push(key),
+        }
+        effect != Effect::Restart
+    }
+
+    /// Adds those of `keys` that are not yet reported as changed.
+    pub(super) fn add_changed(&mut self, keys: Vec<String>) {
+        add_new(&mut self.changed, keys);
+    }
+
+    /// Adds those of `keys` that are not yet reported as needing a restart.
+    pub(super) fn add_restarts(&mut self, keys: Vec<String>) {
+        add_new(&mut self.needs_restart, keys);
+    }
+
+    /// Moves `key` to the end of the changed keys, for a released order that differs from that of the declarations.
+    pub(super) fn move_to_end(&mut self, key: &str) {
+        if let Some(position) = self.changed.iter().position(|changed| changed == key) {
+            let key = self.changed.remove(position);
+            self.changed.push(key);
+        }
+    }
+}
+
+fn add_new(list: &mut Vec<String>, keys: Vec<String>) {
+    for key in keys {
+        if !list.contains(&key) {
+            list.push(key);
         }
     }
 }
@@ -52,6 +84,13 @@ mod tests {
         match Settings::from(config).0.into_role() {
             RoleSpec::Proxy(spec) => *spec,
             RoleSpec::Agent(_) => panic!("an agent"),
+        }
+    }
+
+    fn agent(config: AgentConfig) -> AgentSpec {
+        match Settings::from(config).0.into_role() {
+            RoleSpec::Agent(spec) => *spec,
+            RoleSpec::Proxy(_) => panic!("a proxy"),
         }
     }
 
@@ -214,7 +253,7 @@ mod tests {
         new.common.drain_deadline = Duration::from_secs(1);
         new.proxies = vec!["p2:7443".into()];
         new.allow = AllowList(vec!["127.0.0.1:80".parse().unwrap()]);
-        let (_, reloaded) = AgentSpec::new(now).apply_reload(AgentSpec::new(new));
+        let (_, reloaded) = agent(now).apply_reload(agent(new));
         assert_eq!(
             reloaded.changed,
             [

@@ -51,9 +51,11 @@ fn describe(key: &Key) -> String {
     if key.shape.is_section() {
         return key.meaning();
     }
+    let no_effect = key.no_effect.map(|which| format!(" No effect {which}."));
     format!(
-        "{} Value: {}. Default: {}. A change takes effect {}.",
+        "{}{} Value: {}. Default: {}. A change takes effect {}.",
         key.meaning(),
+        no_effect.unwrap_or_default(),
         key.accepts,
         key.default.describe(),
         key.effect.describe()

@@ -29,13 +29,13 @@ pub(super) mod log;
 pub(super) mod login;
 pub(super) mod proxy;
 pub(super) mod quic;
-pub(super) mod rebalance;
 pub(super) mod renewal;
 pub(super) mod saved;
 pub(super) mod sets;
 pub(super) mod site;
 mod site_table;
 mod store;
+pub(super) mod stored;
 pub(super) mod tls;
 pub(super) mod transport;
 pub(super) mod trust;
@@ -50,23 +50,23 @@ use certs::Credentials;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::wire::SERVICES_MAX;
 
-use self::admin::{AdminConfig, MetricsConfig, MetricsSection};
-use self::agent::{AgentConfig, AgentSection, ServiceSection};
+use self::admin::{AdminKeys, AdminSection, MetricsKeys, MetricsSection};
+use self::agent::{AgentBase, AgentSection, ServiceKeys, ServiceSection};
 use self::backend::KnownClusters;
-use self::common::CommonConfig;
+use self::common::CommonSpec;
 use self::grant::{GrantOrigins, GrantSection};
 use self::ingress::IngressSection;
 use self::ingress_port::UdpSpec;
 use self::ingress_spec::IngressProtocol;
-use self::kubernetes::KubernetesSection;
+use self::kubernetes::{KubernetesKeys, KubernetesSection};
 use self::listeners::{check_conflicts, written_ports};
-use self::log::{LogConfig, LogSection};
-use self::proxy::{ProxyConfig, ProxySection};
-use self::quic::{QuicConfig, QuicSection};
+use self::log::{LogKeys, LogSection};
+use self::proxy::{ProxyBase, ProxyKeys, ProxySection};
+use self::quic::{QuicConfig, QuicKeys, QuicSection};
 use self::sets::SetsSection;
 use self::site::{SITES_MAX, SiteSection};
-use self::store::StoreSection;
-use self::tls::TlsSection;
+use self::store::{StoreKeys, StoreSection};
+use self::tls::{TlsKeys, TlsSection};
 use self::transport::TransportSettings;
 use self::trust::TrustSection;
 use self::workload::{SessionsConfig, WorkloadSection};
@@ -78,19 +78,18 @@ use crate::config::role::Role;
 use crate::config::spec::NodeSpec;
 use crate::config::values::{name, path, table, tables, word};
 
-/// The configuration of a node, by role.
+/// The settings of the role of a node.
 #[derive(Debug, Clone)]
-pub enum NodeConfig {
+pub enum RoleBase {
     /// `role = "proxy"`.
-    Proxy(Box<ProxyConfig>),
+    Proxy(Box<ProxyBase>),
     /// `role = "agent"`.
-    Agent(Box<AgentConfig>),
+    Agent(Box<AgentBase>),
 }
 
-impl NodeConfig {
+impl RoleBase {
     /// The settings that both roles have.
-    #[must_use]
-    pub fn common(&self) -> &CommonConfig {
+    pub fn common(&self) -> &CommonSpec {
         match self {
             Self::Proxy(proxy) => &proxy.common,
             Self::Agent(agent) => &agent.common,
@@ -98,7 +97,7 @@ impl NodeConfig {
     }
 
     /// As [`Self::common`], to change them.
-    pub fn common_mut(&mut self) -> &mut CommonConfig {
+    pub fn common_mut(&mut self) -> &mut CommonSpec {
         match self {
             Self::Proxy(proxy) => &mut proxy.common,
             Self::Agent(agent) => &mut agent.common,
@@ -113,7 +112,7 @@ const INGRESSES_MAX: usize = 16_384;
 pub(super) static ROOT: LazyLock<Shape> = LazyLock::new(|| Shape::Table(RootSection::keys()));
 
 section! {
-    RootSection {
+    RootSection, stored in RootKeys {
         /// The role of this node.
         role: Role => word([Role::Proxy, Role::Agent].map(|role| (role.as_str(), role)))
             .example(r#""proxy""#)
@@ -130,9 +129,8 @@ section! {
         ///
         /// `change` means a changed file or SIGHUP.
         /// `signal` means [only SIGHUP](../operate/running.md#reload-only-on-sighup).
-        reload_on: ReloadTrigger => word([("change", ReloadTrigger::Change), ("signal", ReloadTrigger::Signal)])
-            .or(ReloadTrigger::Change)
-            .live(),
+        reload_on: ReloadTrigger = ReloadTrigger::Change =>
+            word([("change", ReloadTrigger::Change), ("signal", ReloadTrigger::Signal)]).live(),
         /// The identity of this node, and the authority that it trusts.
         tls: TlsSection => table(),
         /// Limits and timers of the connections between nodes.
@@ -166,23 +164,23 @@ section! {
         /// Another cluster, whose proxies may connect to this proxy.
         trust: Vec<TrustSection> => tables(4096, "remove those that are not needed").only(Role::Proxy),
         /// The log filter and format.
-        log: LogConfig => table().and_then(|_, _, log: LogSection| log.build()),
+        log: LogSection => table(),
         /// The listener for `/metrics`, `/healthz` and `/readyz`; without the section there is none.
-        metrics: Option<MetricsConfig> =>
-            table().and_then(|_, _, metrics: MetricsSection| metrics.build()).optional(),
+        metrics: Option<MetricsSection> => table().optional(),
         /// The listener for the admin API; without the section there is none.
-        admin: Option<AdminConfig> => table().and_then(admin::validate).optional(),
+        admin: Option<AdminSection> => table().optional(),
     }
 }
 
 /// Reads all sections. The result is valid only if no error was reported.
-pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
+pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<RoleBase>> {
     // The identity comes first, because a join file sets the role and other keys.
     let mut spec = NodeSpec::new(());
     let (role, loaded) = identity::load(check, &mut spec.renewal);
     let credentials = loaded.and_then(|loaded| loaded.for_role(check, role));
     let quic = RootSection::quic().read(check, "")?;
     let transport = TransportSettings::from_section(&quic);
+    spec.keys.quic = QuicKeys::of(&quic).unwrap_or_default();
     let quic = quic.validate(check, role);
     let quic_listen = quic.as_ref().map(|quic| quic.listen);
     let common = read_common(check, credentials.clone(), quic, &mut spec);
@@ -194,7 +192,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
     let mut listeners = Vec::new();
     if should_read(check, Role::Proxy, role) {
         let proxy = read_proxy(check, common.clone(), credentials.as_deref(), &mut spec);
-        config = proxy.map(|proxy| NodeConfig::Proxy(Box::new(proxy)));
+        config = proxy.map(|proxy| RoleBase::Proxy(Box::new(proxy)));
         transport.check_urls(check, "proxy.peers");
         let count = check.list_len("ingress").min(INGRESSES_MAX);
         listeners.extend((0..count).map(|index| format!("ingress[{index}].listen")));
@@ -202,23 +200,27 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
     if should_read(check, Role::Agent, role) {
         let agent = RootSection::agent().read(check, "")?;
         transport.check_urls(check, "agent.proxies");
-        spec.rebalance.own = agent.rebalance.flatten();
-        spec.resume_timeout = agent
-            .resume_timeout
-            .map(agent::ResumeTimeout)
-            .unwrap_or_default();
         let services = RootSection::service().read(check, "").unwrap_or_default();
         let workloads = RootSection::workload().read(check, "").unwrap_or_default();
         listeners.extend((0..services.len()).map(|index| format!("service[{index}].listen")));
+        for service in &services {
+            if let (Some(name), Some(keys)) = (&service.name, ServiceKeys::of(service)) {
+                spec.keys.service.insert(name.to_string(), keys);
+            }
+        }
         spec.checks = health::validate(check, &services);
         let kubernetes = RootSection::kubernetes().read(check, "").flatten();
+        spec.keys.kubernetes = kubernetes
+            .as_ref()
+            .and_then(KubernetesKeys::of)
+            .unwrap_or_default();
         let kubernetes = kubernetes
             .and_then(|section| section.validate(check))
             .unwrap_or_default();
         kubernetes_access::check_reserved_name(check, &kubernetes.access, &services);
         spec.sessions = SessionsConfig::validate(check, &agent, &services, workloads, kubernetes);
         let agent = agent.validate(check, common, services);
-        config = agent.map(|agent| NodeConfig::Agent(Box::new(agent)));
+        config = agent.map(|agent| RoleBase::Agent(Box::new(agent)));
     }
     listeners.extend(["metrics.listen".into(), "admin.listen".into()]);
     let ports = written_ports(check, &listeners, quic_listen);
@@ -227,7 +229,8 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
         transport.check_listener(check, &ports);
     }
     spec.transport = transport;
-    spec.reload_on = RootSection::reload_on().read(check, "").unwrap_or_default();
+    spec.keys.root = RootKeys::read(check, "").unwrap_or_default();
+    spec.keys.tls = TlsKeys::read(check, "tls").unwrap_or_default();
     spec.renewal.signer = TlsSection::renew().read(check, "tls")?;
     role.and(config).map(|config| spec.with_base(config))
 }
@@ -261,22 +264,32 @@ fn read_common(
     credentials: Option<Arc<Credentials>>,
     quic: Option<QuicConfig>,
     spec: &mut NodeSpec<()>,
-) -> Option<CommonConfig> {
+) -> Option<CommonSpec> {
     let name = RootSection::name().read(check, "");
     let cluster = RootSection::cluster().read(check, "");
-    let log = RootSection::log().read(check, "");
-    let metrics = RootSection::metrics().read(check, "");
-    let admin = RootSection::admin().read(check, "");
+    let log = RootSection::log().read(check, "")?;
+    let metrics = RootSection::metrics().read(check, "")?;
+    let admin = RootSection::admin().read(check, "")?;
+    spec.keys.log = LogKeys::of(&log).unwrap_or_default();
+    spec.keys.metrics = metrics
+        .as_ref()
+        .and_then(MetricsKeys::of)
+        .unwrap_or_default();
+    spec.keys.admin = admin.as_ref().and_then(AdminKeys::of).unwrap_or_default();
+    let metrics = metrics.map_or(Some(None), |metrics| metrics.build().map(Some));
+    let admin = admin.map_or(Some(None), |admin| {
+        admin::validate(check, "admin", admin).map(Some)
+    });
 
-    let common = CommonConfig::new(credentials?);
+    let common = CommonSpec::new(credentials?);
     check_certified(check, "name", name.flatten(), &common.name);
     check_certified(check, "cluster", cluster.flatten(), &common.cluster);
     if let Some(path) = TlsSection::deny().read(check, "tls")? {
         spec.deny = Arc::new(denied::load(check, path, &common.credentials)?);
     }
-    Some(CommonConfig {
+    Some(CommonSpec {
         quic: quic?,
-        log: log?,
+        log: log.build()?,
         metrics: metrics?,
         admin: admin?,
         ..common
@@ -285,29 +298,26 @@ fn read_common(
 
 fn read_proxy(
     check: &mut Checker<'_>,
-    common: Option<CommonConfig>,
+    common: Option<CommonSpec>,
     own: Option<&Credentials>,
     spec: &mut NodeSpec<()>,
-) -> Option<ProxyConfig> {
+) -> Option<ProxyBase> {
     check.set_if_absent("proxy.group", proxy::DEFAULT_GROUP);
     let proxy = RootSection::proxy().read(check, "")?;
     proxy.check_rules(check);
-    let store = match RootSection::store().read(check, "")? {
-        Some(store) => store.validate(check, &proxy).map(Some),
-        None => Some(None),
-    };
-    spec.dial_needs_grant = proxy.dial_needs_grant.unwrap_or_default();
-    spec.adopt_denials = proxy.adopt_denials.unwrap_or_default();
-    spec.read_needs_grant = proxy.read_needs_grant.unwrap_or_default();
-    spec.share_acme_keys = proxy.share_acme_keys.unwrap_or_default();
+    let store = RootSection::store().read(check, "")?;
+    spec.keys.store = store.as_ref().and_then(StoreKeys::of).unwrap_or_default();
+    let store = store.map_or(Some(None), |store| store.validate(check, &proxy).map(Some));
+    let dial_needs_grant = proxy.dial_needs_grant.unwrap_or_default();
     spec.has_default_identity_limit = !check.is_set(quic::IDENTITY_LIMIT_KEY);
     let grants = RootSection::grant().read(check, "");
     let grants = validate_each("grant", grants, |table, grant| {
-        grant.validate(check, table, spec.dial_needs_grant)
+        grant.validate(check, table, dial_needs_grant)
     });
     spec.grant_origins = GrantOrigins::new(check, grants.as_deref().unwrap_or_default());
     let trust = RootSection::trust().read(check, "");
-    let trust = trust.and_then(|entries| trust::validate(check, entries, own));
+    let trust =
+        trust.and_then(|entries| trust::validate(check, entries, own, &mut spec.keys.trust));
     let clusters = own.zip(trust.as_deref()).map(|(own, trust)| KnownClusters {
         own: &own.identity().cluster,
         trust,
@@ -328,19 +338,18 @@ fn read_proxy(
     let sites = RootSection::site().read(check, "")?;
     spec.sites = site_table::validate(check, sites, ingresses.as_deref(), clusters);
     if let Some((own, grants)) = own.zip(grants.as_deref()) {
-        auth::warn_of_node_certificates(check, own, grants, spec.dial_needs_grant);
+        auth::warn_of_node_certificates(check, own, grants, dial_needs_grant);
     }
     if let Some(ingresses) = &ingresses {
         acme::check_rules(check, &proxy, ingresses, &spec.sites);
     }
-    let common = CommonConfig {
+    let common = CommonSpec {
         drain_deadline: proxy.drain_deadline?,
         ..common?
     };
-    spec.rebalance.announced = proxy.agent_rebalance?;
-    spec.agent_idle_timeout_max.0 = proxy.agent_idle_timeout_max?;
     spec.ingresses = ingresses?;
-    proxy.build(common, Vec::new(), grants?, store?, trust?)
+    let keys = ProxyKeys::of(&proxy)?;
+    proxy.build(keys, common, grants?, store?, trust?)
 }
 
 /// Validates every table of `list`, also after an error; `validate` gets the full key of the table.

@@ -69,6 +69,25 @@ impl<T: 'static> Setting<T> {
         Some(value)
     }
 
+    /// Like [`Self::read`], but returns the default if `table` is an ingress whose kind lacks this key.
+    pub(super) fn read_if_used(self, check: &mut Checker<'_>, table: &str) -> Option<T> {
+        if self
+            .key
+            .is_for_kind(check.written(&full_key(table, "kind")))
+        {
+            self.read(check, table)
+        } else {
+            self.default
+        }
+    }
+
+    /// Returns the name of the key, and `value` as `config show` writes it. The text of a value that was loaded from a
+    /// file is `null`.
+    pub(super) fn text(&self, value: &T) -> (&'static str, String) {
+        let shown = (self.show)(value).unwrap_or_default();
+        (self.key.name, shown.to_string())
+    }
+
     /// Reports this key of `table` if `new` differs, and reverts the change if it needs a restart.
     pub(super) fn reload<V: PartialEq + Clone>(
         &self,
@@ -77,12 +96,9 @@ impl<T: 'static> Setting<T> {
         table: &str,
         report: &mut Reloaded,
     ) {
-        report.compare(
-            full_key(table, self.key.name),
-            self.key.effect,
-            running,
-            new,
-        );
+        if running != new && !report.record(table, &self.key) {
+            new.clone_from(running);
+        }
     }
 
     /// Sets the name of the field and its doc comment.
@@ -115,6 +131,18 @@ impl<T: 'static> Setting<T> {
     /// Only this role uses the key.
     pub(super) fn only(mut self, role: Role) -> Self {
         self.key.role = Some(role);
+        self
+    }
+
+    /// Only ingresses of these kinds have the key.
+    pub(super) fn kinds(mut self, kinds: &'static [&'static str]) -> Self {
+        self.key.kinds = kinds;
+        self
+    }
+
+    /// Marks a key, or some of its values, as without effect. `which` completes "No effect …".
+    pub(super) fn no_effect(mut self, which: &'static str) -> Self {
+        self.key.no_effect = Some(which);
         self
     }
 

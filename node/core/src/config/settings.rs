@@ -6,8 +6,8 @@ use certs::{Authority, Credentials};
 use mesh_proto::name::NodeName;
 
 use super::{
-    DenyEntry, HttpProxy, InvalidDenyEntry, LogConfig, NodeConfig, NodeSpec, QuicConfig,
-    RenewalSettings, Role, SessionsConfig, TransportMode, TransportSettings, WebSocketListen,
+    DenyEntry, HttpProxy, InvalidDenyEntry, LogConfig, NodeSpec, QuicConfig, RenewalSettings, Role,
+    RoleBase, SessionsConfig, TransportMode, TransportSettings, WebSocketListen,
 };
 
 /// All settings of a node, for `app::start` and `Bound::apply`.
@@ -16,7 +16,7 @@ use super::{
 /// [`ProxyConfig`](super::ProxyConfig) or an [`AgentConfig`](super::AgentConfig) with `Settings::from`. The setters
 /// change the keys that these structs lack, and [`Settings::edit_config`] changes the others.
 #[derive(Debug, Clone)]
-pub struct Settings(#[doc(hidden)] pub NodeSpec<NodeConfig>);
+pub struct Settings(#[doc(hidden)] pub NodeSpec<RoleBase>);
 
 /// An error when a proxy or an agent starts alone. `E` is the error of its role.
 #[derive(Debug, thiserror::Error)]
@@ -85,19 +85,25 @@ impl Settings {
 
     /// Sets `proxy.dial_needs_grant`: whether only grants permit dials at this proxy.
     pub fn set_dial_needs_grant(&mut self, needs_grant: bool) -> &mut Self {
-        self.0.dial_needs_grant = needs_grant;
+        if let RoleBase::Proxy(proxy) = &mut self.0.base {
+            proxy.dial_needs_grant = needs_grant;
+        }
         self
     }
 
     /// Sets `proxy.adopt_denials`: whether this proxy also enforces the deny lists of its peers.
     pub fn set_adopt_denials(&mut self, adopts: bool) -> &mut Self {
-        self.0.adopt_denials = adopts;
+        if let RoleBase::Proxy(proxy) = &mut self.0.base {
+            proxy.adopt_denials = adopts;
+        }
         self
     }
 
     /// Sets `proxy.read_needs_grant`: whether users need a grant to see the activity of others.
     pub fn set_read_needs_grant(&mut self, needs_grant: bool) -> &mut Self {
-        self.0.read_needs_grant = needs_grant;
+        if let RoleBase::Proxy(proxy) = &mut self.0.base {
+            proxy.read_needs_grant = needs_grant;
+        }
         self
     }
 
@@ -140,25 +146,31 @@ impl Settings {
     /// Replaces all settings of the renewal. With the default, renewed certificates are not saved to the files of a
     /// loaded config.
     pub fn set_renewal(&mut self, renewal: RenewalSettings) -> &mut Self {
+        self.detach_from_file();
         self.0.renewal = renewal;
         self
     }
 
     /// Replaces what an agent offers to developer sessions. The default offers nothing.
     pub fn set_sessions(&mut self, sessions: SessionsConfig) -> &mut Self {
+        self.detach_from_file();
         self.0.sessions = sessions;
         self
     }
 
     /// Sets `agent.rebalance`: whether this agent moves connections for even shares. `None` follows its proxies.
     pub fn set_rebalance(&mut self, rebalance: Option<bool>) -> &mut Self {
-        self.0.rebalance.own = rebalance;
+        if let RoleBase::Agent(agent) = &mut self.0.base {
+            agent.rebalance = rebalance;
+        }
         self
     }
 
     /// Sets `proxy.agent_rebalance`, which this proxy announces to agents.
     pub fn set_agent_rebalance(&mut self, rebalance: bool) -> &mut Self {
-        self.0.rebalance.announced = rebalance;
+        if let RoleBase::Proxy(proxy) = &mut self.0.base {
+            proxy.agent_rebalance = rebalance;
+        }
         self
     }
 }

@@ -7,38 +7,30 @@ use std::sync::Arc;
 use mesh_proto::ServiceName;
 use mesh_proto::site::SiteTable;
 
-use super::sections::agent::ResumeTimeout;
 use super::sections::grant::GrantOrigins;
-use super::sections::proxy::AgentIdleTimeoutMax;
-use super::sections::rebalance::RebalanceSettings;
 use super::sections::sets::Sets;
+use super::sections::stored::NodeKeys;
 use super::{
-    AgentConfig, AuthSpec, CommonConfig, DenyList, HealthCheck, IngressSpec, NodeConfig,
-    ProxyConfig, ReloadTrigger, Reloaded, RenewalSettings, Role, SessionsConfig, Site,
-    TransportSettings,
+    AgentBase, AuthSpec, CommonSpec, DenyList, HealthCheck, IngressSpec, ProxyBase, Reloaded,
+    RenewalSettings, Role, RoleBase, SessionsConfig, Settings, Site, TransportSettings,
 };
 
 /// The settings of a proxy.
-pub type ProxySpec = NodeSpec<ProxyConfig>;
+pub type ProxySpec = NodeSpec<ProxyBase>;
 
 /// The settings of an agent, or of the pool of a tunnel.
-pub type AgentSpec = NodeSpec<AgentConfig>;
+pub type AgentSpec = NodeSpec<AgentBase>;
 
-/// The contents of [`Settings`](super::Settings). A new setting is a new field of this struct.
+/// The contents of [`Settings`]. A new key needs no new field here: its declaration stores it.
 #[derive(Debug, Clone, Default)]
 pub struct NodeSpec<C> {
-    /// The public struct of the role, to which this one dereferences. Its lists `ingresses` and `common.denied` are
-    /// always empty, because they cannot express all entries of `ingresses` and `deny`.
+    /// The settings of the role, to which this struct dereferences.
     pub base: C,
     /// `tls.deny`. All tunnels of a proxy share it.
     pub deny: Arc<DenyList>,
     pub transport: TransportSettings,
     pub renewal: RenewalSettings,
-    pub rebalance: RebalanceSettings,
-    pub resume_timeout: ResumeTimeout,
-    pub agent_idle_timeout_max: AgentIdleTimeoutMax,
-    /// When the binary reads its config again.
-    pub reload_on: ReloadTrigger,
+    pub keys: NodeKeys,
     /// The ingresses of a proxy, in the order of the config.
     pub ingresses: Vec<IngressSpec>,
     /// The `auth` of the ingresses that were added too late in a drain to listen.
@@ -47,14 +39,6 @@ pub struct NodeSpec<C> {
     pub sites: Arc<SiteTable<Site>>,
     /// `[sets]`, for the report of a reload. The patterns that name a set contain its members.
     pub sets: Arc<Sets>,
-    /// `proxy.dial_needs_grant`.
-    pub dial_needs_grant: bool,
-    /// `proxy.adopt_denials`.
-    pub adopt_denials: bool,
-    /// `proxy.read_needs_grant`.
-    pub read_needs_grant: bool,
-    /// `proxy.share_acme_keys`.
-    pub share_acme_keys: bool,
     /// The config file leaves `quic.connections_per_identity` out, so that users get a higher limit.
     pub has_default_identity_limit: bool,
     /// The places of a proxy's grants in its config.
@@ -63,6 +47,8 @@ pub struct NodeSpec<C> {
     pub sessions: SessionsConfig,
     /// The health checks of an agent's services.
     pub checks: BTreeMap<ServiceName, HealthCheck>,
+    /// The node was started from a released config struct alone.
+    pub is_from_view: bool,
 }
 
 /// The settings of a node, with the type of its role.
@@ -72,28 +58,28 @@ pub enum RoleSpec {
     Agent(Box<AgentSpec>),
 }
 
-/// The public struct of a role.
+/// The settings of a role.
 pub trait RoleConfig {
-    fn common(&self) -> &CommonConfig;
-    fn common_mut(&mut self) -> &mut CommonConfig;
+    fn common(&self) -> &CommonSpec;
+    fn common_mut(&mut self) -> &mut CommonSpec;
 }
 
-impl RoleConfig for ProxyConfig {
-    fn common(&self) -> &CommonConfig {
+impl RoleConfig for ProxyBase {
+    fn common(&self) -> &CommonSpec {
         &self.common
     }
 
-    fn common_mut(&mut self) -> &mut CommonConfig {
+    fn common_mut(&mut self) -> &mut CommonSpec {
         &mut self.common
     }
 }
 
-impl RoleConfig for AgentConfig {
-    fn common(&self) -> &CommonConfig {
+impl RoleConfig for AgentBase {
+    fn common(&self) -> &CommonSpec {
         &self.common
     }
 
-    fn common_mut(&mut self) -> &mut CommonConfig {
+    fn common_mut(&mut self) -> &mut CommonSpec {
         &mut self.common
     }
 }
@@ -112,7 +98,7 @@ impl<C> NodeSpec<C> {
         NodeSpec::<()>::default().with_base(base)
     }
 
-    /// Separates the public struct from the other settings.
+    /// Separates the settings of the role from the other settings.
     pub fn split(self) -> (C, NodeSpec<()>) {
         self.replace_base(())
     }
@@ -123,22 +109,16 @@ impl<C> NodeSpec<C> {
             deny: self.deny,
             transport: self.transport,
             renewal: self.renewal,
-            rebalance: self.rebalance,
-            resume_timeout: self.resume_timeout,
-            agent_idle_timeout_max: self.agent_idle_timeout_max,
-            reload_on: self.reload_on,
+            keys: self.keys,
             ingresses: self.ingresses,
             unbound_auth: self.unbound_auth,
             sites: self.sites,
             sets: self.sets,
-            dial_needs_grant: self.dial_needs_grant,
-            adopt_denials: self.adopt_denials,
-            read_needs_grant: self.read_needs_grant,
-            share_acme_keys: self.share_acme_keys,
             has_default_identity_limit: self.has_default_identity_limit,
             grant_origins: self.grant_origins,
             sessions: self.sessions,
             checks: self.checks,
+            is_from_view: self.is_from_view,
         };
         (self.base, spec)
     }
@@ -148,17 +128,15 @@ impl<C> NodeSpec<C> {
     pub(super) fn reload_other_keys(&self, new: &mut Self, report: &mut Reloaded) {
         self.renewal.reload(&mut new.renewal, report);
         self.transport.reload(&mut new.transport, report);
-        self.rebalance.reload(&mut new.rebalance, report);
-        let mut changed = self.sessions.changed_keys(&new.sessions);
-        changed.extend((self.reload_on != new.reload_on).then(|| "reload_on".to_owned()));
+        report.move_to_end("agent.rebalance");
+        report.move_to_end("proxy.agent_rebalance");
+        self.sessions.reload(&mut new.sessions, report);
+        self.keys.reload(&mut new.keys, report);
+        let mut changed = Vec::new();
         changed.extend((self.checks != new.checks).then(|| "service".to_owned()));
         changed.extend((self.sites != new.sites).then(|| "site".to_owned()));
         changed.extend((self.sets != new.sets).then(|| "sets".to_owned()));
-        for key in changed {
-            if !report.changed.contains(&key) {
-                report.changed.push(key);
-            }
-        }
+        report.add_changed(changed);
     }
 }
 
@@ -169,18 +147,32 @@ impl NodeSpec<()> {
     }
 }
 
-impl NodeSpec<NodeConfig> {
+impl ProxySpec {
+    pub fn into_settings(self) -> Settings {
+        let (base, rest) = self.split();
+        Settings(rest.with_base(RoleBase::Proxy(Box::new(base))))
+    }
+}
+
+impl AgentSpec {
+    pub fn into_settings(self) -> Settings {
+        let (base, rest) = self.split();
+        Settings(rest.with_base(RoleBase::Agent(Box::new(base))))
+    }
+}
+
+impl NodeSpec<RoleBase> {
     pub(crate) fn role(&self) -> Role {
         match self.base {
-            NodeConfig::Proxy(_) => Role::Proxy,
-            NodeConfig::Agent(_) => Role::Agent,
+            RoleBase::Proxy(_) => Role::Proxy,
+            RoleBase::Agent(_) => Role::Agent,
         }
     }
 
     pub fn into_role(self) -> RoleSpec {
         match self.split() {
-            (NodeConfig::Proxy(base), rest) => RoleSpec::Proxy(Box::new(rest.with_base(*base))),
-            (NodeConfig::Agent(base), rest) => RoleSpec::Agent(Box::new(rest.with_base(*base))),
+            (RoleBase::Proxy(base), rest) => RoleSpec::Proxy(Box::new(rest.with_base(*base))),
+            (RoleBase::Agent(base), rest) => RoleSpec::Agent(Box::new(rest.with_base(*base))),
         }
     }
 }

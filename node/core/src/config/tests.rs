@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod documents;
+mod every_key;
 mod health;
 mod ingresses;
 mod kube_access;
@@ -12,6 +13,7 @@ mod ports;
 mod sets;
 mod settings;
 mod sites;
+mod views;
 mod warnings;
 
 use std::path::{Path, PathBuf};

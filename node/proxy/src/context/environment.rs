@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mesh_core::config::CommonConfig;
+use mesh_core::config::CommonSpec;
 use mesh_core::link::hooks::Hooks;
 use mesh_core::link::quic::endpoint::EndpointParts;
 use mesh_core::link::quic::keys::EndpointKeys;
@@ -28,7 +28,7 @@ impl Environment {
     /// The parts from which endpoints are created.
     pub(crate) fn endpoint_parts<'a>(
         &'a self,
-        common: &'a CommonConfig,
+        common: &'a CommonSpec,
         keys: &'a EndpointKeys,
     ) -> EndpointParts<'a> {
         EndpointParts {

@@ -103,8 +103,7 @@ impl ImbalanceMonitor {
 
     fn is_uneven(&self, shares: &Shares) -> bool {
         let mean = mean(shares);
-        self.settings.config().rebalance.announced
-            && shares.values().any(|share| differs(*share, mean))
+        self.settings.config().agent_rebalance && shares.values().any(|share| differs(*share, mean))
     }
 
     fn move_time(&self, shares: &Shares) -> Duration {

@@ -48,6 +48,7 @@ impl Ingress {
         let is_listed = |peer: &IpAddr| {
             self.settings()
                 .config
+                .kind_keys
                 .accept_proxy
                 .iter()
                 .any(|network| network.contains(peer))

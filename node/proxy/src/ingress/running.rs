@@ -109,7 +109,7 @@ impl Ingresses {
                 IngressProtocol::Tcp(_) | IngressProtocol::Udp(_) => None,
                 IngressProtocol::Http | IngressProtocol::Sites { .. } => {
                     let address = ingress.listen;
-                    let config = target_configs.get(ingress.upstream_ca.as_ref());
+                    let config = target_configs.get(ingress.kind_keys.upstream_ca.as_ref());
                     Some(config.map_err(|why| IngressError::Tls { address, why })?)
                 }
                 IngressProtocol::Socks5(_) | IngressProtocol::Connect(_) => None,

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use certs::{Identity, Kind};
 use mesh_core::config::secret::Digest;
-use mesh_core::config::{AuthSpec, Authorities, CommonConfig, IngressSpec, Site};
+use mesh_core::config::{AuthSpec, Authorities, CommonSpec, IngressSpec, Site};
 use mesh_io::clock::WallClock;
 use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
@@ -38,7 +38,7 @@ impl ServerContext {
     pub(super) fn new(
         ingresses: &[IngressSpec],
         sites: &SiteTable<Site>,
-        common: &CommonConfig,
+        common: &CommonSpec,
         clock: &WallClock,
     ) -> Result<Option<Arc<Self>>, IngressError> {
         let failed = |ingress: &IngressSpec, why: String| IngressError::Tls {

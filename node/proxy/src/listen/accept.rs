@@ -90,10 +90,8 @@ impl QuicAcceptor {
             let acceptor = self.clone();
             let served = async move {
                 let config = acceptor.settings.config();
-                let accepted = incoming.accept_within(
-                    &(&config.common.quic).into(),
-                    config.agent_idle_timeout_max.0,
-                );
+                let accepted = incoming
+                    .accept_within(&(&config.common.quic).into(), config.agent_idle_timeout_max);
                 drop(config);
                 if let Some(client) = acceptor.authenticate(accepted, remote).await {
                     acceptor.serve(client).await;

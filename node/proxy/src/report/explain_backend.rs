@@ -87,7 +87,7 @@ impl Observer {
             steps.add_message("site", StepState::Warning, message);
         }
         let principal = principal.unwrap_or_else(|| Principal::Ingress(address.to_string()));
-        let upstream_ca = ingress.upstream_ca;
+        let upstream_ca = ingress.kind_keys.upstream_ca;
         Some((ServedSite { site, upstream_ca }, backend, principal))
     }
 

@@ -14,7 +14,7 @@ impl Observer {
             .filter(|(it, _)| it.auth == AuthSpec::Users && it.protocol == IngressProtocol::Http)
             .map(|(ingress, address)| UserIngress {
                 port: address.first.port(),
-                public_url: ingress.public_url.clone(),
+                public_url: ingress.kind_keys.public_url.clone(),
                 has_proxy_certificate: ingress.has_proxy_certificate,
             })
             .collect()

@@ -107,7 +107,7 @@ impl ProxyReload {
             .set_expected(config.expected_agents.clone());
         let notifies_agents = before.agent_connection_count != config.agent_connection_count
             || before.reconnects_per_second != config.reconnects_per_second
-            || before.rebalance != config.rebalance;
+            || before.agent_rebalance != config.agent_rebalance;
         // The deny list applies before a new ingress accepts a client.
         self.settings.replace(config);
         ingresses.replace(prepared, &self.settings.config());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use certs::TrustedClusters as _;
 use mesh_agent::foreign::ForeignCluster;
 use mesh_agent::tunnel::{PoolHandle, PoolParts, TunnelPool};
-use mesh_core::config::{AgentConfig, AgentSpec, CommonConfig};
+use mesh_core::config::{AgentBase, AgentSpec, CommonSpec};
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::Tunnel;
@@ -221,16 +221,17 @@ impl TunnelMaintainer {
     }
 
     /// Returns `base` with the part of the proxy's settings that applies to the pools.
-    fn pool_settings(&self, mut base: AgentConfig) -> AgentSpec {
+    fn pool_settings(&self, mut base: AgentBase) -> AgentSpec {
         let own = self.context.settings.config();
-        base.common = CommonConfig {
+        base.common = CommonSpec {
             quic: own.common.quic.clone(),
             drain_deadline: own.common.drain_deadline,
-            ..CommonConfig::new(own.common.credentials.clone())
+            ..CommonSpec::new(own.common.credentials.clone())
         };
         AgentSpec {
             deny: own.deny.clone(),
             transport: own.transport.clone(),
+            keys: own.keys.clone(),
             ..AgentSpec::new(base)
         }
     }
@@ -284,7 +285,7 @@ impl TunnelMaintainer {
 
     fn start(&self, spec: &PoolSpec) -> TunnelPool {
         let credentials = self.context.settings.config().common.credentials.clone();
-        let mut config = AgentConfig::new(credentials, spec.addresses.clone());
+        let mut config = AgentBase::new(credentials, spec.addresses.clone());
         config.connection_count = Some(spec.connections);
         let other = ForeignCluster {
             cluster: self.cluster.clone(),

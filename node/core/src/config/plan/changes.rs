@@ -31,12 +31,12 @@ impl KeyChange {
         }
     }
 
-    fn of_entry(action: &'static str, key: &str, name: &str, fields: &[&str]) -> Self {
+    fn of_entry(action: &'static str, key: &str, name: &str, fields: Vec<String>) -> Self {
         Self {
             action,
             key: key.to_owned(),
             name: Some(name.to_owned()),
-            fields: fields.iter().copied().map(str::to_owned).collect(),
+            fields,
         }
     }
 }
@@ -103,17 +103,17 @@ fn served_sites(spec: &ProxySpec) -> BTreeMap<String, &Site> {
 fn entries<T: PartialEq>(
     key: &str,
     [old, new]: &[BTreeMap<String, T>; 2],
-    fields: impl Fn(&T, &T) -> Vec<&'static str>,
+    fields: impl Fn(&T, &T) -> Vec<String>,
 ) -> Vec<KeyChange> {
     let changes = differences(old, new).map(|(name, old, new)| match (old, new) {
-        (Some(old), Some(new)) => KeyChange::of_entry("changed", key, name, &fields(old, new)),
-        (Some(_), None) => KeyChange::of_entry("removed", key, name, &[]),
-        (None, _) => KeyChange::of_entry("added", key, name, &[]),
+        (Some(old), Some(new)) => KeyChange::of_entry("changed", key, name, fields(old, new)),
+        (Some(_), None) => KeyChange::of_entry("removed", key, name, Vec::new()),
+        (None, _) => KeyChange::of_entry("added", key, name, Vec::new()),
     });
     changes.collect()
 }
 
-fn no_fields<T>(_: &T, _: &T) -> Vec<&'static str> {
+fn no_fields<T>(_: &T, _: &T) -> Vec<String> {
     Vec::new()
 }
 
@@ -121,7 +121,7 @@ fn no_fields<T>(_: &T, _: &T) -> Vec<&'static str> {
 fn of_ingress(key: &str, written: &[IngressSpec]) -> Option<KeyChange> {
     if let Some(rest) = key.strip_prefix("ingress (without ") {
         let name = rest.strip_suffix(')')?;
-        return Some(KeyChange::of_entry("removed", "ingress", name, &[]));
+        return Some(KeyChange::of_entry("removed", "ingress", name, Vec::new()));
     }
     let (index, rest) = key.strip_prefix("ingress[")?.split_once(']')?;
     let name = written
@@ -129,7 +129,7 @@ fn of_ingress(key: &str, written: &[IngressSpec]) -> Option<KeyChange> {
         .range()
         .to_string();
     Some(match rest.strip_prefix('.') {
-        Some(field) => KeyChange::of_entry("changed", "ingress", &name, &[field]),
-        None => KeyChange::of_entry("added", "ingress", &name, &[]),
+        Some(field) => KeyChange::of_entry("changed", "ingress", &name, vec![field.to_owned()]),
+        None => KeyChange::of_entry("added", "ingress", &name, Vec::new()),
     })
 }

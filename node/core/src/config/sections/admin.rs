@@ -20,7 +20,7 @@ const UNIX_PATH_BYTES_MAX: usize = 107;
 settings! {
     /// The metrics listener.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct MetricsConfig from MetricsSection;
+    pub struct MetricsConfig from MetricsSection, stored in MetricsKeys;
 
     required {
         /// The TCP address for `/metrics`, `/healthz` and `/readyz`.
@@ -31,7 +31,7 @@ settings! {
 settings! {
     /// The admin listener.
     #[derive(Debug, Clone)]
-    pub struct AdminConfig from AdminSection;
+    pub struct AdminConfig from AdminSection, stored in AdminKeys;
 
     required {
         /// The TCP address, or a Unix socket as in `"unix:/run/mesh/admin.sock"`.

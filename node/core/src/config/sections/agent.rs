@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::ops::RangeInclusive;
+use std::ops::{Deref, DerefMut, RangeInclusive};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use mesh_proto::target::Target;
 use mesh_proto::target::{DialTarget, IpProtocol};
 use mesh_proto::wire::Protocol;
 
-use super::common::{CommonConfig, drain_deadline};
+use super::common::{CommonSpec, drain_deadline};
 use super::health::{HealthCheck, check_statuses, health_check};
 use crate::config::checker::Checker;
 use crate::config::declare::settings;
@@ -27,7 +27,7 @@ use crate::config::setting::Setting;
 use crate::config::spec::AgentSpec;
 use crate::config::values::{
     allow_list, boolean, dial_addresses, directory, duration, host_field, integer, listen_address,
-    name, parsed, string, strings, undialable, without_forms, word,
+    name, parsed, seconds, string, strings, undialable, without_forms, word,
 };
 
 /// The text of the warning about an empty `agent.allow`, by which the signer recognizes it.
@@ -35,9 +35,9 @@ pub const NO_TARGETS_WARNING: &str = "nothing is allowed: this agent connects, a
     list its targets, as in --allow 127.0.0.1:22 or allow = [\"127.0.0.1:22\"]";
 
 settings! {
-    /// The configuration of an agent.
+    /// `[agent]`, and the services of an agent.
     #[derive(Debug, Clone)]
-    pub struct AgentConfig from AgentSection;
+    pub struct AgentBase from AgentSection, stored in AgentKeys;
 
     required {
         /// A proxy or load balancer to dial first, or several; it announces the other proxies.
@@ -50,7 +50,7 @@ settings! {
             .hint("a load balancer or the proxies themselves")
             .live(),
     }
-    optional {
+    other_keys {
         /// The number of proxies to connect to; 0 is every proxy.
         connection_count: Option<u32> = None =>
             integer(0..=1024).optional().if_absent("as the proxies announce, else 0").live(),
@@ -59,14 +59,12 @@ settings! {
         /// An empty list causes a warning when a config is loaded.
         allow: AllowList = AllowList::default() =>
             allow_list().if_absent("the addresses of the services").live(),
-    }
-    other_keys {
         /// The time for which streams continue after a signal; they are then cut.
         drain_deadline: Duration => drain_deadline(),
         /// The longest time for which the agent keeps a stream that has lost its path; `"0s"` turns resuming off.
         ///
         /// The connection to the target stays open meanwhile, with its locks. A user's `--resume` can only shorten the time.
-        resume_timeout: Duration => duration(Duration::ZERO..=TIMEOUT_MAX).or(ResumeTimeout::default().0).live(),
+        resume_timeout: Duration = seconds(600) => duration(Duration::ZERO..=TIMEOUT_MAX).live(),
         /// A directory in which the agent saves its identity after an enrolment, and renewed certificates if its files
         /// are read-only.
         ///
@@ -76,15 +74,18 @@ settings! {
         ///
         /// It matters only with fewer connections than proxies. With `false`, the agent keeps the proxy that it
         /// has reached, such as its nearest one, until that drains or is lost.
-        rebalance: Option<bool> => boolean().optional().if_absent("as the proxies announce, else `true`").example("true").live(),
+        rebalance: Option<bool> = None =>
+            boolean().optional().if_absent("as the proxies announce, else `true`").example("true").live(),
         /// A label that gives each service the longer names of Kubernetes in developer sessions.
         ///
         /// With "shop", the service `db` is also `db.shop`, `db.shop.svc` and `db.shop.svc.cluster.local`.
         namespace: Option<NodeName> => name("a namespace").optional().example(r#""shop""#).live(),
     }
     other_fields {
+        /// The keys with a default, to which this struct dereferences.
+        keys: AgentKeys,
         /// The settings that both roles have.
-        common: CommonConfig,
+        common: CommonSpec,
         /// The services that the agent announces.
         services: Vec<ServiceConfig>,
     }
@@ -93,7 +94,7 @@ settings! {
 settings! {
     /// A service that an agent announces by name.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct ServiceConfig from ServiceSection;
+    pub struct ServiceConfig from ServiceSection, stored in ServiceKeys;
 
     required {
         /// The name in `service:NAME`, unique on this agent.
@@ -139,22 +140,26 @@ settings! {
     }
 }
 
-/// `agent.resume_timeout`
-#[derive(Debug, Clone, Copy)]
-pub struct ResumeTimeout(pub Duration);
+impl Deref for AgentBase {
+    type Target = AgentKeys;
 
-impl Default for ResumeTimeout {
-    fn default() -> Self {
-        Self(Duration::from_secs(600))
+    fn deref(&self) -> &AgentKeys {
+        &self.keys
     }
 }
 
-impl AgentConfig {
+impl DerefMut for AgentBase {
+    fn deref_mut(&mut self) -> &mut AgentKeys {
+        &mut self.keys
+    }
+}
+
+impl AgentBase {
     /// Configures an agent with the identity in `credentials` that dials `proxies`. It has no services
     /// and allows no target.
-    #[must_use]
     pub fn new(credentials: Arc<Credentials>, proxies: Vec<String>) -> Self {
-        Self::with_defaults(proxies, CommonConfig::new(credentials), Vec::new())
+        let common = CommonSpec::new(credentials);
+        Self::with_defaults(proxies, AgentKeys::default(), common, Vec::new())
     }
 }
 
@@ -165,8 +170,9 @@ impl AgentSpec {
         let mut report = Reloaded::default();
         self.reload_common(&mut new.base.common, &new.deny, Role::Agent, &mut report);
         self.reload_keys(&mut new.base, "agent", &mut report);
-        let (running, wanted) = (&self.resume_timeout.0, &mut new.resume_timeout.0);
-        AgentSection::resume_timeout().reload(running, wanted, "agent", &mut report);
+        self.base
+            .keys
+            .reload(&mut new.base.keys, "agent", &mut report);
         report.compare(
             "service".into(),
             Effect::AtOnce,
@@ -182,9 +188,9 @@ impl AgentSection {
     pub(super) fn validate(
         mut self,
         check: &mut Checker<'_>,
-        common: Option<CommonConfig>,
+        common: Option<CommonSpec>,
         services: Vec<ServiceSection>,
-    ) -> Option<AgentConfig> {
+    ) -> Option<AgentBase> {
         check_unique_names(
             check,
             "service",
@@ -222,11 +228,12 @@ impl AgentSection {
         if allow.0.is_empty() && !check.is_set("kubernetes.access") {
             check.warn("agent.allow", NO_TARGETS_WARNING);
         }
-        let common = CommonConfig {
+        let common = CommonSpec {
             drain_deadline: self.drain_deadline?,
             ..common?
         };
-        self.build(common, services.into_iter().collect::<Option<_>>()?)
+        let keys = AgentKeys::of(&self)?;
+        self.build(keys, common, services.into_iter().collect::<Option<_>>()?)
     }
 }
 

@@ -1,10 +1,9 @@
 //! The settings that both roles have.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::{Credentials, Identity};
+use certs::Credentials;
 use mesh_proto::name::{Cluster, NodeName};
 
 use super::admin::{AdminConfig, MetricsConfig};
@@ -22,15 +21,13 @@ const DEFAULT_DRAIN_DEADLINE: Duration = seconds(30);
 
 /// The settings that both roles have.
 #[derive(Debug, Clone)]
-pub struct CommonConfig {
+pub struct CommonSpec {
     /// The name of this node; it equals the name in its certificate.
     pub name: NodeName,
     /// The trust domain; it equals the cluster in the certificate.
     pub cluster: Cluster,
     /// The node's identity and the authority that it trusts.
     pub credentials: Arc<Credentials>,
-    /// Identities that may not connect to this node, even with a valid certificate.
-    pub denied: BTreeSet<Identity>,
     /// QUIC limits and timers.
     pub quic: QuicConfig,
     /// The log filter and format.
@@ -43,15 +40,13 @@ pub struct CommonConfig {
     pub drain_deadline: Duration,
 }
 
-impl CommonConfig {
+impl CommonSpec {
     /// Configures a node with the identity in `credentials` and defaults for all other settings.
-    #[must_use]
     pub fn new(credentials: Arc<Credentials>) -> Self {
         Self {
             name: credentials.identity().name.clone(),
             cluster: credentials.identity().cluster.clone(),
             credentials,
-            denied: BTreeSet::new(),
             quic: QuicConfig::default(),
             log: LogConfig::default(),
             metrics: None,
@@ -65,7 +60,7 @@ impl<C: RoleConfig> NodeSpec<C> {
     /// Reports the keys in which `new` and `deny` differ, and reverts those that need a restart.
     pub(super) fn reload_common(
         &self,
-        new: &mut CommonConfig,
+        new: &mut CommonSpec,
         deny: &DenyList,
         role: Role,
         report: &mut Reloaded,

@@ -4,17 +4,17 @@ use std::net::{IpAddr, SocketAddr};
 
 use mesh_proto::target::HostName;
 
-use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuth, IngressAuthSection};
+use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuthSection};
 use super::clients::{ClientNetworks, allow_from};
 use super::ingress_gateway::USE_CONNECT;
-use super::ingress_kind::{IngressKind, KindSection, KindSpec};
+use super::ingress_kind::{KindKeys, KindSection, KindSpec};
 use super::ingress_port::{permit_udp, read_port_count};
 use super::ingress_spec::{IngressProtocol, IngressSpec};
-use super::ingress_tls::{self, IngressTls, TlsEntry};
+use super::ingress_tls::{self, TlsEntry};
 use super::listeners::listen_range;
 use super::site::SITES_MAX;
 use crate::config::checker::Checker;
-use crate::config::declare::{Section, settings};
+use crate::config::declare::{Section, section};
 use crate::config::errors::quoted;
 use crate::config::key::{Key, full_key};
 use crate::config::values::{GIB, KIB, flag, integer, is_loopback, size, string, table};
@@ -22,18 +22,12 @@ use crate::config::values::{GIB, KIB, flag, integer, is_loopback, size, string, 
 const NO_SOCKS_CERTIFICATES: &str =
     "cannot work for kind \"socks5\": SOCKS clients present no certificate";
 
-settings! {
-    /// A listener for users on a proxy.
-    #[derive(Debug, Clone)]
-    pub struct IngressConfig from ListenerSection;
-
-    required {
+section! {
+    ListenerSection, stored in ListenerKeys {
         /// The address to listen on.
         ///
         /// In a file, the kinds `tcp` and `udp` also accept a range, as in `0.0.0.0:50000-50100`.
         listen: SocketAddr => listen_range().example(r#""127.0.0.1:8123""#).live(),
-    }
-    optional {
         /// The `Host` names or IP addresses that are served.
         ///
         /// Only for `http`. On a loopback address, the loopback names are served too. On another address,
@@ -42,14 +36,13 @@ settings! {
             .shown(String::clone)
             .list()
             .at_most(256, "leave hosts out to serve any name")
+            .kinds(&["http"])
             .live(),
         /// The most connections of users at one time; further ones wait in the kernel's queue.
         ///
         /// It applies to all ports of a range together. For `udp` it counts flows, and packets that would begin
         /// further ones are dropped.
         connections_max: u32 = 4096 => integer(1..=1_000_000).live_for_new_connections(),
-    }
-    other_keys {
         /// Accept every client; required without `auth` on an address that other hosts can reach.
         open: bool => flag().live(),
         /// The certificate for TLS; without it, the ingress is plain.
@@ -71,25 +64,8 @@ settings! {
         /// The bandwidth in each direction, for all clients together.
         ///
         /// Not for `udp`.
-        bytes_per_second: Option<u64> =>
+        bytes_per_second: Option<u64> = None =>
             size::<u64>(64 * KIB..=100 * GIB).optional().example(r#""10MiB""#).live_for_new_connections(),
-    }
-    other_fields {
-        /// The certificate for TLS; without one, the ingress is plain.
-        tls: Option<IngressTls>,
-        /// The authentication of users.
-        auth: IngressAuth,
-        /// The protocol.
-        kind: IngressKind,
-    }
-}
-
-impl IngressConfig {
-    /// Configures a plain ingress at `listen` without authentication, for embedding and tests: set
-    /// `auth` before listening on an address that other hosts can reach.
-    #[must_use]
-    pub fn new(listen: SocketAddr, kind: IngressKind) -> Self {
-        Self::with_defaults(listen, None, IngressAuth::Open, kind)
     }
 }
 
@@ -143,13 +119,10 @@ impl IngressSection {
                 "use it on the ingress for port 80",
             );
         }
-        let upstream_ca = kind.read_or_default(KindSection::upstream_ca(), check, table);
-        let trusted_proxies = kind.read_or_default(KindSection::trusted_proxies(), check, table);
-        let accept_proxy = kind.read_or_default(KindSection::accept_proxy(), check, table);
-        let (certificates, acme) = ingress_tls::split(check, &tls_key, self.listener.tls?)?;
-        let public_url = kind.read_or_default(KindSection::public_url(), check, table)?;
-        let auth = auth?;
-        if public_url.is_some() && auth != AuthSpec::Users {
+        let kind_keys = KindKeys::read(check, table);
+        let (certificates, acme) = ingress_tls::split(check, &tls_key, self.listener.tls.take()?)?;
+        let (auth, kind_keys) = (auth?, kind_keys?);
+        if kind_keys.public_url.is_some() && auth != AuthSpec::Users {
             check.warn(
                 &full_key(table, "public_url"),
                 "has no effect without auth = { users = true }",
@@ -159,19 +132,14 @@ impl IngressSection {
             has_proxy_certificate: auth == AuthSpec::Users
                 && certificates.is_empty()
                 && acme.is_none(),
-            public_url,
+            keys: ListenerKeys::of(&self.listener)?,
+            kind_keys,
             listen: self.listener.listen?,
             port_count: port_count?,
-            connections_max: self.listener.connections_max?,
-            hosts: self.listener.hosts?,
             certificates,
             acme,
             auth,
             allow_from: self.listener.allow_from?,
-            bytes_per_second: self.listener.bytes_per_second?,
-            upstream_ca: upstream_ca?,
-            trusted_proxies: trusted_proxies?,
-            accept_proxy: accept_proxy?,
             protocol: protocol?,
         })
     }

@@ -1,45 +1,27 @@
 //! The kinds of ingresses. A new kind is a variant of [`IngressProtocol`], an entry of [`KINDS`], and its
 //! keys in [`KindSection`].
 
-use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use mesh_proto::flow::{IDLE_TIMEOUT, IDLE_TIMEOUT_RANGE};
-use mesh_proto::name::AgentRef;
-use mesh_proto::target::{Target, TargetRange};
-use rustls::pki_types::CertificateDer;
+use mesh_proto::target::TargetRange;
 
 use super::authorities::Authorities;
 use super::backend::{AgentSelector, ProxyVersion, SEND_PROXY_REMEDY, parse_agents, proxy_version};
+use super::ingress::IngressSection;
 use super::ingress_gateway;
 use super::ingress_port;
 use super::ingress_spec::IngressProtocol;
 use crate::api::kube::{INGRESS_URL_FORM, ingress_url};
 use crate::config::checker::Checker;
-use crate::config::declare::section;
+use crate::config::declare::{Section as _, section};
 use crate::config::key::full_key;
 use crate::config::setting::Setting;
 use crate::config::values::{
     alternatives, boolean, duration, find_word, flag, parsed, path, peer_networks, string,
 };
-
-/// The protocol of an ingress.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum IngressKind {
-    /// `/client/<agent>/<scheme>/<host:port>/<path>`.
-    Http {
-        /// Authorities (PEM) that `https` targets are verified against; `None`: the system's.
-        upstream_ca: Option<Vec<CertificateDer<'static>>>,
-    },
-    /// A port bound to one agent's target.
-    Tcp {
-        /// The name of the agent.
-        agent: AgentRef,
-        /// The target that the agent dials.
-        target: Target,
-    },
-}
 
 /// The declaration of a kind.
 pub(super) struct KindSpec {
@@ -49,8 +31,6 @@ pub(super) struct KindSpec {
     pub(super) carries_tokens: bool,
     /// Whether it selects a `[[site]]` and a certificate by host name.
     pub(super) has_sites: bool,
-    /// Its keys among those that not every kind has.
-    keys: &'static [&'static str],
     /// The remedy for a key of another kind.
     other_key_remedy: &'static str,
     read: fn(&mut Checker<'_>, &str) -> Option<IngressProtocol>,
@@ -61,7 +41,6 @@ const KINDS: &[KindSpec] = &[
         name: "http",
         carries_tokens: true,
         has_sites: false,
-        keys: &["hosts", "upstream_ca", "trusted_proxies", "public_url"],
         other_key_remedy: "remove it: a user's request names agent and target",
         read: |_, _| Some(IngressProtocol::Http),
     },
@@ -69,7 +48,6 @@ const KINDS: &[KindSpec] = &[
         name: "sites",
         carries_tokens: true,
         has_sites: true,
-        keys: &["upstream_ca", "redirect", "trusted_proxies", "accept_proxy"],
         other_key_remedy: "remove it: each [[site]] has its own name and destination",
         read: |check, table| {
             let redirect = KindSection::redirect().read(check, table)?;
@@ -80,14 +58,6 @@ const KINDS: &[KindSpec] = &[
         name: "tcp",
         carries_tokens: false,
         has_sites: false,
-        keys: &[
-            "agent",
-            "target",
-            "sticky",
-            "monitor",
-            "accept_proxy",
-            "send_proxy",
-        ],
         other_key_remedy: "remove it: the proxy does not inspect the bytes",
         read: ingress_port::read_tcp,
     },
@@ -95,7 +65,6 @@ const KINDS: &[KindSpec] = &[
         name: "udp",
         carries_tokens: false,
         has_sites: false,
-        keys: &["agent", "target", "sticky", "monitor", "idle_timeout"],
         other_key_remedy: "remove it: the proxy passes packets unchanged",
         read: ingress_port::read_udp,
     },
@@ -103,7 +72,6 @@ const KINDS: &[KindSpec] = &[
         name: "socks5",
         carries_tokens: true,
         has_sites: false,
-        keys: &["agent", "sticky"],
         other_key_remedy: "remove it: the client names the target",
         read: ingress_gateway::read_socks5,
     },
@@ -111,76 +79,94 @@ const KINDS: &[KindSpec] = &[
         name: "connect",
         carries_tokens: true,
         has_sites: false,
-        keys: &["agent", "sticky"],
         other_key_remedy: "remove it: the client names the target",
         read: ingress_gateway::read_connect,
     },
 ];
 
+/// The keys that not every kind has, in alphabetical order, each with its kinds.
+static KIND_KEYS: LazyLock<Vec<(&str, &[&str])>> = LazyLock::new(|| {
+    let mut all: Vec<(&str, &[&str])> = Vec::new();
+    for key in IngressSection::keys() {
+        if !key.kinds.is_empty() {
+            let position = all.partition_point(|(name, _)| *name < key.name);
+            all.insert(position, (key.name, key.kinds));
+        }
+    }
+    all
+});
+
 section! {
-    KindSection {
+    KindSection, stored in KindKeys {
         /// The protocol of the listener.
         kind: &'static KindSpec => kind().example(r#""http""#).hint(r#"or "sites", "tcp", "udp", "socks5" or "connect""#),
         /// The authorities of `https` targets, or their self-signed certificates.
         ///
         /// Only for `http` and `sites`.
-        upstream_ca: Option<Authorities> => path()
+        upstream_ca: Option<Authorities> = None => path()
             .and_then(|check, key, path| Authorities::load(check, key, &path))
             .optional()
             .if_absent("the system's")
+            .kinds(&["http", "sites"])
             .live_for_new_connections(),
         /// The agent that this port leads to.
         ///
         /// Only for `tcp` and `udp`, and optionally for `socks5` and `connect`. Write `a1` or `a1.example.com`, and `db.b.example.com` in another cluster. The
         /// name of this or another cluster means its proxies themselves. A pattern such as `web-*` selects among
         /// agents of this cluster.
-        agent: AgentSelector => string("agent or pattern", parse_agents).example(r#""a1""#).live_for_new_connections(),
+        agent: AgentSelector => string("agent or pattern", parse_agents)
+            .example(r#""a1""#)
+            .kinds(&["tcp", "udp", "socks5", "connect"])
+            .live_for_new_connections(),
         /// The target that the agent connects this port to.
         ///
         /// For `tcp`: `127.0.0.1:22`, `db.local:5432`, `unix:/run/db.sock`, `service:db`. For `udp`: `udp:10.0.0.7:53`,
         /// `udp:service:dns`. A range such as `10.0.0.7:50000-50100` has as many ports as `listen`.
         target: TargetRange => parsed::<TargetRange>("a target", |error| error.rule)
             .example(r#""127.0.0.1:5432""#)
+            .kinds(&["tcp", "udp"])
             .live_for_new_connections(),
         /// Lead one client address always to the same agent of a pattern.
         ///
         /// Only for the kinds with `agent`.
-        sticky: bool => flag().live_for_new_connections(),
+        sticky: bool => flag().kinds(&["tcp", "udp", "socks5", "connect"]).live_for_new_connections(),
         /// Whether an outage of the port appears in `mesh status`, and causes alerts.
         ///
         /// Only for `tcp` and `udp`.
-        monitor: bool => boolean().or(true).live(),
+        monitor: bool => boolean().or(true).kinds(&["tcp", "udp"]).live(),
         /// The PROXY header that the target receives first.
         ///
         /// Only for `tcp`.
-        send_proxy: Option<ProxyVersion> => proxy_version().live_for_new_connections(),
+        send_proxy: Option<ProxyVersion> => proxy_version().kinds(&["tcp"]).live_for_new_connections(),
         /// The time without packets after which a flow ends.
         ///
         /// Only for `udp`. A flow is the packets of one client address and port.
-        idle_timeout: Duration => duration(IDLE_TIMEOUT_RANGE).or(IDLE_TIMEOUT).live_for_new_connections(),
+        idle_timeout: Duration =>
+            duration(IDLE_TIMEOUT_RANGE).or(IDLE_TIMEOUT).kinds(&["udp"]).live_for_new_connections(),
         /// The load balancers whose connections begin with a PROXY header.
         ///
         /// Only for `tcp` and `sites`.
-        accept_proxy: Vec<IpNet> =>
-            peer_networks().or(Vec::new()).example(r#"["10.0.0.0/24"]"#).live_for_new_connections(),
+        accept_proxy: Vec<IpNet> = Vec::new() =>
+            peer_networks().example(r#"["10.0.0.0/24"]"#).kinds(&["sites", "tcp"]).live_for_new_connections(),
         /// The HTTP proxies in front whose forwarded fields are used.
         ///
         /// Only for `http` and `sites`. Forwarded headers from other peers are removed, except on an `http` ingress
         /// without this key.
-        trusted_proxies: Option<Vec<IpNet>> =>
-            peer_networks().shown_if_empty().optional().example(r#"["10.0.0.0/24"]"#).live(),
+        trusted_proxies: Option<Vec<IpNet>> = None =>
+            peer_networks().shown_if_empty().optional().example(r#"["10.0.0.0/24"]"#).kinds(&["http", "sites"]).live(),
         /// Answer each request with a redirect to `https://`.
         ///
         /// Only for `sites` without `tls`. It needs neither `auth` nor `open`. Sites with `http_target` are exempt.
-        redirect: bool => flag().live(),
+        redirect: bool => flag().kinds(&["sites"]).live(),
         /// The URL that `mesh kube login` writes into kubeconfigs.
         ///
         /// Only for `http` with `auth.users`.
-        public_url: Option<String> => string("https URL", parse_public_url)
+        public_url: Option<String> = None => string("https URL", parse_public_url)
             .shown(String::clone)
             .optional()
             .if_absent("the host of the user's proxy, with the port of `listen`")
             .example(r#""https://mesh.example.com:8443""#)
+            .kinds(&["http"])
             .live(),
     }
 }
@@ -197,32 +183,17 @@ impl KindSpec {
         check: &mut Checker<'_>,
         table: &str,
     ) -> Option<IngressProtocol> {
-        let all: BTreeSet<&str> = KINDS.iter().flat_map(|kind| kind.keys).copied().collect();
-        for name in all {
+        for (name, kinds) in KIND_KEYS.iter() {
             let key = full_key(table, name);
-            if !self.keys.contains(&name) && check.is_set(&key) {
-                let (what, remedy) = self.foreign_key_error(name);
+            if !kinds.contains(&self.name) && check.is_set(&key) {
+                let (what, remedy) = self.foreign_key_error(name, kinds);
                 check.error(&key, what, remedy);
             }
         }
         (self.read)(check, table)
     }
 
-    /// Reads a key of several kinds if this kind is one of them.
-    pub(super) fn read_or_default<T: Default + 'static>(
-        &self,
-        setting: Setting<T>,
-        check: &mut Checker<'_>,
-        table: &str,
-    ) -> Option<T> {
-        if self.keys.contains(&setting.key.name) {
-            setting.read(check, table)
-        } else {
-            Some(T::default())
-        }
-    }
-
-    fn foreign_key_error(&self, name: &str) -> (String, &'static str) {
+    fn foreign_key_error(&self, name: &str, kinds: &[&str]) -> (String, &'static str) {
         let own = self.name;
         let remedy = match name {
             "send_proxy" if own != "udp" => {
@@ -233,8 +204,7 @@ impl KindSpec {
             }
             _ => self.other_key_remedy,
         };
-        let owners = KINDS.iter().filter(|kind| kind.keys.contains(&name));
-        let owners = alternatives(&owners.map(|kind| kind.name).collect::<Vec<_>>());
+        let owners = alternatives(kinds);
         (
             format!("is for kind {owners}, and this ingress is of kind {own:?}"),
             remedy,

@@ -3,53 +3,55 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::discriminant;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use ipnet::IpNet;
 use mesh_proto::IpProtocol;
 
 use super::acme::AcmeSettings;
 use super::auth::AuthSpec;
-use super::authorities::Authorities;
-use super::backend::AgentSelector;
 use super::clients::ClientNetworks;
-use super::ingress::{IngressConfig, ListenerSection};
+use super::ingress::ListenerKeys;
 use super::ingress_gateway::GatewaySpec;
-use super::ingress_kind::{IngressKind, KindSection};
+use super::ingress_kind::KindKeys;
 use super::ingress_port::{PortSpec, UdpSpec};
 use super::ingress_tls::IngressCertificate;
 use super::listeners::ListenRange;
 use crate::config::key::{Effect, full_key};
 use crate::config::reload::Reloaded;
 
-/// All settings of an ingress. [`IngressConfig`] can express only some of them.
+/// The released order of these keys in the report of a reload.
+const REPORT_ORDER: [&str; 7] = [
+    "bytes_per_second",
+    "hosts",
+    "connections_max",
+    "upstream_ca",
+    "public_url",
+    "trusted_proxies",
+    "accept_proxy",
+];
+
+/// All settings of an ingress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressSpec {
     /// The address of the first port.
     pub listen: SocketAddr,
     /// More than 1 only for the kinds `tcp` and `udp`.
     pub port_count: u16,
-    pub connections_max: u32,
-    pub hosts: Vec<String>,
+    /// The keys with a default that all kinds have, to which this struct dereferences.
+    pub keys: ListenerKeys,
+    /// Those of other kinds have their defaults.
+    pub kind_keys: KindKeys,
     /// The certificates from files. The first one serves the names that no other covers.
     pub certificates: Vec<Arc<IngressCertificate>>,
     /// The source of the certificates for all other sites.
     pub acme: Option<AcmeSettings>,
     /// Whether it presents the proxy's current certificate, in place of `certificates`.
     pub has_proxy_certificate: bool,
-    /// Without a final slash.
-    pub public_url: Option<String>,
     /// A reload can change the method, even to one that the kind or the lack of TLS makes impossible. Such an
     /// ingress must accept no client.
     pub auth: AuthSpec,
     pub allow_from: ClientNetworks,
-    pub bytes_per_second: Option<u64>,
-    /// The authorities of `https` targets; `None`: the system's.
-    pub upstream_ca: Option<Authorities>,
-    /// The peers whose forwarded fields are used; `None` if the key is absent.
-    pub trusted_proxies: Option<Vec<IpNet>>,
-    /// The peers whose connections begin with a PROXY header.
-    pub accept_proxy: Vec<IpNet>,
     pub protocol: IngressProtocol,
 }
 
@@ -67,38 +69,17 @@ pub enum IngressProtocol {
     Udp(UdpSpec),
 }
 
-impl From<IngressConfig> for IngressSpec {
-    fn from(config: IngressConfig) -> Self {
-        let (protocol, upstream_ca) = match config.kind {
-            IngressKind::Http { upstream_ca } => (IngressProtocol::Http, upstream_ca),
-            IngressKind::Tcp { agent, target } => {
-                let ports = PortSpec {
-                    agents: AgentSelector::One(agent),
-                    targets: IpProtocol::Tcp.to(&target).into(),
-                    is_monitored: true,
-                    sticky: false,
-                    send_proxy: None,
-                };
-                (IngressProtocol::Tcp(ports), None)
-            }
-        };
-        Self {
-            listen: config.listen,
-            port_count: 1,
-            connections_max: config.connections_max,
-            hosts: config.hosts,
-            certificates: Vec::from_iter(config.tls.map(IngressCertificate::new)),
-            acme: None,
-            has_proxy_certificate: false,
-            public_url: None,
-            auth: config.auth.into(),
-            allow_from: ClientNetworks::default(),
-            bytes_per_second: None,
-            upstream_ca: upstream_ca.map(Authorities::from),
-            trusted_proxies: None,
-            accept_proxy: Vec::new(),
-            protocol,
-        }
+impl Deref for IngressSpec {
+    type Target = ListenerKeys;
+
+    fn deref(&self) -> &ListenerKeys {
+        &self.keys
+    }
+}
+
+impl DerefMut for IngressSpec {
+    fn deref_mut(&mut self) -> &mut ListenerKeys {
+        &mut self.keys
     }
 }
 
@@ -133,39 +114,6 @@ impl IngressSpec {
     /// Whether clients reach the targets of sites through this ingress.
     pub fn serves_sites(&self) -> bool {
         self.protocol == IngressProtocol::Sites { redirect: false }
-    }
-
-    /// Returns the public form, unless it would lose a setting.
-    pub(crate) fn to_config(&self) -> Option<IngressConfig> {
-        let kind = match &self.protocol {
-            IngressProtocol::Http => IngressKind::Http {
-                upstream_ca: self
-                    .upstream_ca
-                    .as_ref()
-                    .map(|it| it.certificates().to_vec()),
-            },
-            IngressProtocol::Socks5(_) | IngressProtocol::Connect(_) => return None,
-            IngressProtocol::Tcp(PortSpec {
-                agents: AgentSelector::One(agent),
-                targets,
-                ..
-            }) => IngressKind::Tcp {
-                agent: agent.clone(),
-                target: targets.first().target.clone(),
-            },
-            IngressProtocol::Tcp(_) | IngressProtocol::Udp(_) | IngressProtocol::Sites { .. } => {
-                return None;
-            }
-        };
-        let config = IngressConfig {
-            listen: self.listen,
-            hosts: self.hosts.clone(),
-            connections_max: self.connections_max,
-            tls: self.certificates.first().map(|it| it.tls.clone()),
-            auth: self.auth.to_public()?,
-            kind,
-        };
-        (Self::from(config.clone()) == *self).then_some(config)
     }
 
     /// Reports the keys in which `new` differs, and reverts those that need a restart.
@@ -224,7 +172,10 @@ impl IngressSpec {
         }
         if !same_listener {
             *new = Self {
-                connections_max: new.connections_max,
+                keys: ListenerKeys {
+                    connections_max: new.connections_max,
+                    ..self.keys.clone()
+                },
                 certificates: new.certificates.clone(),
                 acme: new.acme.clone(),
                 has_proxy_certificate: new.has_proxy_certificate,
@@ -233,33 +184,15 @@ impl IngressSpec {
                 ..self.clone()
             };
         }
-        ListenerSection::bytes_per_second().reload(
-            &self.bytes_per_second,
-            &mut new.bytes_per_second,
-            table,
-            report,
-        );
-        ListenerSection::hosts().reload(&self.hosts, &mut new.hosts, table, report);
-        ListenerSection::connections_max().reload(
-            &self.connections_max,
-            &mut new.connections_max,
-            table,
-            report,
-        );
-        KindSection::upstream_ca().reload(&self.upstream_ca, &mut new.upstream_ca, table, report);
-        KindSection::public_url().reload(&self.public_url, &mut new.public_url, table, report);
-        KindSection::trusted_proxies().reload(
-            &self.trusted_proxies,
-            &mut new.trusted_proxies,
-            table,
-            report,
-        );
-        KindSection::accept_proxy().reload(
-            &self.accept_proxy,
-            &mut new.accept_proxy,
-            table,
-            report,
-        );
+        let mut stored = Reloaded::default();
+        self.keys.reload(&mut new.keys, table, &mut stored);
+        self.kind_keys
+            .reload(&mut new.kind_keys, table, &mut stored);
+        for name in REPORT_ORDER {
+            stored.move_to_end(&full_key(table, name));
+        }
+        report.changed.append(&mut stored.changed);
+        report.needs_restart.append(&mut stored.needs_restart);
         match (&self.protocol, &mut new.protocol) {
             (IngressProtocol::Tcp(old), IngressProtocol::Tcp(new)) => {
                 old.reload(new, table, report);

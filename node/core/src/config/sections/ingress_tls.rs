@@ -37,7 +37,7 @@ pub struct IngressCertificate {
 }
 
 impl IngressCertificate {
-    pub(super) fn new(tls: IngressTls) -> Arc<Self> {
+    pub(crate) fn new(tls: IngressTls) -> Arc<Self> {
         Arc::new(Self {
             tls,
             certified: OnceLock::new(),

@@ -7,7 +7,7 @@ use super::grant::patterns;
 use super::sets;
 use crate::api::kube::{NAME_PREFIX, SERVICE};
 use crate::config::checker::Checker;
-use crate::config::declare::section;
+use crate::config::declare::settings;
 use crate::config::errors::quoted;
 use crate::config::setting::Setting;
 use crate::config::values::{string, table};
@@ -15,30 +15,27 @@ use crate::config::values::{string, table};
 /// The longest name of a group, in bytes.
 const GROUP_BYTES_MAX: usize = 128;
 
-section! {
-    AccessSection {
+settings! {
+    /// Permits users to use `service:kube`.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct AccessRule from AccessSection;
+
+    required {
         /// The users who may use the Kubernetes API, each as `mesh:NAME`.
         who: Vec<PrincipalPattern> =>
             patterns(sets::principal("a user pattern")).and_then(only_users).example(r#"["user:dev-*"]"#).live(),
+    }
+    optional {
         /// Their groups in Kubernetes, where each has the prefix `mesh:`.
         ///
         /// A user gets the groups of all matching rules.
-        groups: Vec<String> => string("group", parse_group)
+        groups: Vec<String> = Vec::new() => string("group", parse_group)
             .shown(String::clone)
             .list()
             .at_most(32, "bind several roles to one group")
-            .or(Vec::new())
             .example(r#"["devs"]"#)
             .live(),
     }
-}
-
-/// Permits users to use `service:kube`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AccessRule {
-    pub who: Vec<PrincipalPattern>,
-    /// Without the prefix.
-    pub groups: Vec<String>,
 }
 
 pub(super) fn rules() -> Setting<Vec<AccessRule>> {
@@ -47,15 +44,7 @@ pub(super) fn rules() -> Setting<Vec<AccessRule>> {
         .at_most(256, "use sets, or patterns with a star")
         .if_absent("none")
         .live()
-        .and_then(|_, _, sections| {
-            let rule = |section: AccessSection| {
-                Some(AccessRule {
-                    who: section.who?,
-                    groups: section.groups?,
-                })
-            };
-            sections.into_iter().map(rule).collect()
-        })
+        .and_then(|_, _, sections| sections.into_iter().map(AccessSection::build).collect())
 }
 
 /// Reports a `[[service]]` that `service:kube` would hide.

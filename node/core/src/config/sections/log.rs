@@ -8,7 +8,7 @@ use crate::config::values::{string, word};
 settings! {
     /// The log filter and format.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct LogConfig from LogSection;
+    pub struct LogConfig from LogSection, stored in LogKeys;
 
     optional {
         /// A level, or a filter as in `"info,node::quic=debug"` or `"info,access=off"`.

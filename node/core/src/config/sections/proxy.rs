@@ -2,17 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use certs::Credentials;
 use mesh_proto::allow::AllowList;
 use mesh_proto::grant::Grant;
 use mesh_proto::name::{Generation, Group, NodeName};
 
-use super::common::{CommonConfig, drain_deadline};
-use super::ingress::IngressConfig;
+use super::common::{CommonSpec, drain_deadline};
 use super::quic::IDENTITY_LIMIT_KEY;
 use super::trust::{self, TrustConfig};
 use super::{ingress_spec, site_table};
@@ -30,19 +28,19 @@ use crate::config::values::{
 };
 use crate::store::StoreUrl;
 
-/// The default of `proxy.group` in files; [`ProxyConfig::new`] requires a group.
+/// The default of `proxy.group` in files; a program must choose a group.
 pub(super) const DEFAULT_GROUP: &str = "default";
 
 settings! {
-    /// The configuration of a proxy.
+    /// `[proxy]`, and the sections that a proxy has beside its ingresses and sites.
     #[derive(Debug, Clone)]
-    pub struct ProxyConfig from ProxySection;
+    pub struct ProxyBase from ProxySection, stored in ProxyKeys;
 
     required {
         /// The deployment that this proxy belongs to; agents compare generations within it.
         group: Group => name("a group").if_absent(r#"`"default"`"#),
     }
-    optional {
+    other_keys {
         /// The rollout number of the deployment; agents move to the highest one.
         ///
         /// An agent moves once it is connected to as many proxies of that generation as of older ones.
@@ -97,46 +95,43 @@ settings! {
         /// Clients of this cluster reach these targets by writing the cluster's name in place of an agent's, as in
         /// `/client/example.com/http/10.0.0.7:80/`. Agents need a grant to do so.
         allow: AllowList = AllowList::default() => allow_list().if_absent("none").live(),
-    }
-    other_keys {
         /// The time limit of a drain, including the notice; remaining streams are then cut.
         drain_deadline: Duration => drain_deadline(),
         /// Whether agents that do not set `agent.rebalance` move connections for even shares.
         ///
         /// An agent stays if one of its proxies has `false`. Such a proxy does not report uneven shares.
-        agent_rebalance: bool => boolean().or(true).live(),
+        agent_rebalance: bool = true => boolean().live(),
         /// The longest `quic.idle_timeout` that an agent with slow timers gets.
         ///
         /// An agent has slow timers if its `quic.keepalive` is at least 15 s. With 0, all agents use the proxy's
         /// timers.
-        agent_idle_timeout_max: Duration =>
-            duration(Duration::ZERO..=seconds(3600)).or(AgentIdleTimeoutMax::default().0).live_for_new_connections(),
+        agent_idle_timeout_max: Duration = seconds(600) =>
+            duration(Duration::ZERO..=seconds(3600)).live_for_new_connections(),
         /// Whether only grants permit dials.
         ///
         /// Otherwise users, tokens and ingresses may dial everything while no [grant](#grant) of `dial` names their kind.
-        dial_needs_grant: bool => boolean().or(false).live(),
+        dial_needs_grant: bool = false => boolean().live(),
         /// Whether this proxy also enforces the deny lists of its peers.
         ///
         /// It keeps revoked certificates out after the proxy has [missed an entry](certificates.md#adopting-the-entries-of-peers),
         /// but lets [a stolen proxy](security.md#adopted-denials) lock out users and agents.
-        adopt_denials: bool => boolean().or(false).live(),
+        adopt_denials: bool = false => boolean().live(),
         /// Whether users need a grant of `read` or `admin` to see the activity of others.
         ///
         /// Without such a grant, a user then [sees only](admin-api.md#users-without-the-right-read) their own streams and the
         /// agents that they may dial.
-        read_needs_grant: bool => boolean().or(false).live(),
+        read_needs_grant: bool = false => boolean().live(),
         /// Whether this proxy shares ACME certificates and their private keys with its peers.
         ///
         /// ACME with [several proxies](http.md#several-proxies) needs it on each of them. Every proxy of the cluster can
         /// then request the keys of this proxy's sites.
-        share_acme_keys: bool => boolean().or(false).live(),
+        share_acme_keys: bool = false => boolean().live(),
     }
     other_fields {
+        /// The keys with a default, to which this struct dereferences.
+        keys: ProxyKeys,
         /// The settings that both roles have.
-        common: CommonConfig,
-        /// The listeners for users. Only [`Settings`](crate::config::Settings) has those with keys that
-        /// [`IngressConfig`] lacks.
-        ingresses: Vec<IngressConfig>,
+        common: CommonSpec,
         /// Grants, in addition to the defaults of [`mesh_proto::grant`].
         grants: Vec<Grant>,
         /// The store of tunnel resources; without it there are none.
@@ -146,23 +141,17 @@ settings! {
     }
 }
 
-/// `proxy.agent_idle_timeout_max`
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AgentIdleTimeoutMax(pub Duration);
+impl Deref for ProxyBase {
+    type Target = ProxyKeys;
 
-impl Default for AgentIdleTimeoutMax {
-    fn default() -> Self {
-        Self(seconds(600))
+    fn deref(&self) -> &ProxyKeys {
+        &self.keys
     }
 }
 
-impl ProxyConfig {
-    /// Configures a proxy with the identity in `credentials`, no ingress, and defaults for all other
-    /// settings.
-    #[must_use]
-    pub fn new(credentials: Arc<Credentials>, group: Group) -> Self {
-        let common = CommonConfig::new(credentials);
-        Self::with_defaults(group, common, Vec::new(), Vec::new(), None, Vec::new())
+impl DerefMut for ProxyBase {
+    fn deref_mut(&mut self) -> &mut ProxyKeys {
+        &mut self.keys
     }
 }
 
@@ -178,36 +167,9 @@ impl ProxySpec {
         let mut report = Reloaded::default();
         self.reload_common(&mut new.base.common, &new.deny, Role::Proxy, &mut report);
         self.reload_keys(&mut new.base, "proxy", &mut report);
-        ProxySection::agent_idle_timeout_max().reload(
-            &self.agent_idle_timeout_max.0,
-            &mut new.agent_idle_timeout_max.0,
-            "proxy",
-            &mut report,
-        );
-        ProxySection::dial_needs_grant().reload(
-            &self.dial_needs_grant,
-            &mut new.dial_needs_grant,
-            "proxy",
-            &mut report,
-        );
-        ProxySection::adopt_denials().reload(
-            &self.adopt_denials,
-            &mut new.adopt_denials,
-            "proxy",
-            &mut report,
-        );
-        ProxySection::read_needs_grant().reload(
-            &self.read_needs_grant,
-            &mut new.read_needs_grant,
-            "proxy",
-            &mut report,
-        );
-        ProxySection::share_acme_keys().reload(
-            &self.share_acme_keys,
-            &mut new.share_acme_keys,
-            "proxy",
-            &mut report,
-        );
+        self.base
+            .keys
+            .reload(&mut new.base.keys, "proxy", &mut report);
         let (key, is_default) = (
             IDENTITY_LIMIT_KEY.to_owned(),
             self.has_default_identity_limit,
@@ -217,6 +179,7 @@ impl ProxySpec {
         {
             report.needs_restart.push(key);
         }
+        site_table::reload_keys(&self.sites, &mut new.sites, &mut report);
         let written = new.ingresses.clone();
         ingress_spec::reload(&self.ingresses, &mut new.ingresses, &mut report);
         site_table::suspend_unprotected(

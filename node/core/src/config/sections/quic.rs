@@ -25,7 +25,7 @@ pub(super) const IDENTITY_LIMIT_KEY: &str = "quic.connections_per_identity";
 settings! {
     /// Limits and timers of QUIC.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct QuicConfig from QuicSection;
+    pub struct QuicConfig from QuicSection, stored in QuicKeys;
 
     optional {
         /// The UDP address of a proxy; `"[::]:7443"` serves IPv4 and IPv6.
@@ -49,12 +49,15 @@ settings! {
         /// This is the flow-control window of a stream. On a path with high latency, a stream with a fast reader can
         /// grow to eight windows, and may fill them all if the reader then stalls. Values above 3 MiB act as 3 MiB.
         /// Under a memory limit below 1 GiB, the default is smaller, unless `buffer_bytes_max` is set.
-        stream_window_bytes: u32 = 2 << 20 => size(64 * KIB..=4 * MIB).named("stream_window"),
+        stream_window_bytes: u32 = 2 << 20 =>
+            size(64 * KIB..=4 * MIB).named("stream_window").no_effect("beyond 3 MiB"),
         /// The number of stalled streams that do not block the others of their connection.
         ///
         /// The window of a connection holds this many stream windows, or `buffer_bytes_max` if that is more. Under
         /// a memory limit, the default is at most the number of stream windows in `buffer_bytes_max`.
-        stalled_streams_max: u32 = 128 => integer(1..=4096).live_for_new_connections(),
+        stalled_streams_max: u32 = 128 => integer(1..=4096)
+            .no_effect("up to `buffer_bytes_max` divided by `stream_window`, which is 512 by default")
+            .live_for_new_connections(),
         /// The most streams that a node accepts on one connection.
         ///
         /// It applies at agents, and at proxies for users. A proxy accepts at most 256 from an agent.
@@ -105,6 +108,7 @@ settings! {
         /// lost packet, and fills queues.
         congestion: Congestion = Congestion::Tolerant =>
             word([("tolerant", Congestion::Tolerant), ("cubic", Congestion::Cubic), ("bbr", Congestion::Bbr)])
+                .no_effect("with `bbr`, which selects the default")
                 .live_for_new_connections(),
         /// The number of QUIC endpoints, each on a thread of its own.
         ///

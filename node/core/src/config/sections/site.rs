@@ -7,6 +7,7 @@ mod parse;
 mod target_tls;
 
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,25 +55,28 @@ pub struct Site {
     pub scheme: SiteScheme,
     pub target_host: Option<HeaderValue>,
     pub target_identity: TargetIdentity,
-    pub target_http2: bool,
     /// `None` without any change.
     pub request_headers: Option<Arc<HeaderEdits>>,
     pub response_headers: Option<Arc<HeaderEdits>>,
     /// `None`: that of the ingress.
     pub auth: Option<AuthSpec>,
-    pub open_preflight: bool,
-    pub allow_from: ClientNetworks,
     ingresses: SiteIngresses,
-    pub response_timeout: Option<Duration>,
-    pub requests_max: Option<u32>,
     pub is_monitored: bool,
     /// The site is not served, because it relies on settings of an ingress that need a restart.
     pub(super) awaits_restart: bool,
     agents: Templated<AgentSelector>,
     target: Templated<Target>,
     http_target: Option<Templated<Target>>,
-    sticky: bool,
-    send_proxy: Option<ProxyVersion>,
+    /// The keys with a default, to which this struct dereferences.
+    pub(super) keys: SiteKeys,
+}
+
+impl Deref for Site {
+    type Target = SiteKeys;
+
+    fn deref(&self) -> &SiteKeys {
+        &self.keys
+    }
 }
 
 /// How an ingress connects to the target of a site.
@@ -92,7 +96,7 @@ pub(super) enum Templated<T> {
 }
 
 section! {
-    SiteSection {
+    SiteSection, stored in SiteKeys {
         /// The host name of the site.
         ///
         /// `*.apps.example.com` covers the names below at any depth, and `*` every other name.
@@ -149,7 +153,7 @@ section! {
         /// Send requests to the target over HTTP/2.
         ///
         /// gRPC does not need it. Upgrades, NTLM and Negotiate still use HTTP/1.1.
-        target_http2: bool => flag().live(),
+        target_http2: bool = false => flag().live(),
         /// The header fields to set in requests to the target.
         ///
         /// `""` removes a field, and `"{client}"` is the client's address.
@@ -163,11 +167,11 @@ section! {
         /// The authentication of users: `tokens_file`, `client_ca`, `users` or `forward_auth`.
         auth: Option<IngressAuthSection> => table().optional().if_absent("that of the ingress").live(),
         /// Pass CORS preflights to the target without a token or a login.
-        open_preflight: bool => flag().live(),
+        open_preflight: bool = false => flag().live(),
         /// The networks whose clients are admitted.
         ///
         /// It applies besides `auth` and the `allow_from` of the ingress. An empty list admits no client.
-        allow_from: ClientNetworks => allow_from().live(),
+        allow_from: ClientNetworks = ClientNetworks::default() => allow_from().live(),
         /// The ingresses that serve the site, each named by its `listen`.
         ingresses: Option<Vec<SocketAddr>> => listen_address()
             .list()
@@ -180,21 +184,22 @@ section! {
         /// The time in which the target must begin its response; after it, the client gets 504.
         ///
         /// It does not limit uploads that make progress, or the body of the response.
-        response_timeout: Option<Duration> =>
+        response_timeout: Option<Duration> = None =>
             duration(millis(100)..=seconds(86_400)).optional().if_absent("no limit").example(r#""60s""#).live(),
         /// The most requests that this proxy sends to the site at one time.
         ///
         /// Further ones wait in [a queue](http.md#timeouts-and-overload), or get 503.
-        requests_max: Option<u32> => integer(1..=1_000_000).optional().if_absent("no limit").example("100").live(),
+        requests_max: Option<u32> = None =>
+            integer(1..=1_000_000).optional().if_absent("no limit").example("100").live(),
         /// Lead one client address always to the same agent of a pattern.
-        sticky: bool => flag().live(),
+        sticky: bool = false => flag().live(),
         /// Whether an outage of the site appears in `mesh status`, and causes alerts.
         monitor: Option<bool> =>
             boolean().optional().if_absent("`true`, except for `agent = \"{}\"` and `service:share`").example("false").live(),
         /// The PROXY header that the target receives first.
         ///
         /// Only for `passthrough`.
-        send_proxy: Option<ProxyVersion> => proxy_version().live_for_new_connections(),
+        send_proxy: Option<ProxyVersion> = None => proxy_version().live_for_new_connections(),
     }
 }
 
@@ -288,6 +293,7 @@ impl SiteSection {
         if let (Some(Templated::Fixed(agents)), Some(clusters)) = (&self.agent, clusters) {
             clusters.check_agents(check, table, agents);
         }
+        let keys = SiteKeys::of(&self);
         let auth = match self.auth? {
             Some(auth) => match auth.into_method(check, table, self.open?)? {
                 AuthMethod::File(file) => Some(file.load(check, table)?),
@@ -318,8 +324,6 @@ impl SiteSection {
         Some(Site {
             is_monitored: self.monitor?.unwrap_or(!is_personal),
             ingresses: SiteIngresses::select(check, table, &name, self.ingresses?, serving),
-            response_timeout: self.response_timeout?,
-            requests_max: self.requests_max?,
             label: format!("{name}{path}"),
             name,
             path,
@@ -330,18 +334,14 @@ impl SiteSection {
                 name: target_tls_name,
                 pins: self.target_pins?.map(Arc::from),
             },
-            target_http2: self.target_http2?,
             request_headers: shared(self.request_headers?),
             response_headers: shared(self.response_headers?),
             auth,
-            open_preflight: self.open_preflight?,
-            allow_from: self.allow_from?,
             awaits_restart: false,
             agents,
             target,
             http_target: self.http_target?,
-            sticky: self.sticky?,
-            send_proxy: self.send_proxy?,
+            keys: keys?,
         })
     }
 

@@ -96,6 +96,25 @@ pub(super) fn validate(
     sites
 }
 
+/// Reverts and reports the keys of running sites that need a restart. Other changes are reported for all sites at once.
+pub(super) fn reload_keys(
+    running: &SiteTable<Site>,
+    new: &mut Arc<SiteTable<Site>>,
+    report: &mut Reloaded,
+) {
+    if *running == **new {
+        return;
+    }
+    let running: BTreeMap<_, _> = running.iter().map(|site| (&site.label, site)).collect();
+    let mut entries = Reloaded::default();
+    for site in Arc::make_mut(new).iter_mut() {
+        if let Some(running) = running.get(&site.label) {
+            running.keys.reload(&mut site.keys, "site", &mut entries);
+        }
+    }
+    report.add_restarts(entries.needs_restart);
+}
+
 /// Suspends the added and changed sites that rely on the protection of their ingresses, if an ingress keeps
 /// its previous address or authentication until a restart. `applied` is the result of reloading `written`.
 pub(super) fn suspend_unprotected(

@@ -11,7 +11,7 @@ use crate::store::{EtcdUrl, Password, StoreUrl};
 const URL: &str = "store.url";
 
 section! {
-    StoreSection {
+    StoreSection, stored in StoreKeys {
         /// A file as in `"redb:PATH"`, or `"etcd://host:port/prefix"` for a fleet.
         url: StoreUrl => string("URL", parse_url)
             .example(r#""redb:store.redb""#)

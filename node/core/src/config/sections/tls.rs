@@ -20,7 +20,7 @@ use crate::config::setting::Setting;
 use crate::config::values::path;
 
 section! {
-    TlsSection {
+    TlsSection, stored in TlsKeys {
         /// The cluster's authority.
         ///
         /// This is the CA certificate. During a CA rotation, the file can hold both the old and the new one.

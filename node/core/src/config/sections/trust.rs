@@ -7,6 +7,7 @@ use certs::{Credentials, CredentialsError, ForeignAuthority, ForeignAuthorityErr
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::Cluster;
 
+use super::stored::EntryKeys;
 use crate::config::checker::Checker;
 use crate::config::declare::settings;
 use crate::config::reload::Reloaded;
@@ -15,7 +16,7 @@ use crate::config::values::{allow_list, name, path};
 settings! {
     /// Another cluster that this cluster trusts.
     #[derive(Debug, Clone)]
-    pub struct TrustConfig from TrustSection;
+    pub struct TrustConfig from TrustSection, stored in TrustKeys;
 
     required {
         /// The name of the other cluster.
@@ -56,6 +57,7 @@ pub(super) fn validate(
     check: &mut Checker<'_>,
     entries: Vec<TrustSection>,
     own: Option<&Credentials>,
+    keys: &mut EntryKeys<TrustKeys>,
 ) -> Option<Vec<TrustConfig>> {
     let count = entries.len();
     let mut indexes = BTreeMap::new();
@@ -98,6 +100,9 @@ pub(super) fn validate(
             owners
                 .entry(key.to_vec())
                 .or_insert_with(|| authority.cluster().clone());
+        }
+        if let Some(stored) = TrustKeys::of(&entry) {
+            keys.insert(authority.cluster().to_string(), stored);
         }
         trusted.extend(entry.build(authority));
     }

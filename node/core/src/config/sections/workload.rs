@@ -25,6 +25,7 @@ use crate::config::declare::settings;
 use crate::config::errors::quoted;
 use crate::config::input;
 use crate::config::key::{Shape, full_key};
+use crate::config::reload::Reloaded;
 use crate::config::setting::Setting;
 use crate::config::values::{boolean, integer, name, path, string};
 
@@ -238,8 +239,19 @@ impl SessionsConfig {
         names
     }
 
-    /// Returns the keys in which `new` differs.
-    pub(crate) fn changed_keys(&self, new: &Self) -> Vec<String> {
+    /// Reports the keys in which `new` differs, and reverts those that need a restart.
+    pub(in crate::config) fn reload(&self, new: &mut Self, report: &mut Reloaded) {
+        let mut entries = Reloaded::default();
+        for new in &mut new.workloads {
+            if let Some(running) = self.workloads.iter().find(|it| it.name == new.name) {
+                running.reload_keys(new, "workload", &mut entries);
+            }
+        }
+        report.add_restarts(entries.needs_restart);
+        report.add_changed(self.changed_keys(new));
+    }
+
+    fn changed_keys(&self, new: &Self) -> Vec<String> {
         let keys = [
             ("agent.namespace", self.namespace != new.namespace),
             (

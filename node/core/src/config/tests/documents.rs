@@ -112,6 +112,9 @@ fn add_rows(key: &Key, prefix: &str, table: &mut Vec<String>, notes: &mut Vec<St
         meaning = format!("{} See below.", words.join(" "));
         add_note(&name, details, notes);
     }
+    if let Some(which) = key.no_effect {
+        meaning = format!("**No effect {which}.** {meaning}");
+    }
     let only = key.role.map(|role| format!(" ({role} only)"));
     table.push(format!(
         "| `{name}`{} | {} | {} | {} | {meaning} |",

@@ -131,7 +131,8 @@ fn ten_thousand_ingresses_share_their_files() {
     assert!(all.iter().map(|it| it.listen.port()).eq(1..=10_000));
     assert_eq!(address(&all[0].auth), address(&all[9998].auth));
     let upstream_ca = |spec: &IngressSpec| {
-        spec.upstream_ca
+        spec.kind_keys
+            .upstream_ca
             .as_ref()
             .map(|it| it.certificates().as_ptr())
     };

@@ -1,5 +1,7 @@
 //! Parsing, defaults, the effective values and reloads all follow from a declaration.
 
+#![allow(unreachable_pub, reason = "the macro declares public items")]
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -13,8 +15,7 @@ use crate::config::values::{dial_address, duration, integer, seconds};
 
 settings! {
     #[derive(Debug, Clone, PartialEq)]
-    #[allow(unreachable_pub)]
-    pub struct Sample from SampleSection;
+    pub struct Sample from SampleSection, stored in SampleKeys;
 
     required {
         /// The number of lanes.
@@ -27,6 +28,12 @@ settings! {
         timeout: Duration = seconds(5) => duration(seconds(1)..=seconds(90)).named("limit").live(),
         /// The peers.
         peers: Vec<String> = Vec::new() => dial_address().list().at_most(1, "remove some"),
+    }
+    other_keys {
+        /// The number of rounds.
+        rounds: u8 = 1 => integer(1..=9).live(),
+        /// The number of slots.
+        slots: u8 = 2 => integer(1..=9),
     }
 }
 
@@ -45,11 +52,11 @@ fn values_are_checked_and_shown_in_canonical_form() {
     for (written, expected) in [
         (
             json!({ "lanes": 1 }),
-            Ok(json!({ "lanes": 1, "limit": "5s", "peers": null })),
+            Ok(json!({ "lanes": 1, "limit": "5s", "peers": null, "rounds": 1, "slots": 2 })),
         ),
         (
             json!({ "lanes": 4, "limit": "90 s", "peers": "a:1" }),
-            Ok(json!({ "lanes": 4, "limit": "1m30s", "peers": ["a:1"] })),
+            Ok(json!({ "lanes": 4, "limit": "1m30s", "peers": ["a:1"], "rounds": 1, "slots": 2 })),
         ),
         (
             json!({}),
@@ -80,4 +87,28 @@ fn reloads_apply_only_live_keys() {
     assert_eq!((new.lanes, new.timeout), (1, seconds(9)));
     assert_eq!(report.changed, ["sample.limit"]);
     assert_eq!(report.needs_restart, ["sample.lanes"]);
+}
+
+#[test]
+fn stored_keys_are_reloaded_followed_and_shown() {
+    let (defaults, wanted) = (
+        SampleKeys::default(),
+        SampleKeys {
+            rounds: 5,
+            slots: 6,
+        },
+    );
+    let (mut new, mut report) = (wanted.clone(), Reloaded::default());
+    defaults.reload(&mut new, "sample", &mut report);
+    assert_eq!((new.rounds, new.slots), (5, 2));
+    assert_eq!(report.changed, ["sample.rounds"]);
+    assert_eq!(report.needs_restart, ["sample.slots"]);
+    assert_eq!(new.texts(), [("rounds", "5".to_owned())]);
+
+    let mut own = SampleKeys {
+        rounds: 9,
+        slots: 9,
+    };
+    own.follow(&new, &wanted);
+    assert_eq!((own.rounds, own.slots), (9, 6));
 }

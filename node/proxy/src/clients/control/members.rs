@@ -56,7 +56,7 @@ impl AgentServer {
         };
         let members = members
             .with_share_urls(&urls.unwrap_or_default())
-            .with_rebalancing(self.settings.config().rebalance.announced);
+            .with_rebalancing(self.settings.config().agent_rebalance);
         members.with_certificate(certificate)
     }
 }

@@ -122,9 +122,13 @@ impl Server {
             Scheme::Http
         };
         let mut client = Client::new(connection.peer.map(|peer| peer.ip()), scheme, host.clone());
-        if is_sites || config.trusted_proxies.is_some() {
+        if is_sites || config.kind_keys.trusted_proxies.is_some() {
             client.apply_trusted_proxies(
-                config.trusted_proxies.as_deref().unwrap_or_default(),
+                config
+                    .kind_keys
+                    .trusted_proxies
+                    .as_deref()
+                    .unwrap_or_default(),
                 request.headers(),
             );
         }

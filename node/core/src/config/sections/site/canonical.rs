@@ -1,14 +1,24 @@
 //! The values of a site as texts, for comparisons.
 
 use super::{AuthSpec, ProxyVersion, Site, SiteIngresses, SiteScheme, TargetTlsName, Templated};
+use crate::config::Reloaded;
 use crate::config::rights::listed;
 
 impl Site {
-    /// Returns the value of each key, without secrets, paths of files and listen addresses.
+    /// Returns the value of each key that has one, without secrets, paths of files and listen addresses.
     ///
-    /// The texts are the input of a digest that peers compare, and must not change. The default of a new key must be
-    /// `None`, so that it does not differ from earlier versions.
-    pub(in crate::config) fn canonical_values(&self) -> Vec<(&'static str, Option<String>)> {
+    /// The texts are the input of a digest that peers compare, and must not change. A new key appears only if it does
+    /// not have its default, so that the digest equals that of earlier versions.
+    pub(in crate::config) fn canonical_values(&self) -> Vec<(&'static str, String)> {
+        let mut values = self.keys.texts();
+        for (key, value) in self.released_values() {
+            values.retain(|(other, _)| *other != key);
+            values.extend(value.map(|value| (key, value)));
+        }
+        values
+    }
+
+    fn released_values(&self) -> Vec<(&'static str, Option<String>)> {
         // Without `..`, so that the compiler shows a new field.
         let Self {
             name: _,
@@ -18,22 +28,16 @@ impl Site {
             scheme,
             target_host,
             target_identity,
-            target_http2,
             request_headers,
             response_headers,
             auth,
-            open_preflight,
-            allow_from,
             ingresses,
-            response_timeout,
-            requests_max,
             is_monitored,
             awaits_restart,
             agents,
             target,
             http_target,
-            sticky,
-            send_proxy,
+            keys,
         } = self;
         let flag = |is_set: bool| is_set.then(|| "true".to_owned());
         let scheme = match scheme {
@@ -48,7 +52,7 @@ impl Site {
             TargetTlsName::Only(name) => Some(name.to_str().into_owned()),
             TargetTlsName::Own | TargetTlsName::OwnOr(_) => None,
         };
-        let send_proxy = send_proxy.map(|version| match version {
+        let send_proxy = keys.send_proxy.map(|version| match version {
             ProxyVersion::V1 => "v1".to_owned(),
             ProxyVersion::V2 => "v2".to_owned(),
         });
@@ -61,7 +65,7 @@ impl Site {
             ("target_host", host),
             ("target_tls_name", tls_name),
             ("target_pins", target_identity.pins.as_deref().map(listed)),
-            ("target_http2", flag(*target_http2)),
+            ("target_http2", flag(keys.target_http2)),
             (
                 "request_headers",
                 request_headers.as_ref().map(|it| listed(it.names())),
@@ -71,18 +75,22 @@ impl Site {
                 response_headers.as_ref().map(|it| listed(it.names())),
             ),
             ("auth", auth.as_ref().map(|auth| method(auth).to_owned())),
-            ("open_preflight", flag(*open_preflight)),
-            ("allow_from", allow_from.networks().map(listed)),
+            ("open_preflight", flag(keys.open_preflight)),
+            ("allow_from", keys.allow_from.networks().map(listed)),
             (
                 "ingresses",
                 flag(matches!(ingresses, SiteIngresses::Named(_))),
             ),
             (
                 "response_timeout",
-                response_timeout.map(|time| time.as_millis().to_string()),
+                keys.response_timeout
+                    .map(|time| time.as_millis().to_string()),
             ),
-            ("requests_max", requests_max.map(|count| count.to_string())),
-            ("sticky", flag(*sticky)),
+            (
+                "requests_max",
+                keys.requests_max.map(|count| count.to_string()),
+            ),
+            ("sticky", flag(keys.sticky)),
             ("monitor", flag(*is_monitored)),
             ("send_proxy", send_proxy),
             ("suspended", flag(*awaits_restart)),
@@ -90,11 +98,11 @@ impl Site {
     }
 
     /// Returns the keys in which `new` differs.
-    pub(in crate::config) fn changed_keys(&self, new: &Self) -> Vec<&'static str> {
+    pub(in crate::config) fn changed_keys(&self, new: &Self) -> Vec<String> {
         let values = self
-            .canonical_values()
+            .released_values()
             .into_iter()
-            .zip(new.canonical_values());
+            .zip(new.released_values());
         let changed = values.filter(|(before, after)| match before.0 {
             // Their texts have only a part of the value.
             "auth" => self.auth != new.auth,
@@ -103,7 +111,13 @@ impl Site {
             "response_headers" => self.response_headers != new.response_headers,
             _ => before != after,
         });
-        changed.map(|((key, _), _)| key).collect()
+        let mut report = Reloaded::default();
+        report.add_changed(changed.map(|((key, _), _)| key.to_owned()).collect());
+        let mut stored = Reloaded::default();
+        self.keys.reload(&mut new.keys.clone(), "", &mut stored);
+        report.add_changed(stored.changed);
+        report.add_changed(stored.needs_restart);
+        report.changed
     }
 
     pub(in crate::config) fn is_suspended(&self) -> bool {
