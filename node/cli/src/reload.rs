@@ -6,6 +6,7 @@
 //!
 //! A file that does not respond counts as unchanged, so that it delays no other. Another reload follows when it responds.
 
+mod apply;
 mod denials;
 
 use std::collections::BTreeSet;
@@ -15,11 +16,11 @@ use std::time::Duration;
 
 use mesh_app::{ReloadError, ReloadHandle};
 use mesh_core::config::{
-    self, AuthFiles, ConfigErrors, ConfigFiles, ConfigTexts, LastRead, ReloadTrigger, Reloaded,
+    self, AuthFiles, ConfigErrors, ConfigFiles, ConfigTexts, LastRead, ReloadTrigger,
     ReplacedCertificates, Resolved, Sources,
 };
 use mesh_core::link::renewal::RenewalHistory;
-use mesh_core::observe::problems::{list_first, reload_delayed};
+use mesh_core::observe::problems::reload_delayed;
 use mesh_io::clock::WallClock;
 use mesh_io::disk;
 use mesh_io::tasks::sleep_until;
@@ -34,9 +35,6 @@ use super::CliError;
 use super::watch::{FileWatch, Scan, Scanner};
 
 const LOG_TARGET: &str = "node::cli::reload";
-
-/// The most keys that the log names for one reload. A certificate that all ingresses share changes thousands.
-const LOGGED_KEYS_MAX: usize = 100;
 
 /// The delays before an invalid config is read again.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -396,48 +394,6 @@ impl Reloader {
         self.unsettled = files;
     }
 
-    /// Applies the changes that need no restart. After an error, only removed tokens and authorities apply.
-    pub(super) fn reload(
-        &mut self,
-        node: &ReloadHandle,
-        update: Update,
-        reason: Reason,
-        is_leaving: bool,
-    ) {
-        let Update { loaded, auth_files } = update;
-        let running = loaded.as_ref().ok().map(RunningConfig::of);
-        let warnings = match &loaded {
-            Ok(loaded) => loaded.warnings.iter().cloned().collect(),
-            Err(_) => BTreeSet::new(),
-        };
-        let text = loaded.as_ref().map(text).unwrap_or_default();
-        let result = match loaded {
-            Ok(loaded) => node.apply(loaded.settings),
-            Err(errors) => Err(node.reject(errors)),
-        };
-        match result {
-            Ok(reloaded) => {
-                node.config_text.replace(match &reloaded.needs_restart[..] {
-                    [] => text,
-                    keys => format!("# not before a restart: {}\n{text}", keys.join(", ")),
-                });
-                for warning in warnings.difference(&self.warnings) {
-                    tracing::warn!(target: LOG_TARGET, "{warning}");
-                }
-                self.warnings = warnings;
-                if let Some(running) = running {
-                    self.running = running;
-                }
-                let had_failed = self.retry.take().is_some();
-                log_reload(&reloaded, reason, had_failed, is_leaving);
-            }
-            Err(error) => self.failed(&error, reason),
-        }
-        if let Err(error) = node.limit_auth(&auth_files) {
-            tracing::error!(target: LOG_TARGET, %error, "cannot apply the removals from tokens_file and client_ca; restart the node");
-        }
-    }
-
     /// Reloads the config while the node drains.
     pub(super) async fn run_while_leaving(&mut self, node: &ReloadHandle) -> Infallible {
         loop {
@@ -447,35 +403,6 @@ impl Reloader {
             }
         }
     }
-
-    fn failed(&mut self, error: &ReloadError, reason: Reason) {
-        let concerns_deny_list = error.rejection().concerns_deny_list();
-        let error = error.to_string().replace('\n', "; ");
-        let before = self.retry.take();
-        let is_known = before.as_ref().is_some_and(|before| before.error == error);
-        if reason == Reason::Hangup || !is_known {
-            let next = match self.running.trigger {
-                ReloadTrigger::Change => "it will be tried again",
-                ReloadTrigger::Signal => "correct it and send SIGHUP",
-            };
-            tracing::error!(
-                target: LOG_TARGET,
-                %error,
-                "the config was not reloaded, and nothing has changed; only denials and removals from tokens_file and client_ca apply; {next}"
-            );
-            if concerns_deny_list {
-                tracing::error!(
-                    target: LOG_TARGET,
-                    "tls.deny could not be read: the previous list stays in force, and only valid new lines are added to it"
-                );
-            }
-        }
-        let attempts = match before {
-            Some(before) if reason == Reason::Retry => before.attempts.saturating_add(1),
-            Some(_) | None => 0,
-        };
-        self.retry = Some(Retry::after(attempts, error));
-    }
 }
 
 /// The files of a config, whether it is valid or not.
@@ -484,32 +411,4 @@ fn files_of(loaded: &Result<Resolved, ConfigErrors>) -> &[PathBuf] {
         Ok(loaded) => &loaded.files,
         Err(errors) => errors.files(),
     }
-}
-
-/// Logs the changes, and those that need a restart.
-fn log_reload(reloaded: &Reloaded, reason: Reason, had_failed: bool, is_leaving: bool) {
-    let Reloaded {
-        changed,
-        needs_restart,
-    } = reloaded;
-    let mut parts = Vec::new();
-    if !changed.is_empty() {
-        parts.push(format!("changed: {}", list_first(changed, LOGGED_KEYS_MAX)));
-    }
-    if !needs_restart.is_empty() {
-        parts.push(format!(
-            "needs a restart: {}",
-            list_first(needs_restart, LOGGED_KEYS_MAX)
-        ));
-    }
-    if parts.is_empty() {
-        if reason != Reason::Hangup && !had_failed {
-            // A file was written with the same contents.
-            tracing::debug!(target: LOG_TARGET, "reloaded the config: nothing has changed");
-            return;
-        }
-        parts.push("nothing has changed".to_owned());
-    }
-    let phase = if is_leaving { " while leaving" } else { "" };
-    tracing::info!(target: LOG_TARGET, "reloaded the config{phase}: {}", parts.join("; "));
 }
