@@ -1,6 +1,6 @@
 //! The state that the tasks of an agent, or of a tunnel's pool, share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mesh_core::api::expiry::Lifetime;
@@ -18,9 +18,8 @@ use mesh_io::clock::WallClock;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
-use mesh_proto::name::{Cluster, NodeName, ServiceName};
+use mesh_proto::name::{Cluster, NodeName};
 use mesh_quic::random::Random;
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -28,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::connections::ProxyConnections;
 use super::foreign::ForeignCluster;
+use super::health::HealthChecks;
 use super::intercepts::Intercepts;
 use super::intercepts::split::Copies;
 use super::kubernetes::KubernetesState;
@@ -69,11 +69,8 @@ pub struct AgentContext {
     /// It can be replaced while the agent runs, so do not keep a copy.
     pub(super) config: Arc<Live<AgentSpec>>,
     pub(super) transports: Arc<Transports>,
-    /// The errors of the services that fail their health checks.
-    pub(super) check_errors: Mutex<BTreeMap<ServiceName, String>>,
-    /// Those services, as they are reported to the proxies.
-    pub(super) failing: Live<Vec<ServiceName>>,
-    pub(super) kubernetes: KubernetesState,
+    pub(super) health: Arc<HealthChecks>,
+    pub(super) kubernetes: Arc<KubernetesState>,
     pub(super) share: ShareState,
     pub(super) signer: Option<Arc<Signer>>,
     pub renewals: RenewalHistory,
@@ -138,10 +135,13 @@ impl AgentContext {
             signer: Signer::new(&config.renewal),
             renewals: RenewalHistory::new(&config.renewal),
             outdated_files: Live::new(None),
+            kubernetes: Arc::new(KubernetesState::new(
+                live.clone(),
+                parts.network.clone(),
+                parts.clock.clone(),
+            )),
+            health: Arc::new(HealthChecks::new(live.clone(), &parts)),
             config: live,
-            check_errors: Mutex::default(),
-            failing: Live::new(Vec::new()),
-            kubernetes: KubernetesState::new(),
             share: ShareState::default(),
             copies: Copies::new(cut.clone(), COPIES_BYTES_MAX),
             half_closed: HalfClosedClients::default(),

@@ -11,20 +11,25 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::{Request, header};
 use http_body_util::Full;
 use mesh_core::api::admin_api::Problem;
-use mesh_core::config::{HealthCheck, ServiceConfig};
+use mesh_core::config::{AgentSpec, HealthCheck, ServiceConfig};
 use mesh_core::link::targets::Targets;
 use mesh_core::observe::problems::failing_checks;
 use mesh_io::http::fetch;
+use mesh_io::live::Live;
+use mesh_io::net::Network;
 use mesh_io::tasks::sleep_until;
 use mesh_proto::name::ServiceName;
 use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
+use mesh_quic::random::Random;
+use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use self::schedule::Schedule;
-use super::AgentContext;
+use super::context::PoolParts;
+use super::metrics::AgentMetrics;
 
 const LOG_TARGET: &str = "node::agent::health";
 
@@ -37,44 +42,70 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bytes of a response body that are read.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
+/// The results of the checks, and what they need to run.
+#[derive(Debug)]
+pub(super) struct HealthChecks {
+    /// The errors of the services that fail their health checks.
+    pub(super) errors: Mutex<BTreeMap<ServiceName, String>>,
+    /// Those services, as they are reported to the proxies.
+    pub(super) failing: Live<Vec<ServiceName>>,
+    config: Arc<Live<AgentSpec>>,
+    network: Arc<dyn Network>,
+    random: Random,
+    metrics: AgentMetrics,
+}
+
+impl HealthChecks {
+    pub(super) fn new(config: Arc<Live<AgentSpec>>, parts: &PoolParts) -> Self {
+        Self {
+            errors: Mutex::default(),
+            failing: Live::new(Vec::new()),
+            config,
+            network: parts.network.clone(),
+            random: parts.random.clone(),
+            metrics: parts.metrics.clone(),
+        }
+    }
+}
+
 /// Checks the services at each interval and after each reload. Never completes.
-pub(super) async fn run(context: Arc<AgentContext>) {
-    let context = &*context;
-    let mut config_changes = context.config.changes();
+pub(super) async fn run(health: Arc<HealthChecks>) {
+    let health = &*health;
+    let mut config_changes = health.config.changes();
     let mut schedule = Schedule::new(Instant::now());
     let mut running = FuturesUnordered::new();
-    let errors = &context.check_errors;
+    let errors = &health.errors;
     let mut next_report = Instant::now();
     loop {
         config_changes.mark_unchanged();
-        let checks = configured_checks(context);
+        let checks = configured_checks(health);
         schedule.set_services(checks.keys(), Instant::now());
         errors.lock().retain(|name, _| checks.contains_key(name));
-        context.metrics.set_checks(checks.keys(), &errors.lock());
+        health.metrics.set_checks(checks.keys(), &errors.lock());
         loop {
             while let Some(name) = schedule.start_due(Instant::now()) {
                 let Some((service, kind)) = checks.get(&name).cloned() else {
                     continue;
                 };
                 running.push(async move {
-                    let result = check(context, &service, &kind).await;
+                    let result = check(health, &service, &kind).await;
                     (name, (service, kind), result)
                 });
             }
-            let has_changed = !context.failing.now().iter().eq(errors.lock().keys());
+            let has_changed = !health.failing.now().iter().eq(errors.lock().keys());
             tokio::select! {
                 biased;
                 () = config_changes.changed() => break,
                 () = sleep_until(has_changed.then_some(next_report)) => {
                     let failing = errors.lock().keys().cloned().collect();
-                    context.failing.replace(failing);
-                    context.metrics.set_checks(checks.keys(), &errors.lock());
+                    health.failing.replace(failing);
+                    health.metrics.set_checks(checks.keys(), &errors.lock());
                     next_report = Instant::now() + REPORT_INTERVAL;
                 }
                 Some((name, checked, result)) = running.next() => {
                     if checks.get(&name) == Some(&checked) {
                         schedule.finish(&name, Instant::now());
-                        record(context, &name, result);
+                        record(health, &name, result);
                     } else {
                         schedule.repeat(&name, Instant::now());
                     }
@@ -85,10 +116,8 @@ pub(super) async fn run(context: Arc<AgentContext>) {
     }
 }
 
-fn configured_checks(
-    context: &AgentContext,
-) -> BTreeMap<ServiceName, (ServiceConfig, HealthCheck)> {
-    let config = context.config();
+fn configured_checks(health: &HealthChecks) -> BTreeMap<ServiceName, (ServiceConfig, HealthCheck)> {
+    let config = health.config.now();
     let checks = config.services.iter().filter_map(|service| {
         let kind = config.checks.get(&service.name)?;
         Some((service.name.clone(), (service.clone(), kind.clone())))
@@ -97,8 +126,8 @@ fn configured_checks(
 }
 
 /// Stores a result, and logs it if it has changed.
-fn record(context: &AgentContext, service: &ServiceName, result: anyhow::Result<()>) {
-    let errors = &context.check_errors;
+fn record(health: &HealthChecks, service: &ServiceName, result: anyhow::Result<()>) {
+    let errors = &health.errors;
     if let Err(error) = result {
         let error = format!("{error:#}");
         let previous = errors.lock().insert(service.clone(), error.clone());
@@ -114,8 +143,8 @@ fn record(context: &AgentContext, service: &ServiceName, result: anyhow::Result<
 }
 
 /// Returns the problem if services fail their checks.
-pub(super) fn problem(context: &AgentContext) -> Option<Problem> {
-    let errors = context.check_errors.lock();
+pub(super) fn problem(health: &HealthChecks) -> Option<Problem> {
+    let errors = health.errors.lock();
     let failing: Vec<String> = errors
         .iter()
         .map(|(service, error)| format!("{service} ({error})"))
@@ -127,17 +156,17 @@ pub(super) fn problem(context: &AgentContext) -> Option<Problem> {
 }
 
 async fn check(
-    context: &AgentContext,
+    health: &HealthChecks,
     service: &ServiceConfig,
     kind: &HealthCheck,
 ) -> anyhow::Result<()> {
     let until = Instant::now() + TIMEOUT;
     let late = || format!("{} did not answer within {TIMEOUT:?}", service.address);
-    let config = context.config();
-    let node = format!("the agent {}", context.name);
+    let config = health.config.now();
+    let node = format!("the agent {}", config.common.name);
     let targets = Targets {
-        network: &context.network,
-        random: &context.random,
+        network: &health.network,
+        random: &health.random,
         allow: &config.allow,
         services: &[],
         workloads: &config.sessions.workloads,

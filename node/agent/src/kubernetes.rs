@@ -23,8 +23,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::api::workload::{WorkloadName, WorkloadService};
-use mesh_core::config::{NameOrAny, WorkloadConfig};
+use mesh_core::config::{AgentSpec, NameOrAny, WorkloadConfig};
+use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
+use mesh_io::net::Network;
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
@@ -38,7 +40,6 @@ use self::pod::Selection;
 pub(super) use self::pod::{MountPoints, PodContents, PodFile, PodVolume, Variable};
 pub(super) use self::secret::save as save_in_secret;
 pub(super) use self::services::DiscoveredService;
-use super::AgentContext;
 
 /// How long all sessions of a workload share what was read for one of them.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(5);
@@ -49,8 +50,11 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most workloads in the cache. With `*`, users choose their names.
 const CACHED_WORKLOADS_MAX: usize = 128;
 
-/// What an agent has read from the API.
+/// An agent's access to the API, and what it has read.
 pub(super) struct KubernetesState {
+    config: Arc<Live<AgentSpec>>,
+    network: Arc<dyn Network>,
+    clock: WallClock,
     pub(super) services: Live<Vec<DiscoveredService>>,
     /// The namespaces whose first attempt to list the Services has ended. An entry stays `Ok` after the first success.
     listed: Live<BTreeMap<NodeName, Result<(), String>>>,
@@ -85,11 +89,11 @@ pub(super) struct DiscoveredWorkload {
 /// Returns the services, and the variables and files of the workload `name`, whose table is `table`. All are empty
 /// without `[kubernetes]`.
 pub(super) async fn workload(
-    agent: &AgentContext,
+    kubernetes: &KubernetesState,
     name: &WorkloadName,
     table: &WorkloadConfig,
 ) -> Result<DiscoveredWorkload, String> {
-    let Some(default) = namespace(agent) else {
+    let Some(default) = namespace(kubernetes) else {
         return Ok(DiscoveredWorkload::default());
     };
     let namespace = name.namespace.as_ref().unwrap_or(&default);
@@ -106,10 +110,13 @@ pub(super) async fn workload(
             "\"*\" does not cover {namespace}, the agent's own namespace: give the workload a [[workload]] with its name, or move the agent"
         ));
     }
-    let (state, client) = (&agent.kubernetes, Client { agent, namespace });
-    let mut services = state.session_services(namespace).await?;
-    pod::use_cluster_ips(&mut services, &state.services.now());
-    let pod = Box::pin(state.pod(client, &selection)).await?;
+    let client = Client {
+        kubernetes,
+        namespace,
+    };
+    let mut services = kubernetes.session_services(namespace).await?;
+    pod::use_cluster_ips(&mut services, &kubernetes.services.now());
+    let pod = Box::pin(kubernetes.pod(client, &selection)).await?;
     if let Some(why) = &pod.nothing_readable
         && !table.has_sources()
     {
@@ -125,40 +132,47 @@ pub(super) async fn workload(
 }
 
 /// Has the services selected without a pause, for a user who names a Service that may be new.
-pub(super) async fn refresh_services(agent: &AgentContext) {
-    let mut changes = agent.kubernetes.services.changes();
-    agent.kubernetes.select_now.notify_one();
+pub(super) async fn refresh_services(kubernetes: &KubernetesState) {
+    let mut changes = kubernetes.services.changes();
+    kubernetes.select_now.notify_one();
     let _ = timeout(REFRESH_TIMEOUT, changes.changed()).await;
 }
 
 /// Returns whether the agent knows the Services of all its namespaces.
-pub(super) fn has_listed_services(agent: &AgentContext) -> bool {
-    let listed = agent.kubernetes.listed.now();
+pub(super) fn has_listed_services(kubernetes: &KubernetesState) -> bool {
+    let listed = kubernetes.listed.now();
     let is_listed = |namespace| matches!(listed.get(namespace), Some(Ok(())));
-    namespaces(agent).iter().all(is_listed)
+    namespaces(kubernetes).iter().all(is_listed)
 }
 
 /// The name of the Secret with the agent's identity, in the agent's own namespace. No workload offers it.
-fn own_secret(agent: &AgentContext) -> Option<String> {
-    agent.config().sessions.kubernetes.secret.clone()
+fn own_secret(kubernetes: &KubernetesState) -> Option<String> {
+    kubernetes.config().sessions.kubernetes.secret.clone()
 }
 
 /// The first of [`namespaces`], which is the default.
-fn namespace(agent: &AgentContext) -> Option<NodeName> {
-    namespaces(agent).into_iter().next()
+fn namespace(kubernetes: &KubernetesState) -> Option<NodeName> {
+    namespaces(kubernetes).into_iter().next()
 }
 
 /// The constant condition lets the compiler leave the client out of a build without the feature.
-fn namespaces(agent: &AgentContext) -> Vec<NodeName> {
+fn namespaces(kubernetes: &KubernetesState) -> Vec<NodeName> {
     if !cfg!(feature = "kubernetes") {
         return Vec::new();
     }
-    agent.config().sessions.kubernetes.namespaces.clone()
+    kubernetes.config().sessions.kubernetes.namespaces.clone()
 }
 
 impl KubernetesState {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(
+        config: Arc<Live<AgentSpec>>,
+        network: Arc<dyn Network>,
+        clock: WallClock,
+    ) -> Self {
         Self {
+            config,
+            network,
+            clock,
             services: Live::new(Vec::new()),
             listed: Live::new(BTreeMap::new()),
             paused_until: Mutex::default(),
@@ -166,6 +180,10 @@ impl KubernetesState {
             taps: taps::Taps::default(),
             select_now: Notify::new(),
         }
+    }
+
+    fn config(&self) -> Arc<AgentSpec> {
+        self.config.now()
     }
 
     /// Returns the services of all namespaces for a workload in `namespace`, once that one has been listed.

@@ -226,8 +226,8 @@ impl Agent {
         let mut background = Tasks::new("background work of an agent");
         background.spawn_on(context.budget.clone().enforce(), &first);
         background.spawn_on(renewal::run(context.clone()), &first);
-        background.spawn_on(health::run(context.clone()), &first);
-        background.spawn_on(kubernetes::run(context.clone()), &first);
+        background.spawn_on(health::run(context.health.clone()), &first);
+        background.spawn_on(kubernetes::run(context.kubernetes.clone()), &first);
         background.spawn_on(kubernetes::taps::supervise(context.clone()), &first);
         let listeners = ServiceListeners::start(&context, &first);
         background.spawn_on(workload::supervise_volumes(context.clone()), &first);

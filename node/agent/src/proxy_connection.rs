@@ -152,12 +152,14 @@ impl ProxyConnection<'_> {
             StreamLimit::admit(quic, config, config.streams_max)
         };
         let foreign = context.foreign.as_ref();
-        let mut reporter = foreign.is_none().then(|| ConnectionReporter::new(context));
+        let mut reporter = foreign
+            .is_none()
+            .then(|| ConnectionReporter::new(&context.pool));
         let mut trust_changes = foreign.map(|foreign| foreign.trust.changes());
         let mut config_changes = context.config.changes();
         let mut config = context.config();
         let mut service_changes = context.kubernetes.services.changes();
-        let mut health_changes = context.failing.changes();
+        let mut health_changes = context.health.failing.changes();
         let mut intercept_changes = context.intercepts.changes();
         let mut file_changes = context.outdated_files.changes();
         let mut leaving = context.leaving.subscribe();
@@ -167,7 +169,8 @@ impl ProxyConnection<'_> {
         let mut grace_until = None;
         // Trust and config may have changed between the handshake and the start of the watches.
         self.enforce_trust();
-        self.apply_config(!context.failing.now().is_empty()).await?;
+        self.apply_config(!context.health.failing.now().is_empty())
+            .await?;
         loop {
             let agent_leaves = *leaving.borrow_and_update();
             if self.announce_leave(agent_leaves).await? == Some(Leave::REPLACED) {
@@ -200,7 +203,7 @@ impl ProxyConnection<'_> {
                     stream_limit.in_use(quic, streams.len() + quic.streams.len());
                 }
                 () = streams.reap() => {}
-                report = or_pending(reporter.as_mut().map(|reporter| reporter.next(context, quic))) => {
+                report = or_pending(reporter.as_mut().map(|reporter| reporter.next(&context.pool, quic))) => {
                     self.send(&report).await?;
                 }
                 () = sleep_until(settled_at) => {
@@ -362,7 +365,7 @@ impl ProxyConnection<'_> {
         if let Some(start) = lifetime.not_before {
             services = services.with_certificate_start(start);
         }
-        let services = services.with_failing(&self.context.failing.now());
+        let services = services.with_failing(&self.context.health.failing.now());
         self.send(&AgentFrame::Services(services)).await
     }
 

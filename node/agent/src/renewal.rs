@@ -86,7 +86,13 @@ impl RenewingNode for RenewingAgent {
         if let CredentialFiles::State(file) = files
             && let Some(secret) = &file.secret
         {
-            Box::pin(kubernetes::save_in_secret(&self.0, secret, file, renewed)).await?;
+            Box::pin(kubernetes::save_in_secret(
+                &self.0.kubernetes,
+                secret,
+                file,
+                renewed,
+            ))
+            .await?;
             return Ok(true);
         }
         renewal::save(files, renewed, replaced).await

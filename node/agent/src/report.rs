@@ -97,7 +97,8 @@ impl Observer {
                                 protocol: service.protocol.to_string(),
                                 address: service.address.to_string(),
                                 check_error: context
-                                    .check_errors
+                                    .health
+                                    .errors
                                     .lock()
                                     .get(&service.name)
                                     .cloned(),
@@ -128,7 +129,7 @@ impl Observer {
                 "the agent continues to try; check that the proxies run and that UDP or TCP reaches them, and read the log".into(),
             ));
         }
-        problems.extend(health::problem(context));
+        problems.extend(health::problem(&context.health));
         problems.extend(slow_readers(&context.budget));
         let lifetimes = context.node_metrics.certificate_lifetimes();
         problems.extend(expiring_certificates(&lifetimes, context.clock.unix_time()));

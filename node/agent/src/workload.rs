@@ -84,7 +84,7 @@ pub(super) async fn serve(
     };
     let (socket, forwarding) = pipe::from_tunnel(stream);
     let mut forwarding = Box::pin(maybe_done(forwarding));
-    let handshake = Box::pin(authenticate(&agent, &user, socket));
+    let handshake = Box::pin(authenticate(agent.config(), &agent.clock, &user, socket));
     let (socket, certificate) = match beside(&mut forwarding, handshake).await {
         Ok(accepted) => accepted,
         Err(error) => {
@@ -289,7 +289,7 @@ impl Developer {
         name: &str,
     ) -> Result<(WorkloadConfig, DiscoveredWorkload), RequestError> {
         let (parsed, table) = self.workload(name)?;
-        let discovered = kubernetes::workload(&self.agent, &parsed, &table).await;
+        let discovered = kubernetes::workload(&self.agent.kubernetes, &parsed, &table).await;
         let discovered = discovered.map_err(|why| {
             let message = format!("{} cannot read from Kubernetes: {why}", self.agent.name);
             RequestError(StatusCode::INTERNAL_SERVER_ERROR, message)

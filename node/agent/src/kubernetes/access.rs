@@ -117,7 +117,7 @@ impl Handler for ApiRelay {
     const IS_HTTP1_ONLY: bool = true;
 
     async fn connect(&self) -> io::Result<Box<dyn Socket>> {
-        match timeout(TIMEOUT, Box::pin(server::connect(&self.agent))).await {
+        match timeout(TIMEOUT, Box::pin(server::connect(&self.agent.kubernetes))).await {
             Ok(connected) => connected.map_err(|error| io::Error::other(format!("{error:#}"))),
             Err(_) => Err(io::Error::other(format!(
                 "no connection to the API server within {TIMEOUT:?}"

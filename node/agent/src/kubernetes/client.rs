@@ -19,8 +19,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep_until};
 
+use super::KubernetesState;
 use super::server;
-use crate::AgentContext;
 
 /// The time limit for one page of a list, and to read a workload.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,7 +86,7 @@ impl From<Elapsed> for KubernetesError {
 /// Reads the objects of one namespace. Callers limit the time.
 #[derive(Clone, Copy)]
 pub(super) struct Client<'a> {
-    pub(super) agent: &'a AgentContext,
+    pub(super) kubernetes: &'a KubernetesState,
     pub(super) namespace: &'a NodeName,
 }
 
@@ -152,7 +152,7 @@ impl Client<'_> {
     /// Holds back the requests of all clients of the agent, as the server has demanded.
     pub(super) fn pause(self, seconds: u64) {
         let end = Instant::now() + Duration::from_secs(seconds.max(1)).min(PAUSE_MAX);
-        let mut until = self.agent.kubernetes.paused_until.lock();
+        let mut until = self.kubernetes.paused_until.lock();
         *until = (*until).max(Some(end));
     }
 
@@ -166,7 +166,7 @@ impl Client<'_> {
             if !self.wait_for_pause().await {
                 break;
             }
-            let (response, connection) = server::send(self.agent, request.clone()).await?;
+            let (response, connection) = server::send(self.kubernetes, request.clone()).await?;
             match retry_after(&response) {
                 Some(seconds) => self.pause(seconds),
                 None => return Ok((response, connection)),
@@ -181,7 +181,7 @@ impl Client<'_> {
     async fn wait_for_pause(self) -> bool {
         let deadline = Instant::now() + WAIT_MAX;
         loop {
-            let until = *self.agent.kubernetes.paused_until.lock();
+            let until = *self.kubernetes.paused_until.lock();
             match until.filter(|until| *until > Instant::now()) {
                 None => return true,
                 Some(until) if until > deadline => return false,

@@ -10,11 +10,11 @@ use mesh_proto::name::NodeName;
 use tokio::sync::watch::Sender;
 use tokio::time::{Instant, sleep};
 
+use super::KubernetesState;
 use super::client::Client;
 use super::service_objects::{EndpointSlice, NamespaceObjects, Namespaces, Service};
 use super::watch::InNamespace;
 use super::{container_ports, namespaces, services, watch};
-use crate::AgentContext;
 
 const LOG_TARGET: &str = "node::agent::kubernetes::discovery";
 
@@ -29,44 +29,52 @@ const CALM_AFTER: Duration = Duration::from_secs(10);
 const HEADLESS: &str = "?labelSelector=service.kubernetes.io%2Fheadless&";
 
 /// Follows the namespaces of the current config. Never completes.
-pub(crate) async fn run(agent: Arc<AgentContext>) {
-    let (all, mut reloads) = (Sender::new(Namespaces::new()), agent.config.changes());
+pub(crate) async fn run(kubernetes: Arc<KubernetesState>) {
+    let (all, mut reloads) = (Sender::new(Namespaces::new()), kubernetes.config.changes());
     let (mut changes, mut followers) = (all.subscribe(), BTreeMap::new());
     let (mut logged, mut pause, mut changed_at) = (BTreeMap::new(), PAUSE, Instant::now());
     loop {
-        let wanted = namespaces(&agent);
+        let wanted = namespaces(&kubernetes);
         if followers.keys().any(|name| !wanted.contains(name)) {
             followers.retain(|name, _| wanted.contains(name));
             all.send_modify(|all| all.retain(|name, _| wanted.contains(name)));
-            agent.kubernetes.workloads.lock().clear();
+            kubernetes.workloads.lock().clear();
         }
         for name in &wanted {
             let follower = followers.entry(name.clone());
-            follower.or_insert_with(|| follow(agent.clone(), name.clone(), all.clone()));
+            follower.or_insert_with(|| follow(kubernetes.clone(), name.clone(), all.clone()));
         }
         if changed_at.elapsed() >= CALM_AFTER {
             pause.reset();
         }
         let mut delay = PAUSE.delay(0);
-        if publish(&agent, &wanted, &changes.borrow_and_update(), &mut logged) {
+        if publish(
+            &kubernetes,
+            &wanted,
+            &changes.borrow_and_update(),
+            &mut logged,
+        ) {
             (delay, changed_at) = (pause.next_delay(), Instant::now());
         }
         tokio::select! {
             biased;
             () = reloads.changed() => {}
-            () = agent.kubernetes.select_now.notified() => {}
+            () = kubernetes.select_now.notified() => {}
             _ = async { sleep(delay).await; changes.changed().await } => {}
         }
     }
 }
 
 /// Reads a namespace into `all`, until the task is dropped.
-fn follow(agent: Arc<AgentContext>, namespace: NodeName, all: Sender<Namespaces>) -> Tasks {
+fn follow(kubernetes: Arc<KubernetesState>, namespace: NodeName, all: Sender<Namespaces>) -> Tasks {
     all.send_modify(|all| drop(all.insert(namespace.clone(), NamespaceObjects::default())));
     let mut task = Tasks::new("watches of a Kubernetes namespace");
     task.spawn(async move {
-        let (agent, namespace) = (&*agent, &namespace);
-        let client = Client { agent, namespace };
+        let (kubernetes, namespace) = (&*kubernetes, &namespace);
+        let client = Client {
+            kubernetes,
+            namespace,
+        };
         let services = InNamespace::<Service> {
             all: &all,
             namespace,
@@ -88,12 +96,12 @@ fn follow(agent: Arc<AgentContext>, namespace: NodeName, all: Sender<Namespaces>
 
 /// Selects the services, and returns whether they have changed. `logged` has the reasons for skipped ones.
 fn publish(
-    agent: &AgentContext,
+    kubernetes: &KubernetesState,
     namespaces: &[NodeName],
     all: &Namespaces,
     logged: &mut BTreeMap<String, String>,
 ) -> bool {
-    let (config, state) = (agent.config(), &agent.kubernetes);
+    let config = kubernetes.config();
     let configured = config.services.iter();
     let configured = configured.map(|service| {
         (
@@ -109,17 +117,17 @@ fn publish(
         }
     }
     *logged = skipped;
-    let has_changed = services != *state.services.now();
+    let has_changed = services != *kubernetes.services.now();
     if has_changed {
         tracing::info!(target: LOG_TARGET, count = services.len(), "found services in Kubernetes");
-        state.services.replace(services);
+        kubernetes.services.replace(services);
     }
     let listed = all
         .iter()
         .filter_map(|(name, objects)| Some((name.clone(), objects.listed()?)))
         .collect();
-    if listed != *state.listed.now() {
-        state.listed.replace(listed);
+    if listed != *kubernetes.listed.now() {
+        kubernetes.listed.replace(listed);
     }
     has_changed
 }

@@ -83,7 +83,13 @@ async fn running_container(
     client: Client<'_>,
     wanted: &Wanted<'_>,
 ) -> Result<String, KubernetesError> {
-    let image = client.agent.config().sessions.kubernetes.tap_image.clone();
+    let image = client
+        .kubernetes
+        .config()
+        .sessions
+        .kubernetes
+        .tap_image
+        .clone();
     let image = image.ok_or_else(|| KubernetesError::Refused("kubernetes.tap is off".into()))?;
     let mut container = wanted.fields.clone();
     container["image"] = image.into();

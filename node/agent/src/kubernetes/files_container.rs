@@ -3,11 +3,11 @@
 use mesh_core::api::tap::{FILES, WRITABLE_FILES};
 use mesh_proto::name::NodeName;
 
+use super::KubernetesState;
 use super::client::Client;
 use super::ephemeral::{self, Wanted};
 use super::exec::Exec;
 use super::pod::VolumePod;
-use crate::AgentContext;
 
 /// The reason why the command has not started.
 pub(crate) enum FilesError {
@@ -18,7 +18,7 @@ pub(crate) enum FilesError {
 
 /// Without `may_write`, the container has all volumes read-only.
 pub(crate) async fn exec_files(
-    agent: &AgentContext,
+    kubernetes: &KubernetesState,
     namespace: &NodeName,
     pod: &VolumePod,
     may_write: bool,
@@ -29,7 +29,11 @@ pub(crate) async fn exec_files(
         pod_uid: &pod.uid,
         fields: pod.container_fields(may_write),
     };
-    let connected = ephemeral::connect(Client { agent, namespace }, &wanted).await;
+    let client = Client {
+        kubernetes,
+        namespace,
+    };
+    let connected = ephemeral::connect(client, &wanted).await;
     connected.map_err(|error| {
         let why = format!("cannot reach the volume in the pod {}: {error}", pod.name);
         if error.may_pass() {

@@ -20,9 +20,9 @@ use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::KubernetesState;
 use super::client::{RESPONSE_BYTES_MAX, TIMEOUT, encode, parse};
 use super::server;
-use crate::AgentContext;
 
 #[derive(Deserialize)]
 struct Secret {
@@ -40,7 +40,7 @@ struct SecretMetadata {
 
 /// Fails, and changes nothing, if the Secret has another configured certificate.
 pub(crate) async fn save(
-    agent: &AgentContext,
+    kubernetes: &KubernetesState,
     secret: &MountedSecret,
     file: &StateFile,
     renewed: &Renewed,
@@ -53,10 +53,10 @@ pub(crate) async fn save(
             .to_string_lossy();
         let (namespace, name) = (server::own_namespace()?, encode(&secret.name));
         let uri = format!("/api/v1/namespaces/{}/secrets/{name}", encode(&namespace));
-        let current = parse(&request(agent, Method::GET, &uri, Vec::new()).await?)?;
+        let current = parse(&request(kubernetes, Method::GET, &uri, Vec::new()).await?)?;
         let content = renewal::state_text(file, renewed)?;
         let patch = patch(&current, &secret.configured, &key, &content)?;
-        request(agent, Method::PATCH, &uri, serde_json::to_vec(&patch)?).await?;
+        request(kubernetes, Method::PATCH, &uri, serde_json::to_vec(&patch)?).await?;
         anyhow::Ok(())
     };
     let result = tokio::time::timeout(TIMEOUT * 2, saved)
@@ -99,7 +99,7 @@ fn leaf_of(file: &[u8]) -> Option<CertificateDer<'static>> {
 
 /// Errors contain nothing of the response, which may quote the Secret.
 async fn request(
-    agent: &AgentContext,
+    kubernetes: &KubernetesState,
     method: Method,
     uri: &str,
     body: Vec<u8>,
@@ -108,7 +108,7 @@ async fn request(
         .method(method)
         .uri(uri)
         .header(header::CONTENT_TYPE, "application/merge-patch+json");
-    let (response, _connection) = server::send(agent, request.body(Full::from(body))?).await?;
+    let (response, _connection) = server::send(kubernetes, request.body(Full::from(body))?).await?;
     match response.status() {
         StatusCode::OK => Ok(fetch::read_body(response, RESPONSE_BYTES_MAX).await?),
         StatusCode::FORBIDDEN => {

@@ -19,15 +19,15 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio_rustls::TlsConnector;
 
-use crate::AgentContext;
+use super::KubernetesState;
 
 /// The largest file of the service account, in bytes.
 const CREDENTIAL_BYTES_MAX: u64 = 1 << 20;
 
 /// Opens a TLS connection to the API server. Callers limit the time.
-pub(super) async fn connect(agent: &AgentContext) -> anyhow::Result<Box<dyn Socket>> {
+pub(super) async fn connect(kubernetes: &KubernetesState) -> anyhow::Result<Box<dyn Socket>> {
     let server = address()?;
-    connector::connect(&*agent.network, &server, Some(tls(agent)?))
+    connector::connect(&*kubernetes.network, &server, Some(tls(kubernetes)?))
         .await
         .with_context(|| format!("cannot reach the API server at {server}"))
 }
@@ -45,14 +45,14 @@ pub(super) fn authorize(headers: &mut HeaderMap) -> anyhow::Result<()> {
 
 /// Sends one request of the agent itself. The body of the response can be read until the task is dropped.
 pub(super) async fn send(
-    agent: &AgentContext,
+    kubernetes: &KubernetesState,
     mut request: Request<Full<Bytes>>,
 ) -> anyhow::Result<(Response<Incoming>, Tasks)> {
     let headers = request.headers_mut();
     authorize(headers)?;
     headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
     headers.insert(header::USER_AGENT, HeaderValue::from_static("mesh-agent"));
-    let stream = connect(agent).await?;
+    let stream = connect(kubernetes).await?;
     fetch::send(stream, request)
         .await
         .context("the request to the API server failed")
@@ -77,14 +77,14 @@ fn address() -> anyhow::Result<String> {
     })
 }
 
-fn tls(agent: &AgentContext) -> anyhow::Result<TlsConnector> {
+fn tls(kubernetes: &KubernetesState) -> anyhow::Result<TlsConnector> {
     let (pem, mut roots) = (credential("ca.crt")?, RootCertStore::empty());
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
     anyhow::ensure!(
         !roots.is_empty(),
         "{SERVICE_ACCOUNT}/ca.crt has no certificate"
     );
-    let config = ClientConfig::builder_with_details(certs::provider(), agent.clock.provider())
+    let config = ClientConfig::builder_with_details(certs::provider(), kubernetes.clock.provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();

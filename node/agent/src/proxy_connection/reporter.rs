@@ -9,7 +9,7 @@ use mesh_proto::wire::measured::LinkQuality;
 use mesh_proto::wire::{AgentFrame, Connections};
 use tokio::time::Instant;
 
-use crate::AgentContext;
+use crate::lease::PoolState;
 
 /// How long changes of the agent's connections are collected before they are reported to a proxy.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
@@ -25,9 +25,9 @@ pub(super) struct ConnectionReporter {
 }
 
 impl ConnectionReporter {
-    pub(super) fn new(context: &AgentContext) -> Self {
+    pub(super) fn new(pool: &PoolState) -> Self {
         Self {
-            steps: context.pool.steps(),
+            steps: pool.steps(),
             last_sent: None,
             counts_due_at: Some(Instant::now() + REPORT_DELAY),
             quality_due_at: None,
@@ -35,7 +35,7 @@ impl ConnectionReporter {
     }
 
     /// Returns the next report, some time after the counts have changed or streams have sent data. Cancel-safe.
-    pub(super) async fn next(&mut self, context: &AgentContext, quic: &Connection) -> AgentFrame {
+    pub(super) async fn next(&mut self, pool: &PoolState, quic: &Connection) -> AgentFrame {
         loop {
             let due_at = self
                 .counts_due_at
@@ -58,7 +58,7 @@ impl ConnectionReporter {
             let quality = was_due.map(|_| quic.quality()).unwrap_or_default();
             self.counts_due_at = None;
             self.steps.mark_unchanged();
-            let counts = context.pool.counts();
+            let counts = pool.counts();
             let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
             let counts = (number(counts.desired), number(counts.connected));
             if self.last_sent.replace(counts) != Some(counts) || quality != LinkQuality::default() {

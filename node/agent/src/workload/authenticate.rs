@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use certs::{Identity, IdentityError, Kind, TlsError};
 use mesh_core::api::workload::ALPN;
+use mesh_core::config::AgentSpec;
+use mesh_io::clock::WallClock;
 use mesh_io::net::Socket;
 use mesh_proto::principal::Principal;
 use rustls_pki_types::CertificateDer;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsStream};
-
-use super::AgentContext;
 
 /// Why a user of the workload API was not authenticated.
 #[derive(Debug, thiserror::Error)]
@@ -34,12 +34,12 @@ pub(super) enum AuthenticationError {
 
 /// Performs the handshake with `user`, for at most `quic.handshake_timeout`. Returns the user's certificate too.
 pub(super) async fn authenticate(
-    agent: &AgentContext,
+    config: Arc<AgentSpec>,
+    clock: &WallClock,
     user: &Principal,
     stream: Box<dyn Socket>,
 ) -> Result<(Box<dyn Socket>, CertificateDer<'static>), AuthenticationError> {
-    let config = agent.config();
-    let tls = certs::agent_server_config(&config.common.credentials, ALPN, agent.clock.provider())?;
+    let tls = certs::agent_server_config(&config.common.credentials, ALPN, clock.provider())?;
     let handshake = TlsAcceptor::from(Arc::new(tls)).accept(stream);
     let stream = timeout(config.common.quic.handshake_timeout, handshake)
         .await

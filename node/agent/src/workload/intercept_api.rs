@@ -130,7 +130,7 @@ impl Developer {
             Err(RequestError(StatusCode::NOT_FOUND, _))
                 if self.agent.config().sessions.kubernetes.tap_image.is_some() =>
             {
-                refresh_services(&self.agent).await;
+                refresh_services(&self.agent.kubernetes).await;
                 self.authorize(&rule)
             }
             checked => checked,

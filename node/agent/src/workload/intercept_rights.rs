@@ -124,7 +124,7 @@ impl Developer {
                 "{name} has no selector, or is one pod of a Service: intercept a Service that selects pods"
             ),
             // The sessions of a restarted agent return before it has read the Services.
-            (false, true) if !has_listed_services(&self.agent) => {
+            (false, true) if !has_listed_services(&self.agent.kubernetes) => {
                 let why = "it has not listed the Services of all its namespaces yet";
                 return self.tap_error(name, TapRefusal::Unknown(why.into()));
             }

@@ -30,7 +30,7 @@ pub(in crate::kubernetes) fn use_cluster_ips(
 /// Returns the variables of the Services that the agent offers in the client's namespace.
 pub(super) fn variables(client: Client<'_>) -> Variables {
     let mut links = Variables::new();
-    for found in client.agent.kubernetes.services.now().iter() {
+    for found in client.kubernetes.services.now().iter() {
         if let Some(ip) = found.cluster_ip
             && found.namespace == *client.namespace
         {
@@ -46,8 +46,8 @@ pub(super) fn variables(client: Client<'_>) -> Variables {
         }
     }
     // A `[[service]]` replaces the Service of its name.
-    if namespace(client.agent).as_ref() == Some(client.namespace) {
-        let config = client.agent.config();
+    if namespace(client.kubernetes).as_ref() == Some(client.namespace) {
+        let config = client.kubernetes.config();
         for service in &config.services {
             if let Some(port) = config.sessions.service_port(service) {
                 let name = service.name.as_str();

@@ -159,7 +159,7 @@ async fn read_one(client: Client<'_>, source: &Source<'_>) -> Result<Data, Kuber
         ))
     };
     if source.is_secret
-        && own_secret(client.agent).is_some_and(|name| name == source.reference.name)
+        && own_secret(client.kubernetes).is_some_and(|name| name == source.reference.name)
         && server::own_namespace()
             .ok()
             .is_none_or(|own| own == client.namespace.as_str())
@@ -174,7 +174,7 @@ async fn read_one(client: Client<'_>, source: &Source<'_>) -> Result<Data, Kuber
     }
     let data = Data::decode(object, source.is_secret);
     // This also finds the Secrets that the config does not name, such as those of other agents.
-    let credentials = client.agent.config().common.credentials.clone();
+    let credentials = client.kubernetes.config().common.credentials.clone();
     let is_of_mesh = |pem: &Bytes| {
         has_node_certificate(pem, &credentials) || has_authority_key(pem, &credentials)
     };

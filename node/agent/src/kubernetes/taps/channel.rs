@@ -151,7 +151,7 @@ impl PodChannel {
             fields: json!({ "securityContext": context }),
         };
         let client = Client {
-            agent: &self.agent,
+            kubernetes: &self.agent.kubernetes,
             namespace: &self.namespace,
         };
         ephemeral::connect(client, &wanted).await

@@ -71,7 +71,7 @@ impl TappedService {
                 continue;
             };
             let client = Client {
-                agent: &agent,
+                kubernetes: &agent.kubernetes,
                 namespace: &target.namespace,
             };
             let labels = target

@@ -118,7 +118,7 @@ impl PodWorker {
             storage = format!("{:?} in {storage}", volume.sub_path);
         }
         check_pin(pinned.as_deref(), &storage)?;
-        let exec = exec_files(agent, namespace, pod, key.query.write).await;
+        let exec = exec_files(&agent.kubernetes, namespace, pod, key.query.write).await;
         let exec = exec.map_err(|error| match error {
             FilesError::Unavailable(why) => unavailable(why),
             FilesError::Refused(why) => RequestError(StatusCode::FORBIDDEN, why),
