@@ -13,14 +13,14 @@ use certs::{
     Applicant, Authority, Kind, RenewalError, RenewalRequest, Signed, Terms, Validity, format_utc,
 };
 use data_encoding::BASE64;
+use http::Extensions;
 use http::StatusCode;
-use hyper_util::rt::TokioIo;
-use hyper_util::service::TowerToHyperService;
 use mesh_core::api::admin_api::DenyRequest;
 use mesh_core::config::RenewalSettings;
 use mesh_core::link::denied;
 use mesh_core::link::quic::TunnelStream;
 use mesh_core::link::renewal::{self, RenewBody, RenewedBody};
+use mesh_io::http::serve;
 use mesh_proto::principal::Principal;
 use tokio::io::AsyncReadExt as _;
 
@@ -69,13 +69,12 @@ pub(super) async fn serve(
             principal,
         });
     let exchange = async {
-        let served = hyper::server::conn::http1::Builder::new()
+        let mut options = hyper::server::conn::http1::Builder::new();
+        options
             .keep_alive(false)
             .half_close(true)
-            .max_buf_size(renewal::BODY_BYTES_MAX)
-            .serve_connection(TokioIo::new(&mut stream), TowerToHyperService::new(routes))
-            .await;
-        match served {
+            .max_buf_size(renewal::BODY_BYTES_MAX);
+        match serve::connection(&options, &mut stream, routes, Extensions::new(), None).await {
             // Waits for the client's end, so that the stream does not count as cut.
             Ok(()) => drop(stream.read_u8().await),
             Err(error) => {

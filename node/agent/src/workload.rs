@@ -26,8 +26,7 @@ use bytes::Bytes;
 use futures_util::future::{Either, maybe_done, select};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
+use hyper_util::rt::TokioTimer;
 use mesh_core::api::workload::paths::{PathResolver, run_blocking};
 use mesh_core::api::workload::{
     EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList, WorkloadName, sha256,
@@ -214,15 +213,17 @@ async fn respond(
                 None => Ok(request),
             })
         }))
-        .layer(Extension(idle_end))
-        .layer(Extension(sender))
-        .layer(Extension(volume_sender))
         .layer(middleware::map_response(close_unless_upgraded))
         .with_state(developer);
-    hyper::server::conn::http1::Builder::new()
+    let mut extensions = http::Extensions::new();
+    extensions.insert(idle_end);
+    extensions.insert(sender);
+    extensions.insert(volume_sender);
+    let mut options = hyper::server::conn::http1::Builder::new();
+    options
         .timer(TokioTimer::new())
-        .header_read_timeout(head_timeout)
-        .serve_connection(TokioIo::new(&mut *socket), TowerToHyperService::new(routes))
+        .header_read_timeout(head_timeout);
+    mesh_io::http::serve::connection(&options, socket, routes, extensions, None)
         .await
         .map_err(io::Error::other)?;
     let reverse = upgraded.try_recv().map(Upgrade::Reverse);

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 pub use self::threads::{run_blocking, write_in_time};
+use crate::tasks::{Erased, restore};
 
 /// The duration after which an operation is overdue.
 pub const OVERDUE: Duration = Duration::from_secs(10);
@@ -107,18 +108,33 @@ pub fn is_hung(path: &Path) -> bool {
 /// It blocks. Outside a runtime there is no other thread, so it waits for every file.
 pub fn try_each<T: Send + 'static>(
     paths: &[PathBuf],
-    mut read: impl FnMut(&Path) -> T + Clone + Send + 'static,
+    read: impl FnMut(&Path) -> T + Clone + Send + 'static,
 ) -> Vec<Option<T>> {
+    let erased = try_each_erased(paths, &|| {
+        let mut read = read.clone();
+        Box::new(move |path| Box::new(read(path)))
+    });
+    let mut results = Vec::with_capacity(erased.len());
+    for result in erased {
+        results.push(result.map(restore));
+    }
+    results
+}
+
+type Read = Box<dyn FnMut(&Path) -> Erased + Send>;
+
+fn try_each_erased(paths: &[PathBuf], new_read: &dyn Fn() -> Read) -> Vec<Option<Erased>> {
     let first_id = OPERATIONS.lock().reserve_ids(paths.len());
     let id = move |index: usize| first_id + index as u64;
     let Ok(runtime) = Handle::try_current() else {
+        let mut read = new_read();
         let attempt = |(index, path): (_, &PathBuf)| attempt(id(index), path, &mut read);
         return paths.iter().enumerate().map(attempt).collect();
     };
     let paths = Arc::<[PathBuf]>::from(paths);
     let mut results = Vec::with_capacity(paths.len());
     while results.len() < paths.len() {
-        let (done, all, mut read) = (results.len(), paths.clone(), read.clone());
+        let (done, all, mut read) = (results.len(), paths.clone(), new_read());
         // One thread does all files, because a switch of threads takes longer than most operations.
         let (sender, receiver) = sync_channel(paths.len() - done);
         runtime.spawn_blocking(move || {
@@ -159,7 +175,7 @@ pub fn try_one<T: Send + 'static>(
     try_each(&[path.to_owned()], read).pop().flatten()
 }
 
-fn attempt<T>(id: u64, path: &Path, read: &mut impl FnMut(&Path) -> T) -> Option<T> {
+fn attempt(id: u64, path: &Path, read: &mut Read) -> Option<Erased> {
     let _operation = {
         let mut operations = OPERATIONS.lock();
         if operations.is_hung(path) {

@@ -41,6 +41,11 @@ pub use self::system::SystemNetwork;
 /// A boxed future, as returned by the methods of object-safe traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// Any stream of bytes. Code that takes it as a trait object is compiled once for all of them.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
+
 /// A byte stream to a user or to a target.
 ///
 /// After the connection has failed, reads return the bytes that had arrived before, and then an error, even if a write

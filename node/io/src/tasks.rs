@@ -1,7 +1,9 @@
 //! A set of tasks with one owner, and optional waits.
 
+use std::any::Any;
 use std::future::Future;
-use std::pin::pin;
+use std::marker::PhantomData;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
@@ -10,7 +12,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::task::AtomicWaker;
 use tokio::runtime::Handle;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio::time::Instant;
 use tokio_util::future::FutureExt as _;
 use tokio_util::sync::CancellationToken;
@@ -58,6 +60,39 @@ impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.is_set.store(true, Ordering::Release);
         self.task.wake();
+    }
+}
+
+/// As [`tokio::task::spawn_blocking`], whose code would be compiled again for each closure.
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
+    Blocking(spawn_erased(Box::new(|| Box::new(work()))), PhantomData)
+}
+
+#[expect(clippy::disallowed_methods, reason = "each caller gives its reason")]
+fn spawn_erased(work: Box<dyn FnOnce() -> Erased + Send>) -> JoinHandle<Erased> {
+    tokio::task::spawn_blocking(work)
+}
+
+/// A value that passes through code without type parameters.
+pub(crate) type Erased = Box<dyn Any + Send>;
+
+/// Returns the value in `erased`, which the caller has put there.
+pub(crate) fn restore<T: 'static>(erased: Erased) -> T {
+    match erased.downcast() {
+        Ok(value) => *value,
+        Err(_) => unreachable!("the value has another type"),
+    }
+}
+
+/// The result of [`spawn_blocking`]. The work continues if this is dropped.
+#[derive(Debug)]
+pub struct Blocking<T>(JoinHandle<Erased>, PhantomData<fn() -> T>);
+
+impl<T: 'static> Future for Blocking<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0).poll(cx).map_ok(restore)
     }
 }
 

@@ -166,7 +166,7 @@ impl SplitService {
         original: Option<Box<dyn Socket>>,
     ) -> BoxFuture<'static, ()> {
         let leaving = self.leaving();
-        Box::pin(transparent::serve(client, original, self, leaving))
+        transparent::serve(client, original, Box::new(self), leaving)
     }
 }
 
@@ -194,16 +194,18 @@ impl InterceptWatch for SplitService {
 }
 
 impl Handler for SplitService {
-    async fn connect(&self) -> io::Result<Box<dyn Socket>> {
-        let connected =
-            connect_target(&self.agent, &self.address, Instant::now(), CONNECT_TIMEOUT).await;
-        connected.map_err(|refused| {
-            // Without the refusal's message, because visitors of a site must not learn private addresses.
-            let message = format!(
-                "cannot connect to the service {}: {}",
-                self.name, refused.reason
-            );
-            io::Error::new(io::ErrorKind::NotConnected, message)
+    fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
+        Box::pin(async move {
+            let connected =
+                connect_target(&self.agent, &self.address, Instant::now(), CONNECT_TIMEOUT).await;
+            connected.map_err(|refused| {
+                // Without the refusal's message, because visitors of a site must not learn private addresses.
+                let message = format!(
+                    "cannot connect to the service {}: {}",
+                    self.name, refused.reason
+                );
+                io::Error::new(io::ErrorKind::NotConnected, message)
+            })
         })
     }
 
@@ -211,13 +213,15 @@ impl Handler for SplitService {
         Some((&self.agent.half_closed, ApplicationId::of(&self.name)))
     }
 
-    async fn exchange(
-        &self,
+    fn exchange<'a>(
+        &'a self,
         request: Request<RelayBody>,
-        original: &Upstream,
-    ) -> io::Result<Response<RelayBody>> {
-        let selected = self.agent.intercepts.select(&self.name, &request);
-        let copies = (&self.agent.copies, || self.leaving());
-        exchange(request, selected, (original, self), copies).await
+        original: &'a Upstream,
+    ) -> BoxFuture<'a, io::Result<Response<RelayBody>>> {
+        Box::pin(async move {
+            let selected = self.agent.intercepts.select(&self.name, &request);
+            let copies = (&self.agent.copies, || self.leaving());
+            exchange(request, selected, (original, self), copies).await
+        })
     }
 }

@@ -43,7 +43,7 @@ pub(crate) async fn serve(
 ) {
     let (socket, forwarding) = pipe::from_tunnel(stream);
     let relay = ApiRelay { agent, user };
-    let relayed = Box::pin(transparent::serve(socket, None, relay.clone(), leaving));
+    let relayed = transparent::serve(socket, None, Box::new(relay.clone()), Box::pin(leaving));
     tokio::select! {
         // First, so that it sees each config with which a request is forwarded.
         biased;
@@ -114,41 +114,47 @@ impl ApiRelay {
 }
 
 impl Handler for ApiRelay {
-    const IS_HTTP1_ONLY: bool = true;
+    fn is_http1_only(&self) -> bool {
+        true
+    }
 
-    async fn connect(&self) -> io::Result<Box<dyn Socket>> {
-        match timeout(TIMEOUT, Box::pin(server::connect(&self.agent.kubernetes))).await {
-            Ok(connected) => connected.map_err(|error| io::Error::other(format!("{error:#}"))),
-            Err(_) => Err(io::Error::other(format!(
-                "no connection to the API server within {TIMEOUT:?}"
-            ))),
-        }
+    fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
+        Box::pin(async move {
+            match timeout(TIMEOUT, Box::pin(server::connect(&self.agent.kubernetes))).await {
+                Ok(connected) => connected.map_err(|error| io::Error::other(format!("{error:#}"))),
+                Err(_) => Err(io::Error::other(format!(
+                    "no connection to the API server within {TIMEOUT:?}"
+                ))),
+            }
+        })
     }
 
     fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
         Some((&self.agent.half_closed, ApplicationId::of("service:kube")))
     }
 
-    async fn exchange(
-        &self,
+    fn exchange<'a>(
+        &'a self,
         request: Request<RelayBody>,
-        target: &Upstream,
-    ) -> io::Result<Response<RelayBody>> {
-        let mut audit = AuditEntry {
-            who: &self.user,
-            method: request.method().clone(),
-            path: request.uri().path().to_owned(),
-            status: None,
-            why: None,
-        };
-        let forwarded = self.forward(request, target).await;
-        let response = forwarded.unwrap_or_else(|Refusal { status, message }| {
-            let response = kube::refusal(status, &message);
-            audit.why = Some(message);
-            response
-        });
-        audit.status = Some(response.status().as_u16());
-        Ok(response)
+        target: &'a Upstream,
+    ) -> BoxFuture<'a, io::Result<Response<RelayBody>>> {
+        Box::pin(async move {
+            let mut audit = AuditEntry {
+                who: &self.user,
+                method: request.method().clone(),
+                path: request.uri().path().to_owned(),
+                status: None,
+                why: None,
+            };
+            let forwarded = self.forward(request, target).await;
+            let response = forwarded.unwrap_or_else(|Refusal { status, message }| {
+                let response = kube::refusal(status, &message);
+                audit.why = Some(message);
+                response
+            });
+            audit.status = Some(response.status().as_u16());
+            Ok(response)
+        })
     }
 }
 

@@ -226,7 +226,8 @@ pub(super) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, KubernetesErr
     let parsed = serde_json::from_slice::<T>(json).or_else(|error| {
         let mut value: serde_json::Value = serde_json::from_slice(json)?;
         remove_nulls(&mut value);
-        serde_json::from_value::<T>(value).map_err(|_| error)
+        // From bytes again, so that each type has only one parser.
+        serde_json::from_slice::<T>(value.to_string().as_bytes()).map_err(|_| error)
     });
     parsed.map_err(|error| {
         KubernetesError::Unavailable(anyhow!(

@@ -10,7 +10,7 @@ use http::{Request, Response};
 use mesh_io::forward;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream, may_be_http};
-use mesh_io::net::{self, Socket};
+use mesh_io::net::{self, BoxFuture, Socket};
 use mesh_io::slots::ApplicationId;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -85,7 +85,7 @@ impl Connection {
                 None
             };
             let closing = self.closing.clone().cancelled_owned();
-            transparent::serve(client, application, self, closing).await;
+            transparent::serve(client, application, Box::new(self), Box::pin(closing)).await;
             return Ok(());
         }
         let answer = match session {
@@ -111,20 +111,22 @@ async fn begins_like_http(client: &TcpStream, patience: Duration) -> Option<bool
 
 /// A client's connection lasts as long as it would without the tap, so that the client can move to another pod.
 impl Handler for Connection {
-    async fn connect(&self) -> io::Result<Box<dyn Socket>> {
-        let connecting = redirect::connect(self.client, self.destination);
-        let connected = timeout(CONNECT_TIMEOUT, connecting).await;
-        match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(stream) => Ok(Box::new(ApplicationSocket {
-                socket: net::adopt(stream, self.destination),
-                closed: Some(self.closing.clone()),
-            })),
-            Err(error) => {
-                self.closing.cancel();
-                self.tap.look_again();
-                Err(io::Error::other(error))
+    fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
+        Box::pin(async move {
+            let connecting = redirect::connect(self.client, self.destination);
+            let connected = timeout(CONNECT_TIMEOUT, connecting).await;
+            match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(stream) => Ok::<Box<dyn Socket>, _>(Box::new(ApplicationSocket {
+                    socket: net::adopt(stream, self.destination),
+                    closed: Some(self.closing.clone()),
+                })),
+                Err(error) => {
+                    self.closing.cancel();
+                    self.tap.look_again();
+                    Err(io::Error::other(error))
+                }
             }
-        }
+        })
     }
 
     fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
@@ -134,31 +136,33 @@ impl Handler for Connection {
         ))
     }
 
-    async fn exchange(
-        &self,
+    fn exchange<'a>(
+        &'a self,
         request: Request<RelayBody>,
-        original: &Upstream,
-    ) -> io::Result<Response<RelayBody>> {
-        let selected = match self.tap.routes.now().get(&self.destination.port()) {
-            Some(routes) => routes.select(self.client, &request),
-            // `Connection: close` would replace the `Connection: upgrade` of its response.
-            None if request.headers().contains_key(UPGRADE) => None,
-            None => {
-                // The response announces the end. Closing an idle connection could fail a request on its way.
-                self.closing.cancel();
-                None
+        original: &'a Upstream,
+    ) -> BoxFuture<'a, io::Result<Response<RelayBody>>> {
+        Box::pin(async move {
+            let selected = match self.tap.routes.now().get(&self.destination.port()) {
+                Some(routes) => routes.select(self.client, &request),
+                // `Connection: close` would replace the `Connection: upgrade` of its response.
+                None if request.headers().contains_key(UPGRADE) => None,
+                None => {
+                    // The response announces the end. Closing an idle connection could fail a request on its way.
+                    self.closing.cancel();
+                    None
+                }
+            };
+            if selected.is_some() {
+                original.close_unused();
             }
-        };
-        if selected.is_some() {
-            original.close_unused();
-        }
-        let leaving = || self.tap.closing.clone().cancelled_owned();
-        split::exchange(
-            request,
-            selected,
-            (original, self),
-            (&self.tap.copies, leaving),
-        )
-        .await
+            let leaving = || self.tap.closing.clone().cancelled_owned();
+            split::exchange(
+                request,
+                selected,
+                (original, self),
+                (&self.tap.copies, leaving),
+            )
+            .await
+        })
     }
 }

@@ -10,13 +10,12 @@ use http::header::{CONNECTION, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION};
 use http::uri::Scheme;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
-use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::connection::{ConnectionState, UserIo};
 use mesh_io::http::error::HttpError;
 use mesh_io::http::executor::TrackedExecutor;
-use mesh_io::http::server::HttpServer;
+use mesh_io::http::server::{HttpServer, RelayService};
 use mesh_io::http::transparent::{ExchangeProgress, RelayBody, full, received, send_once};
 use mesh_io::http::upgrade::{check_connect, target_stream, user_socket};
 use mesh_io::http::{abandoned, hop_by_hop, refusal, web};
@@ -68,11 +67,11 @@ pub(super) async fn serve<G: Gateway>(
         has_fetched: CancellationToken::new(),
     });
     let io = UserIo::new(socket, read_first.into(), state.clone());
-    let service = service_fn({
+    let service: RelayService = Box::new({
         let client = client.clone();
-        move |request| client.clone().answer(request)
+        move |request| Box::pin(client.clone().answer(request))
     });
-    let served = HttpServer::new(executor.clone()).serve(io, service, leaving);
+    let served = HttpServer::new(executor.clone()).relay(io, service, Box::pin(leaving));
     let is_late = async {
         sleep_until(deadline).await;
         state.idle_since() == Some(0)

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::FileOperation;
+use crate::tasks::{Erased, restore};
 
 /// The most threads for one subject, and for all. A runtime has 512.
 const SUBJECT_THREADS_MAX: usize = 2;
@@ -26,7 +27,8 @@ pub async fn run_blocking<T: Send + 'static>(
     subject: &Path,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    run(subject, SUBJECT_THREADS_MAX, work).await
+    let work = Box::new(|| Box::new(work()) as Erased);
+    run(subject, SUBJECT_THREADS_MAX, work).await.map(restore)
 }
 
 /// Runs `write` after the earlier writes of `path`. After an error of the kind `TimedOut`, it may still complete.
@@ -34,8 +36,9 @@ pub async fn write_in_time<T: Send + 'static>(
     path: &Path,
     write: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
+    let write = Box::new(|| Box::new(write()) as Erased);
     match tokio::time::timeout(WRITE_TIMEOUT, run(path, 1, write)).await {
-        Ok(written) => written?,
+        Ok(written) => restore(written?),
         Err(_) => Err(io::Error::new(
             io::ErrorKind::TimedOut,
             format!("its disk has not responded for {WRITE_TIMEOUT:?}"),
@@ -43,11 +46,11 @@ pub async fn write_in_time<T: Send + 'static>(
     }
 }
 
-async fn run<T: Send + 'static>(
+async fn run(
     subject: &Path,
     threads_max: usize,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> io::Result<T> {
+    work: Box<dyn FnOnce() -> Erased + Send>,
+) -> io::Result<Erased> {
     let own = threads_of(subject, threads_max).acquire_owned().await;
     let permits = (
         own.map_err(io::Error::other)?,

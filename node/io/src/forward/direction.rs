@@ -1,4 +1,6 @@
 //! One direction of forwarding: its buffered bytes and its progress.
+//!
+//! No type parameters here: the code is then compiled in this crate, which is optimized for speed.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -52,16 +54,12 @@ pub(super) struct SocketToSocket {
 }
 
 impl SocketToSocket {
-    pub(super) fn poll<R, W>(
+    pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        from: &mut R,
-        to: &mut W,
-    ) -> Poll<Result<(), (io::Error, Side)>>
-    where
-        R: AsyncRead + Unpin,
-        W: AsyncWrite + Unpin,
-    {
+        from: &mut (dyn AsyncRead + Unpin),
+        to: &mut (dyn AsyncWrite + Unpin),
+    ) -> Poll<Result<(), (io::Error, Side)>> {
         let sink = |error| (error, Side::Sink);
         let turn_ends = self.bytes + TURN_BYTES as u64;
         loop {
@@ -134,10 +132,10 @@ impl SocketToTunnel {
         self.chunk.is_empty() && self.end == End::Open
     }
 
-    pub(super) fn poll<S: AsyncRead + Unpin>(
+    pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        io: &mut S,
+        io: &mut (dyn AsyncRead + Unpin),
         send: &mut TunnelSend,
     ) -> Result<Poll<()>, ForwardError> {
         let mut bytes = 0;
@@ -254,10 +252,10 @@ pub(super) struct TunnelToSocket {
 }
 
 impl TunnelToSocket {
-    pub(super) fn poll<S: AsyncWrite + Unpin>(
+    pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        io: &mut S,
+        io: &mut (dyn AsyncWrite + Unpin),
         tunnel: &mut TunnelStream,
     ) -> Result<Poll<()>, ForwardError> {
         loop {
@@ -320,10 +318,10 @@ impl TunnelToSocket {
         }
     }
 
-    fn poll_write<S: AsyncWrite + Unpin>(
+    fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
-        io: &mut S,
+        io: &mut (dyn AsyncWrite + Unpin),
     ) -> Poll<io::Result<()>> {
         loop {
             let waiting = self.chunks.waiting();
@@ -338,9 +336,9 @@ impl TunnelToSocket {
 }
 
 /// Writes the first of `chunks` with one system call, and returns the number of written bytes.
-pub(super) fn poll_write_chunks<'a, S: AsyncWrite + Unpin>(
+pub(super) fn poll_write_chunks<'a>(
     cx: &mut Context<'_>,
-    io: &mut S,
+    io: &mut (dyn AsyncWrite + Unpin),
     mut chunks: impl ExactSizeIterator<Item = &'a Bytes>,
 ) -> Poll<io::Result<usize>> {
     let (io, count) = (Pin::new(io), chunks.len().min(CHUNKS));
@@ -367,9 +365,9 @@ thread_local! {
 }
 
 /// Reads the available bytes. Returns empty bytes at the end of the stream.
-pub(super) fn poll_read_block<S: AsyncRead + Unpin>(
+pub(super) fn poll_read_block(
     cx: &mut Context<'_>,
-    io: &mut S,
+    io: &mut (dyn AsyncRead + Unpin),
 ) -> Poll<io::Result<Bytes>> {
     BLOCK.with_borrow_mut(|block| {
         if block.capacity() < READ_BYTES_MIN {

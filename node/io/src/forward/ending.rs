@@ -104,10 +104,10 @@ pub(super) struct Discard {
 
 impl Discard {
     /// Completes at the end of the source, or when it fails.
-    pub(super) fn poll<S: AsyncRead + Unpin>(
+    pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        from: &mut S,
+        from: &mut (dyn AsyncRead + Unpin),
     ) -> Poll<io::Result<()>> {
         while !self.is_over {
             if let Some(pause) = &mut self.pause {

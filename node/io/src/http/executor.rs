@@ -9,6 +9,8 @@ use tokio_util::future::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::net::BoxFuture;
+
 static THREADS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
@@ -69,6 +71,13 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, task: F) {
+        self.spawn(Box::pin(task));
+    }
+}
+
+impl TrackedExecutor {
+    /// The task is boxed, for the same reason as those of `Tasks`.
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
         let task = std::panic::AssertUnwindSafe(abortable(task)).catch_unwind();
         let cut = THREAD_NUMBER.with(|number| self.cuts[number % self.cuts.len()].clone());
         let task = task.with_cancellation_token_owned(cut);

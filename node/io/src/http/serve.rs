@@ -6,15 +6,17 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::ConnectInfo;
 use axum::serve::Listener;
-use http::Request;
+use http::{Extensions, Request};
 use hyper::body::Incoming;
+use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::tasks::Tasks;
+use crate::net::{BoxFuture, ByteStream};
+use crate::tasks::{Tasks, or_pending};
 
 /// The target that operators name in `log.level`.
 const LOG_TARGET: &str = "node::admin::serve";
@@ -41,39 +43,55 @@ where
             let slot = slots.clone().acquire_owned().await;
             (slot, listener.accept().await)
         };
-        let (slot, (socket, client)) = tokio::select! {
+        let (slot, (mut socket, client)) = tokio::select! {
             biased;
             () = stop.cancelled() => break,
             () = connections.reap() => continue,
             accepted = accepted => accepted,
         };
-        let routes = TowerToHyperService::new(routes.clone());
-        let service = service_fn(move |mut request: Request<Incoming>| {
-            request.extensions_mut().insert(ConnectInfo(client.clone()));
-            routes.call(request)
-        });
-        let stop = stop.clone();
+        let mut extensions = Extensions::new();
+        extensions.insert(ConnectInfo(client));
+        let (routes, stop) = (routes.clone(), stop.clone());
         connections.spawn(async move {
             let _slot = slot;
-            let connection = hyper::server::conn::http1::Builder::new()
+            let mut options = http1::Builder::new();
+            options
                 .timer(TokioTimer::new())
-                .header_read_timeout(HEAD_DEADLINE)
-                .serve_connection(TokioIo::new(socket), service);
-            let mut connection = std::pin::pin!(connection);
-            let result = tokio::select! {
-                biased;
-                result = connection.as_mut() => result,
-                () = stop.cancelled() => {
-                    connection.as_mut().graceful_shutdown();
-                    connection.await
-                }
-            };
+                .header_read_timeout(HEAD_DEADLINE);
+            let result = connection(&options, &mut socket, routes, extensions, Some(stop)).await;
             if let Err(error) = result {
                 tracing::debug!(target: LOG_TARGET, %error, "a connection to an admin listener failed");
             }
         });
     }
     connections.shutdown(CLOSE_GRACE).await;
+}
+
+/// Serves `routes` on one connection, and adds `extensions` to each request. After `stop`, only the open request is
+/// completed.
+pub fn connection<'a>(
+    options: &http1::Builder,
+    stream: &'a mut dyn ByteStream,
+    routes: Router,
+    extensions: Extensions,
+    stop: Option<CancellationToken>,
+) -> BoxFuture<'a, hyper::Result<()>> {
+    let routes = TowerToHyperService::new(routes);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().extend(extensions.clone());
+        routes.call(request)
+    });
+    let mut connection = Box::pin(options.serve_connection(TokioIo::new(stream), service));
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            result = connection.as_mut() => result,
+            () = or_pending(stop.map(CancellationToken::cancelled_owned)) => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        }
+    })
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use super::connection::{ConnectionState, UserIo};
 use super::error::HttpError;
 use super::executor::TrackedExecutor;
 use super::http2::Http2Server;
+use super::transparent::RelayBody;
 use super::upgrade::{RequestedUpgrade, close_if_declined};
 use crate::net::{BoxFuture, Socket};
 
@@ -43,6 +44,12 @@ const STALLED_CHECKS_MAX: u32 = 10;
 
 /// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4).
 pub const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// Answers the requests of one connection.
+pub type RelayService = Box<
+    dyn Fn(Request<ReceivedBody>) -> BoxFuture<'static, Result<Response<RelayBody>, h2::Error>>
+        + Send,
+>;
 
 /// The settings for connections of users.
 #[derive(Debug)]
@@ -76,6 +83,16 @@ impl HttpServer {
         server.http1.auto_date_header(false).half_close(true);
         server.http2.is_transparent = true;
         server
+    }
+
+    /// As [`Self::serve`], but compiled once for all relays.
+    pub fn relay<'a>(
+        &self,
+        io: UserIo,
+        answer: RelayService,
+        leaving: BoxFuture<'a, ()>,
+    ) -> BoxFuture<'a, Result<(), HttpError>> {
+        self.serve(io, service_fn(answer), leaving)
     }
 
     /// Serves requests until the connection ends or is upgraded. After `leaving`, only those that have begun are

@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONNECTION, UPGRADE};
 use http::{Method, Request, Response, StatusCode, Version};
-use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use tokio_util::sync::CancellationToken;
 
@@ -31,11 +30,11 @@ use super::connection::{ConnectionState, UserIo};
 use super::error::is_unprocessed;
 use super::executor::TrackedExecutor;
 use super::hop_by_hop::list_has;
-use super::server::HttpServer;
+use super::server::{HttpServer, RelayService};
 use super::upgrade::{check_connect, is_accepted, target_stream, user_socket};
 use crate::forward;
-use crate::net::Socket;
 use crate::net::rewound::Rewound;
+use crate::net::{BoxFuture, Socket};
 use crate::slots::ApplicationId;
 use crate::tasks::or_pending;
 
@@ -47,18 +46,20 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The decisions of a relay.
 pub trait Handler: Send + Sync + 'static {
     /// Whether clients of other protocols are reset, so that no byte reaches the target before a request.
-    const IS_HTTP1_ONLY: bool = false;
+    fn is_http1_only(&self) -> bool {
+        false
+    }
 
     /// Connects to the default target, if there is no open connection to it.
-    fn connect(&self) -> impl Future<Output = io::Result<Box<dyn Socket>>> + Send;
+    fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>>;
 
     /// Answers a request, usually with [`Upstream::send`]. Messages must keep their extensions. An error resets the
     /// client's connection or HTTP/2 stream.
-    fn exchange(
-        &self,
+    fn exchange<'a>(
+        &'a self,
         request: Request<RelayBody>,
-        target: &Upstream,
-    ) -> impl Future<Output = io::Result<Response<RelayBody>>> + Send;
+        target: &'a Upstream,
+    ) -> BoxFuture<'a, io::Result<Response<RelayBody>>>;
 
     /// Returns where this connection counts while its client is half-closed, if other users share its limits. A target
     /// that hangs does not react to the half-close.
@@ -74,31 +75,33 @@ pub trait Handler: Send + Sync + 'static {
 
 /// Relays until the connection of `client` has ended. `target` is a connection to the default target. After `leaving`,
 /// only the first request and those that have begun are completed. Dropping the future cuts all requests.
-pub async fn serve(
+pub fn serve(
     client: Box<dyn Socket>,
     target: Option<Box<dyn Socket>>,
-    handler: impl Handler,
-    leaving: impl Future<Output = ()> + Send,
-) {
-    let cut = CancellationToken::new();
-    let executor = TrackedExecutor::new(cut.clone());
-    let _cut = cut.drop_guard();
-    if let Err(error) = Box::pin(run(client, target, handler, leaving, &executor)).await {
-        tracing::debug!(target: LOG_TARGET, %error, "a relayed connection failed");
-    }
-    let _ = tokio::time::timeout(CLOSE_TIMEOUT, executor.join()).await;
+    handler: Box<dyn Handler>,
+    leaving: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let cut = CancellationToken::new();
+        let executor = TrackedExecutor::new(cut.clone());
+        let _cut = cut.drop_guard();
+        if let Err(error) = run(client, target, handler, leaving, &executor).await {
+            tracing::debug!(target: LOG_TARGET, %error, "a relayed connection failed");
+        }
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, executor.join()).await;
+    })
 }
 
-async fn run<H: Handler>(
+async fn run(
     mut client: Box<dyn Socket>,
     mut target: Option<Box<dyn Socket>>,
-    handler: H,
-    leaving: impl Future<Output = ()> + Send,
+    handler: Box<dyn Handler>,
+    leaving: BoxFuture<'static, ()>,
     executor: &TrackedExecutor,
 ) -> io::Result<()> {
     client.set_reset_on_close(true);
-    let (protocol, read) = detect(&mut client, &mut target, &handler).await;
-    if H::IS_HTTP1_ONLY && protocol != ClientProtocol::Http1 {
+    let (protocol, read) = detect(&mut client, &mut target, &*handler).await;
+    if handler.is_http1_only() && protocol != ClientProtocol::Http1 {
         return Err(io::Error::other("the client sent no HTTP/1 request"));
     }
     if protocol == ClientProtocol::Other {
@@ -134,8 +137,8 @@ async fn run<H: Handler>(
         .map_err(io::Error::other)
 }
 
-struct RelayedConnection<H> {
-    handler: H,
+struct RelayedConnection {
+    handler: Box<dyn Handler>,
     target: Upstream,
     state: Arc<ConnectionState>,
     /// The sides of the client and of the target, after the target has accepted an upgrade.
@@ -146,18 +149,19 @@ struct RelayedConnection<H> {
     last_response: CancellationToken,
 }
 
-impl<H: Handler> RelayedConnection<H> {
+impl RelayedConnection {
     async fn serve_http(
         self: &Arc<Self>,
         client: Box<dyn Socket>,
         read: Bytes,
-        leaving: impl Future<Output = ()> + Send,
+        leaving: BoxFuture<'static, ()>,
     ) -> io::Result<()> {
         let broken = client.broken();
         let client = ClientSocket::new(client, self.state.clone());
         let io = UserIo::new(Box::new(client), read, self.state.clone()).unwatched();
         let relay = self.clone();
-        let service = service_fn(move |request| relay.clone().exchange(request));
+        let service: RelayService =
+            Box::new(move |request| Box::pin(relay.clone().exchange(request)));
         let closing = async {
             self.first_request.cancelled().await;
             self.last_response.run_until_cancelled(leaving).await;
@@ -168,7 +172,7 @@ impl<H: Handler> RelayedConnection<H> {
         let server = HttpServer::transparent(self.target.executor().clone());
         tokio::select! {
             biased;
-            served = server.serve(io, service, closing) => served.map_err(io::Error::other),
+            served = server.relay(io, service, Box::pin(closing)) => served.map_err(io::Error::other),
             () = broken => Err(io::ErrorKind::ConnectionReset.into()),
             () = or_pending(displaced) => Err(io::Error::other("too many half-closed clients wait")),
         }

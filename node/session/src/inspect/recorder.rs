@@ -84,7 +84,8 @@ impl Recorder {
             address,
             upgrade: OnceLock::new(),
         };
-        transparent::serve(client, Some(target), handler, std::future::pending()).await;
+        let leaving = Box::pin(std::future::pending());
+        transparent::serve(client, Some(target), Box::new(handler), leaving).await;
     }
 
     /// Records a connection that did not reach its target.
@@ -104,28 +105,30 @@ struct RecordingHandler {
 }
 
 impl Handler for RecordingHandler {
-    async fn connect(&self) -> io::Result<Box<dyn Socket>> {
-        (self.route.connect)().await
+    fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
+        (self.route.connect)()
     }
 
-    async fn exchange(
-        &self,
+    fn exchange<'a>(
+        &'a self,
         mut request: Request<RelayBody>,
-        target: &Upstream,
-    ) -> io::Result<Response<RelayBody>> {
-        if self.route.direction == Direction::Outgoing && !outgoing::is_for_proxy(&request) {
-            outgoing::add_flag(request.headers_mut(), self.recorder.flag.as_str());
-        }
-        let recording = self.recorder.store.begin(&self.route);
-        let request = record_request(&recording, &self.address, request);
-        let response = target
-            .send(request, self)
-            .await
-            .inspect_err(|error| recording.fail(error))?;
-        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let _ = self.upgrade.set(recording.clone());
-        }
-        Ok(record_response(&recording, response))
+        target: &'a Upstream,
+    ) -> BoxFuture<'a, io::Result<Response<RelayBody>>> {
+        Box::pin(async move {
+            if self.route.direction == Direction::Outgoing && !outgoing::is_for_proxy(&request) {
+                outgoing::add_flag(request.headers_mut(), self.recorder.flag.as_str());
+            }
+            let recording = self.recorder.store.begin(&self.route);
+            let request = record_request(&recording, &self.address, request);
+            let response = target
+                .send(request, self)
+                .await
+                .inspect_err(|error| recording.fail(error))?;
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                let _ = self.upgrade.set(recording.clone());
+            }
+            Ok(record_response(&recording, response))
+        })
     }
 
     fn raw(&self, client: Box<dyn Socket>, _is_upgrade: bool) -> Box<dyn Socket> {

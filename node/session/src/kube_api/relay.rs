@@ -13,7 +13,7 @@ use mesh_core::api::workload::sha256;
 use mesh_core::user::{self, DialError, UserDialer};
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream};
-use mesh_io::net::{Socket, pipe};
+use mesh_io::net::{BoxFuture, Socket, pipe};
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
@@ -36,42 +36,43 @@ impl KubeRelay {
         let accepted = accepted.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let client: Box<dyn Socket> =
             Box::new(TlsStream::Server(accepted.map_err(DialError::Local)?));
-        Box::pin(transparent::serve(
-            client,
-            None,
-            self,
-            std::future::pending(),
-        ))
-        .await;
+        let leaving = Box::pin(std::future::pending());
+        transparent::serve(client, None, Box::new(self), leaving).await;
         Ok(())
     }
 }
 
 impl Handler for KubeRelay {
-    const IS_HTTP1_ONLY: bool = true;
-
-    async fn connect(&self) -> io::Result<Box<dyn Socket>> {
-        let dialled = Box::pin(self.dialer.dial(&self.request, None)).await;
-        let (socket, transfer) = pipe::from_tunnel(dialled.map_err(io::Error::other)?);
-        self.executor.execute(transfer.map(drop));
-        Ok(socket)
+    fn is_http1_only(&self) -> bool {
+        true
     }
 
-    async fn exchange(
-        &self,
+    fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
+        Box::pin(async move {
+            let dialled = Box::pin(self.dialer.dial(&self.request, None)).await;
+            let (socket, transfer) = pipe::from_tunnel(dialled.map_err(io::Error::other)?);
+            self.executor.execute(transfer.map(drop));
+            Ok(socket)
+        })
+    }
+
+    fn exchange<'a>(
+        &'a self,
         mut request: Request<RelayBody>,
-        target: &Upstream,
-    ) -> io::Result<Response<RelayBody>> {
-        let field = request.headers_mut().remove(AUTHORIZATION);
-        if !field.is_some_and(|field| has_token(&field, &self.token_sha256)) {
-            let message = format!("send the bearer token in {}/token", kube::SERVICE_ACCOUNT);
-            return Ok(kube::refusal(StatusCode::UNAUTHORIZED, &message));
-        }
-        let response = target.send(request, self).await;
-        Ok(response.unwrap_or_else(|error| {
-            let message = format!("the session cannot reach the Kubernetes API: {error}");
-            kube::refusal(StatusCode::BAD_GATEWAY, &message)
-        }))
+        target: &'a Upstream,
+    ) -> BoxFuture<'a, io::Result<Response<RelayBody>>> {
+        Box::pin(async move {
+            let field = request.headers_mut().remove(AUTHORIZATION);
+            if !field.is_some_and(|field| has_token(&field, &self.token_sha256)) {
+                let message = format!("send the bearer token in {}/token", kube::SERVICE_ACCOUNT);
+                return Ok(kube::refusal(StatusCode::UNAUTHORIZED, &message));
+            }
+            let response = target.send(request, self).await;
+            Ok(response.unwrap_or_else(|error| {
+                let message = format!("the session cannot reach the Kubernetes API: {error}");
+                kube::refusal(StatusCode::BAD_GATEWAY, &message)
+            }))
+        })
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) trait Session: Send + Sync + 'static {
 pub(crate) async fn exchange<F: Future<Output = ()> + Send + 'static>(
     mut request: Request<RelayBody>,
     selected: Option<impl Session>,
-    (original, handler): (&Upstream, &impl Handler),
+    (original, handler): (&Upstream, &dyn Handler),
     (copies, leaving): (&Copies, impl FnOnce() -> F),
 ) -> io::Result<Response<RelayBody>> {
     // A tunnel would give the developer all later requests of a connection that callers share.
@@ -79,7 +79,7 @@ pub(crate) async fn exchange<F: Future<Output = ()> + Send + 'static>(
 async fn send_to_original(
     request: Request<RelayBody>,
     original: &Upstream,
-    handler: &impl Handler,
+    handler: &dyn Handler,
 ) -> io::Result<Response<RelayBody>> {
     match original.send(request, handler).await {
         Err(error) if error.kind() == io::ErrorKind::NotConnected => {

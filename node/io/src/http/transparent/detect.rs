@@ -29,7 +29,7 @@ pub(super) enum ClientProtocol {
 pub(super) async fn detect(
     client: &mut Box<dyn Socket>,
     target: &mut Option<Box<dyn Socket>>,
-    handler: &impl Handler,
+    handler: &dyn Handler,
 ) -> (ClientProtocol, Bytes) {
     let mut read = BytesMut::with_capacity(8 << 10);
     let mut has_more = tokio::select! {
@@ -56,8 +56,8 @@ pub(super) async fn detect(
 }
 
 /// Completes if the target closes, or sends first as no HTTP server does. Consumes no bytes, even if it is cancelled.
-async fn greeting<H: Handler>(target: &mut Option<Box<dyn Socket>>, handler: &H) {
-    if target.is_none() && !H::IS_HTTP1_ONLY {
+async fn greeting(target: &mut Option<Box<dyn Socket>>, handler: &dyn Handler) {
+    if target.is_none() && !handler.is_http1_only() {
         sleep(LINE_TIMEOUT).await;
         *target = handler.connect().await.ok();
     }

@@ -22,26 +22,30 @@ const PATIENCE: Duration = Duration::from_secs(30);
 struct TestHandler(mpsc::Sender<Box<dyn Socket>>, Arc<HalfClosedClients>);
 
 impl Handler for TestHandler {
-    async fn connect(&self) -> io::Result<Box<dyn Socket>> {
-        sleep(Duration::from_secs(3)).await;
-        let (near, far) = pipe::pair();
-        self.0.try_send(far).unwrap();
-        Ok(near)
+    fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
+        Box::pin(async move {
+            sleep(Duration::from_secs(3)).await;
+            let (near, far) = pipe::pair();
+            self.0.try_send(far).unwrap();
+            Ok(near)
+        })
     }
 
     fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
         Some((&self.1, ApplicationId::default()))
     }
 
-    async fn exchange(
-        &self,
+    fn exchange<'a>(
+        &'a self,
         request: Request<RelayBody>,
-        target: &Upstream,
-    ) -> io::Result<Response<RelayBody>> {
-        if request.uri().path() == "/once" {
-            return send_once(self.connect().await?, request, target.executor()).await;
-        }
-        target.send(request, self).await
+        target: &'a Upstream,
+    ) -> BoxFuture<'a, io::Result<Response<RelayBody>>> {
+        Box::pin(async move {
+            if request.uri().path() == "/once" {
+                return send_once(self.connect().await?, request, target.executor()).await;
+            }
+            target.send(request, self).await
+        })
     }
 }
 
@@ -53,8 +57,8 @@ fn start(
     tokio::spawn(serve(
         accepted,
         None,
-        TestHandler(connected, Arc::default()),
-        leaving,
+        Box::new(TestHandler(connected, Arc::default())),
+        Box::pin(leaving),
     ));
     (client, targets)
 }
@@ -242,7 +246,12 @@ async fn the_oldest_half_closed_client_of_a_hung_target_is_reset() {
     for _ in 0..257 {
         let (mut client, accepted) = pipe::pair();
         let handler = TestHandler(connected.clone(), Arc::clone(&half_closed));
-        tokio::spawn(serve(accepted, None, handler, std::future::pending()));
+        tokio::spawn(serve(
+            accepted,
+            None,
+            Box::new(handler),
+            Box::pin(std::future::pending()),
+        ));
         let target = open(&mut client, &mut targets, GET).await;
         client.shutdown().await.unwrap();
         ends.push((client, target));
@@ -394,8 +403,8 @@ async fn a_connection_that_closed_before_its_first_use_is_replaced() {
     tokio::spawn(serve(
         accepted,
         Some(closed),
-        TestHandler(connected, Arc::default()),
-        std::future::pending(),
+        Box::new(TestHandler(connected, Arc::default())),
+        Box::pin(std::future::pending()),
     ));
     expect(&mut targets.recv().await.unwrap(), POST).await;
 }

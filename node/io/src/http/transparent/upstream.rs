@@ -21,7 +21,7 @@ use crate::http::http2::{Attempts, Http2Sender, ReplayBody, SendFailure};
 use crate::http::idle::{IdleLimit, IdleTimer};
 use crate::http::target_io::RequestLine;
 use crate::http::{client, hop_by_hop, request_target};
-use crate::net::Socket;
+use crate::net::{BoxFuture, Socket};
 
 /// The most connections that one HTTP/1 request is tried on.
 const ATTEMPTS_MAX: usize = 3;
@@ -62,15 +62,15 @@ impl Upstream {
     }
 
     /// Sends a request, and returns the head of its response. Errors of [`Handler::connect`] are returned unchanged.
-    pub async fn send(
-        &self,
+    pub fn send<'a>(
+        &'a self,
         request: Request<RelayBody>,
-        handler: &impl Handler,
-    ) -> io::Result<Response<RelayBody>> {
+        handler: &'a dyn Handler,
+    ) -> BoxFuture<'a, io::Result<Response<RelayBody>>> {
         if request.version() == Version::HTTP_2 {
-            Box::pin(self.send_http2(request, handler)).await
+            Box::pin(self.send_http2(request, handler))
         } else {
-            Box::pin(self.send_http1(request, handler)).await
+            Box::pin(self.send_http1(request, handler))
         }
     }
 
@@ -87,7 +87,7 @@ impl Upstream {
     async fn send_http1(
         &self,
         mut request: Request<RelayBody>,
-        handler: &impl Handler,
+        handler: &dyn Handler,
     ) -> io::Result<Response<RelayBody>> {
         for _ in 0..ATTEMPTS_MAX {
             let kept = self.lock().http1.take();
@@ -122,7 +122,7 @@ impl Upstream {
     async fn send_http2(
         &self,
         request: Request<RelayBody>,
-        handler: &impl Handler,
+        handler: &dyn Handler,
     ) -> io::Result<Response<RelayBody>> {
         let (mut request, mut attempts) = (request.map(ReplayBody::new), Attempts::default());
         loop {
@@ -174,7 +174,7 @@ impl Upstream {
             .unwrap_or_else(|| connections.push_mut(Arc::default()).clone())
     }
 
-    async fn socket(&self, handler: &impl Handler) -> io::Result<Box<dyn Socket>> {
+    async fn socket(&self, handler: &dyn Handler) -> io::Result<Box<dyn Socket>> {
         let unused = self.lock().unused.take();
         match unused {
             Some(socket) => Ok(socket),
@@ -188,25 +188,27 @@ impl Upstream {
 }
 
 /// Sends one request in its own HTTP version. The socket closes after the response.
-pub async fn send_once(
+pub fn send_once(
     socket: Box<dyn Socket>,
     request: Request<RelayBody>,
     executor: &TrackedExecutor,
-) -> io::Result<Response<RelayBody>> {
-    let response = if request.version() == Version::HTTP_2 {
-        let sent = start_http2(socket, IdleTimer::default(), executor)
-            .await?
-            .send(request)
-            .await;
-        sent.map_err(io::Error::other)
-    } else {
-        let sent = Http1Sender::start(socket, Arc::default(), executor)
-            .await?
-            .send(request)
-            .await;
-        sent.map_err(|error| io::Error::other(error.into_error()))
-    };
-    response.map(relayed)
+) -> BoxFuture<'_, io::Result<Response<RelayBody>>> {
+    Box::pin(async move {
+        let response = if request.version() == Version::HTTP_2 {
+            let sent = start_http2(socket, IdleTimer::default(), executor)
+                .await?
+                .send(request)
+                .await;
+            sent.map_err(io::Error::other)
+        } else {
+            let sent = Http1Sender::start(socket, Arc::default(), executor)
+                .await?
+                .send(request)
+                .await;
+            sent.map_err(|error| io::Error::other(error.into_error()))
+        };
+        response.map(relayed)
+    })
 }
 
 struct Http1Sender {
