@@ -20,7 +20,7 @@ mod pattern;
 mod review;
 mod set;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -29,6 +29,7 @@ pub use self::pattern::{AgentPattern, DialScope, InvalidPattern, PrincipalPatter
 pub use self::review::GrantReview;
 use crate::name::{AgentRef, Cluster};
 use crate::principal::Principal;
+use crate::sorted::SortedMap;
 use crate::target::{IpProtocol, Target};
 use crate::text::quote;
 
@@ -183,7 +184,7 @@ pub struct Policy {
     own: Cluster,
     grants: Vec<Grant>,
     /// The grants with each permission, by the kind and the name of their principals.
-    by_principal: BTreeMap<(Permission, &'static str), GrantIndex>,
+    by_principal: SortedMap<(Permission, &'static str), GrantIndex>,
     /// The grants with [`Permission::Dial`], by their agents.
     by_agent: GrantIndex,
     has_default_dial: bool,
@@ -194,7 +195,7 @@ impl Policy {
     /// Creates the policy of a proxy in the cluster `own`. Without grants, the defaults apply.
     #[must_use]
     pub fn new(own: Cluster, grants: Vec<Grant>) -> Self {
-        let mut by_principal: BTreeMap<_, GrantIndex> = BTreeMap::new();
+        let mut by_principal: SortedMap<_, GrantIndex> = SortedMap::new();
         let mut by_agent = GrantIndex::default();
         for (position, grant) in grants.iter().enumerate() {
             for may in &grant.may {

@@ -31,10 +31,10 @@
 //! next action, and [`Pool::next_wake`] the time of the next poll. Each dial must end in exactly one call
 //! of [`Pool::connected`] or [`Pool::failed`], and each connection that is kept in [`Pool::closed`].
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::name::NodeName;
+use crate::sorted::SortedMap;
 use crate::time::Time;
 use crate::tracker::{DEFAULT_TTL, LeaseId, Tracker};
 
@@ -105,12 +105,12 @@ pub struct Pool {
     configured_count: Option<u32>,
     /// The number of connections that a proxy announced last.
     announced_count: Option<u32>,
-    members: BTreeMap<NodeName, KnownProxy>,
+    members: SortedMap<NodeName, KnownProxy>,
     /// Dials in progress: to this proxy, or, through a configured address, to any.
-    dials: BTreeMap<LeaseId, Option<NodeName>>,
-    connections: BTreeMap<LeaseId, PooledConnection>,
+    dials: SortedMap<LeaseId, Option<NodeName>>,
+    connections: SortedMap<LeaseId, PooledConnection>,
     /// Connections that are open, but do not count.
-    silent: BTreeMap<LeaseId, PooledConnection>,
+    silent: SortedMap<LeaseId, PooledConnection>,
     is_urgent: bool,
     /// The last dial that got a [fallback](Pool::take_fallback).
     fallback: Option<LeaseId>,
@@ -151,10 +151,10 @@ impl Pool {
             tracker,
             configured_count: connection_count,
             announced_count: None,
-            members: BTreeMap::new(),
-            dials: BTreeMap::new(),
-            connections: BTreeMap::new(),
-            silent: BTreeMap::new(),
+            members: SortedMap::new(),
+            dials: SortedMap::new(),
+            connections: SortedMap::new(),
+            silent: SortedMap::new(),
             is_urgent: false,
             fallback: None,
             addresses,

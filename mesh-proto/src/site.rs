@@ -1,9 +1,9 @@
 //! The table of sites: finds the entry for a host name and a path.
 
-use std::collections::BTreeMap;
+use crate::sorted::SortedMap;
 
 /// The sites of one name, by path.
-type Paths<T> = BTreeMap<String, T>;
+type Paths<T> = SortedMap<String, T>;
 
 /// Sites by name and path.
 ///
@@ -12,9 +12,9 @@ type Paths<T> = BTreeMap<String, T>;
 /// bytes, so callers normalize hosts and paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SiteTable<T> {
-    exact: BTreeMap<String, Paths<T>>,
+    exact: SortedMap<String, Paths<T>>,
     /// By the text after the star, which is empty for `*`.
-    wildcards: BTreeMap<String, Paths<T>>,
+    wildcards: SortedMap<String, Paths<T>>,
 }
 
 /// The name that matches a host best.
@@ -31,8 +31,8 @@ pub struct NameMatch<'a, T> {
 impl<T> Default for SiteTable<T> {
     fn default() -> Self {
         Self {
-            exact: BTreeMap::new(),
-            wildcards: BTreeMap::new(),
+            exact: SortedMap::new(),
+            wildcards: SortedMap::new(),
         }
     }
 }

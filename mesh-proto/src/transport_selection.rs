@@ -3,12 +3,12 @@
 //! A crashed or slow proxy is no evidence about the network. UDP therefore counts as blocked only after a proxy has
 //! answered over WebSocket and not over UDP.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::backoff::Backoff;
 use crate::name::NodeName;
 use crate::pool::JitterSource;
+use crate::sorted::SortedMap;
 use crate::time::Time;
 
 /// How long the preferred transport is tried alone, unless UDP is known to work or to be blocked.
@@ -86,7 +86,7 @@ pub struct TransportSelector {
     is_udp_stalled: bool,
     /// Until when the last silence counts, and the head start meanwhile.
     silence: (Time, Duration),
-    schedules: BTreeMap<NodeName, Schedule>,
+    schedules: SortedMap<NodeName, Schedule>,
 }
 
 #[derive(Debug)]

@@ -1,6 +1,5 @@
 //! The choice of the next dial, and the waits before it.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::name::NodeName;
@@ -10,6 +9,7 @@ use crate::tracker::LeaseId;
 use super::cooldown::{DelayBounds, JitterSource};
 use super::member::KnownProxy;
 use super::{Action, DialDestination, Pool, PooledConnection, rendezvous};
+use crate::sorted::SortedSet;
 
 type Candidate<'a> = (&'a NodeName, &'a KnownProxy);
 
@@ -152,7 +152,7 @@ impl Pool {
         {
             return Vec::new();
         }
-        let desired: BTreeSet<&str> = self.tracker.desired().map(|name| &**name).collect();
+        let desired: SortedSet<&str> = self.tracker.desired().map(|name| &**name).collect();
         self.members
             .iter()
             .filter(|(name, known)| {

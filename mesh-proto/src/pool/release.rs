@@ -1,12 +1,11 @@
 //! The choice of the next connection to release. Its replacement must be open first.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use crate::name::{Generation, Group};
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
 use super::{Action, Pool, PooledConnection, rendezvous};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// Why a connection is released: the proxy is notified, and the connection closed after its last stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,7 +117,7 @@ impl Pool {
         if !is_due || want == 0 || self.tracker.claimed_desired() <= want {
             return None;
         }
-        let desired: BTreeSet<&str> = self.tracker.desired().map(|name| &**name).collect();
+        let desired: SortedSet<&str> = self.tracker.desired().map(|name| &**name).collect();
         let connections = self
             .in_use()
             .filter(|(_, connection)| desired.contains(connection.reached.proxy.as_str()));
@@ -136,7 +135,7 @@ impl Pool {
     /// Whether enough desired proxies are settled that are not draining.
     fn is_replaced(&self) -> bool {
         let want = self.tracker.want();
-        let settled: BTreeSet<&str> = self
+        let settled: SortedSet<&str> = self
             .in_use()
             .filter(|(_, connection)| connection.settled && !connection.draining)
             .map(|(_, connection)| connection.reached.proxy.as_str())
@@ -184,8 +183,8 @@ impl Pool {
         settled >= old && new_known >= old_known
     }
 
-    fn newest_generations(&self) -> BTreeMap<&Group, Generation> {
-        let mut newest = BTreeMap::new();
+    fn newest_generations(&self) -> SortedMap<&Group, Generation> {
+        let mut newest = SortedMap::new();
         for known in self.members.values().filter(|known| known.is_alive()) {
             let generation = newest.entry(&known.group).or_insert(known.generation);
             *generation = known.generation.max(*generation);

@@ -56,6 +56,13 @@ impl<T: Ord> SortedSet<T> {
         self.0.contains_key(item)
     }
 
+    pub fn get<Q: Ord + ?Sized>(&self, item: &Q) -> Option<&T>
+    where
+        T: Borrow<Q>,
+    {
+        Some(self.0.get_key_value(item)?.0)
+    }
+
     pub fn insert(&mut self, item: T) -> bool {
         self.0.insert(item, ()).is_none()
     }

@@ -1,6 +1,5 @@
 //! The state that the tasks of an agent, or of a tunnel's pool, share.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mesh_core::api::expiry::Lifetime;
@@ -19,6 +18,7 @@ use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
 use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::sorted::SortedSet;
 use mesh_quic::random::Random;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -176,7 +176,7 @@ impl AgentContext {
     /// Returns the services of the config, and then those found in Kubernetes.
     pub(super) fn services(&self) -> Vec<ServiceConfig> {
         let (config, discovered) = (self.config(), self.kubernetes.services.now());
-        let own: BTreeSet<_> = config.services.iter().map(|own| &own.name).collect();
+        let own: SortedSet<_> = config.services.iter().map(|own| &own.name).collect();
         let discovered = discovered
             .iter()
             .map(|service| &service.config)

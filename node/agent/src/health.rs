@@ -2,7 +2,6 @@
 
 mod schedule;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use mesh_io::live::Live;
 use mesh_io::net::Network;
 use mesh_io::tasks::sleep_until;
 use mesh_proto::name::ServiceName;
+use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 use mesh_quic::random::Random;
@@ -46,7 +46,7 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug)]
 pub(super) struct HealthChecks {
     /// The errors of the services that fail their health checks.
-    pub(super) errors: Mutex<BTreeMap<ServiceName, String>>,
+    pub(super) errors: Mutex<SortedMap<ServiceName, String>>,
     /// Those services, as they are reported to the proxies.
     pub(super) failing: Live<Vec<ServiceName>>,
     config: Arc<Live<AgentSpec>>,
@@ -116,7 +116,9 @@ pub(super) async fn run(health: Arc<HealthChecks>) {
     }
 }
 
-fn configured_checks(health: &HealthChecks) -> BTreeMap<ServiceName, (ServiceConfig, HealthCheck)> {
+fn configured_checks(
+    health: &HealthChecks,
+) -> SortedMap<ServiceName, (ServiceConfig, HealthCheck)> {
     let config = health.config.now();
     let checks = config.services.iter().filter_map(|service| {
         let kind = config.checks.get(&service.name)?;

@@ -10,7 +10,6 @@ mod reverse_connection;
 mod reverse_connection_pool;
 pub(super) mod split;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::Request;
@@ -20,6 +19,7 @@ use mesh_io::clock::WallClock;
 use mesh_io::http::request_target;
 use mesh_proto::intercept::{EndReason, InterceptRule, InterceptState, InterceptTable, OpenError};
 use mesh_proto::name::ServiceName;
+use mesh_proto::sorted::SortedMap;
 use mesh_proto::time::Time;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ type Table = InterceptTable<Arc<Intercept>>;
 pub(crate) struct Intercepts {
     table: Mutex<Table>,
     /// Each connection that is copied unparsed holds a clone of the value of its service.
-    unsplit: Mutex<BTreeMap<ServiceName, Arc<()>>>,
+    unsplit: Mutex<SortedMap<ServiceName, Arc<()>>>,
     changes: Changes,
     started: Instant,
     pub(super) clock: WallClock,

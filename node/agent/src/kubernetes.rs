@@ -18,7 +18,6 @@ mod services;
 pub(super) mod taps;
 mod watch;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +27,7 @@ use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, timeout};
@@ -57,7 +57,7 @@ pub(super) struct KubernetesState {
     clock: WallClock,
     pub(super) services: Live<Vec<DiscoveredService>>,
     /// The namespaces whose first attempt to list the Services has ended. An entry stays `Ok` after the first success.
-    listed: Live<BTreeMap<NodeName, Result<(), String>>>,
+    listed: Live<SortedMap<NodeName, Result<(), String>>>,
     /// The time before which the API server wants no request.
     paused_until: Mutex<Option<Instant>>,
     workloads: Mutex<WorkloadCache>,
@@ -67,7 +67,7 @@ pub(super) struct KubernetesState {
 }
 
 /// By namespace and workload.
-type WorkloadCache = BTreeMap<(NodeName, Selection), Arc<SharedRead>>;
+type WorkloadCache = SortedMap<(NodeName, Selection), Arc<SharedRead>>;
 
 /// One attempt to read a workload, which concurrent requests share.
 #[derive(Default)]
@@ -174,7 +174,7 @@ impl KubernetesState {
             network,
             clock,
             services: Live::new(Vec::new()),
-            listed: Live::new(BTreeMap::new()),
+            listed: Live::new(SortedMap::new()),
             paused_until: Mutex::default(),
             workloads: Mutex::default(),
             taps: taps::Taps::default(),

@@ -1,6 +1,5 @@
 //! The state of the pool, and the leases through which connections report to it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use mesh_proto::pool::{
     Action, Counts, Ignored, JitterSource, Limits, Member, MemberState, Pool, ReachedProxy,
     ReleaseReason, Verdict,
 };
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::time::Time;
 use mesh_proto::tracker::LeaseId;
 use mesh_proto::wire::{self, ProxyHello};
@@ -45,12 +45,12 @@ struct Inner {
     pool: Pool,
     rng: Jitter,
     /// For each lease, the channel that requests the end of its connection.
-    releases: BTreeMap<LeaseId, watch::Sender<Option<ReleaseReason>>>,
+    releases: SortedMap<LeaseId, watch::Sender<Option<ReleaseReason>>>,
     failures: Failures,
     /// The full text of the last failed attempt or lost connection.
     last_failure: Option<String>,
     /// The connections whose proxies ask agents not to rebalance.
-    against_rebalancing: BTreeSet<LeaseId>,
+    against_rebalancing: SortedSet<LeaseId>,
 }
 
 #[derive(Debug)]
@@ -75,10 +75,10 @@ impl PoolState {
         let inner = Inner {
             pool,
             rng: Jitter(rng),
-            releases: BTreeMap::new(),
+            releases: SortedMap::new(),
             failures: Failures::default(),
             last_failure: None,
-            against_rebalancing: BTreeSet::new(),
+            against_rebalancing: SortedSet::new(),
         };
         Self {
             pool: Mutex::new(inner),

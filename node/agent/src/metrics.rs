@@ -1,6 +1,5 @@
 //! The metrics of an agent.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_core::link::connect::ConnectErrorKind;
@@ -8,6 +7,7 @@ use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_val
 use mesh_proto::name::ServiceName;
 use mesh_proto::pool::{Counts, Ignored, IgnoredCounts};
 use mesh_proto::refusal::Reason;
+use mesh_proto::sorted::SortedMap;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Refused;
 use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
@@ -243,7 +243,7 @@ impl AgentMetrics {
     pub(super) fn set_checks<'a>(
         &self,
         services: impl Iterator<Item = &'a ServiceName>,
-        errors: &BTreeMap<ServiceName, String>,
+        errors: &SortedMap<ServiceName, String>,
     ) {
         let series = services.map(|name| (name.as_str(), errors.contains_key(name).into()));
         metrics::set_series(&self.checks_failing, &series.collect());

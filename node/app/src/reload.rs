@@ -1,6 +1,5 @@
 //! Applies new settings to a running node.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use certs::{Credentials, Identity};
@@ -11,6 +10,7 @@ use mesh_core::link::renewal::RenewalHistory;
 use mesh_core::observe::log::Log;
 use mesh_core::observe::problems::{LastReload, Rejection};
 use mesh_io::live::Live;
+use mesh_proto::sorted::SortedSet;
 
 use super::{Bound, Role};
 use crate::admin::AdminAuth;
@@ -133,7 +133,7 @@ impl ReloadHandle {
     }
 
     /// Returns the files of the tokens and the authorities of clients that are in force.
-    pub fn auth_files(&self) -> BTreeSet<AuthFile> {
+    pub fn auth_files(&self) -> SortedSet<AuthFile> {
         match &self.role {
             RoleHandle::Proxy(proxy) => proxy.settings.config().auth_files(),
             RoleHandle::Agent(agent) => agent.config().auth_files(),

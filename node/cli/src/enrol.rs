@@ -72,7 +72,7 @@ pub(super) async fn needs_restart(
         }
         let sources = sources.clone();
         #[expect(clippy::disallowed_methods, reason = "the files may be on a slow disk")]
-        let read = tokio::task::spawn_blocking(move || {
+        let read = mesh_io::tasks::spawn_blocking(move || {
             reload::read(
                 &sources,
                 &ConfigFiles::Disk,

@@ -9,7 +9,6 @@
 mod apply;
 mod denials;
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,11 +22,12 @@ use mesh_core::link::renewal::RenewalHistory;
 use mesh_core::observe::problems::reload_delayed;
 use mesh_io::clock::WallClock;
 use mesh_io::disk;
+use mesh_io::tasks::Blocking;
 use mesh_io::tasks::sleep_until;
 use mesh_proto::backoff::Backoff;
+use mesh_proto::sorted::SortedSet;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use self::denials::Denials;
@@ -68,7 +68,7 @@ pub(super) struct Reloader {
     /// The next attempt after a failure.
     retry: Option<Retry>,
     /// The warnings of the last valid config; they are not logged again.
-    warnings: BTreeSet<String>,
+    warnings: SortedSet<String>,
 }
 
 /// The parts of the config in force that later reloads need.
@@ -94,7 +94,7 @@ impl RunningConfig {
 
 /// A read in progress.
 struct Reading {
-    task: JoinHandle<(Read, AuthFiles, Scan)>,
+    task: Blocking<(Read, AuthFiles, Scan)>,
     unsettled: Vec<PathBuf>,
     /// It uses the previous texts of all config files, which only make sense together.
     keeps_texts: bool,
@@ -354,7 +354,7 @@ impl Reloader {
             clippy::disallowed_methods,
             reason = "files may be on a slow disk, and this thread serves connections"
         )]
-        let task = tokio::task::spawn_blocking(move || {
+        let task = mesh_io::tasks::spawn_blocking(move || {
             let at = unix_nanos();
             let mut watched = Vec::from_iter(in_force.iter().map(|file| file.path().to_owned()));
             let ((loaded, auth_files), mut files) = last_read.repeat(|| {

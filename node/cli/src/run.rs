@@ -10,6 +10,7 @@
 //! All but `stderr` run a single-threaded runtime. Blocking work, such as name resolution, uses tokio's own threads.
 
 use std::convert::Infallible;
+use std::pin::{Pin, pin};
 use std::thread;
 use std::time::Duration;
 
@@ -297,6 +298,8 @@ impl Threads {
 pub(super) fn block_on<T>(verb: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     let runtime =
         single_threaded().map_err(|error| CliError::Failed(format!("cannot start: {error}")))?;
+    // The runtime's code is compiled for each type of future, so it gets a trait object.
+    let verb: Pin<&mut dyn Future<Output = _>> = pin!(verb);
     let outcome = runtime.block_on(verb);
     // Dropping the runtime would wait for a resolver that does not respond.
     runtime.shutdown_timeout(BLOCKED_GRACE);

@@ -14,6 +14,7 @@ mod target;
 mod terminal;
 
 use std::path::PathBuf;
+use std::pin::{Pin, pin};
 
 use clap::{Args, Subcommand};
 use mesh_session::host_names;
@@ -132,6 +133,7 @@ pub(super) fn run(args: &SessionArgs) -> Result<(), CliError> {
 fn block_on<T>(verb: impl Future<Output = anyhow::Result<T>>) -> Result<T, CliError> {
     let runtime = super::run::single_threaded()
         .map_err(|error| CliError::Failed(format!("cannot start: {error}")))?;
+    let verb: Pin<&mut dyn Future<Output = _>> = pin!(verb);
     let outcome = runtime.block_on(verb);
     // Dropping the runtime would wait for a resolver that does not respond.
     runtime.shutdown_background();

@@ -1,6 +1,5 @@
 //! `mesh share`: publishes one local port until a signal ends it.
 
-use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,6 +11,7 @@ use mesh_agent::share::{LOCAL_HOST, SERVICE, ShareEvent};
 use mesh_core::config::{self, AgentSpec, Role, RoleSpec, Sources};
 use mesh_io::tasks::sleep_until;
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::Target;
 use mesh_proto::wire::SHARE_URLS_MAX;
 use serde_json::Value;
@@ -155,7 +155,7 @@ impl ShareReporter {
             description,
         } = self;
         let print = |text| printer.line(false, text, &Value::Null);
-        let mut printed = BTreeSet::new();
+        let mut printed = SortedSet::new();
         let (mut hint_at, mut is_hint_printed) = (None, false);
         loop {
             let event = tokio::select! {

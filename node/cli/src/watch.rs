@@ -11,7 +11,6 @@ mod paths;
 #[cfg(target_os = "linux")]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -22,10 +21,11 @@ use std::time::Duration;
 use mesh_core::config::{included_files, is_included_name};
 use mesh_io::clock::WallClock;
 use mesh_io::disk;
+use mesh_io::tasks::Blocking;
 use mesh_io::tasks::sleep_until;
+use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use self::events::Watcher;
@@ -67,7 +67,7 @@ pub(super) struct FileVersion {
 }
 
 /// The watched files that exist, with the config files of watched directories.
-type Versions = BTreeMap<PathBuf, FileVersion>;
+type Versions = SortedMap<PathBuf, FileVersion>;
 
 /// Notifies the [`FileWatch`] of new events.
 #[derive(Default)]
@@ -99,7 +99,7 @@ pub(super) struct Scanner {
     /// `None` if inotify is not available.
     watcher: Option<Arc<Watcher>>,
     activity: Arc<Activity>,
-    files: Arc<BTreeSet<PathBuf>>,
+    files: Arc<SortedSet<PathBuf>>,
     /// The result of the last scan.
     versions: Arc<Versions>,
     coverage: Coverage,
@@ -205,7 +205,7 @@ impl Scanner {
     /// Adds the versions of `paths`, and returns the config files of those that are directories.
     fn add_versions(&mut self, paths: &[PathBuf], versions: &mut Versions) -> Vec<PathBuf> {
         let mut listed = Vec::new();
-        let mut hung = BTreeSet::new();
+        let mut hung = SortedSet::new();
         for (path, examined) in paths.iter().zip(disk::try_each(paths, examine)) {
             let (version, files) = examined.unwrap_or_else(|| {
                 hung.insert(path.as_path());
@@ -231,13 +231,13 @@ impl Scanner {
 /// Compares scans with each other, and with the files as they were last read.
 pub(super) struct FileWatch {
     latest: Scan,
-    scanning: Option<JoinHandle<Scan>>,
+    scanning: Option<Blocking<Scan>>,
     /// The versions at the last read.
     read: Versions,
     /// The versions at the last read that found all files settled.
     settled: Versions,
     /// When a scan last found each file changed, since that read.
-    changes: BTreeMap<PathBuf, Instant>,
+    changes: SortedMap<PathBuf, Instant>,
     /// When events were last lost, since that read.
     events_lost_at: Option<Instant>,
 }
@@ -257,7 +257,7 @@ impl FileWatch {
             scanning: None,
             read: Versions::new(),
             settled: Versions::new(),
-            changes: BTreeMap::new(),
+            changes: SortedMap::new(),
             events_lost_at: None,
         };
         let changed = this.changed_during_read(&scan, read_at);
@@ -302,7 +302,7 @@ impl FileWatch {
         )]
         let scanning = self
             .scanning
-            .get_or_insert_with(|| tokio::task::spawn_blocking(|| scanner.scan()));
+            .get_or_insert_with(|| mesh_io::tasks::spawn_blocking(|| scanner.scan()));
         let scan = scanning.await;
         self.scanning = None;
         match scan {
@@ -349,7 +349,7 @@ impl FileWatch {
         let recent = changes.filter(|(_, at)| self.latest.started < **at + quiet);
         let recent = recent.map(|(file, _)| file);
         let mut files: Vec<PathBuf> = recent.chain(self.open_files()).cloned().collect();
-        files.sort_unstable();
+        files.order();
         files.dedup();
         files
     }

@@ -7,13 +7,14 @@
 mod tests;
 mod threads;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -46,10 +47,10 @@ static OPERATIONS: LazyLock<Mutex<Operations>> = LazyLock::new(Mutex::default);
 #[derive(Default)]
 struct Operations {
     next_id: u64,
-    running: BTreeMap<u64, RunningOperation>,
+    running: SortedMap<u64, RunningOperation>,
     /// The file system of each path, which cannot be queried once it hangs. All other paths count as one more.
     devices: HashMap<PathBuf, u64>,
-    slow: BTreeMap<PathBuf, SlowFile>,
+    slow: SortedMap<PathBuf, SlowFile>,
 }
 
 struct RunningOperation {
@@ -223,7 +224,7 @@ impl Operations {
         let paths = late
             .map(|operation| &operation.path)
             .chain(slow.map(|(path, _)| path));
-        BTreeSet::from_iter(paths).into_iter().cloned().collect()
+        SortedSet::from_iter(paths).into_iter().cloned().collect()
     }
 
     fn is_hung(&self, path: &Path) -> bool {

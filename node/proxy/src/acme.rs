@@ -21,7 +21,6 @@ mod schedule;
 mod state;
 mod turns;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -30,6 +29,7 @@ use mesh_core::config::{AcmeSettings, IngressSpec, Site};
 use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
 use mesh_proto::site::SiteTable;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use tokio::sync::Notify;
@@ -59,12 +59,12 @@ pub(crate) struct AcmeContext {
 /// The state that the ingresses of a proxy share with the task that orders certificates.
 pub(crate) struct Acme {
     wanted: Live<WantedCertificates>,
-    certificates: Live<BTreeMap<String, Arc<CertifiedKey>>>,
+    certificates: Live<SortedMap<String, Arc<CertifiedKey>>>,
     /// The challenges of open orders, by name. The authority may validate one while its order waits for a retry.
-    challenges: Live<BTreeMap<String, Challenge>>,
+    challenges: Live<SortedMap<String, Challenge>>,
     problems: Live<Vec<Problem>>,
     /// The names whose last order has failed, each with its wait and the end of the certificate that it still has.
-    failed: Live<BTreeMap<String, (WaitFile, Option<i64>)>>,
+    failed: Live<SortedMap<String, (WaitFile, Option<i64>)>>,
     retries: RetryRequests,
     /// Cancelled when the stored certificates were read after the start.
     loaded: CancellationToken,
@@ -73,7 +73,7 @@ pub(crate) struct Acme {
     offers: Live<CertificateOffers>,
     sync_requested: Notify,
     /// Certificates that are served but not stored yet, by wanted name, each with the peer that sent it.
-    received: Mutex<BTreeMap<String, (NodeName, SiteCertificate)>>,
+    received: Mutex<SortedMap<String, (NodeName, SiteCertificate)>>,
     store_requested: Notify,
     round: Live<ChallengeRound>,
     round_requested: Notify,
@@ -91,7 +91,7 @@ impl fmt::Debug for Acme {
 #[derive(Debug, Default)]
 struct WantedCertificates {
     settings: Option<AcmeSettings>,
-    names: BTreeSet<String>,
+    names: SortedSet<String>,
     /// `proxy.share_acme_keys`
     is_shared: bool,
 }
@@ -119,10 +119,10 @@ impl Acme {
     pub(crate) fn new() -> Self {
         Self {
             wanted: Live::new(WantedCertificates::default()),
-            certificates: Live::new(BTreeMap::new()),
-            challenges: Live::new(BTreeMap::new()),
+            certificates: Live::new(SortedMap::new()),
+            challenges: Live::new(SortedMap::new()),
             problems: Live::new(Vec::new()),
-            failed: Live::new(BTreeMap::new()),
+            failed: Live::new(SortedMap::new()),
             retries: RetryRequests::default(),
             loaded: CancellationToken::new(),
             claim: Mutex::default(),

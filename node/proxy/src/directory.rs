@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::sorted::SortedSet;
 
 use self::absent::{AbsentAgents, DisconnectCause};
 use self::agent_changes::AgentChanges;
@@ -76,7 +77,7 @@ impl AgentDirectory {
     }
 
     /// The ids of an agent's connected processes, here and at peers.
-    pub(super) fn instances(&self, agent: &AgentName) -> BTreeSet<[u8; 16]> {
+    pub(super) fn instances(&self, agent: &AgentName) -> SortedSet<[u8; 16]> {
         let here = self.connections.live(agent);
         let there = self.routes_of(agent).instances(agent);
         here.iter()

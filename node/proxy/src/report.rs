@@ -17,7 +17,6 @@ mod traffic;
 mod user_ingresses;
 mod view;
 
-use std::collections::BTreeSet;
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 
@@ -31,6 +30,7 @@ use mesh_io::live::Live;
 use mesh_proto::grant::{InvalidPattern, Permission};
 use mesh_proto::name::{AgentName, InvalidName, NodeName};
 use mesh_proto::principal::Principal;
+use mesh_proto::sorted::SortedSet;
 
 pub use self::explain::ExplainQuery;
 pub use self::explain_access::AccessQuery;
@@ -110,7 +110,7 @@ impl Observer {
         let in_use = connections
             .iter()
             .filter(|connection| !connection.is_replaced());
-        let agents: BTreeSet<_> = in_use.map(|connection| &connection.agent).collect();
+        let agents: SortedSet<_> = in_use.map(|connection| &connection.agent).collect();
         let members = self.mesh.members();
         let phase = self.lifecycle.phase();
         let missing = self.missing_agents();
@@ -224,7 +224,7 @@ impl Observer {
     fn holders(&self, agent: &AgentName, connections: &[Arc<AgentConnection>]) -> Vec<RouteEntry> {
         let mut holders = Vec::new();
         if !connections.is_empty() {
-            let instances: BTreeSet<_> = connections
+            let instances: SortedSet<_> = connections
                 .iter()
                 .map(|connection| connection.instance)
                 .collect();

@@ -157,7 +157,9 @@ impl WorkloadApi {
         // The parser's error could quote a secret.
         let mut workload: Workload = serde_json::from_slice(json)
             .map_err(|_| anyhow!("cannot parse the workload from {agent}: upgrade this program"))?;
-        workload.file_versions.append(&mut workload.account_files);
+        workload
+            .file_versions
+            .extend(std::mem::take(&mut workload.account_files));
         ensure!(
             workload.all_services().count() <= SERVICES_MAX && workload.files.len() <= FILES_MAX,
             "{agent} sent more than {SERVICES_MAX} services or {FILES_MAX} files"

@@ -1,8 +1,7 @@
 //! Decides which variables of a workload a command gets.
 
-use std::collections::BTreeMap;
-
 use mesh_core::api::workload::{Workload, is_variable_name, is_variable_value};
+use mesh_proto::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// Variables that describe the developer's machine. A star matches any end of a name.
@@ -246,11 +245,11 @@ pub struct VariableFilter {
 /// The variables to set.
 #[derive(Default)]
 pub struct Environment {
-    pub variables: BTreeMap<String, String>,
+    pub variables: SortedMap<String, String>,
     /// The variables that are not set, each with the reason.
-    pub withheld: BTreeMap<String, String>,
+    pub withheld: SortedMap<String, String>,
     /// The variables that are set, but not exactly for all readers of a format; each with those readers.
-    pub inexact: BTreeMap<String, String>,
+    pub inexact: SortedMap<String, String>,
 }
 
 impl VariableFilter {

@@ -188,7 +188,7 @@ impl Hold {
     pub async fn next(&mut self) -> Option<HoldEvent> {
         loop {
             // A later version may send other events.
-            if let Ok(event) = serde_json::from_str(&self.0.next_line().await.ok()??) {
+            if let Ok(event) = serde_json::from_slice(self.0.next_line().await.ok()??.as_bytes()) {
                 return Some(event);
             }
         }

@@ -115,7 +115,8 @@ impl HostNames {
                 .await
                 .context(EXITED)?;
             let line = self.responses.next_line().await?.context(EXITED)?;
-            serde_json::from_str::<Result<(), String>>(&line)?.map_err(anyhow::Error::msg)
+            serde_json::from_slice::<Result<(), String>>(line.as_bytes())?
+                .map_err(anyhow::Error::msg)
         };
         timeout(RESPONSE_TIMEOUT, exchange)
             .await

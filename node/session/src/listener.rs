@@ -95,7 +95,7 @@ async fn without_other_users(
         clippy::disallowed_methods,
         reason = "reading the table takes milliseconds"
     )]
-    let owners = tokio::task::spawn_blocking(move || {
+    let owners = mesh_io::tasks::spawn_blocking(move || {
         owners(&clients, [server, redirected.unwrap_or(server)])
     })
     .await

@@ -9,7 +9,6 @@ mod mounts;
 pub(super) mod sockets;
 mod ssh_config;
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -17,6 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use mesh_io::tasks::or_pending;
+use mesh_proto::sorted::SortedMap;
 use nix::unistd::{Gid, Uid};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
@@ -175,7 +175,7 @@ impl Namespaces {
     fn start_pasta(&self) -> Result<Child> {
         let program = find_program("pasta").context("pasta is not installed")?;
         let log = File::create(self.directory.join("pasta.log"))?;
-        processes::child(program.as_os_str(), None, &BTreeMap::new())?
+        processes::child(program.as_os_str(), None, &SortedMap::new())?
             .args(["--foreground", "--quiet", "--config-net", "--no-map-gw"])
             // The session forwards ports itself.
             .args(
@@ -221,7 +221,8 @@ impl Namespaces {
                 .next_line()
                 .await?
                 .context("namespace-init has exited")?;
-            serde_json::from_str::<Result<(), String>>(&line)?.map_err(anyhow::Error::msg)
+            serde_json::from_slice::<Result<(), String>>(line.as_bytes())?
+                .map_err(anyhow::Error::msg)
         };
         tokio::select! {
             result = tokio::time::timeout(RESPONSE_TIMEOUT, exchange) => result.context("namespace-init does not respond")?,

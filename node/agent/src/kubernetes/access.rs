@@ -16,7 +16,7 @@ use mesh_core::link::quic::TunnelStream;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::hop_by_hop;
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream};
-use mesh_io::net::{Socket, pipe};
+use mesh_io::net::{BoxFuture, Socket, pipe};
 use mesh_io::slots::ApplicationId;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
@@ -39,7 +39,7 @@ pub(crate) async fn serve(
     agent: Arc<AgentContext>,
     user: Principal,
     stream: TunnelStream,
-    leaving: impl Future<Output = ()> + Send,
+    leaving: impl Future<Output = ()> + Send + 'static,
 ) {
     let (socket, forwarding) = pipe::from_tunnel(stream);
     let relay = ApiRelay { agent, user };

@@ -12,11 +12,11 @@ mod tests;
 mod variables;
 mod volumes;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::SortedMap;
 
 pub(super) use self::downward::nano_units;
 pub(crate) use self::files::PodFile;
@@ -41,13 +41,13 @@ const ONLY_IN_POD: &str = "is in the running pod, but not in its template";
 pub(crate) struct PodContents {
     pub(crate) variables: Variables,
     /// The objects that could not be read, such as `secrets/web`, each with the reason.
-    pub(crate) withheld_objects: BTreeMap<String, String>,
-    pub(crate) files: BTreeMap<PathBuf, PodFile>,
+    pub(crate) withheld_objects: SortedMap<String, String>,
+    pub(crate) files: SortedMap<PathBuf, PodFile>,
     /// The mounts whose files change together.
     pub(crate) file_sets: Vec<PathBuf>,
     /// The mounts of `emptyDir` volumes, each with `/VOLUME/SUBPATH`.
-    pub(crate) empty_dirs: BTreeMap<PathBuf, PathBuf>,
-    pub(crate) host_aliases: BTreeMap<String, Vec<IpAddr>>,
+    pub(crate) empty_dirs: SortedMap<PathBuf, PathBuf>,
+    pub(crate) host_aliases: SortedMap<String, Vec<IpAddr>>,
     /// Of `dnsConfig`.
     pub(crate) search_domains: Vec<String>,
     pub(crate) name_servers: Vec<IpAddr>,
@@ -56,7 +56,7 @@ pub(crate) struct PodContents {
     /// In the order of their paths.
     pub(crate) volumes: Vec<PodVolume>,
     /// The files and volumes that the agent cannot build, each with the reason.
-    pub(crate) withheld_paths: BTreeMap<PathBuf, String>,
+    pub(crate) withheld_paths: SortedMap<PathBuf, String>,
     /// Set if the agent's Role has left no variable and no file of the container.
     pub(crate) nothing_readable: Option<String>,
 }
@@ -152,7 +152,7 @@ fn build(
     variables::add(&mut contents, view, sources, &links)?;
     let is_unknown = |variable| matches!(variable, &Variable::Unknown(_));
     let has_no_value = contents.variables.values().all(is_unknown);
-    links.append(&mut contents.variables);
+    links.extend(std::mem::take(&mut contents.variables));
     contents.variables = links;
     files::add(&mut contents, view, sources);
     if has_no_value && contents.files.is_empty() {

@@ -3,7 +3,6 @@
 //! It gets a key of its own. Tools that apply the Secret again therefore do not restore an expired certificate, and
 //! an operator's new one wins, because the key's name has the digest of the configured certificate.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use anyhow::{Context as _, bail, ensure};
@@ -15,6 +14,7 @@ use mesh_core::config::join::JoinFile;
 use mesh_core::config::{MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name};
 use mesh_core::link::renewal;
 use mesh_io::http::fetch;
+use mesh_proto::sorted::SortedMap;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
@@ -29,7 +29,7 @@ struct Secret {
     metadata: SecretMetadata,
     /// In base64.
     #[serde(default)]
-    data: BTreeMap<String, String>,
+    data: SortedMap<String, String>,
 }
 
 #[derive(Deserialize)]

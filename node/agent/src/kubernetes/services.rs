@@ -3,7 +3,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use aws_lc_rs::digest;
@@ -11,6 +10,7 @@ use mesh_core::api::workload::{SERVICE, WorkloadService, host_names};
 use mesh_core::config::ServiceConfig;
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::{NodeName, ServiceName};
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
@@ -51,7 +51,7 @@ pub(super) fn select(
     namespaces: &[NodeName],
     allow: &AllowList,
     configured: Vec<(IpProtocol, Vec<String>)>,
-) -> (Vec<DiscoveredService>, BTreeMap<String, String>) {
+) -> (Vec<DiscoveredService>, SortedMap<String, String>) {
     let mut selection = Selection {
         all,
         namespaces,
@@ -66,7 +66,7 @@ pub(super) fn select(
             .flat_map(|(protocol, names)| names.into_iter().map(move |name| (protocol, name)))
             .collect(),
         services: Vec::new(),
-        skipped: BTreeMap::new(),
+        skipped: SortedMap::new(),
     };
     let hosts = hosts(all, namespaces);
     // UDP comes last, so that it takes no name and no place of a TCP port.
@@ -81,7 +81,7 @@ pub(super) fn select(
 /// Returns the services as a workload in `namespace` addresses them: only those of its namespace have short names.
 pub(super) fn seen_from(all: &[DiscoveredService], namespace: &NodeName) -> Vec<WorkloadService> {
     let own = all.iter().filter(|found| found.namespace == *namespace);
-    let own: BTreeSet<_> = own.flat_map(|found| &found.in_sessions.names).collect();
+    let own: SortedSet<_> = own.flat_map(|found| &found.in_sessions.names).collect();
     let seen = |found: &DiscoveredService| {
         let mut service = found.in_sessions.clone();
         if found.namespace != *namespace {
@@ -100,11 +100,11 @@ struct Selection<'a> {
     /// The most services that can be added to those of the config.
     room: usize,
     /// The host names of the config's services.
-    configured: BTreeSet<(IpProtocol, String)>,
+    configured: SortedSet<(IpProtocol, String)>,
     /// Those of `services`, and of the config's services.
-    names: BTreeSet<ServiceName>,
+    names: SortedSet<ServiceName>,
     services: Vec<DiscoveredService>,
-    skipped: BTreeMap<String, String>,
+    skipped: SortedMap<String, String>,
 }
 
 impl Selection<'_> {

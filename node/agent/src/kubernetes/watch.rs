@@ -1,6 +1,5 @@
 //! Keeps a copy of the objects of one kind in one namespace.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::SortedMap;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
@@ -213,8 +213,8 @@ async fn list_and_watch<T: Watched>(
 async fn list<T: Watched>(
     client: Client<'_>,
     query: &str,
-) -> Result<(BTreeMap<String, T>, String), KubernetesError> {
-    let (mut by_name, mut next) = (BTreeMap::new(), String::new());
+) -> Result<(SortedMap<String, T>, String), KubernetesError> {
+    let (mut by_name, mut next) = (SortedMap::new(), String::new());
     for _ in 0..OBJECTS_MAX / PAGE_OBJECTS {
         let query = format!("{query}limit={PAGE_OBJECTS}{next}");
         let reading = client.query::<Page<T>>(T::GROUP, T::RESOURCE, &query);
@@ -300,7 +300,7 @@ mod tests {
     #[test]
     fn an_error_event_need_not_fit_the_watched_kind() {
         // As in a pod, `status` must be an object.
-        type Object = BTreeMap<String, BTreeMap<String, String>>;
+        type Object = SortedMap<String, SortedMap<String, String>>;
         let line = br#"{"type":"ERROR","object":{"metadata":{},"status":"Failure","code":410}}"#;
         assert!(matches!(
             parse_event::<Object>(line),

@@ -1,6 +1,5 @@
 //! The listeners of `service.listen`, which put the agent in front of a service for clients in its own network.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -13,6 +12,7 @@ use mesh_io::net::{Listener, Socket};
 use mesh_io::tasks::{Tasks, sleep_until};
 use mesh_io::throttle::Throttle;
 use mesh_proto::name::ServiceName;
+use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::Target;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -99,7 +99,7 @@ async fn pause_after_failure(
 #[derive(Default)]
 struct BoundListeners {
     bound: Vec<(ServiceName, SocketAddr, Box<dyn Listener>)>,
-    failures: BTreeMap<ServiceName, Throttle<SocketAddr>>,
+    failures: SortedMap<ServiceName, Throttle<SocketAddr>>,
 }
 
 impl BoundListeners {

@@ -4,7 +4,6 @@
 //! more than one, and none is taken without a viewer. A viewer that has the previous snapshot gets only the
 //! changes, any other viewer the whole snapshot.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -15,6 +14,7 @@ use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use mesh_core::api::admin_api::{FleetAgent, Peer, RefusedDials, Status, Traffic, Tunnels};
+use mesh_proto::sorted::SortedMap;
 use mesh_proxy::{SitesReport, UsageReport};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -58,7 +58,7 @@ struct Snapshot {
     number: u64,
     taken: Instant,
     summary: Summary,
-    agents: BTreeMap<String, FleetAgent>,
+    agents: SortedMap<String, FleetAgent>,
     /// The event with the whole snapshot, encoded when a viewer first needs it.
     whole: OnceLock<Bytes>,
     /// The event with the changes since the previous snapshot, if that still existed.
@@ -128,7 +128,7 @@ impl Snapshot {
 }
 
 impl Summary {
-    fn take(node: &Node) -> (Self, BTreeMap<String, FleetAgent>) {
+    fn take(node: &Node) -> (Self, SortedMap<String, FleetAgent>) {
         let mut summary = Self {
             interval_seconds: INTERVAL.as_secs_f64(),
             status: node.status(),
@@ -144,7 +144,7 @@ impl Summary {
             refusals: Vec::new(),
             agents_cut: false,
         };
-        let mut agents = BTreeMap::new();
+        let mut agents = SortedMap::new();
         if let Node::Proxy(proxy) = node {
             summary.peers = proxy.peers();
             summary.sites = proxy.sites();

@@ -5,7 +5,6 @@
 
 mod matches;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use certs::format_utc;
@@ -16,6 +15,7 @@ use mesh_core::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope};
 use mesh_core::config::{DenyEntry, DenyList};
 use mesh_core::user::UserConfig;
 use mesh_io::clock::WallClock;
+use mesh_proto::sorted::SortedMap;
 
 use crate::CliError;
 use crate::client;
@@ -86,7 +86,7 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
                 (name, delivery)
             })
             .buffer_unordered(CONCURRENT_PROXIES_MAX)
-            .collect::<BTreeMap<String, Delivery>>();
+            .collect::<SortedMap<String, Delivery>>();
         // A proxy whose disk hangs must not delay the others.
         let (first, mut results) = tokio::join!(biased; send_to(client, &scope.node, text), others);
         results.insert(scope.node, first);
@@ -224,7 +224,7 @@ async fn send_directly(
 async fn send_through_balancer(
     user: &UserConfig,
     entry: &str,
-    results: &mut BTreeMap<String, Delivery>,
+    results: &mut SortedMap<String, Delivery>,
 ) {
     let is_missing = |delivery: &Delivery| matches!(delivery, Delivery::Unreachable(_));
     for address in &user.proxies {
@@ -259,7 +259,7 @@ fn connect(user: &UserConfig, addresses: Vec<String>) -> AdminClient {
     AdminClient::over_quic(config)
 }
 
-fn report(results: &BTreeMap<String, Delivery>) -> Result<(), CliError> {
+fn report(results: &SortedMap<String, Delivery>) -> Result<(), CliError> {
     let (mut denied, mut errors) = (Vec::new(), Vec::new());
     for (name, delivery) in results {
         match delivery {

@@ -1,6 +1,5 @@
 //! Checks of the network path to one address in the config.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use mesh_core::config::ProxyBase;
 use mesh_core::link::connect::{AddressUse, ClientRole, Remote};
 use mesh_io::net::{Network as _, resolve_address};
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::transport_selection::PacketTransport;
 use tokio::time::Instant;
 
@@ -207,7 +207,7 @@ fn balancer(
         return Finding::warning("balancer", found, error.remedy.clone().unwrap_or_default());
     }
     let dials = others.len() + 1;
-    let proxies: BTreeSet<&str> = others
+    let proxies: SortedSet<&str> = others
         .iter()
         .flatten()
         .chain([&accepted.proxy])
@@ -295,7 +295,7 @@ pub(super) async fn check_self(prober: &Prober, proxy: &ProxyBase) -> OwnProxy {
             format!("`ss -ulpn 'sport = {}'` shows it", quic.listen.port()),
         ),
     }];
-    let advertised: BTreeMap<&String, &str> = quic
+    let advertised: SortedMap<&String, &str> = quic
         .advertise
         .iter()
         .map(|address| (address, "quic.advertise"))

@@ -2,13 +2,13 @@
 //! program.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
 use mesh_core::config::{AdminListen, ListenRange, NodeSpec, RoleBase, WebSocketListen};
 use mesh_io::net::Network as _;
 use mesh_proto::IpProtocol;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 #[cfg(target_os = "linux")]
 use procfs::net::TcpState;
 #[cfg(target_os = "linux")]
@@ -211,7 +211,7 @@ fn listeners(spec: &NodeSpec<RoleBase>) -> Vec<(String, ListenRange)> {
 
 /// The listening sockets of this host by port. They are read once, because a proxy may have thousands.
 #[derive(Default)]
-struct ListeningSockets(BTreeMap<(IpProtocol, u16), Vec<(SocketAddr, SocketOwner)>>);
+struct ListeningSockets(SortedMap<(IpProtocol, u16), Vec<(SocketAddr, SocketOwner)>>);
 
 impl ListeningSockets {
     #[cfg(target_os = "linux")]
@@ -257,8 +257,8 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 
 /// Returns the id and the name of the first process that has each socket, by inode.
 #[cfg(target_os = "linux")]
-fn processes_of_sockets() -> BTreeMap<u64, (i32, String)> {
-    let mut by_inode = BTreeMap::new();
+fn processes_of_sockets() -> SortedMap<u64, (i32, String)> {
+    let mut by_inode = SortedMap::new();
     for process in process::all_processes().into_iter().flatten().flatten() {
         let name = process.stat().map(|stat| stat.comm).unwrap_or_default();
         for descriptor in process.fd().into_iter().flatten().flatten() {
@@ -274,7 +274,7 @@ fn processes_of_sockets() -> BTreeMap<u64, (i32, String)> {
 
 /// Returns whether the process runs this program, by name. Also true if the process is hidden.
 fn is_node(owner: &SocketOwner) -> bool {
-    let own: BTreeSet<String> = std::env::current_exe()
+    let own: SortedSet<String> = std::env::current_exe()
         .into_iter()
         .chain(std::env::args_os().next().map(Into::into))
         .filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()))

@@ -38,7 +38,7 @@ pub(super) fn start(
                 clippy::disallowed_methods,
                 reason = "files may be on a slow disk, and this thread serves connections"
             )]
-            let read = tokio::task::spawn_blocking(move || {
+            let read = mesh_io::tasks::spawn_blocking(move || {
                 // Watches first, so that no change is lost.
                 let watch = FileWatch::new(scanner.watch(&file.paths()), i128::MAX);
                 let loaded = file.read().and_then(|(credentials, _)| {

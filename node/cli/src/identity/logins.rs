@@ -22,6 +22,7 @@ use mesh_core::config::DEFAULT_SIGNER;
 use mesh_core::config::input::read_text;
 use mesh_core::config::join::JoinFile;
 use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::sorted::Sort as _;
 use nix::unistd::Uid;
 
 use super::file::{IdentityFileError, read_join};
@@ -103,7 +104,7 @@ impl Logins {
             .filter_map(|entry| Login::at(&entry.ok()?.path()))
             .take(LOGINS_MAX)
             .collect();
-        all.sort_by(|one, other| one.cluster.cmp(&other.cluster));
+        all.order_by(|one, other| one.cluster.cmp(&other.cluster));
         Ok(all)
     }
 

@@ -284,7 +284,7 @@ fn claim(
 async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> Option<T> + Send + 'static,
 ) -> Option<T> {
-    tokio::task::spawn_blocking(work).await.ok()?
+    mesh_io::tasks::spawn_blocking(work).await.ok()?
 }
 
 #[cfg(test)]

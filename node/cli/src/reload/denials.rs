@@ -53,7 +53,7 @@ impl Denials {
             clippy::disallowed_methods,
             reason = "the file may be on a slow disk, and this thread serves connections"
         )]
-        let extended = tokio::task::spawn_blocking(move || {
+        let extended = mesh_io::tasks::spawn_blocking(move || {
             // The next reload reports the errors of the file.
             let read =
                 |file: &Path| input::read_pem(file, LINES_FILE_BYTES_MAX).unwrap_or_default();

@@ -1,9 +1,9 @@
 //! The messages of a session, as text or JSON. None contains the value of a variable.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use mesh_io::message::with_toml_sections;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::wire::clean_message;
 use mesh_session::control::{SessionInfo, SessionState};
 use mesh_session::environment::VariableFilter;
@@ -109,7 +109,7 @@ impl Messages {
         );
     }
 
-    pub(super) fn withheld(&self, withheld: &BTreeMap<String, String>) {
+    pub(super) fn withheld(&self, withheld: &SortedMap<String, String>) {
         if !withheld.is_empty() {
             self.print(
                 true,
@@ -245,7 +245,7 @@ fn summary(event: &str, state: &SessionState, filter: &VariableFilter) -> (Strin
     let (info, mut environment) = (&state.info, filter.apply(&state.workload));
     let variables = environment.variables.len();
     let object = json!({"event": event, "session": info, "variables": variables, "withheld": environment.withheld});
-    let services: BTreeSet<_> = info.services.iter().map(|service| &service.name).collect();
+    let services: SortedSet<_> = info.services.iter().map(|service| &service.name).collect();
     let counts = [
         (services.len(), "service"),
         (variables, "variable"),
@@ -301,7 +301,7 @@ fn summary(event: &str, state: &SessionState, filter: &VariableFilter) -> (Strin
     (lines.join("\n"), object)
 }
 
-fn withheld_text(withheld: &BTreeMap<String, String>) -> String {
+fn withheld_text(withheld: &SortedMap<String, String>) -> String {
     // The agent chose these texts, which must not control the terminal.
     let entries: Vec<_> = withheld
         .iter()

@@ -1,6 +1,5 @@
 //! `mesh setup agent` and `mesh setup proxy`: hosts that join an existing cluster.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -9,6 +8,7 @@ use certs::Kind;
 use clap::Args;
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::IpProtocol;
 
 use super::host::Host;
@@ -176,7 +176,7 @@ fn agent_settings(allow: &[String], services: &[String]) -> Result<String, CliEr
 }
 
 /// Returns the text of each visible file by its name, including files of tokens and certificates.
-fn read_shared(dir: &Path) -> Result<BTreeMap<PathBuf, String>, CliError> {
+fn read_shared(dir: &Path) -> Result<SortedMap<PathBuf, String>, CliError> {
     let unreadable = |error: io::Error| failed(format!("cannot read {}: {error}", dir.display()));
     let not_shared = |problem: String| {
         usage(format!(
@@ -187,7 +187,7 @@ fn read_shared(dir: &Path) -> Result<BTreeMap<PathBuf, String>, CliError> {
     if !dir.join(ACCESS_FILE).try_exists().map_err(unreadable)? {
         return Err(not_shared(format!("no {ACCESS_FILE}")));
     }
-    let mut files = BTreeMap::new();
+    let mut files = SortedMap::new();
     for entry in fs::read_dir(dir).map_err(unreadable)? {
         let name = entry.map_err(unreadable)?.file_name();
         if files.len() == SHARED_FILES_MAX {

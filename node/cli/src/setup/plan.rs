@@ -1,6 +1,5 @@
 //! The files that a run needs: compares them with those that exist, and creates the others.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write as _};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -10,6 +9,7 @@ use std::path::{Path, PathBuf};
 use certs::{Credentials, FileKinds};
 use mesh_core::config::join::JoinFile;
 use mesh_io::clock::WallClock;
+use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::IpProtocol;
 use nix::fcntl::OFlag;
 use tempfile::NamedTempFile;
@@ -167,7 +167,7 @@ impl PlannedFile {
         match self.content {
             Content::Config | Content::Opaque => existing.lines().eq(self.text.lines()),
             Content::List => {
-                let entries: BTreeSet<&str> = existing.lines().collect();
+                let entries: SortedSet<&str> = existing.lines().collect();
                 self.text.lines().all(|line| entries.contains(line))
             }
             Content::Join => {

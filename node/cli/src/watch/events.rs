@@ -1,6 +1,6 @@
 //! Receives the events of files from inotify, and follows which files a writer has open.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -14,6 +14,7 @@ use inotify::{EventMask, EventOwned, Inotify, WatchDescriptor, WatchMask, Watche
 use mesh_core::config::is_included_name;
 use mesh_io::disk;
 use mesh_io::tasks::Tasks;
+use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -45,9 +46,9 @@ pub(super) struct Watcher {
 #[derive(Default)]
 struct WatchState {
     /// With one of the paths of each file or directory.
-    interests: BTreeMap<WatchDescriptor, (PathBuf, Interest)>,
+    interests: SortedMap<WatchDescriptor, (PathBuf, Interest)>,
     /// Watched files, and entries of watched directories, that were not closed since they were written.
-    writers: BTreeMap<(WatchDescriptor, Option<OsString>), Writer>,
+    writers: SortedMap<(WatchDescriptor, Option<OsString>), Writer>,
 }
 
 #[derive(Clone, Copy)]
@@ -76,15 +77,15 @@ impl Watcher {
     }
 
     /// Replaces the watched files. Blocks on the disk.
-    pub(super) fn watch(&self, files: &BTreeSet<PathBuf>) -> Coverage {
+    pub(super) fn watch(&self, files: &SortedSet<PathBuf>) -> Coverage {
         let (wanted, mut is_interrupted) = interests(files);
         let mut wanted = Vec::from_iter(wanted);
         // If the watches run out, those of directories cover more.
-        wanted.sort_by_key(|(_, interest)| interest.is_read);
+        wanted.order_by_key(|(_, interest)| interest.is_read);
         // Watched paths are added again, because they may have been replaced. Without MASK_ADD, the kernel
         // loses events while it replaces the mask.
         let results = self.add_watches(&wanted, WatchMask::MASK_ADD);
-        let mut added = BTreeMap::<WatchDescriptor, (PathBuf, Interest)>::new();
+        let mut added = SortedMap::<WatchDescriptor, (PathBuf, Interest)>::new();
         let (mut is_complete, mut failure) = (true, None);
         for ((path, interest), result) in wanted.into_iter().zip(results) {
             let Some(result) = result else {
@@ -146,7 +147,7 @@ impl Watcher {
     }
 
     /// Returns the device and the inode of each file that a writer has open now. Blocks on the disk.
-    pub(super) fn open_inodes(&self) -> BTreeSet<(u64, u64)> {
+    pub(super) fn open_inodes(&self) -> SortedSet<(u64, u64)> {
         let (paths, writers): (Vec<PathBuf>, Vec<Writer>) = {
             let state = self.state.lock();
             let with_path = |((watch, name), writer): (&(_, Option<OsString>), &Writer)| {
@@ -177,8 +178,8 @@ impl WatchState {
     /// Returns the previous interests.
     fn replace_interests(
         &mut self,
-        new: BTreeMap<WatchDescriptor, (PathBuf, Interest)>,
-    ) -> BTreeMap<WatchDescriptor, (PathBuf, Interest)> {
+        new: SortedMap<WatchDescriptor, (PathBuf, Interest)>,
+    ) -> SortedMap<WatchDescriptor, (PathBuf, Interest)> {
         self.writers.retain(|(watch, name), _| {
             new.get(watch)
                 .is_some_and(|(_, interest)| concerns(interest, name.as_deref()))

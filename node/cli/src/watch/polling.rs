@@ -1,9 +1,9 @@
 //! Replaces inotify on other systems: there are no events, so the files are polled.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use mesh_proto::sorted::SortedSet;
 use tokio::runtime::Handle;
 
 use super::{Activity, Coverage};
@@ -16,11 +16,11 @@ impl Watcher {
         None
     }
 
-    pub(super) fn watch(&self, _files: &BTreeSet<PathBuf>) -> Coverage {
+    pub(super) fn watch(&self, _files: &SortedSet<PathBuf>) -> Coverage {
         Coverage::Partial
     }
 
-    pub(super) fn open_inodes(&self) -> BTreeSet<(u64, u64)> {
-        BTreeSet::new()
+    pub(super) fn open_inodes(&self) -> SortedSet<(u64, u64)> {
+        SortedSet::new()
     }
 }

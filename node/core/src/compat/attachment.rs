@@ -7,11 +7,11 @@
 //! - The rest adds to what the program sees: further ingresses, sites, workloads and files to write. These *additions*
 //!   apply only while the program has changed no field, because it could not apply its change to them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use certs::Credentials;
 use mesh_proto::IpProtocol;
+use mesh_proto::sorted::SortedSet;
 
 use super::extensions::{Extensions, PUBLIC_INGRESSES_MAX, StoredKeys};
 use super::{IngressConfig, NodeConfig};
@@ -118,7 +118,7 @@ impl Extensions {
         // An ingress that has lost its extended keys replaces the running one at its address.
         let public = ingresses.iter().map(|ingress| ingress.listen);
         let further = self.further_ingresses().map(|ingress| ingress.listen);
-        let taken: BTreeSet<_> = public.chain(further).filter(|it| it.port() != 0).collect();
+        let taken: SortedSet<_> = public.chain(further).filter(|it| it.port() != 0).collect();
         self.extended_ingresses.retain(|_, ingress| {
             let range = ingress.range();
             range.protocol == IpProtocol::Udp || !range.addresses().any(|it| taken.contains(&it))

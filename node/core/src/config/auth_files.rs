@@ -3,11 +3,11 @@
 //!
 //! A token or an authority is in force if a valid config has loaded it, and its file still has it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use certs::PEM_BYTES_MAX;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::secret::TOKENS_FILE_BYTES_MAX;
 use super::{AuthFile, AuthSpec, ConfigErrors, IngressAuth, NodeSpec, Resolved, RoleConfig, input};
@@ -15,12 +15,12 @@ use super::{AuthFile, AuthSpec, ConfigErrors, IngressAuth, NodeSpec, Resolved, R
 const LOG_TARGET: &str = "node::config::auth_files";
 
 /// The current texts of files. It omits those whose content is unknown.
-pub struct AuthFiles(BTreeMap<AuthFile, String>);
+pub struct AuthFiles(SortedMap<AuthFile, String>);
 
 impl AuthFiles {
     /// Reads `files`. A deleted one counts as empty, unless it is in `may_return` or the `new` config no longer names it.
     pub fn read(
-        files: BTreeSet<AuthFile>,
+        files: SortedSet<AuthFile>,
         new: &Result<Resolved, ConfigErrors>,
         may_return: &[PathBuf],
     ) -> Self {
@@ -62,7 +62,7 @@ impl AuthFiles {
 
 impl<C: RoleConfig> NodeSpec<C> {
     /// Returns the files from which the tokens and the authorities of clients were loaded.
-    pub fn auth_files(&self) -> BTreeSet<AuthFile> {
+    pub fn auth_files(&self) -> SortedSet<AuthFile> {
         let admin = self.common().admin.as_ref();
         let admin = admin.map(|admin| AuthSpec::from(admin.auth.clone()));
         let ingresses = self.ingresses.iter().map(|ingress| &ingress.auth);
@@ -78,7 +78,7 @@ impl<C: RoleConfig> NodeSpec<C> {
     /// Limits the tokens and the authorities of clients to those that `files` contain. Returns whether that is a change.
     pub fn limit_auth(&mut self, files: &AuthFiles) -> bool {
         // Thousands of ingresses and sites can share a list, so each one is limited once.
-        let mut results: BTreeMap<AuthFile, Vec<(AuthSpec, AuthSpec)>> = BTreeMap::new();
+        let mut results: SortedMap<AuthFile, Vec<(AuthSpec, AuthSpec)>> = SortedMap::new();
         let mut limit = |auth: &mut AuthSpec| {
             let Some(file) = file_of(auth) else { return };
             let results = results.entry(file.clone()).or_default();

@@ -1,12 +1,12 @@
 //! The state of a validation: the merged values, their effective form, and the findings.
 
-use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use certs::PEM_BYTES_MAX;
 use mesh_io::message::shell_word;
+use mesh_proto::sorted::{Sort as _, SortedSet};
 use serde_json::{Map, Value};
 
 use super::errors::{ERRORS_MAX, Place, Report, located, quoted, shortened};
@@ -73,7 +73,7 @@ impl<'a> Checker<'a> {
 
     /// Returns the effective values, and the warnings sorted by place.
     pub(super) fn finish(mut self) -> (Value, Vec<String>) {
-        self.warnings.sort_by(|a, b| a.0.order().cmp(&b.0.order()));
+        self.warnings.order_by(|a, b| a.0.order().cmp(&b.0.order()));
         let warnings = self.warnings.into_iter().map(|(_, line)| line);
         (self.effective, warnings.collect())
     }
@@ -252,9 +252,9 @@ impl<'a> Checker<'a> {
         path: &Path,
         noun: &str,
         parse: impl Fn(&str) -> Result<T, String>,
-    ) -> Option<BTreeSet<T>> {
+    ) -> Option<SortedSet<T>> {
         let text = self.read_text(key, path, LINES_FILE_BYTES_MAX)?;
-        let mut entries = BTreeSet::new();
+        let mut entries = SortedSet::new();
         let mut errors = 0;
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default().trim();

@@ -1,12 +1,12 @@
 //! Configuration errors. All are reported at once, each with its place and remedy.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mesh_io::message;
+use mesh_proto::sorted::{Sort as _, SortedSet};
 
 use super::lookalikes::lookalike;
 
@@ -84,7 +84,7 @@ impl ConfigErrors {
         if errors.is_empty() {
             return None;
         }
-        errors.sort_by(|a, b| a.place.order().cmp(&b.place.order()));
+        errors.order_by(|a, b| a.place.order().cmp(&b.place.order()));
         errors.dedup();
         if errors.len() > ERRORS_MAX {
             let left_out = errors.len() - ERRORS_MAX;
@@ -106,7 +106,7 @@ impl ConfigErrors {
     pub(super) fn and(self, others: Vec<ConfigError>) -> Self {
         let Self { mut errors, files } = self;
         errors.extend(others);
-        errors.sort_by(|a, b| a.place.order().cmp(&b.place.order()));
+        errors.order_by(|a, b| a.place.order().cmp(&b.place.order()));
         Self { errors, files }
     }
 
@@ -151,11 +151,11 @@ impl std::error::Error for ConfigErrors {}
 pub(super) struct Report {
     pub(super) errors: Vec<ConfigError>,
     /// Keys that already have an error: they are not also reported as missing.
-    pub(super) invalid_keys: BTreeSet<String>,
+    pub(super) invalid_keys: SortedSet<String>,
     /// Parts of a file could not be parsed and may contain the keys that seem to be missing.
     pub(super) incomplete: bool,
     /// The files that were read or looked for.
-    pub(super) files: BTreeSet<PathBuf>,
+    pub(super) files: SortedSet<PathBuf>,
 }
 
 impl Report {

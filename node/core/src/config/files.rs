@@ -1,10 +1,11 @@
 //! When the config files are read, and from where: the disk, a staged file, or an earlier load.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use mesh_proto::sorted::{Sort as _, SortedMap};
 
 use super::include;
 use super::input::{self, Unreadable};
@@ -21,10 +22,10 @@ pub enum ReloadTrigger {
 
 /// The texts of the file of `--config` and of those that it includes.
 #[derive(Clone, Default)]
-pub struct ConfigTexts(pub(super) Arc<BTreeMap<PathBuf, Arc<str>>>);
+pub struct ConfigTexts(pub(super) Arc<SortedMap<PathBuf, Arc<str>>>);
 
 impl Deref for ConfigTexts {
-    type Target = BTreeMap<PathBuf, Arc<str>>;
+    type Target = SortedMap<PathBuf, Arc<str>>;
 
     fn deref(&self) -> &Self::Target {
         &self.0
@@ -89,7 +90,7 @@ impl ConfigFiles {
                     include::files(path)?
                 };
                 files.extend(staged);
-                files.sort_unstable();
+                files.order();
                 files.dedup();
                 Ok(files)
             }

@@ -3,6 +3,8 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
+use mesh_proto::sorted::Sort as _;
+
 use super::input;
 use super::last_read::access;
 
@@ -43,7 +45,7 @@ fn list(path: &Path) -> Result<Vec<PathBuf>, (String, &'static str)> {
             ));
         }
     }
-    files.sort_unstable();
+    files.order();
     Ok(files)
 }
 

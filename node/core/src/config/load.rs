@@ -1,8 +1,8 @@
 //! Loads the layers of a configuration into a validated one.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use mesh_proto::sorted::{Sort as _, SortedMap};
 use serde_json::{Value, json};
 
 use super::checker::Checker;
@@ -75,7 +75,7 @@ impl EffectiveConfig {
     }
 
     pub fn to_json(&self) -> Result<Value, toml::ser::Error> {
-        let origins: BTreeMap<String, Origin> = annotate::values(&self.to_toml()?)
+        let origins: SortedMap<String, Origin> = annotate::values(&self.to_toml()?)
             .into_iter()
             .map(|(key, _)| (key.clone(), self.origin(&key)))
             .collect();
@@ -150,7 +150,7 @@ fn load_layers(
     let main = sources.file.as_deref();
     let texts = main.map(|path| layers.files(&path.into(), files));
     let mut variables: Vec<_> = sources.env.iter().collect();
-    variables.sort_unstable();
+    variables.order();
     for (name, value) in variables {
         layers.variable(name, value);
     }

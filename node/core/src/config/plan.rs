@@ -5,9 +5,9 @@ mod changes;
 mod entrances;
 mod grants;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use serde::Serialize;
 
 use self::access::AccessChange;
@@ -101,10 +101,10 @@ fn write_list(f: &mut fmt::Formatter<'_>, title: &str, lines: &[impl fmt::Displa
 
 /// Returns each name whose values differ, with its old and its new value.
 fn differences<'a, T: PartialEq>(
-    old: &'a BTreeMap<String, T>,
-    new: &'a BTreeMap<String, T>,
+    old: &'a SortedMap<String, T>,
+    new: &'a SortedMap<String, T>,
 ) -> impl Iterator<Item = (&'a String, Option<&'a T>, Option<&'a T>)> {
-    let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+    let names: SortedSet<&String> = old.keys().chain(new.keys()).collect();
     names
         .into_iter()
         .map(move |name| (name, old.get(name), new.get(name)))

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::path::Path;
 
+use mesh_proto::sorted::Sort as _;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
@@ -34,12 +35,12 @@ pub(super) fn report_errors(
     for (name, value) in root {
         find_damaged(value, &full_key("", name.get_ref()), &offsets, &mut damaged);
     }
-    damaged.sort_by_key(|(at, _)| at.end);
+    damaged.order_by_key(|(at, _)| at.end);
     let mut errors: Vec<_> = errors
         .iter()
         .map(|error| (error.span().unwrap_or(0..0), error.message()))
         .collect();
-    errors.sort_by_key(|(span, _)| span.start);
+    errors.order_by_key(|(span, _)| span.start);
     let mut last_place = None;
     for (span, message) in errors {
         let (value, key) = damaged
@@ -75,7 +76,7 @@ pub(super) fn report_errors(
 pub(super) fn error_offsets(errors: &[Error]) -> Vec<usize> {
     let spans = errors.iter().filter_map(Error::span);
     let mut offsets: Vec<usize> = spans.map(|span| span.start).collect();
-    offsets.sort_unstable();
+    offsets.order();
     offsets
 }
 

@@ -1,12 +1,12 @@
 //! The state that every role keeps about its open connections.
 
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
 
 use certs::Inspection;
 use mesh_io::slots::Slots;
+use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use tokio::runtime::Handle;
@@ -94,11 +94,11 @@ impl Deref for TrackedConnection {
 /// Connections by the name of the remote node, which may have several. The owner provides the lock, so that it can
 /// update its gauges together with the map.
 #[derive(Debug)]
-pub struct ConnectionMap<K, T>(BTreeMap<K, Vec<Arc<T>>>);
+pub struct ConnectionMap<K, T>(SortedMap<K, Vec<Arc<T>>>);
 
 impl<K, T> Default for ConnectionMap<K, T> {
     fn default() -> Self {
-        Self(BTreeMap::new())
+        Self(SortedMap::new())
     }
 }
 
@@ -122,8 +122,13 @@ impl<K: Ord, T> ConnectionMap<K, T> {
         self.0.get(name).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the number of names that have a connection.
+    pub fn name_count(&self) -> usize {
+        self.0.len()
+    }
+
     /// Returns the names that have a connection, in order.
-    pub fn names(&self) -> impl ExactSizeIterator<Item = &K> {
+    pub fn names(&self) -> impl Iterator<Item = &K> {
         self.0.keys()
     }
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::ops::Range;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use mesh_proto::sorted::Sort as _;
 use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
@@ -53,7 +54,7 @@ fn host() -> Option<Vec<u8>> {
         .filter(|path| path.join("device").exists())
         .filter_map(|path| fs::read(path.join("address")).ok())
         .collect();
-    addresses.sort();
+    addresses.order();
     let name = fs::read("/proc/sys/kernel/hostname").ok()?;
     let machine = fs::read("/etc/machine-id").ok()?;
     (!addresses.is_empty()).then(|| [machine, name, addresses.concat()].concat())

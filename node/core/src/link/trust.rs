@@ -1,7 +1,6 @@
 //! The trusted clusters: the authorities of their proxies, and the targets that they may reach in this cluster. The
 //! set can be replaced while connections are open.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -10,6 +9,7 @@ use mesh_io::changes::{Changes, Watcher};
 use mesh_io::clock::WallClock;
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::Cluster;
+use mesh_proto::sorted::SortedMap;
 use rustls_pki_types::CertificateDer;
 
 use crate::config::TrustConfig;
@@ -17,7 +17,7 @@ use crate::config::TrustConfig;
 /// The clusters that are trusted now.
 #[derive(Debug)]
 pub struct Trust {
-    clusters: ArcSwap<BTreeMap<Cluster, TrustConfig>>,
+    clusters: ArcSwap<SortedMap<Cluster, TrustConfig>>,
     changes: Changes,
     clock: WallClock,
 }
@@ -59,7 +59,7 @@ impl Trust {
         }
     }
 
-    fn now(&self) -> Arc<BTreeMap<Cluster, TrustConfig>> {
+    fn now(&self) -> Arc<SortedMap<Cluster, TrustConfig>> {
         self.clusters.load_full()
     }
 
@@ -145,7 +145,7 @@ impl TrustedClusters for Trust {
     }
 }
 
-fn by_cluster(trust: Vec<TrustConfig>) -> BTreeMap<Cluster, TrustConfig> {
+fn by_cluster(trust: Vec<TrustConfig>) -> SortedMap<Cluster, TrustConfig> {
     trust
         .into_iter()
         .map(|trust| (trust.cluster.clone(), trust))
@@ -153,8 +153,8 @@ fn by_cluster(trust: Vec<TrustConfig>) -> BTreeMap<Cluster, TrustConfig> {
 }
 
 fn missing(
-    of: &BTreeMap<Cluster, TrustConfig>,
-    from: &BTreeMap<Cluster, TrustConfig>,
+    of: &SortedMap<Cluster, TrustConfig>,
+    from: &SortedMap<Cluster, TrustConfig>,
 ) -> Vec<Cluster> {
     of.keys()
         .filter(|cluster| !from.contains_key(*cluster))

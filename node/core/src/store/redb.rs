@@ -121,7 +121,7 @@ async fn blocking<T: Send + 'static>(
         clippy::disallowed_methods,
         reason = "the edge where files are read and written"
     )]
-    let joined = tokio::task::spawn_blocking(work).await;
+    let joined = mesh_io::tasks::spawn_blocking(work).await;
     match joined {
         Ok(result) => result,
         Err(error) if error.is_panic() => {

@@ -1,8 +1,7 @@
 //! Selects the next address to try: the least recently tried one.
 
-use std::collections::BTreeMap;
-
 use mesh_io::net::race::{Address, Addresses};
+use mesh_proto::sorted::SortedMap;
 
 /// The most addresses that one round tries.
 pub(super) const CANDIDATES_MAX: usize = 32;
@@ -16,9 +15,9 @@ const REMEMBERED_MAX: usize = 4 * CANDIDATES_MAX;
 pub(super) struct Candidates<A> {
     /// The number of the last try.
     tries: u64,
-    tried: BTreeMap<A, u64>,
+    tried: SortedMap<A, u64>,
     /// The addresses of this round, each with its position in the order in which they were added.
-    round: BTreeMap<A, usize>,
+    round: SortedMap<A, usize>,
     /// The addresses of this round that were not tried yet.
     waiting: Vec<A>,
 }
@@ -27,8 +26,8 @@ impl<A> Default for Candidates<A> {
     fn default() -> Self {
         Self {
             tries: 0,
-            tried: BTreeMap::new(),
-            round: BTreeMap::new(),
+            tried: SortedMap::new(),
+            round: SortedMap::new(),
             waiting: Vec::new(),
         }
     }

@@ -1,6 +1,5 @@
 //! Reads and writes the files of ACME. Contents that cannot be written stay in memory.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -9,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use mesh_core::link::quic::state_dir;
 use mesh_io::disk::run_blocking;
+use mesh_proto::sorted::SortedMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -17,7 +17,7 @@ const LOG_TARGET: &str = "node::proxy::ingress::acme::files";
 #[derive(Default)]
 pub(super) struct StateFiles {
     /// The files that must still be written, or removed if they have no content.
-    unsaved: BTreeMap<PathBuf, Option<Vec<u8>>>,
+    unsaved: SortedMap<PathBuf, Option<Vec<u8>>>,
     /// The cause, if the last [`Self::save`] failed.
     pub(super) error: Option<String>,
 }

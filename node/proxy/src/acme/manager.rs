@@ -2,7 +2,6 @@
 
 mod sharing;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use std::time::Duration;
 use certs::format_utc;
 use mesh_core::api::admin_api::{Problem, ProblemKind};
 use mesh_core::config::AcmeSettings;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::wire::acme::AcmeSubject;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
@@ -57,7 +57,7 @@ pub(crate) async fn run(context: Arc<AcmeContext>) {
             context: context.clone(),
             root: state_dir.join("acme"),
             accounts: None,
-            names: BTreeMap::new(),
+            names: SortedMap::new(),
             files: StateFiles::default(),
         };
         Box::pin(manager.run()).await;
@@ -77,7 +77,7 @@ struct OrderManager {
     context: Arc<AcmeContext>,
     root: PathBuf,
     accounts: Option<AccountFile>,
-    names: BTreeMap<String, NameState>,
+    names: SortedMap<String, NameState>,
     files: StateFiles,
 }
 
@@ -137,7 +137,7 @@ impl OrderManager {
 
     /// Reads the files of added names, and forgets removed names. Orders and waits are read again, so that an operator
     /// can end them.
-    async fn load(&mut self, names: &BTreeSet<String>) {
+    async fn load(&mut self, names: &SortedSet<String>) {
         let mut before = std::mem::take(&mut self.names);
         for name in names {
             let mut known = before.remove(name).unwrap_or_default();
@@ -356,7 +356,7 @@ impl OrderManager {
     /// Updates the certificates and challenges of the ingresses, the metrics and the problems.
     fn publish(&self) {
         let metrics = &self.context.env.node_metrics;
-        let (mut certificates, mut problems) = (BTreeMap::new(), Vec::new());
+        let (mut certificates, mut problems) = (SortedMap::new(), Vec::new());
         for (name, known) in &self.names {
             if let Some(certificate) = &known.certificate {
                 certificates.insert(name.clone(), certificate.certified.clone());

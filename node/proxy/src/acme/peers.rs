@@ -1,11 +1,11 @@
 //! Queries the peers, and fetches the certificates that they have obtained.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use mesh_core::link::quic::frames::FrameReader;
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::Answer;
 use mesh_proto::wire::acme::{
     AcmeQuery, AcmeReport, AcmeSubject, CertificatePem, CertificateVersion, NameReport,
@@ -63,7 +63,7 @@ pub(super) async fn sync(context: &AcmeContext) {
             continue;
         };
         // The last sequence number that was handled, by peer and epoch. A reload can add names, and so starts again.
-        let mut cursors: BTreeMap<(NodeName, u64), u64> = BTreeMap::new();
+        let mut cursors: SortedMap<(NodeName, u64), u64> = SortedMap::new();
         let mut announced = 0;
         loop {
             let sequence = acme.offers.now().sequence;

@@ -1,11 +1,11 @@
 //! Decides which request is next, and how long failures delay one name or all. All times are in Unix seconds.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use instant_acme::CertificateIdentifier;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::SortedMap;
 
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage, RETRY_AFTER_SECS_MAX};
 use super::state::{OrderFile, SiteCertificate, WaitFile};
@@ -54,7 +54,7 @@ pub(super) enum AcmeTask {
 /// Returns the next task, with its time and its name. Overdue tasks run in the order in which they became due, so a name
 /// that fails does not keep others waiting.
 pub(super) fn next<'a>(
-    names: &'a BTreeMap<String, NameState>,
+    names: &'a SortedMap<String, NameState>,
     pauses: &AuthorityPauses,
     directory: &str,
     now: i64,

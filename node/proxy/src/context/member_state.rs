@@ -1,9 +1,8 @@
 //! What the states and generations of proxies mean.
 
-use std::collections::BTreeMap;
-
 use mesh_proto::Generation;
 use mesh_proto::name::Group;
+use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::MemberState;
 
 /// Whether a proxy in this state may serve.
@@ -32,8 +31,8 @@ pub(crate) fn state_name(state: MemberState) -> &'static str {
 /// Returns the highest generation of each group. Agents leave the proxies of lower ones.
 pub(crate) fn highest_generations<'a>(
     proxies: impl Iterator<Item = (&'a Group, Generation)>,
-) -> BTreeMap<&'a Group, Generation> {
-    let mut highest = BTreeMap::new();
+) -> SortedMap<&'a Group, Generation> {
+    let mut highest = SortedMap::new();
     for (group, generation) in proxies {
         let known = highest.entry(group).or_insert(generation);
         *known = generation.max(*known);

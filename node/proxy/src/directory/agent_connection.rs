@@ -11,6 +11,7 @@ use mesh_core::link::quic::identity;
 use mesh_core::observe::metrics::{GaugeGuard, NodeMetrics};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName, ServiceName};
+use mesh_proto::sorted::Sort as _;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Service;
 use mesh_proto::wire::measured::{AgentLink, LinkQuality};
@@ -326,7 +327,7 @@ impl AgentConnections {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) % live.len();
             live.rotate_left(turn);
         }
-        live.sort_by_key(|connection| connection.quic.is_silent());
+        live.order_by_key(|connection| connection.quic.is_silent());
         live
     }
 

@@ -1,10 +1,10 @@
 //! Reports to a peer which services of the agents here fail their health checks, so that it prefers other agents.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_io::tasks::sleep_until;
 use mesh_proto::name::{AgentName, ServiceName};
+use mesh_proto::sorted::SortedMap;
 use tokio::time::Instant;
 
 use super::agent_connection::AgentConnections;
@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The services that a peer has reported as failing.
 #[derive(Debug, Default)]
 pub(crate) struct FailingServices {
-    by_agent: BTreeMap<AgentName, Vec<ServiceName>>,
+    by_agent: SortedMap<AgentName, Vec<ServiceName>>,
     count: usize,
 }
 
@@ -45,7 +45,7 @@ type HealthChanges = Vec<(AgentName, Vec<ServiceName>)>;
 pub(crate) struct HealthReporter<'a> {
     connections: &'a AgentConnections,
     /// The last report of each agent of which any process has a failing service.
-    listed: BTreeMap<AgentName, Vec<ServiceName>>,
+    listed: SortedMap<AgentName, Vec<ServiceName>>,
     check_at: Instant,
 }
 
@@ -53,7 +53,7 @@ impl<'a> HealthReporter<'a> {
     pub(crate) fn new(connections: &'a AgentConnections) -> Self {
         Self {
             connections,
-            listed: BTreeMap::new(),
+            listed: SortedMap::new(),
             check_at: Instant::now(),
         }
     }

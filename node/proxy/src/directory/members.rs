@@ -11,6 +11,7 @@ use mesh_proto::membership::{
     Event, GossipError, KnownMember, Membership, Output, PeerAdmission, Settings,
 };
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::Sort as _;
 use mesh_proto::time::Time;
 use mesh_proto::wire::{Member, MemberState, Profile, ProfileError, RoutesHead};
 use parking_lot::{Mutex, MutexGuard};
@@ -280,7 +281,7 @@ impl Mesh {
             MemberState::Alive
         };
         view.push(member(own, state));
-        view.sort_by(|a, b| a.name.cmp(&b.name));
+        view.order_by(|a, b| a.name.cmp(&b.name));
         view
     }
 }

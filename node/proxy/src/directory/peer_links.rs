@@ -176,7 +176,7 @@ impl PeerLinks {
         });
         let mut by_name = self.lock();
         by_name.insert(link.name.clone(), link.clone());
-        self.connected.set(gauge_value(by_name.names().len()));
+        self.connected.set(gauge_value(by_name.name_count()));
         drop(by_name);
         self.version.notify();
         LinkGuard { links: self, link }
@@ -333,7 +333,7 @@ impl Drop for LinkGuard<'_> {
     fn drop(&mut self) {
         let mut by_name = self.links.lock();
         by_name.remove(&self.link.name, &self.link);
-        self.links.connected.set(gauge_value(by_name.names().len()));
+        self.links.connected.set(gauge_value(by_name.name_count()));
         drop(by_name);
         self.links.version.notify();
     }

@@ -1,6 +1,6 @@
 //! The ingresses of a running proxy, which follow its config.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, PortSpec, ProxySpec, Site};
@@ -10,6 +10,7 @@ use mesh_io::tasks::Tasks;
 use mesh_io::throttle::Throttle;
 use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use rustls::ClientConfig;
@@ -77,7 +78,7 @@ impl Ingresses {
     pub(crate) fn prepare(&self, config: &ProxySpec) -> Result<Vec<PreparedIngress>, IngressError> {
         let _entered = self.runtime.enter();
         // Several ingresses can have the port 0.
-        let mut running: BTreeMap<ListenRange, VecDeque<_>> = BTreeMap::new();
+        let mut running: SortedMap<ListenRange, VecDeque<_>> = SortedMap::new();
         for ingress in &self.running {
             let listen = ingress.settings().config.range();
             running.entry(listen).or_default().push_back(ingress);
@@ -133,7 +134,7 @@ impl Ingresses {
     /// connections, but their open connections continue.
     pub(crate) fn replace(&mut self, prepared: Vec<PreparedIngress>, config: &ProxySpec) {
         let env = &self.context.env;
-        let staying: BTreeSet<_> = prepared
+        let staying: SortedSet<_> = prepared
             .iter()
             .map(|new| Arc::as_ptr(&new.ingress))
             .collect();
@@ -151,7 +152,7 @@ impl Ingresses {
             prepared.iter().map(|new| new.ingress.name),
         );
         self.running.clear();
-        let mut reported = BTreeSet::new();
+        let mut reported = SortedSet::new();
         for PreparedIngress { ingress, action } in prepared {
             match action {
                 Action::Update(settings) => {

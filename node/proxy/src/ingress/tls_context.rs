@@ -1,7 +1,5 @@
 //! The parts of TLS that the ingresses of one config share, so that each list of authorities is parsed once.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -12,6 +10,7 @@ use mesh_io::clock::WallClock;
 use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
+use mesh_proto::sorted::SortedMap;
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -25,7 +24,7 @@ use crate::context::web_tls;
 pub(super) struct ServerContext {
     pub(super) builder: ConfigBuilder<ServerConfig, WantsVerifier>,
     /// One for each distinct `client_ca` that has an authority.
-    verifiers: BTreeMap<Digest, Arc<dyn ClientCertVerifier>>,
+    verifiers: SortedMap<Digest, Arc<dyn ClientCertVerifier>>,
     cluster: Cluster,
     /// Verifies against the cluster's own authority, because another one can issue certificates
     /// with any name.
@@ -54,7 +53,7 @@ impl ServerContext {
             builder: ServerConfig::builder_with_details(certs::provider(), time.clone())
                 .with_safe_default_protocol_versions()
                 .map_err(|error| failed(first, error.to_string()))?,
-            verifiers: BTreeMap::new(),
+            verifiers: SortedMap::new(),
             cluster: common.cluster.clone(),
             user_verifier: certs::client_verifier(&common.credentials)
                 .map_err(|error| failed(first, error.to_string()))?,
@@ -110,7 +109,7 @@ impl ServerContext {
     fn add_verifier(&mut self, auth: &AuthSpec) -> Result<(), String> {
         if let AuthSpec::ClientCa(authorities) = auth
             && !authorities.certificates().is_empty()
-            && let Entry::Vacant(entry) = self.verifiers.entry(authorities.digest())
+            && !self.verifiers.contains_key(&authorities.digest())
         {
             let mut roots = RootCertStore::empty();
             for authority in authorities.certificates() {
@@ -122,7 +121,7 @@ impl ServerContext {
                 WebPkiClientVerifier::builder_with_provider(Arc::new(roots), certs::provider())
                     .build()
                     .map_err(|error| format!("auth.client_ca cannot be used: {error}"))?;
-            entry.insert(verifier);
+            self.verifiers.insert(authorities.digest(), verifier);
         }
         Ok(())
     }
@@ -140,7 +139,7 @@ impl fmt::Debug for ServerContext {
 pub(crate) struct TargetConfigs<'a> {
     /// Outlasts reloads, because reading the system's authorities blocks the thread.
     system: &'a OnceLock<Arc<ClientConfig>>,
-    by_authorities: BTreeMap<Digest, Arc<ClientConfig>>,
+    by_authorities: SortedMap<Digest, Arc<ClientConfig>>,
     clock: &'a WallClock,
 }
 
@@ -148,7 +147,7 @@ impl<'a> TargetConfigs<'a> {
     pub(crate) fn new(system: &'a OnceLock<Arc<ClientConfig>>, clock: &'a WallClock) -> Self {
         Self {
             system,
-            by_authorities: BTreeMap::new(),
+            by_authorities: SortedMap::new(),
             clock,
         }
     }

@@ -1,6 +1,5 @@
 //! Follows the deny lists of the peers: adopts their entries, and reports lists that differ from that of this proxy.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use mesh_core::config::{DenyEntry, ProxySpec};
 use mesh_core::observe::problems::listed;
 use mesh_io::changes::Changes;
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -31,7 +31,7 @@ struct Compared {
 #[derive(Debug, Default)]
 pub(crate) struct DenyComparison {
     /// By name, so that the replacement of a connection does not restart the time.
-    peers: Mutex<BTreeMap<NodeName, Compared>>,
+    peers: Mutex<SortedMap<NodeName, Compared>>,
     /// Changes after each comparison.
     pub(crate) compared: Changes,
 }
@@ -93,7 +93,7 @@ impl DenyComparison {
         settings.adopt(&complete);
 
         let (config, own) = (settings.config(), settings.deny_digest());
-        let (before, mut after) = (self.peers.lock().clone(), BTreeMap::new());
+        let (before, mut after) = (self.peers.lock().clone(), SortedMap::new());
         for (link, list) in links.iter().zip(&lists) {
             let before = before.get(&link.name).copied();
             if matches!(list, PeerDenyList::Announced) {

@@ -1,6 +1,5 @@
 //! Maintains a connection to each peer, from the config and from gossip.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use mesh_io::tasks::{Tasks, sleep_until};
 use mesh_io::throttle::Throttle;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::wire::{MemberState, Profile};
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -67,7 +67,7 @@ impl Peers {
         );
         let mut changes = self.mesh.changes();
         // Each member has a task while the mesh knows it.
-        let mut maintained = BTreeSet::new();
+        let mut maintained = SortedSet::new();
         loop {
             changes.mark_unchanged();
             let members = self.mesh.members();
@@ -202,7 +202,7 @@ impl Peers {
     async fn maintain_seed(self: Arc<Self>, source: Arc<DialEndpoints>, address: String) {
         let mut attempts = RetryState::new(&self, address.clone());
         let mut tasks = Tasks::new("connection to a peer");
-        let mut known: BTreeMap<Remote, NodeName> = BTreeMap::new();
+        let mut known: SortedMap<Remote, NodeName> = SortedMap::new();
         let mut interval = Backoff::new(SEED_INTERVAL_FIRST, SEED_INTERVAL);
         let mut again = false;
         while self.wait_until_active().await {
@@ -229,7 +229,7 @@ impl Peers {
             let asleep = tokio::time::sleep(wait);
             tokio::pin!(asleep);
             let mut links = self.links.changes();
-            let mut linked = BTreeSet::new();
+            let mut linked = SortedSet::new();
             loop {
                 links.mark_unchanged();
                 let is_linked = |name: &&NodeName| self.links.best(name).is_some();
@@ -274,7 +274,7 @@ impl Peers {
         self: &Arc<Self>,
         source: &Arc<DialEndpoints>,
         address: &str,
-        known: &mut BTreeMap<Remote, NodeName>,
+        known: &mut SortedMap<Remote, NodeName>,
         tasks: &mut Tasks,
         fresh: bool,
     ) -> Result<SeedResult, PeerError> {

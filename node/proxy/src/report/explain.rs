@@ -7,7 +7,6 @@ mod speed;
 mod suggestions;
 mod tls;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use mesh_core::api::admin_api::{Explanation, StepState};
 use mesh_core::config::{AgentSelector, SiteScheme};
 use mesh_proto::name::{AgentRef, ServiceName};
 use mesh_proto::principal::Principal;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use tokio::time::Instant;
 
@@ -204,7 +204,7 @@ impl Observer {
         service: &ServiceName,
     ) -> Option<(AgentRef, IpProtocol)> {
         let connections = self.directory.connections.all();
-        let offering: BTreeMap<_, _> = connections
+        let offering: SortedMap<_, _> = connections
             .iter()
             .filter_map(|connection| {
                 let services = connection.services();
@@ -213,7 +213,7 @@ impl Observer {
             })
             .collect();
         let Some((first, protocol)) = offering.first_key_value() else {
-            let offered: BTreeSet<String> = connections
+            let offered: SortedSet<String> = connections
                 .iter()
                 .flat_map(|connection| connection.services())
                 .map(|service| service.name.to_string())

@@ -1,6 +1,5 @@
 //! The steps of `mesh explain` before the agent is known: the site of a URL, and the candidates of a pattern.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use http::Uri;
@@ -9,6 +8,7 @@ use mesh_core::config::{AuthSpec, Authorities, Backend, IngressSpec, Site, SiteS
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
+use mesh_proto::sorted::SortedMap;
 
 use super::Observer;
 use super::steps::Steps;
@@ -171,7 +171,7 @@ impl Observer {
             );
             steps.add_message("agent", StepState::Warning, &message);
         }
-        let mut by_condition: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut by_condition: SortedMap<_, Vec<_>> = SortedMap::new();
         for name in &candidates.allowed {
             let condition = self.router.condition(name, &request.dial_target());
             by_condition

@@ -1,9 +1,8 @@
 //! A short report about all agents of the cluster, for the overview in a browser.
 
-use std::collections::BTreeMap;
-
 use mesh_core::api::admin_api::{AgentState, FleetAgent, FleetAgentFields};
 use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::sorted::{Sort as _, SortedMap};
 use tokio::time::Instant;
 
 use super::Observer;
@@ -16,7 +15,7 @@ const CONNECTED_MAX: usize = 20_000;
 #[derive(Debug, Default)]
 pub struct Fleet {
     /// The agents by name.
-    pub agents: BTreeMap<String, FleetAgent>,
+    pub agents: SortedMap<String, FleetAgent>,
     /// Whether connected agents were left out.
     pub is_cut: bool,
 }
@@ -99,7 +98,7 @@ impl Observer {
                     agent
                         .proxies
                         .extend(holders.iter().map(ToString::to_string));
-                    agent.proxies.sort_unstable();
+                    agent.proxies.order();
                 }
             }
             match page.into_iter().next_back() {

@@ -1,6 +1,5 @@
 //! The problems of a proxy, and of its mesh as far as it knows.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_core::api::admin_api::{Problem, ProblemKind};
@@ -9,6 +8,7 @@ use mesh_core::observe::problems::{expiring_certificates, listed, slow_readers};
 use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
 use mesh_proto::name::{AgentName, Group, NodeName};
+use mesh_proto::sorted::{Sort as _, SortedMap};
 use mesh_proto::wire::MemberState;
 
 use super::Observer;
@@ -94,7 +94,7 @@ impl Observer {
                 drains: known.profile.draining,
             });
             let mut proxies: Vec<_> = others.chain([own]).collect();
-            proxies.sort_by_key(|proxy| proxy.name);
+            proxies.order_by_key(|proxy| proxy.name);
             problems.extend(generation_problems(&proxies));
         }
         problems.extend(Option::clone(&self.imbalance.now()));
@@ -192,8 +192,8 @@ impl Observer {
 
     /// The lifetime of each connected agent's certificate. If an agent has several processes, the
     /// first expiry counts.
-    fn certificate_lifetimes(&self) -> BTreeMap<NodeName, Lifetime> {
-        let mut lifetimes = BTreeMap::new();
+    fn certificate_lifetimes(&self) -> SortedMap<NodeName, Lifetime> {
+        let mut lifetimes = SortedMap::new();
         for connection in self.directory.connections.all() {
             // A leaving process may have been replaced because of its certificate.
             if let (Some(agent), Some(lifetime), false) = (
@@ -212,7 +212,7 @@ impl Observer {
 
     /// The agents of this proxy that have had more than one process for a while, here or at peers, with the number
     /// of processes.
-    fn clones(&self) -> BTreeMap<AgentName, usize> {
+    fn clones(&self) -> SortedMap<AgentName, usize> {
         let connections = self.directory.connections.all();
         let cloned = connections
             .iter()
@@ -245,7 +245,7 @@ fn missing_agents_problem(missing: &[NodeName]) -> Option<Problem> {
 
 /// `now` is in Unix seconds.
 fn agent_certificates_problem(
-    lifetimes: &BTreeMap<NodeName, Lifetime>,
+    lifetimes: &SortedMap<NodeName, Lifetime>,
     now: i64,
 ) -> Option<Problem> {
     let mut near: Vec<(i64, String)> = lifetimes
@@ -255,7 +255,7 @@ fn agent_certificates_problem(
             Some((lifetime.not_after, format!("{agent} {expires}")))
         })
         .collect();
-    near.sort();
+    near.order();
     let texts: Vec<&str> = near.iter().map(|(_, text)| text.as_str()).collect();
     let texts = listed(&texts)?;
     let what = match near.len() {
@@ -305,7 +305,7 @@ mod tests {
     #[test]
     fn agents_are_named_whose_certificates_end_first() {
         let now = 1_800_000_000;
-        let ends = |days: &[i64]| -> BTreeMap<NodeName, Lifetime> {
+        let ends = |days: &[i64]| -> SortedMap<NodeName, Lifetime> {
             let until = |not_after| Lifetime {
                 not_before: None,
                 not_after,

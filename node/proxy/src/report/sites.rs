@@ -4,6 +4,7 @@ use mesh_core::api::admin_api::{
     PORTS_FAILING, PORTS_UNAVAILABLE, Problem, SITES_FAILING, SITES_UNAVAILABLE,
 };
 use mesh_core::observe::problems::listed;
+use mesh_proto::sorted::Sort as _;
 use serde::Serialize;
 
 use super::Observer;
@@ -79,7 +80,7 @@ impl Observer {
 
 fn report(sites: &[SiteHealth]) -> SitesReport {
     let mut ordered: Vec<&SiteHealth> = sites.iter().collect();
-    ordered.sort_by_key(|site| SiteState::of(site));
+    ordered.order_by_key(|site| SiteState::of(site));
     let reports = ordered.into_iter().take(SITES_MAX).map(|site| {
         let recent = site.recent;
         SiteReport {

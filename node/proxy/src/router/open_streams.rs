@@ -1,6 +1,5 @@
 //! The open streams of dials at this proxy, for the reports of the admin API and the samples of their traffic.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::{Bound, Deref};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,6 +10,7 @@ use mesh_core::link::quic::stall::StreamClient;
 use mesh_core::observe::metrics::{StreamMeter, StreamTotals};
 use mesh_proto::name::{AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
+use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::IpProtocol;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -86,7 +86,7 @@ pub(crate) fn client_name(principal: &Principal, address: Option<IpAddr>) -> Str
 /// All open streams, by an increasing id.
 #[derive(Debug)]
 pub(crate) struct Streams {
-    open: Mutex<BTreeMap<u64, Arc<OpenStream>>>,
+    open: Mutex<SortedMap<u64, Arc<OpenStream>>>,
     last: AtomicU64,
     ledger: Arc<TrafficLedger>,
     cluster: Cluster,
@@ -108,7 +108,7 @@ impl Streams {
         })
     }
 
-    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<OpenStream>>> {
+    fn open(&self) -> MutexGuard<'_, SortedMap<u64, Arc<OpenStream>>> {
         self.open.lock()
     }
 

@@ -6,6 +6,7 @@ use mesh_core::api::admin_api::RefusedDials;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
+use mesh_proto::sorted::Sort as _;
 use mesh_proto::target::DialTarget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -120,7 +121,7 @@ impl RecentRefusals {
 
     fn latest_first(&self) -> Vec<RefusalRecord> {
         let mut recent = self.0.lock().clone();
-        recent.sort_by_key(|refused| std::cmp::Reverse(refused.last));
+        recent.order_by_key(|refused| std::cmp::Reverse(refused.last));
         recent
     }
 }

@@ -1,6 +1,5 @@
 //! Tries one hop after the other, until one leads to the agent or the deadline has passed.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +8,7 @@ use mesh_core::link::dial::{DialFailure, EarlyBytes};
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::silence::LOOK_INTERVAL;
+use mesh_proto::sorted::SortedSet;
 use tokio::time::Instant;
 
 use super::hop::NextHop;
@@ -36,7 +36,7 @@ pub(super) struct Search<'a, 'e> {
     pub(super) until: Instant,
     early: &'a mut EarlyBytes<'e>,
     /// Peers that were tried. Each is tried once in a round.
-    pub(super) tried: BTreeSet<NodeName>,
+    pub(super) tried: SortedSet<NodeName>,
     /// The only process of the agent that can serve the dial.
     instance: Option<&'a [u8; 16]>,
     /// The refusals of the hops that failed.
@@ -68,7 +68,7 @@ impl<'a, 'e> Search<'a, 'e> {
             scope,
             until: Instant::now() + request.deadline,
             early,
-            tried: BTreeSet::new(),
+            tried: SortedSet::new(),
             instance: resume.map(|resume| &resume.instance),
             refusals: Vec::new(),
             rounds: 1,
@@ -298,7 +298,7 @@ impl<'a, 'e> Search<'a, 'e> {
             let message = format!("no answer within {:?}: {message}", self.request.deadline);
             return (*path, Err(Refusal::new(Reason::Timeout, message)));
         }
-        let mut seen = BTreeSet::from([last.message.as_str()]);
+        let mut seen = SortedSet::from([last.message.as_str()]);
         for (_, refusal) in &refusals {
             if refusal.reason != Reason::NoAgent && seen.insert(&refusal.message) {
                 let _ = write!(message, "; before, {}: {}", refusal.reason, refusal.message);

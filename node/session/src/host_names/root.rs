@@ -3,7 +3,6 @@
 //! Requests and responses are lines of JSON on standard input and output. The input ends when the session's process
 //! does, also after SIGKILL. This process then undoes its changes.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::IpAddr;
@@ -12,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use mesh_core::api::workload::is_host_name;
+use mesh_proto::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
@@ -74,7 +74,7 @@ impl NamesServer {
                 () = tokio::time::sleep(RESTORE_INTERVAL) => self.restore().await,
                 line = requests.next_line() => {
                     let Some(line) = line? else { return Ok(()) };
-                    let response = self.handle(serde_json::from_str(&line)?).await;
+                    let response = self.handle(serde_json::from_slice(line.as_bytes())?).await;
                     let response = response.map_err(|error| format!("{error:#}"));
                     writeln!(io::stdout(), "{}", serde_json::to_string(&response)?)?;
                 }
@@ -145,7 +145,7 @@ impl NamesServer {
             .as_ref()
             .zip(self.names.as_ref())
             .context("the session is unknown")?;
-        let addresses: BTreeSet<_> = services
+        let addresses: SortedSet<_> = services
             .iter()
             .map(|service| service.address.ip().to_string())
             .collect();

@@ -138,7 +138,7 @@ impl Init {
             };
             let Some(line) = line? else { return Ok(()) };
             let response = self
-                .handle(serde_json::from_str(&line)?)
+                .handle(serde_json::from_slice(line.as_bytes())?)
                 .await
                 .map_err(|error| format!("{error:#}"));
             writeln!(io::stdout(), "{}", serde_json::to_string(&response)?)?;

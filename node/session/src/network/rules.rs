@@ -8,6 +8,7 @@ use std::str::FromStr;
 use ipnet::IpNet;
 use mesh_core::api::workload::names::{covers, is_localhost};
 use mesh_core::api::workload::{Workload, WorkloadService};
+use mesh_proto::sorted::Sort as _;
 use mesh_proto::target::HostName;
 use serde::{Deserialize, Serialize};
 
@@ -189,10 +190,10 @@ impl Rules {
         // The most specific option decides, and of equal ones `--local`.
         rules
             .networks
-            .sort_by_key(|(network, _)| Reverse(network.prefix_len()));
+            .order_by_key(|(network, _)| Reverse(network.prefix_len()));
         rules
             .names
-            .sort_by_key(|(pattern, _)| (pattern.starts_with('*'), Reverse(pattern.len())));
+            .order_by_key(|(pattern, _)| (pattern.starts_with('*'), Reverse(pattern.len())));
         rules
             .networks
             .extend(host_routes.iter().map(|route| (*route, false)));
@@ -215,7 +216,7 @@ impl Rules {
         rules
             .sidecar_ports
             .retain(|port| *port > 0 && !local_ports.contains(port));
-        rules.sidecar_ports.sort_unstable();
+        rules.sidecar_ports.order();
         rules.sidecar_ports.dedup();
         let aliases = workload.host_aliases.keys().take(DECLARED_MAX);
         rules.aliases = aliases.filter_map(|name| name_pattern(name)).collect();

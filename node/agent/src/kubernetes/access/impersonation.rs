@@ -1,7 +1,5 @@
 //! Who a principal is in Kubernetes, and the header fields that state it.
 
-use std::collections::BTreeSet;
-
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Method, Request, StatusCode, Uri, Version};
 use http_body::Body;
@@ -10,12 +8,13 @@ use mesh_core::config::AccessRule;
 use mesh_io::http::hop_by_hop;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
+use mesh_proto::sorted::SortedSet;
 
 /// A user and its groups, without the prefix.
 #[derive(Debug)]
 pub(super) struct Impersonation {
     user: NodeName,
-    groups: BTreeSet<String>,
+    groups: SortedSet<String>,
 }
 
 /// The agent's own answer to a request.
@@ -54,7 +53,7 @@ impl Impersonation {
     }
 
     pub(super) fn has_groups_of(&self, other: &Self) -> bool {
-        self.groups.is_superset(&other.groups)
+        other.groups.is_subset(&self.groups)
     }
 
     /// Converts a client's request to one for the API server, which still lacks the agent's token.

@@ -1,10 +1,9 @@
 //! Finds the object that a workload names, and its running pods.
 
-use std::collections::BTreeMap;
-
 use futures_util::future::join_all;
 use mesh_core::config::WorkloadKind;
 use mesh_proto::name::{NodeName, ServiceName};
+use mesh_proto::sorted::{Sort as _, SortedMap};
 use serde_json::json;
 
 use super::objects::{Controller, ControllerSpec, LabelSelector, Metadata, Pod, PodList, Volume};
@@ -56,7 +55,7 @@ struct Object {
 pub(super) async fn workload(
     client: Client<'_>,
     selection: &Selection,
-) -> Result<(Option<Found>, BTreeMap<String, String>), KubernetesError> {
+) -> Result<(Option<Found>, SortedMap<String, String>), KubernetesError> {
     let name = selection.name.as_str();
     let first_kind = selection.kind.unwrap_or(WorkloadKind::Deployment);
     let first_error = match get(client, first_kind, name).await {
@@ -69,7 +68,7 @@ pub(super) async fn workload(
         None => other_kinds(client, name).await?,
     };
     let is_forbidden = matches!(first_error, KubernetesError::Forbidden(_));
-    let withheld = |why| BTreeMap::from([(resource(first_kind, name), why)]);
+    let withheld = |why| SortedMap::from([(resource(first_kind, name), why)]);
     let mut why = first_error.to_string();
     if let Some(object) = object {
         let found = open(client, selection, object).await?;
@@ -255,9 +254,9 @@ async fn running_pods(
     let mut pods = list.items;
     pods.retain(|pod| belongs_to(pod, object.kind, name));
     if object.kind == WorkloadKind::StatefulSet {
-        pods.sort_by_key(|pod| (pod.metadata.name.len(), pod.metadata.name.clone()));
+        pods.order_by_key(|pod| (pod.metadata.name.len(), pod.metadata.name.clone()));
     } else {
-        pods.sort_by_key(|pod| pod.metadata.creation_timestamp.clone());
+        pods.order_by_key(|pod| pod.metadata.creation_timestamp.clone());
     }
     Ok(Ok(pods))
 }
@@ -279,7 +278,7 @@ pub(super) fn selector_terms(selector: &LabelSelector) -> Vec<String> {
     terms
 }
 
-fn label_terms(labels: &BTreeMap<String, String>) -> Vec<String> {
+fn label_terms(labels: &SortedMap<String, String>) -> Vec<String> {
     let terms = labels.iter().map(|(key, value)| format!("{key}={value}"));
     terms.collect()
 }

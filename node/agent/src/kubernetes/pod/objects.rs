@@ -1,7 +1,6 @@
 //! The fields of workloads and their sources that the agent reads. They have no `Debug`, because values may be secrets.
 
-use std::collections::BTreeMap;
-
+use mesh_proto::sorted::SortedMap;
 use serde::Deserialize;
 
 use crate::kubernetes::fields::{Address, Conditions, Owners};
@@ -13,8 +12,8 @@ pub(super) struct Metadata {
     pub(super) uid: String,
     pub(super) creation_timestamp: Option<String>,
     pub(super) deletion_timestamp: Option<String>,
-    pub(super) labels: BTreeMap<String, String>,
-    pub(super) annotations: BTreeMap<String, String>,
+    pub(super) labels: SortedMap<String, String>,
+    pub(super) annotations: SortedMap<String, String>,
     pub(super) owner_references: Owners,
 }
 
@@ -42,7 +41,7 @@ pub(super) struct ControllerSpec {
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct LabelSelector {
-    pub(super) match_labels: BTreeMap<String, String>,
+    pub(super) match_labels: SortedMap<String, String>,
     pub(super) match_expressions: Vec<LabelRequirement>,
 }
 
@@ -173,8 +172,8 @@ pub(super) struct Container {
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Resources {
-    pub(super) limits: BTreeMap<String, String>,
-    pub(super) requests: BTreeMap<String, String>,
+    pub(super) limits: SortedMap<String, String>,
+    pub(super) requests: SortedMap<String, String>,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -263,7 +262,7 @@ pub(super) struct Volume {
     pub(super) projected: Option<ProjectedVolume>,
     /// Any other type, such as `emptyDir`.
     #[serde(flatten)]
-    pub(super) other: BTreeMap<String, serde_json::Value>,
+    pub(super) other: SortedMap<String, serde_json::Value>,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -296,6 +295,6 @@ pub(super) struct FileItem {
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct DataObject {
     pub(super) r#type: String,
-    pub(super) data: BTreeMap<String, Option<String>>,
-    pub(super) binary_data: BTreeMap<String, Option<String>>,
+    pub(super) data: SortedMap<String, Option<String>>,
+    pub(super) binary_data: SortedMap<String, Option<String>>,
 }

@@ -1,8 +1,7 @@
 //! Computes the variables of a container, by the rules of the kubelet.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use mesh_core::api::workload::{VALUE_BYTES_MAX, VARIABLES_BYTES_MAX};
+use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::objects::{DataReference, EnvVar, EnvVarSource};
 use super::sources::{Source, Sources};
@@ -20,7 +19,7 @@ pub(crate) enum Variable {
 }
 
 /// By name.
-pub(super) type Variables = BTreeMap<String, Variable>;
+pub(super) type Variables = SortedMap<String, Variable>;
 
 /// Adds `envFrom` and `env`, whose values may refer to `links`.
 pub(super) fn add(
@@ -69,7 +68,7 @@ pub(super) fn add(
             set(&mut contents.variables, variable.name.clone(), value)?;
         }
     }
-    let own = BTreeSet::from_iter(view.container.env.iter().map(|variable| &variable.name));
+    let own = SortedSet::from_iter(view.container.env.iter().map(|variable| &variable.name));
     for EnvVar { name, .. } in &view.in_pod.env {
         if !own.contains(name) && !contents.variables.contains_key(name) {
             let value = Variable::Unknown(ONLY_IN_POD.into());

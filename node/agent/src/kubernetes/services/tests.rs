@@ -35,7 +35,7 @@ fn selected(
     answers: &[(&str, Value)],
     allow: &str,
     configured: &str,
-) -> (Vec<DiscoveredService>, BTreeMap<String, String>) {
+) -> (Vec<DiscoveredService>, SortedMap<String, String>) {
     let (mut all, mut namespaces) = (Namespaces::new(), Vec::<NodeName>::new());
     for (name, answers) in answers {
         let pod = serde_json::from_value::<PodPorts>(answers["pods/db-0"].clone());

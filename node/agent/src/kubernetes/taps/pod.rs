@@ -1,6 +1,5 @@
 //! A pod behind an intercepted Service: who may intercept it, and the plan for its tap.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_core::api::workload::WorkloadName;
@@ -8,6 +7,7 @@ use mesh_core::config::{NameOrAny, SessionsConfig, WorkloadConfig, WorkloadKind}
 use mesh_proto::backoff::Backoff;
 use mesh_proto::intercept::InterceptRule;
 use mesh_proto::principal::Principal;
+use mesh_proto::sorted::SortedMap;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -44,8 +44,8 @@ pub(super) struct Metadata {
     pub(super) name: String,
     pub(super) uid: String,
     deletion_timestamp: Option<String>,
-    labels: BTreeMap<String, String>,
-    annotations: BTreeMap<String, serde::de::IgnoredAny>,
+    labels: SortedMap<String, String>,
+    annotations: SortedMap<String, serde::de::IgnoredAny>,
     owner_references: Owners,
 }
 

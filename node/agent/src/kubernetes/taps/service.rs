@@ -1,12 +1,12 @@
 //! Follows the pods of one Service, and keeps a channel to the tap of each that an intercept covers.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use mesh_core::api::workload::ReverseQuery;
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::ServiceName;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use tokio::sync::watch;
 
 use super::TapTarget;
@@ -26,14 +26,14 @@ pub(crate) struct TappedService {
     pub(super) state: watch::Sender<TapStates>,
     pub(super) pods: watch::Sender<Collection<Pod>>,
     /// The ids of the intercepts that close earlier connections.
-    closing: watch::Sender<BTreeSet<u64>>,
+    closing: watch::Sender<SortedSet<u64>>,
 }
 
 /// By the uid of their pod.
-pub(super) type TapStates = BTreeMap<String, TapState>;
+pub(super) type TapStates = SortedMap<String, TapState>;
 
 /// By the uid of their pod.
-type Channels = BTreeMap<String, (watch::Sender<Assignment>, Tasks)>;
+type Channels = SortedMap<String, (watch::Sender<Assignment>, Tasks)>;
 
 impl TappedService {
     /// Has the taps close earlier connections for an intercept, where it may. Returns `false` for a repeated call.
@@ -141,8 +141,8 @@ fn assignments(
     agent: &AgentContext,
     target: &TapTarget,
     pods: &Collection<Pod>,
-    closing_ids: &BTreeSet<u64>,
-) -> BTreeMap<String, Assignment> {
+    closing_ids: &SortedSet<u64>,
+) -> SortedMap<String, Assignment> {
     let mut intercepts = agent.intercepts.all();
     intercepts.retain(|intercept| !intercept.rule.expose && intercept.rule.service == target.name);
     with_rights(agent, target, |rights| {

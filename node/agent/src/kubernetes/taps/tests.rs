@@ -36,7 +36,7 @@ fn target(namespace: &str, port: Value) -> TapTarget {
         name: "web-80".parse().unwrap(),
         namespace: namespace.parse().unwrap(),
         service: "web".into(),
-        selector: BTreeMap::new(),
+        selector: SortedMap::new(),
         port: serde_json::from_value(port).unwrap(),
         is_http: false,
         uses_unready_pods: false,

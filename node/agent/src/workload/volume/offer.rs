@@ -1,10 +1,10 @@
 //! Decides which data volumes of a pod a workload offers.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use mesh_core::api::workload::VOLUMES_MAX;
 use mesh_core::config::{PodVolumeAccess, SessionsConfig, WorkloadConfig};
+use mesh_proto::sorted::SortedMap;
 
 use crate::kubernetes::{PodContents, PodVolume};
 
@@ -12,7 +12,7 @@ use crate::kubernetes::{PodContents, PodVolume};
 pub(in crate::workload) struct VolumeOffer<'a> {
     pub(in crate::workload) volumes: Vec<&'a PodVolume>,
     /// The paths of the others, each with the reason.
-    pub(in crate::workload) withheld: BTreeMap<PathBuf, String>,
+    pub(in crate::workload) withheld: SortedMap<PathBuf, String>,
 }
 
 pub(in crate::workload) fn pod_volumes<'a>(

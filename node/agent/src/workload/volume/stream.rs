@@ -121,7 +121,7 @@ impl VolumeStream {
             clippy::disallowed_methods,
             reason = "a slow file system must not stop the shard"
         )]
-        let responses = tokio::task::spawn_blocking(move || {
+        let responses = mesh_io::tasks::spawn_blocking(move || {
             let _operation = FileOperation::begin(files.directory());
             batch
                 .iter()

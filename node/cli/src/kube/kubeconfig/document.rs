@@ -21,7 +21,7 @@ impl<'a> KubeconfigDocument<'a> {
         let text = text.trim_start_matches('\u{feff}');
         let (source, later_documents) = text.split_at(first_document_bytes(text));
         let (value, omits_values) = yaml::load(source).or_else(|error| {
-            let json = serde_json::from_str(source).map(|value| (value, false));
+            let json = serde_json::from_slice(source.as_bytes()).map(|value| (value, false));
             json.map_err(|_| anyhow!("{error}: {REMEDY}"))
         })?;
         let mut config = if let Value::Object(config) = value {

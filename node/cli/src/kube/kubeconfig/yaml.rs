@@ -3,9 +3,8 @@
 //! The deserializer of `serde_saphyr` differs in the precedence of `<<` and in the types of scalars, so a rewrite
 //! would change what kubectl reads.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use data_encoding::BASE64;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use serde_json::{Map, Number, Value};
 use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, StrInput, Tag};
 
@@ -34,7 +33,7 @@ pub(super) fn load(text: &str) -> Result<(Value, bool), YamlError> {
     let mut loader = YamlLoader {
         parser: Parser::new_from_str_with_options(text, options),
         line: 1,
-        anchors: BTreeMap::new(),
+        anchors: SortedMap::new(),
         copied_bytes: 0,
         omits_values: false,
     };
@@ -48,7 +47,7 @@ pub(super) fn load(text: &str) -> Result<(Value, bool), YamlError> {
 struct YamlLoader<'a> {
     parser: Parser<'a, StrInput<'a>>,
     line: usize,
-    anchors: BTreeMap<usize, Value>,
+    anchors: SortedMap<usize, Value>,
     copied_bytes: usize,
     omits_values: bool,
 }
@@ -95,7 +94,7 @@ impl YamlLoader<'_> {
 
     /// A later entry replaces an earlier one, even if it comes from `<<`.
     fn mapping(&mut self, level: usize) -> Result<Map<String, Value>, YamlError> {
-        let (mut entries, mut own_keys) = (Map::new(), BTreeSet::new());
+        let (mut entries, mut own_keys) = (Map::new(), SortedSet::new());
         while let Some(key) = self.value(level)? {
             // go-yaml rejects such a key too. As text, its escapes would double with each level of nesting.
             if key.is_array() || key.is_object() {

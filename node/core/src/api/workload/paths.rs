@@ -7,7 +7,6 @@ mod mounts;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -16,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use cap_std::fs::{Dir, Metadata, MetadataExt as _};
 pub use mesh_io::disk::run_blocking;
+use mesh_proto::sorted::SortedSet;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
@@ -38,7 +38,7 @@ type DirectoryId = (u64, u64);
 /// Resolves paths for one request. Its methods block: see [`run_blocking`].
 pub struct PathResolver {
     /// The paths of the writable volumes of all workloads.
-    volumes: BTreeSet<PathBuf>,
+    volumes: SortedSet<PathBuf>,
     /// The directories below which developers can write, with their paths. Found at the first link.
     writable: Option<Vec<(DirectoryId, PathBuf)>>,
 }
@@ -66,7 +66,7 @@ struct Entry {
 }
 
 impl PathResolver {
-    pub fn new(writable_volumes: BTreeSet<PathBuf>) -> Self {
+    pub fn new(writable_volumes: SortedSet<PathBuf>) -> Self {
         Self {
             volumes: writable_volumes,
             writable: None,
@@ -254,7 +254,7 @@ fn directory_id(directory: &Dir) -> io::Result<DirectoryId> {
 }
 
 /// Returns the volumes, and the other places at which their content is mounted.
-fn find_writable(volumes: &BTreeSet<PathBuf>) -> io::Result<Vec<(DirectoryId, PathBuf)>> {
+fn find_writable(volumes: &SortedSet<PathBuf>) -> io::Result<Vec<(DirectoryId, PathBuf)>> {
     let mut paths = volumes.clone();
     let table = mounts::MountTable::read()?;
     for volume in volumes.iter().filter_map(|path| path.canonicalize().ok()) {

@@ -1,7 +1,8 @@
 //! The clients that gain or lose an ingress, a site or the admin listener.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use mesh_proto::sorted::SortedMap;
 
 use super::access::{AccessChange, AccessEffect, directions};
 use super::differences;
@@ -35,7 +36,7 @@ pub(super) fn compare<C: RoleConfig>(old: &NodeSpec<C>, new: &NodeSpec<C>) -> Ve
     let mut changes = Vec::new();
     // Thousands of sites can share a file of tokens, so each pair of files is compared once.
     let mut token_files = Vec::new();
-    let mut positions = BTreeMap::new();
+    let mut positions = SortedMap::new();
     for (name, old, new) in differences(&old, &new) {
         let (Some(old), Some(new)) = (old, new) else {
             changes.extend(old.map(|it| AccessEffect::Loses.of(it.admitted(), name)));
@@ -90,9 +91,9 @@ pub(super) fn compare<C: RoleConfig>(old: &NodeSpec<C>, new: &NodeSpec<C>) -> Ve
 /// `places` has the sites of both configs. Where one is missing in `spec`, a less specific site may serve its requests.
 fn entrances<C: RoleConfig>(
     spec: &NodeSpec<C>,
-    places: &BTreeMap<&str, &Site>,
-) -> BTreeMap<String, Entrance> {
-    let mut all = BTreeMap::new();
+    places: &SortedMap<&str, &Site>,
+) -> SortedMap<String, Entrance> {
+    let mut all = SortedMap::new();
     let mut add =
         |name: String, auth: &AuthSpec, networks: &ClientNetworks, destination: String| {
             let entrance = Entrance {
@@ -116,7 +117,7 @@ fn entrances<C: RoleConfig>(
             String::new(),
         );
     }
-    let mut counts: BTreeMap<_, usize> = BTreeMap::new();
+    let mut counts: SortedMap<_, usize> = SortedMap::new();
     for ingress in &spec.ingresses {
         // Several ingresses can have the port 0.
         let count = counts.entry(ingress.range()).or_default();

@@ -19,7 +19,7 @@ pub(super) fn load(check: &mut Checker<'_>, path: PathBuf, own: &Credentials) ->
     })?;
     let list = DenyList {
         file: Some(path),
-        entries,
+        entries: entries.into_iter().collect(),
     };
     if list.denies(own) {
         check.warn(KEY, "denies this node itself, which has no effect here");

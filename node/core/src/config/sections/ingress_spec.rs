@@ -1,12 +1,13 @@
 //! The model of an ingress that a running proxy uses, and its reload.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::mem::discriminant;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use mesh_proto::IpProtocol;
+use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 
 use super::acme::AcmeSettings;
 use super::auth::AuthSpec;
@@ -225,7 +226,7 @@ impl IngressSpec {
 /// specific address and all addresses on the same port needs a restart, because the port is free only
 /// after the previous listener is closed.
 pub(super) fn reload(running: &[IngressSpec], new: &mut Vec<IngressSpec>, report: &mut Reloaded) {
-    let mut positions: BTreeMap<ListenRange, VecDeque<usize>> = BTreeMap::new();
+    let mut positions: SortedMap<ListenRange, VecDeque<usize>> = SortedMap::new();
     for (position, old) in running.iter().enumerate() {
         // Several ingresses can have the port 0.
         positions
@@ -238,7 +239,7 @@ pub(super) fn reload(running: &[IngressSpec], new: &mut Vec<IngressSpec>, report
         .map(|new| positions.get_mut(&new.range())?.pop_front())
         .collect();
     let mut removed: Vec<_> = positions.into_values().flatten().collect();
-    removed.sort_by_key(|position| (running[*position].listen.port(), *position));
+    removed.order_by_key(|position| (running[*position].listen.port(), *position));
     let ranges = removed
         .iter()
         .map(|position| (*position, running[*position].range()));
@@ -247,7 +248,7 @@ pub(super) fn reload(running: &[IngressSpec], new: &mut Vec<IngressSpec>, report
         &Vec::from_iter(new.iter().map(IngressSpec::range)),
     );
     // The place in `new` of each previous ingress that stays until the restart.
-    let mut kept: BTreeMap<usize, usize> = BTreeMap::new();
+    let mut kept: SortedMap<usize, usize> = SortedMap::new();
     for (index, (mut spec, blockers)) in std::mem::take(new).into_iter().zip(blockers).enumerate() {
         let table = format!("ingress[{index}]");
         if let Some(position) = same[index] {
@@ -281,13 +282,13 @@ pub(super) fn reload(running: &[IngressSpec], new: &mut Vec<IngressSpec>, report
 
 /// Returns for each range of `new` the positions of the `removed` ones that keep it from starting. One that needs a socket
 /// of another address on the same port waits for a restart. All that it overlaps then stay, so their other successors wait too.
-fn blockers(removed: &BTreeMap<usize, ListenRange>, new: &[ListenRange]) -> Vec<BTreeSet<usize>> {
-    let ports: BTreeSet<(u16, usize)> = removed
+fn blockers(removed: &SortedMap<usize, ListenRange>, new: &[ListenRange]) -> Vec<SortedSet<usize>> {
+    let ports: SortedSet<(u16, usize)> = removed
         .iter()
         .flat_map(|(position, range)| range.ports().map(|port| (port, *position)))
         .filter(|(port, _)| *port != 0)
         .collect();
-    let overlaps = |range: &ListenRange| -> BTreeSet<usize> {
+    let overlaps = |range: &ListenRange| -> SortedSet<usize> {
         let (first, last) = range.ports().into_inner();
         let same_ports = ports
             .range((first, 0)..=(last, usize::MAX))
@@ -297,7 +298,7 @@ fn blockers(removed: &BTreeMap<usize, ListenRange>, new: &[ListenRange]) -> Vec<
             .collect()
     };
     let mut overlaps: Vec<_> = new.iter().map(overlaps).collect();
-    let (mut blockers, mut kept) = (vec![BTreeSet::new(); new.len()], BTreeSet::new());
+    let (mut blockers, mut kept) = (vec![SortedSet::new(); new.len()], SortedSet::new());
     loop {
         let is_blocked = |index: &usize| {
             let blocks = |position| {

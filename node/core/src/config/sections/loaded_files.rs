@@ -1,8 +1,9 @@
 //! Loads each file of tokens or certificates once, because thousands of ingresses and sites may name the same one.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+
+use mesh_proto::sorted::SortedMap;
 
 use super::authorities::Authorities;
 use super::ingress_tls::IngressCertificate;
@@ -10,7 +11,7 @@ use crate::config::checker::Checker;
 use crate::config::secret::TokenTable;
 
 /// The contents of files by their paths; `None` if an error was reported.
-type Contents<P, T> = BTreeMap<P, Option<T>>;
+type Contents<P, T> = SortedMap<P, Option<T>>;
 
 /// The files that one validation has loaded.
 #[derive(Default)]

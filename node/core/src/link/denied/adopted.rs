@@ -1,12 +1,12 @@
 //! The entries that a proxy with `proxy.adopt_denials` enforces for its peers. They never apply to a proxy, so that a
 //! stolen one cannot split the mesh.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use certs::{Identity, Kind};
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
+use mesh_proto::sorted::SortedMap;
 use rustls_pki_types::CertificateDer;
 
 use crate::config::DenyList;
@@ -14,13 +14,13 @@ use crate::config::DenyList;
 /// The last complete deny list of each peer.
 #[derive(Debug, Default)]
 pub struct AdoptedDenials {
-    by_peer: BTreeMap<NodeName, Arc<DenyList>>,
+    by_peer: SortedMap<NodeName, Arc<DenyList>>,
     /// The entries of all of them, so that a check does not take longer with more peers.
     merged: DenyList,
 }
 
 impl AdoptedDenials {
-    pub fn new(by_peer: BTreeMap<NodeName, Arc<DenyList>>) -> Self {
+    pub fn new(by_peer: SortedMap<NodeName, Arc<DenyList>>) -> Self {
         let mut lists: Vec<_> = by_peer.values().collect();
         // Most peers share one list.
         lists.dedup_by(|a, b| Arc::ptr_eq(a, b));
@@ -32,7 +32,7 @@ impl AdoptedDenials {
         Self { by_peer, merged }
     }
 
-    pub fn by_peer(&self) -> &BTreeMap<NodeName, Arc<DenyList>> {
+    pub fn by_peer(&self) -> &SortedMap<NodeName, Arc<DenyList>> {
         &self.by_peer
     }
 

@@ -355,12 +355,13 @@ async fn http2_passes_trailers_and_reset_codes_and_reconnects() {
     let (client, mut targets) = start(std::future::pending());
     tokio::spawn(async move {
         while let Some(target) = targets.recv().await {
-            let echo = service_fn(|request: Request<hyper::body::Incoming>| async {
-                if request.uri().path() == "/refuse" {
-                    return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
-                }
-                Ok(Response::new(request.into_body()))
-            });
+            let echo =
+                hyper::service::service_fn(|request: Request<hyper::body::Incoming>| async {
+                    if request.uri().path() == "/refuse" {
+                        return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
+                    }
+                    Ok(Response::new(request.into_body()))
+                });
             let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             let connection = server
                 .auto_date_header(false)

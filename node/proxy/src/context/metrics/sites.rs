@@ -1,6 +1,5 @@
 //! The metrics of sites, of failover between agents, and of the PROXY protocol.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +7,7 @@ use mesh_core::config::{Site, SiteScheme};
 use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS};
 use mesh_io::live::Live;
 use mesh_proto::refusal::Reason;
+use mesh_proto::sorted::SortedMap;
 use prometheus::{
     Counter, CounterVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts,
     Registry,
@@ -28,7 +28,7 @@ pub(super) struct SiteMetrics {
     seconds: CounterVec,
     durations: HistogramVec,
     /// The series of the configured sites. A request that outlives its site must not create them again.
-    by_site: Arc<Live<BTreeMap<String, SiteSeries>>>,
+    by_site: Arc<Live<SortedMap<String, SiteSeries>>>,
     failovers: IntCounterVec,
     proxy_headers: IntCounterVec,
 }
@@ -69,7 +69,7 @@ impl SiteMetrics {
             )?,
             seconds: metrics::registered(registry, CounterVec::new(seconds, &["site"])?)?,
             durations: metrics::registered(registry, HistogramVec::new(durations, &["site"])?)?,
-            by_site: Arc::new(Live::new(BTreeMap::new())),
+            by_site: Arc::new(Live::new(SortedMap::new())),
             failovers: metrics::counter_vec(
                 registry,
                 "mesh_ingress_failovers_total",
@@ -90,8 +90,8 @@ impl SiteMetrics {
     fn set_sites<'a>(&self, sites: impl Iterator<Item = (&'a str, SiteScheme)>) {
         let before = self.by_site.now();
         let mut histograms = 0..HISTOGRAMS_MAX;
-        let mut new = BTreeMap::new();
-        for (label, scheme) in sites.collect::<BTreeMap<_, _>>() {
+        let mut new = SortedMap::new();
+        for (label, scheme) in sites.collect::<SortedMap<_, _>>() {
             let http = (scheme != SiteScheme::Passthrough).then(|| HttpSeries {
                 requests: CLASSES.map(|class| self.requests.with_label_values(&[label, class])),
                 seconds: self.seconds.with_label_values(&[label]),

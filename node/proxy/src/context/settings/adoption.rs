@@ -1,6 +1,6 @@
 //! `proxy.adopt_denials`: keeps the deny lists of peers in memory, also while these peers are down.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use mesh_core::config::DenyList;
 use mesh_core::link::denied::AdoptedDenials;
 use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::MEMBERS_MAX;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
@@ -19,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 const REJECTED_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The deny lists of peers, by their names.
-pub(crate) type PeerLists = BTreeMap<NodeName, Arc<DenyList>>;
+pub(crate) type PeerLists = SortedMap<NodeName, Arc<DenyList>>;
 
 /// The adopted entries of a proxy. They are not part of its config, so that it never sends or stores them.
 #[derive(Debug)]

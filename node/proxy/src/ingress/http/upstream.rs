@@ -21,6 +21,7 @@ use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::http::hop_by_hop::is_repeatable;
 use mesh_proto::name::{AgentName, AgentRef};
 use mesh_proto::refusal::Reason;
+use mesh_proto::sorted::Sort as _;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
@@ -402,7 +403,7 @@ impl Upstream {
         let mut names = target_tls::server_names(&request.target, &key.target_identity.name)
             .map_err(|why| request.error(Reason::BadTarget, why))?;
         let accepted = self.notes.accepted_name(key);
-        names.sort_by_key(|name| Some(name) != accepted.as_ref());
+        names.order_by_key(|name| Some(name) != accepted.as_ref());
         let pins = key.target_identity.pins.as_deref();
         let connector = target_tls::connector(&self.ingress)
             .map(|connector| target_tls::with_pins(connector, pins))

@@ -2,10 +2,10 @@
 
 use std::borrow::Borrow;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use mesh_core::api::admin_api::{TrafficRow, TrafficTable};
 use mesh_core::observe::metrics::{self, MetricsError};
+use mesh_proto::sorted::{Sort as _, SortedMap};
 use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
 
 use super::counts::{Counts, SampleClock, SampledCounts};
@@ -39,7 +39,7 @@ impl Account {
 /// Accounts whose names come from clients.
 #[derive(Debug)]
 pub(super) struct RecentAccounts<K> {
-    by_name: BTreeMap<K, Account>,
+    by_name: SortedMap<K, Account>,
     others: Option<Account>,
     /// The number of names at which the next ones are forgotten.
     trim_at: usize,
@@ -48,7 +48,7 @@ pub(super) struct RecentAccounts<K> {
 impl<K: Ord + Clone> RecentAccounts<K> {
     pub(super) fn new() -> Self {
         Self {
-            by_name: BTreeMap::new(),
+            by_name: SortedMap::new(),
             others: None,
             trim_at: 2 * IDLE_NAMES_MAX,
         }
@@ -74,7 +74,7 @@ impl<K: Ord + Clone> RecentAccounts<K> {
         let mut idle: Vec<_> = idle
             .map(|(name, it)| (it.counts.sample, name.clone()))
             .collect();
-        idle.sort_by_key(|(sample, _)| Reverse(*sample));
+        idle.order_by_key(|(sample, _)| Reverse(*sample));
         for (_, name) in idle.iter().skip(IDLE_NAMES_MAX) {
             let forgotten = self.by_name.remove(name).unwrap_or_default();
             self.others.get_or_insert_default().counts.total += forgotten.counts.total;
@@ -94,7 +94,7 @@ impl<K: Ord + Clone> RecentAccounts<K> {
 /// Accounts whose names come from the config. Each has four series.
 #[derive(Debug)]
 pub(super) struct ConfiguredAccounts<K> {
-    by_name: BTreeMap<K, (Account, [IntCounter; 4])>,
+    by_name: SortedMap<K, (Account, [IntCounter; 4])>,
     bytes: IntCounterVec,
     dials: IntCounterVec,
     failures: IntCounterVec,
@@ -111,7 +111,7 @@ impl<K: Ord + Clone + ToString> ConfiguredAccounts<K> {
             metrics::registered(registry, IntCounterVec::new(options, labels)?)
         };
         Ok(Self {
-            by_name: BTreeMap::new(),
+            by_name: SortedMap::new(),
             bytes: family("bytes", "Bytes to and from targets", &[label, "direction"])?,
             dials: family(
                 "dials",
