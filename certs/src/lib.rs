@@ -43,6 +43,7 @@ mod provider;
 mod read;
 mod rejection;
 mod renewal;
+mod signatures;
 mod terms;
 mod text;
 mod tls;

@@ -3,17 +3,13 @@
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
-use rustls::{
-    CertificateError, DigitallySignedStruct, Error, OtherError, PeerMisbehaved, SignatureScheme,
-};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::{CertificateError, Error, OtherError};
 use rustls_pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
-use webpki::RawPublicKeyEntity;
 use x509_parser::public_key::PublicKey;
 
 use crate::identity::parse;
-use crate::provider;
+use crate::signatures::{ServerCheck, Signatures, server_verifier};
 
 /// The provider verifies no signature of a shorter key.
 const RSA_BITS_MIN: usize = 2048;
@@ -44,25 +40,20 @@ impl PinError {
 
 /// Accepts the servers that sign the handshake with one of these keys.
 pub fn verifier(pins: Vec<KeyDigest>) -> Arc<dyn ServerCertVerifier> {
-    Arc::new(PinVerifier {
-        pins,
-        algorithms: provider().signature_verification_algorithms,
-    })
+    server_verifier(Box::new(PinVerifier { pins }), Signatures::BareKey)
 }
 
 #[derive(Debug)]
 struct PinVerifier {
     pins: Vec<KeyDigest>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for PinVerifier {
-    fn verify_server_cert(
+impl ServerCheck for PinVerifier {
+    fn verify_certificate(
         &self,
         end_entity: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: &ServerName<'_>,
-        _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let mut presented = KeyDigest::default();
@@ -71,41 +62,6 @@ impl ServerCertVerifier for PinVerifier {
             return Err(rejection(PinError::OtherKey(presented)));
         }
         Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let (_, algorithms) = self
-            .algorithms
-            .mapping
-            .iter()
-            .find(|(scheme, _)| *scheme == dss.scheme)
-            .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-        let key = public_key(cert)?;
-        let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-        // In TLS 1.2, a scheme does not name the curve, so it has several algorithms.
-        algorithms
-            .iter()
-            .any(|it| key.verify_signature(*it, message, dss.signature()).is_ok())
-            .then(HandshakeSignatureValid::assertion)
-            .ok_or_else(|| CertificateError::BadSignature.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature_with_raw_key(message, &public_key(cert)?, dss, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use mesh_proto::name::{Cluster, NodeName};
 use rustls::client::Resumption;
-use rustls::client::danger::ServerCertVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError};
 use rustls::sign::SingleCertAndKey;
@@ -19,6 +18,7 @@ use rustls::{ClientConfig, ServerConfig};
 use crate::credentials::Credentials;
 use crate::foreign::{ForeignAuthority, TrustedClusters};
 use crate::provider::provider;
+use crate::signatures::{ServerCheck, Signatures, server_verifier};
 use crate::verifier::{AgentVerifier, ClientVerifier, ExpiredAgents, ProxyVerifier};
 
 /// The server configuration of a proxy, for all its ALPN protocols. It accepts all identities of its own cluster. The
@@ -112,7 +112,7 @@ pub fn client_config(
 ) -> Result<ClientConfig, TlsError> {
     let cluster = &credentials.identity().cluster;
     let verifier = ProxyVerifier::new(cluster, proxy, credentials.anchors());
-    build_client_config(credentials, verifier, alpn, time)
+    build_client_config(credentials, Box::new(verifier), alpn, time)
 }
 
 /// The client configuration with which a proxy dials a proxy of another cluster. The server is verified only with that
@@ -133,7 +133,7 @@ pub fn foreign_client_config(
             .map_err(|_| TlsError::Expired(authority.cluster().clone()))?;
     }
     let verifier = ProxyVerifier::new(authority.cluster(), proxy, authority.anchors());
-    build_client_config(credentials, verifier, alpn, time)
+    build_client_config(credentials, Box::new(verifier), alpn, time)
 }
 
 /// The server configuration of an agent, for TLS inside a stream. It accepts all identities of its own cluster, so the
@@ -162,7 +162,7 @@ pub fn user_to_agent_config(
 ) -> Result<ClientConfig, TlsError> {
     build_client_config(
         credentials,
-        AgentVerifier::new(credentials, agent),
+        Box::new(AgentVerifier::new(credentials, agent)),
         alpn,
         time,
     )
@@ -170,7 +170,7 @@ pub fn user_to_agent_config(
 
 fn build_client_config(
     credentials: &Credentials,
-    verifier: impl ServerCertVerifier + 'static,
+    verifier: Box<dyn ServerCheck>,
     alpn: &[u8],
     time: Arc<dyn TimeProvider>,
 ) -> Result<ClientConfig, TlsError> {
@@ -178,7 +178,7 @@ fn build_client_config(
         .with_protocol_versions(&[&rustls::version::TLS13])?
         // rustls calls any custom verifier "dangerous". This one performs all standard checks and more.
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_custom_certificate_verifier(server_verifier(verifier, Signatures::Mesh))
         .with_client_cert_resolver(resolver(credentials));
     config.alpn_protocols = vec![alpn.to_vec()];
     config.resumption = Resumption::disabled();

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use mesh_proto::name::{Cluster, NodeName};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -18,6 +18,7 @@ use crate::enrolment::Enrolment;
 use crate::foreign::TrustedClusters;
 use crate::identity::{self, Identity, Kind, proxy_server_name};
 use crate::rejection::Rejection;
+use crate::signatures::{ServerCheck, Signatures};
 use crate::terms::Terms;
 use crate::validity::{unix_secs, unix_time};
 
@@ -136,11 +137,11 @@ impl ClientCertVerifier for ClientVerifier {
 
     fn verify_tls12_signature(
         &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(no_tls12())
+        Signatures::Mesh.verify_tls12(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -149,13 +150,11 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.anchors
-            .clients
-            .verify_tls13_signature(message, cert, dss)
+        Signatures::Mesh.verify_tls13(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.anchors.clients.supported_verify_schemes()
+        Signatures::schemes()
     }
 }
 
@@ -180,13 +179,12 @@ impl ProxyVerifier {
     }
 }
 
-impl ServerCertVerifier for ProxyVerifier {
-    fn verify_server_cert(
+impl ServerCheck for ProxyVerifier {
+    fn verify_certificate(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         // This is the name sent as SNI. Another one is a mistake of the caller, and must not extend the set of
@@ -213,30 +211,6 @@ impl ServerCertVerifier for ProxyVerifier {
             Some(_) | None => Ok(verified),
         }
     }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(no_tls12())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.anchors
-            .servers
-            .verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.anchors.servers.supported_verify_schemes()
-    }
 }
 
 /// Verifies an agent that acts as a server. Its certificate permits only client authentication, so it is verified as a
@@ -256,13 +230,12 @@ impl AgentVerifier {
     }
 }
 
-impl ServerCertVerifier for AgentVerifier {
-    fn verify_server_cert(
+impl ServerCheck for AgentVerifier {
+    fn verify_certificate(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.clients
@@ -274,32 +247,6 @@ impl ServerCertVerifier for AgentVerifier {
         }
         Ok(ServerCertVerified::assertion())
     }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(no_tls12())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.clients.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.clients.supported_verify_schemes()
-    }
-}
-
-fn no_tls12() -> Error {
-    Error::General("TLS 1.2 is not supported".to_owned())
 }
 
 #[cfg(test)]

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::identity::parse;
 use crate::provider;
+use crate::signatures::{ServerCheck, Signatures, server_verifier};
 use crate::tls::TlsError;
 use crate::validity::unix_secs;
 
@@ -27,10 +28,11 @@ pub fn web_server_verifier(
     }
     let by_authority =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
-    Ok(Arc::new(WebServerVerifier {
+    let certificates = WebServerVerifier {
         by_authority,
         trusted: trusted.to_vec(),
-    }))
+    };
+    Ok(server_verifier(Box::new(certificates), Signatures::Web))
 }
 
 /// Whether listing the certificate or its authority would remove this error.
@@ -56,48 +58,20 @@ struct WebServerVerifier {
     trusted: Vec<CertificateDer<'static>>,
 }
 
-impl ServerCertVerifier for WebServerVerifier {
-    fn verify_server_cert(
+impl ServerCheck for WebServerVerifier {
+    fn verify_certificate(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if self.trusted.iter().any(|trusted| trusted == end_entity) {
             verify_time_and_name(end_entity, server_name, now)?;
             return Ok(ServerCertVerified::assertion());
         }
-        self.by_authority.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        )
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.by_authority.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.by_authority.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.by_authority.supported_verify_schemes()
+        self.by_authority
+            .verify_server_cert(end_entity, intermediates, server_name, &[], now)
     }
 }
 

@@ -21,7 +21,7 @@ use crate::provider::provider;
 pub(crate) struct TrustAnchors {
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) clients: Arc<dyn ClientCertVerifier>,
-    pub(crate) servers: Arc<WebPkiServerVerifier>,
+    servers: Arc<WebPkiServerVerifier>,
     /// When the last of the authorities expires, in Unix seconds.
     pub(crate) not_after: i64,
     /// The clusters that the certificates name. Those made by other tools may name none.
