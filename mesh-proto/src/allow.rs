@@ -106,6 +106,17 @@ impl AllowList {
 }
 
 impl AllowRule {
+    /// Parses a rule. An error may quote `forms`, the list of all that the caller accepts.
+    pub(crate) fn parse(text: &str, forms: &str) -> Result<Self, String> {
+        let (protocol, rest) = IpProtocol::split(text);
+        match parse(protocol, rest, forms)? {
+            Rule::Unix(_) if protocol == IpProtocol::Udp => Err(UDP_UNIX_RULE.to_owned()),
+            rule @ (Rule::Net { .. } | Rule::Name { .. } | Rule::Unix(_)) => {
+                Ok(Self(rule, protocol))
+            }
+        }
+    }
+
     /// Whether the rule covers the target as written: an address rule covers addresses, a name rule
     /// names, and a socket rule its path. No rule covers a service, and a rule for UDP covers nothing here.
     #[must_use]
@@ -158,16 +169,10 @@ impl FromStr for AllowRule {
     type Err = InvalidAllowRule;
 
     fn from_str(text: &str) -> Result<Self, InvalidAllowRule> {
-        let (protocol, rest) = IpProtocol::split(text);
-        let rule = match parse(protocol, rest) {
-            Ok(Rule::Unix(_)) if protocol == IpProtocol::Udp => Err(UDP_UNIX_RULE.to_owned()),
-            rule => rule,
-        };
-        rule.map(|rule| Self(rule, protocol))
-            .map_err(|rule| InvalidAllowRule {
-                value: quote(text),
-                rule,
-            })
+        Self::parse(text, FORMS).map_err(|rule| InvalidAllowRule {
+            value: quote(text),
+            rule,
+        })
     }
 }
 
@@ -317,7 +322,8 @@ fn translated(ip: Ipv6Addr) -> Option<Ipv4Addr> {
 const FORMS: &str = "write IP:ports, network/length:ports, [v6]:ports, [v6]/length:ports, name:ports, *.name:ports or unix:/path";
 const PORTS_RULE: &str = "ports are *, one port, or a range such as 80-443, each from 1 to 65535";
 
-fn parse(protocol: IpProtocol, text: &str) -> Result<Rule, String> {
+fn parse(protocol: IpProtocol, text: &str, forms: &str) -> Result<Rule, String> {
+    let no_ports = || format!("the ports are missing; {forms}; {PORTS_RULE}");
     if let Some(path) = text.strip_prefix("unix:") {
         return parse_unix_path(path).map(Rule::Unix);
     }
@@ -352,7 +358,7 @@ fn parse(protocol: IpProtocol, text: &str) -> Result<Rule, String> {
     };
     if let Some((address, length)) = host.split_once('/') {
         let address: Ipv4Addr = address.parse().map_err(|_| {
-            format!("a network is an IPv4 address in full, or IPv6 in brackets; {FORMS}")
+            format!("a network is an IPv4 address in full, or IPv6 in brackets; {forms}")
         })?;
         return net_rule(protocol, IpAddr::V4(address), Some(length), ports);
     }
@@ -363,7 +369,7 @@ fn parse(protocol: IpProtocol, text: &str) -> Result<Rule, String> {
     let parent = host.strip_prefix("*.");
     if parent.is_none() && host.contains('*') {
         return Err(format!(
-            "a star matches only whole leading labels, as in *.svc.local; for every address write 0.0.0.0/0:ports and [::]/0:ports; {FORMS}"
+            "a star matches only whole leading labels, as in *.svc.local; for every address write 0.0.0.0/0:ports and [::]/0:ports; {forms}"
         ));
     }
     let pattern = NamePattern {
@@ -371,10 +377,6 @@ fn parse(protocol: IpProtocol, text: &str) -> Result<Rule, String> {
         below: parent.is_some(),
     };
     Ok(Rule::Name { pattern, ports })
-}
-
-fn no_ports() -> String {
-    format!("the ports are missing; {FORMS}; {PORTS_RULE}")
 }
 
 fn net_rule(

@@ -15,6 +15,7 @@ pub use inventory;
 pub use self::resume::resume;
 use self::resume::{assert_answers_round_trip, assert_offer_round_trips};
 use crate::allow::{AllowList, AllowRule};
+use crate::diagnosis::received;
 use crate::grant::{AgentPattern, PrincipalPattern, TargetPattern};
 use crate::intercept::{FLAG_HEADER, Flag, HeaderMatch, PathPrefix, flags};
 use crate::membership::{Membership, Output, Settings};
@@ -66,6 +67,7 @@ pub const TARGETS: &[(&str, Run)] = &[
     ("allow", allow),
     ("flow", flow),
     ("resume", resume),
+    ("suggested_section", suggested_section),
 ];
 
 /// Frames that open a stream.
@@ -249,6 +251,18 @@ fn drain_output(membership: &mut Membership, now: Time) {
         }
     }
     assert_eq!(membership.faults(), 0, "foca reported an error");
+}
+
+/// The messages of other nodes: reading one loses nothing, and its lines differ only in separators.
+pub fn suggested_section(data: &[u8]) {
+    let Ok(text) = str::from_utf8(data) else {
+        return;
+    };
+    let diagnosis = received::diagnosis(text);
+    assert_eq!(diagnosis.to_string(), text);
+    let content = |text: &str| text.replace(|it: char| it == ',' || it.is_whitespace(), "");
+    assert_eq!(content(&diagnosis.to_lines()), content(text));
+    assert_eq!(content(&received::to_lines(text)), content(text));
 }
 
 /// All text forms: a parsed value is formatted as a text that parses to the same value.

@@ -27,6 +27,7 @@ use std::str::FromStr;
 use self::index::GrantIndex;
 pub use self::pattern::{AgentPattern, DialScope, InvalidPattern, PrincipalPattern, TargetPattern};
 pub use self::review::GrantReview;
+use crate::diagnosis::{Diagnosis, Remedy};
 use crate::name::{AgentRef, Cluster};
 use crate::principal::Principal;
 use crate::sorted::SortedMap;
@@ -135,19 +136,32 @@ impl Grant {
             .iter()
             .any(|pattern| pattern.matches_by(protocol, target))
     }
+
+    /// Returns the remedy that suggests this grant.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_remedy(&self) -> Remedy {
+        Remedy::grant(self.assignments())
+    }
+
+    fn assignments(&self) -> Vec<String> {
+        let mut assignments = vec![
+            format!("who = [{}]", toml_strings(&self.who)),
+            format!("may = [{}]", toml_strings(&self.may)),
+        ];
+        if let Some(agents) = &self.agents {
+            assignments.push(format!("agents = [{}]", toml_strings(agents)));
+        }
+        if let Some(targets) = &self.targets {
+            assignments.push(format!("targets = [{}]", toml_strings(targets)));
+        }
+        assignments
+    }
 }
 
 impl fmt::Display for Grant {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "who = [{}]", toml_strings(&self.who))?;
-        write!(formatter, ", may = [{}]", toml_strings(&self.may))?;
-        if let Some(agents) = &self.agents {
-            write!(formatter, ", agents = [{}]", toml_strings(agents))?;
-        }
-        if let Some(targets) = &self.targets {
-            write!(formatter, ", targets = [{}]", toml_strings(targets))?;
-        }
-        Ok(())
+        formatter.write_str(&self.assignments().join(", "))
     }
 }
 
@@ -172,6 +186,22 @@ pub struct Denied {
     pub why: String,
     /// The narrowest grant that would allow this dial.
     pub missing: Grant,
+}
+
+/// Like [`Denied`], with the cause apart from the remedy.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct MissingGrant {
+    cause: String,
+    grant: Grant,
+}
+
+impl MissingGrant {
+    /// Returns the cause, with the grant as its remedy.
+    #[must_use]
+    pub fn diagnosis(&self) -> Diagnosis {
+        Diagnosis::new(self.cause.as_str(), self.grant.to_remedy())
+    }
 }
 
 /// Up to this many grants of a principal are compared one by one, which is cheaper than a search by agent.
@@ -306,6 +336,23 @@ impl Policy {
         protocol: IpProtocol,
         target: &Target,
     ) -> Result<Option<usize>, Denied> {
+        self.find_dial_grant(principal, scope, agent, protocol, target)
+            .map_err(|missing| Denied {
+                why: missing.diagnosis().to_string(),
+                missing: missing.grant,
+            })
+    }
+
+    /// Like [`decide_dial`](Self::decide_dial), with the error as data.
+    #[doc(hidden)]
+    pub fn find_dial_grant(
+        &self,
+        principal: &Principal,
+        scope: DialScope<'_>,
+        agent: &AgentRef,
+        protocol: IpProtocol,
+        target: &Target,
+    ) -> Result<Option<usize>, MissingGrant> {
         if self.is_default(principal, Permission::Dial) {
             return Ok(None);
         }
@@ -335,7 +382,7 @@ impl Policy {
             "every dial needs a grant (proxy.dial_needs_grant)".to_owned()
         };
         let agents = vec![AgentPattern::from_scope(scope)];
-        let missing = Grant {
+        let grant = Grant {
             who: vec![PrincipalPattern::exactly(principal)],
             may: BTreeSet::from([Permission::Dial]),
             // A cluster directly below the own one has a name like an agent's: no pattern covers it.
@@ -344,12 +391,8 @@ impl Policy {
             targets: Some(vec![TargetPattern::exactly_by(protocol, target)]),
         };
         let target = protocol.to(target);
-        Err(Denied {
-            why: format!(
-                "{principal} may not dial {target} of {agent}: {because}; to allow it, add to the config of every proxy: [[grant]] {missing}"
-            ),
-            missing,
-        })
+        let cause = format!("{principal} may not dial {target} of {agent}: {because}");
+        Err(MissingGrant { cause, grant })
     }
 
     /// The former name of [`Self::may_dial_in_scope`].

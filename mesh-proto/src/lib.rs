@@ -18,6 +18,7 @@
 //! | [`target`] | the targets that an agent can be asked to dial |
 //! | [`allow`] | allow lists: the addresses, names and sockets that a node may dial |
 //! | [`backoff`] | the delays between attempts |
+//! | `diagnosis` | the cause and the remedy of a failure, and their forms as text |
 //! | `drain` | when a node that shuts down stops accepting work |
 //! | [`flow`] | UDP flows: their queues, when they end, and the table of a port |
 //! | [`grant`] | the permissions of principals at a proxy |
@@ -42,6 +43,8 @@
 pub mod allow;
 pub mod backoff;
 pub mod close;
+#[doc(hidden)]
+pub mod diagnosis;
 #[doc(hidden)]
 pub mod drain;
 pub mod epoch;

@@ -15,6 +15,7 @@ pub use self::range::{
 };
 pub(crate) use self::udp::UDP_UNIX_RULE;
 pub use self::udp::{DialTarget, IpProtocol};
+use crate::diagnosis::Diagnosis;
 use crate::name::{DNS_NAME_BYTES_MAX, LABEL_BYTES_MAX, ServiceName};
 use crate::text::{deserialize_as_text, quote, serialize, string_newtype};
 
@@ -79,6 +80,13 @@ impl Target {
     /// Returns the same errors as `FromStr`, and one if `port` is needed and 0.
     pub fn default_port(text: &str, port: u16) -> Result<Self, InvalidTarget> {
         parse(text, Some(port)).map_err(|rule| invalid(text, rule))
+    }
+
+    /// Like `FromStr`, for callers that accept only some forms. The remedy of an error shows how to write a target, so
+    /// they replace it with their own.
+    #[doc(hidden)]
+    pub fn parse_with_diagnosis(text: &str) -> Result<Self, Diagnosis> {
+        parse(text, None)
     }
 
     /// The TCP port, if the target has one.
@@ -174,36 +182,39 @@ const UNIX_RULE: &str = "the path of a Unix socket is absolute, has at most 107 
 const ZONE_RULE: &str = "an address with a zone is valid only on one host; leave the zone out";
 const V6_RULE: &str = "write an IPv6 address in brackets, as [2001:db8::7]:80";
 
-fn invalid(text: &str, rule: String) -> InvalidTarget {
-    let value = quote(text);
+fn invalid(text: &str, rule: impl Into<String>) -> InvalidTarget {
+    let (value, rule) = (quote(text), rule.into());
     InvalidTarget { value, rule }
 }
 
-fn parse(text: &str, default_port: Option<u16>) -> Result<Target, String> {
+fn parse(text: &str, default_port: Option<u16>) -> Result<Target, Diagnosis> {
     if let Some(path) = text.strip_prefix("unix:") {
-        return parse_unix_path(path).map(Target::Unix);
+        return Ok(Target::Unix(parse_unix_path(path)?));
     }
     if let Some(name) = text.strip_prefix("service:") {
         return name
             .parse()
             .map(Target::Service)
-            .map_err(|error: crate::name::InvalidName| error.rule);
+            .map_err(|error: crate::name::InvalidName| error.rule.into());
     }
     let (host, port) = split_host_port(text)?;
     let port = match (port, default_port) {
         (Some(port), _) if text.starts_with("udp:") && port.contains('.') => {
-            return Err("the port is missing; write udp:host:port".to_owned());
+            return Err(Diagnosis::new("the port is missing", "write udp:host:port"));
         }
         (Some(port), _) => parse_port(port)?,
-        (None, Some(0)) => return Err(PORT_RULE.to_owned()),
+        (None, Some(0)) => return Err(PORT_RULE.into()),
         (None, Some(port)) => port,
         (None, None) if parse_port(text).is_ok() => {
-            return Err(format!("the host is missing; {FORMS}"));
+            return Err(Diagnosis::new("the host is missing", FORMS));
         }
-        (None, None) => return Err(format!("the port is missing; {FORMS}")),
+        (None, None) => return Err(Diagnosis::new("the port is missing", FORMS)),
     };
     match host {
-        HostText::V6(address) => address_target(SocketAddr::from((parse_v6(address)?, port))),
+        HostText::V6(address) => Ok(address_target(SocketAddr::from((
+            parse_v6(address)?,
+            port,
+        )))?),
         HostText::Other(host) => match host.parse::<Ipv4Addr>() {
             Ok(address) => Ok(Target::Address(SocketAddr::from((address, port)))),
             Err(_) => Ok(Target::Host {
@@ -238,36 +249,36 @@ pub(crate) enum HostText<'a> {
 }
 
 /// Splits `host:rest`, `[v6]:rest`, or either without `:rest`.
-pub(crate) fn split_host_port(text: &str) -> Result<(HostText<'_>, Option<&str>), String> {
+pub(crate) fn split_host_port(text: &str) -> Result<(HostText<'_>, Option<&str>), Diagnosis> {
     if let Some(inner) = text.strip_prefix('[') {
         let (address, rest) = inner
             .split_once(']')
-            .ok_or_else(|| format!("the bracket is not closed; {V6_RULE}"))?;
+            .ok_or_else(|| Diagnosis::new("the bracket is not closed", V6_RULE))?;
         return match rest.strip_prefix(':') {
             Some(port) => Ok((HostText::V6(address), Some(port))),
             None if rest.is_empty() => Ok((HostText::V6(address), None)),
-            None => Err(format!("only :port may follow the bracket; {V6_RULE}")),
+            None => Err(Diagnosis::new("only :port may follow the bracket", V6_RULE)),
         };
     }
     match text.split_once(':') {
         None => Ok((HostText::Other(text), None)),
         Some((_, rest)) if rest.starts_with("//") => {
-            Err("it is a URL; write host:port, without scheme and path".into())
+            Err(Diagnosis::new("it is a URL", "write host:port, without scheme and path"))
         }
         Some(("udp", rest)) if rest.contains(':') => Err(
             "UDP is not possible here; it needs an ingress of kind \"udp\", or a port of `mesh forward`".into(),
         ),
-        Some((_, port)) if port.contains(':') => Err(format!("it has several colons; {V6_RULE}")),
+        Some((_, port)) if port.contains(':') => Err(Diagnosis::new("it has several colons", V6_RULE)),
         Some((host, port)) => Ok((HostText::Other(host), Some(port))),
     }
 }
 
-pub(crate) fn parse_v6(text: &str) -> Result<Ipv6Addr, String> {
+pub(crate) fn parse_v6(text: &str) -> Result<Ipv6Addr, Diagnosis> {
     text.parse().map_err(|_| {
         if text.contains('%') {
-            ZONE_RULE.to_owned()
+            ZONE_RULE.into()
         } else {
-            format!("there is no IPv6 address between the brackets; {V6_RULE}")
+            Diagnosis::new("there is no IPv6 address between the brackets", V6_RULE)
         }
     })
 }
@@ -281,38 +292,43 @@ pub(crate) fn parse_port(text: &str) -> Result<u16, String> {
     }
 }
 
-pub(crate) fn parse_host_name(text: &str) -> Result<HostName, String> {
+pub(crate) fn parse_host_name(text: &str) -> Result<HostName, Diagnosis> {
     let name = text.strip_suffix('.').unwrap_or(text);
     if name.is_empty() {
-        return Err(format!("the host is missing; {FORMS}"));
+        return Err(Diagnosis::new("the host is missing", FORMS));
     }
     if name.len() > DNS_NAME_BYTES_MAX {
         return Err(format!(
             "the host has {} bytes; the limit for a DNS name is {DNS_NAME_BYTES_MAX}",
             name.len()
-        ));
+        )
+        .into());
     }
     if let Some(fault) = name.split('.').find_map(host_label_fault) {
         return Err(fault);
     }
     if name.rsplit('.').next().is_some_and(reads_as_number) {
-        return Err(
-            "a host that ends in a number is an address; write IPv4 in full, as 192.0.2.7"
-                .to_owned(),
-        );
+        return Err(Diagnosis::new(
+            "a host that ends in a number is an address",
+            "write IPv4 in full, as 192.0.2.7",
+        ));
     }
     let name = name.to_ascii_lowercase();
     if RESERVED_HOSTS.contains(&name.as_str()) {
-        return Err(format!(
-            "a target that begins with {name}: is not a host; write the host with its domain"
+        return Err(Diagnosis::new(
+            format!("a target that begins with {name}: is not a host"),
+            "write the host with its domain",
         ));
     }
     Ok(HostName(name.into()))
 }
 
-fn host_label_fault(label: &str) -> Option<String> {
+fn host_label_fault(label: &str) -> Option<Diagnosis> {
     if label.is_empty() {
-        return Some("the host has an empty label; write it as db.example.com".to_owned());
+        return Some(Diagnosis::new(
+            "the host has an empty label",
+            "write it as db.example.com",
+        ));
     }
     if let Some(character) = label
         .chars()
@@ -323,18 +339,25 @@ fn host_label_fault(label: &str) -> Option<String> {
                 "'{}' is not allowed in a host name; use letters, digits, '-', '_' and '.'",
                 character.escape_debug()
             )
+            .into()
         } else {
-            "a host name is ASCII; write an international one in its xn-- form".to_owned()
+            Diagnosis::new(
+                "a host name is ASCII",
+                "write an international one in its xn-- form",
+            )
         });
     }
     if label.len() > LABEL_BYTES_MAX {
-        return Some(format!(
-            "a label of the host has {} bytes; the limit is {LABEL_BYTES_MAX}",
-            label.len()
-        ));
+        return Some(
+            format!(
+                "a label of the host has {} bytes; the limit is {LABEL_BYTES_MAX}",
+                label.len()
+            )
+            .into(),
+        );
     }
     if label.starts_with('-') || label.ends_with('-') {
-        return Some("no label of a host name begins or ends with '-'".to_owned());
+        return Some("no label of a host name begins or ends with '-'".into());
     }
     None
 }

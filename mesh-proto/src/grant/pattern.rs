@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use super::set::NameSet;
-use crate::allow::{AllowRule, InvalidAllowRule};
+use crate::allow::AllowRule;
 use crate::name::{AgentRef, Cluster, NodeName, ServiceName};
 use crate::principal::Principal;
 use crate::target::{IpProtocol, Target};
@@ -308,6 +308,8 @@ impl FromStr for AgentPattern {
     }
 }
 
+const TARGET_FORMS: &str = "write IP:ports, network/length:ports, [v6]:ports, [v6]/length:ports, name:ports, *.name:ports, unix:/path or service:name";
+
 impl FromStr for TargetPattern {
     type Err = InvalidPattern;
 
@@ -321,12 +323,9 @@ impl FromStr for TargetPattern {
                 protocol,
             )));
         }
-        text.parse()
+        AllowRule::parse(text, TARGET_FORMS)
             .map(|rule| Self(TargetRule::Rule(rule)))
-            .map_err(|InvalidAllowRule { rule, .. }| {
-                let forms = rule.replace(" or unix:/path", ", unix:/path or service:name");
-                invalid(text, forms)
-            })
+            .map_err(|rule| invalid(text, rule))
     }
 }
 

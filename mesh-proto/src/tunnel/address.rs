@@ -214,11 +214,13 @@ fn parse(text: &str, url: Option<DialUrl>) -> Result<DialAddress, String> {
     let port = port.map_or(Ok(default_port), parse_port);
     // Report the errors of both the host and the port.
     let host = match host {
-        HostText::V6(inner) => parse_v6(inner).and_then(|ip| unicast_host(ip.to_canonical())),
+        HostText::V6(inner) => parse_v6(inner)
+            .map_err(String::from)
+            .and_then(|ip| unicast_host(ip.to_canonical())),
         HostText::Other("" | ".") => Err(format!("the host is missing; {FORMS}")),
         HostText::Other(host) => match host.parse::<Ipv4Addr>() {
             Ok(address) => unicast_host(address.into()),
-            Err(_) => parse_host_name(host).map(Host::Name),
+            Err(_) => parse_host_name(host).map(Host::Name).map_err(String::from),
         },
     };
     match (host, port) {

@@ -130,7 +130,9 @@ impl Dialer {
                 Err(failure) => failure,
             };
             let reason = failure.reason();
-            let message = failure.message(format_args!("the proxy {proxy}"), self.deadline);
+            let message = failure
+                .diagnosis(format_args!("the proxy {proxy}"), self.deadline)
+                .to_string();
             last = Some((reason, message));
             // A lost dial can be repeated, because it has no early bytes.
             let may_retry = reason.may_try_elsewhere() || reason == Reason::Lost;

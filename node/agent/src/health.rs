@@ -165,21 +165,21 @@ async fn check(
     let until = Instant::now() + TIMEOUT;
     let late = || format!("{} did not answer within {TIMEOUT:?}", service.address);
     let config = health.config.now();
-    let node = format!("the agent {}", config.common.name);
     let targets = Targets {
         network: &health.network,
         random: &health.random,
         allow: &config.allow,
         services: &[],
         workloads: &config.sessions.workloads,
-        node: &node,
+        role: "the agent",
+        name: &config.common.name,
         list: "agent.allow in its config",
         reveals_dns: true,
     };
     let socket = tokio::time::timeout_at(until, targets.connect(&service.address, until))
         .await
         .with_context(late)?
-        .map_err(|refused| anyhow!(refused.message))?;
+        .map_err(|error| anyhow!(error.diagnosis))?;
     let HealthCheck::Http(http) = kind else {
         return Ok(());
     };

@@ -103,12 +103,16 @@ impl ShareState {
             && let Target::Host { host, port } = targets.resolve_service(IpProtocol::Tcp, target)?
             && host.as_str() == LOCAL_HOST
         {
-            let attempt =
-                |address| async move { targets.connect(&Target::Address(address), until).await };
+            let attempt = |address| async move {
+                targets
+                    .connect(&Target::Address(address), until)
+                    .await
+                    .map_err(Refused::from)
+            };
             // Boxed, so that the dials of other agents do not hold its state.
             return Box::pin(loopback::connect(*port, attempt)).await;
         }
-        targets.connect(target, until).await
+        Ok(targets.connect(target, until).await?)
     }
 
     /// Reports the traffic of a connection to the target.

@@ -45,7 +45,8 @@ pub(super) async fn connect_flow(
         settings.targets(context).connect_flow(target),
     )
     .await
-    .unwrap_or_else(|_| Err(timed_out(target, deadline)))
+    .map_err(|_| timed_out(target, deadline))?
+    .map_err(Refused::from)
 }
 
 /// Makes the flow of `dial` end when the agent would refuse that dial, or connect it to another address.
@@ -78,7 +79,7 @@ pub(super) async fn check_connected(
         return Ok(());
     }
     let settings = DialSettings::now(context, target);
-    settings.targets(context).check(target, peer).await
+    Ok(settings.targets(context).check(target, peer).await?)
 }
 
 pub(super) fn timed_out(target: &Target, deadline: Duration) -> Refused {
@@ -89,7 +90,6 @@ pub(super) fn timed_out(target: &Target, deadline: Duration) -> Refused {
 /// The settings that apply to one dial, whatever a reload changes meanwhile.
 struct DialSettings {
     config: Arc<AgentSpec>,
-    node: String,
     /// The dialled service, if it was discovered and the config has none of its name.
     discovered: Option<Box<ServiceConfig>>,
 }
@@ -103,7 +103,6 @@ impl DialSettings {
             .find(|service| matches!(target, Target::Service(name) if *name == service.name))
             .filter(|found| config.services.iter().all(|own| own.name != found.name));
         Self {
-            node: format!("the agent {}", context.name),
             discovered: found.cloned().map(Box::new),
             config,
         }
@@ -117,7 +116,8 @@ impl DialSettings {
             allow: &self.config.allow,
             services: discovered.map_or(&self.config.services[..], std::slice::from_ref),
             workloads: &self.config.sessions.workloads,
-            node: &self.node,
+            role: "the agent",
+            name: &context.name,
             list: "agent.allow in its config",
             reveals_dns: true,
         }

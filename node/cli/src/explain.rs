@@ -7,7 +7,7 @@ use http::Method;
 use mesh_core::api::admin_api::{
     AccessDecision, AccessRequest, ExplainRequest, Explanation, Step, StepState,
 };
-use mesh_io::message::with_toml_sections;
+use mesh_proto::diagnosis::received;
 use mesh_proto::target::IpProtocol;
 
 use super::CliError;
@@ -174,7 +174,7 @@ fn write_steps(text: &mut String, steps: &[Step]) {
             step.found
         );
         if let Some(remedy) = &step.remedy {
-            let remedy = with_toml_sections(remedy);
+            let remedy = received::to_lines(remedy);
             let _ = writeln!(text, "{:>27}  -> {remedy}", "");
         }
     }

@@ -13,6 +13,7 @@ use std::thread;
 
 use mesh_core::observe::log::{LineQueue, count_dropped_lines, journal};
 use mesh_io::{escape, message};
+use mesh_proto::diagnosis::received;
 use tracing::Level;
 
 use super::{CliError, as_typed, print};
@@ -81,7 +82,7 @@ fn as_error(text: String) -> String {
 
 /// Writes the reason why the program fails.
 pub fn print_error(error: &CliError) {
-    let text = message::with_toml_sections(&format!("error: {error}\n"));
+    let text = received::to_lines(&format!("error: {error}\n"));
     let text = as_error(message::bounded(&text));
     if IS_STARTED.load(Ordering::Acquire) {
         write(&text);

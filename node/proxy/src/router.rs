@@ -66,6 +66,7 @@ use mesh_core::link::dial::EarlyBytes;
 use mesh_core::link::hooks::DialInfo;
 use mesh_core::link::quic::stall::StallBudget;
 use mesh_io::slots::Slots;
+use mesh_proto::diagnosis::received;
 use mesh_proto::name::{AgentName, AgentRef, Cluster};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
@@ -82,6 +83,7 @@ pub(super) use self::journal::{Journal, JournalEntry};
 use self::notice::NoticeLimits;
 use self::open_streams::Streams;
 use self::refusals::Refusals;
+pub(crate) use self::request::FailedDial;
 pub(super) use self::request::{DialEntry, DialScope, Refusal};
 pub use self::request::{DialError, DialRequest};
 use self::search::Search;
@@ -206,7 +208,7 @@ impl Router {
         request: &DialRequest,
         scope: DialScope,
         early: Option<EarlyBytes<'_>>,
-    ) -> Result<Stream, DialError> {
+    ) -> Result<Stream, FailedDial> {
         self.dial_with(request, scope, &mut early.unwrap_or_default())
             .await
     }
@@ -217,7 +219,7 @@ impl Router {
         request: &DialRequest,
         scope: DialScope,
         early: &mut EarlyBytes<'_>,
-    ) -> Result<Stream, DialError> {
+    ) -> Result<Stream, FailedDial> {
         let started = Instant::now();
         let gate = &self.lifecycle.gate;
         let _work = match (request.protocol, &request.entry) {
@@ -249,7 +251,7 @@ impl Router {
                 principal: request.principal.clone(),
             })
             .await;
-        result.map_err(|why| Refusal::new(Reason::NotAllowed, why))
+        result.map_err(|why| Refusal::new(Reason::NotAllowed, received::diagnosis(&why)))
     }
 
     /// Decides whether this proxy makes a dial, and returns its destination.

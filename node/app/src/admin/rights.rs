@@ -4,7 +4,8 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
-use mesh_proto::grant::Permission;
+use mesh_proto::diagnosis::Diagnosis;
+use mesh_proto::grant::{Grant, Permission, PrincipalPattern};
 use mesh_proto::principal::Principal;
 use mesh_proxy::{Caller, View};
 
@@ -96,10 +97,13 @@ pub(super) fn refusal(
     action: &str,
     permission: Permission,
 ) -> ErrorResponse {
-    let message = format!(
-        "{principal} may not {action}: that requires the right `{permission}`; \
-         to allow it, add to the config of every proxy: \
-         [[grant]] who = [\"{principal}\"], may = [\"{permission}\"]"
-    );
-    ErrorResponse(StatusCode::FORBIDDEN, message)
+    let cause = format!("{principal} may not {action}: that requires the right `{permission}`");
+    let grant = Grant {
+        who: vec![PrincipalPattern::exactly(principal)],
+        may: [permission].into(),
+        agents: None,
+        targets: None,
+    };
+    let diagnosis = Diagnosis::new(cause, grant.to_remedy());
+    ErrorResponse(StatusCode::FORBIDDEN, diagnosis.to_string())
 }

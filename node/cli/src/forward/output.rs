@@ -10,7 +10,7 @@ use mesh_core::user::spec::{ForwardRange, Local};
 use mesh_core::user::{ConnectFailure, Event};
 use mesh_io::clock::whole_ms;
 use mesh_io::escape;
-use mesh_io::message::with_toml_sections;
+use mesh_proto::diagnosis::received;
 use mesh_proto::target::{IpProtocol, TOTAL_PORTS_MAX};
 use mesh_proto::transport_selection::PacketTransport;
 use serde_json::{Value, json};
@@ -82,7 +82,7 @@ fn write(lines: &Receiver<Line>) {
         let _ = match line {
             Line::Out(text) => writeln!(io::stdout().lock(), "{}", escape::output(&text)),
             Line::Error(text) => {
-                let text = with_toml_sections(&text);
+                let text = received::to_lines(&text);
                 writeln!(io::stderr().lock(), "{}", escape::output(&as_typed(&text)))
             }
         };

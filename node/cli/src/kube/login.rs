@@ -124,8 +124,11 @@ async fn find_server(
     }
     let ingress = ingresses.into_iter().next().ok_or_else(|| {
         CliError::Failed(
-            "the proxy has no ingress for kubectl: add to the config of every proxy: \
-             [[ingress]] kind = \"http\", listen = \"0.0.0.0:8443\", auth = { users = true }"
+            "the proxy has no ingress for kubectl: add to the config of every proxy:\n    \
+             [[ingress]]\n    \
+             kind = \"http\"\n    \
+             listen = \"0.0.0.0:8443\"\n    \
+             auth = { users = true }"
                 .into(),
         )
     })?;

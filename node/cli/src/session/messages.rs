@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use mesh_io::message::with_toml_sections;
+use mesh_proto::diagnosis::received;
 use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::wire::clean_message;
 use mesh_session::control::{SessionInfo, SessionState};
@@ -165,7 +165,7 @@ impl Messages {
             Self::Stdout(printer, _) => printer.line(is_problem, text.to_owned(), object),
             Self::Background(_) => {}
             Self::Stderr { json: true } => output::write(&format!("{object}\n")),
-            Self::Stderr { json: false } => output::write(&(with_toml_sections(text) + "\n")),
+            Self::Stderr { json: false } => output::write(&(received::to_lines(text) + "\n")),
         }
     }
 }

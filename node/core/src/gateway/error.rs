@@ -1,5 +1,6 @@
 //! Why a client gets no connection to its target.
 
+use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use mesh_proto::wire::TraceId;
@@ -39,10 +40,10 @@ pub enum GatewayError {
     )]
     AgentMissing(Target),
     /// The dial, or the exchange with the target, has failed.
-    #[error("{message}")]
+    #[error("{diagnosis}")]
     Target {
         reason: Reason,
-        message: String,
+        diagnosis: Diagnosis,
         trace: Option<TraceId>,
     },
 }

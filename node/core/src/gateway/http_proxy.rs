@@ -19,7 +19,6 @@ use mesh_io::http::server::{HttpServer, RelayService};
 use mesh_io::http::transparent::{ExchangeProgress, RelayBody, full, received, send_once};
 use mesh_io::http::upgrade::{check_connect, target_stream, user_socket};
 use mesh_io::http::{abandoned, hop_by_hop, refusal, web};
-use mesh_io::message::with_toml_sections;
 use mesh_io::net::Socket;
 use mesh_io::tasks::when_woken;
 use mesh_io::{escape, forward};
@@ -211,7 +210,7 @@ impl<G: Gateway> ProxyClient<G> {
         self.has_fetched.cancel();
         let failure = |reason, what: &str| GatewayError::Target {
             reason,
-            message: format!("{target} {what}"),
+            diagnosis: format!("{target} {what}").into(),
             trace: None,
         };
         let version = request.version();
@@ -300,13 +299,15 @@ fn refuse(error: &GatewayError, has_credentials: bool) -> Response<RelayBody> {
     } else {
         refusal::status_of(reason)
     };
-    let trace = if let GatewayError::Target { trace, .. } = error {
-        *trace
+    let (text, trace) = if let GatewayError::Target {
+        diagnosis, trace, ..
+    } = error
+    {
+        (diagnosis.to_lines(), *trace)
     } else {
-        None
+        (error.to_string(), None)
     };
-    let text = format!("{reason}: {}\n", escape::output(&error.to_string()));
-    let text = with_toml_sections(&text);
+    let text = format!("{reason}: {}\n", escape::output(&text));
     let mut response = refusal::response(status, Some(reason), trace, full(text));
     if is_challenge {
         let challenge = HeaderValue::from_static(CHALLENGE);

@@ -12,6 +12,7 @@ use std::{fmt, io};
 
 use futures_util::FutureExt as _;
 use mesh_proto::close::ResetCode;
+use mesh_proto::diagnosis::{Diagnosis, received};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{
@@ -293,33 +294,29 @@ impl DialFailure {
     }
 
     /// Returns the text for users. `remote` names the other end of the connection: "the proxy p1".
-    pub fn message(&self, remote: impl fmt::Display, deadline: Duration) -> String {
+    pub fn diagnosis(&self, remote: impl fmt::Display, deadline: Duration) -> Diagnosis {
         match self {
-            Self::Refused(refused) => refused.message.clone(),
-            Self::TooOld(LaterDial::Flow) => format!("{remote} is too old for UDP: update it"),
-            Self::TooOld(LaterDial::Resume) => {
-                format!("{remote} is too old to resume streams: update it")
-            }
-            Self::StreamLimit => {
-                format!("{remote} has reached its limit of open streams (its quic.streams_max)")
-            }
-            Self::ApplicationLimit => {
-                format!(
-                    "{remote} is near its limit of open streams, and the rest is kept for other sites and targets; \
-                     check whether this one hangs, or raise quic.streams_max there"
-                )
-            }
-            Self::Ended | Self::Lost(StreamError::Reset(_)) => {
-                format!("{remote} ended the stream before it had answered; it may be restarting")
-            }
-            Self::Lost(error) => format!("no answer from {remote}: {error}"),
+            Self::Refused(refused) => received::diagnosis(&refused.message),
+            Self::TooOld(LaterDial::Flow) => format!("{remote} is too old for UDP: update it").into(),
+            Self::TooOld(LaterDial::Resume) => format!("{remote} is too old to resume streams: update it").into(),
+            Self::StreamLimit => format!("{remote} has reached its limit of open streams (its quic.streams_max)").into(),
+            Self::ApplicationLimit => Diagnosis::new(
+                format!("{remote} is near its limit of open streams, and the rest is kept for other sites and targets"),
+                "check whether this one hangs, or raise quic.streams_max there",
+            ),
+            Self::Ended | Self::Lost(StreamError::Reset(_)) => Diagnosis::new(
+                format!("{remote} ended the stream before it had answered"),
+                "it may be restarting",
+            ),
+            // The error may quote the reason with which the other node has closed the connection.
+            Self::Lost(error) => received::diagnosis(&error.to_string()).context(&format!("no answer from {remote}")),
             Self::Silent => format!(
                 "no packets arrive from {remote}: its process or host may be frozen, or the network between may be down"
-            ),
-            Self::Timeout => format!("no answer from {remote} within {deadline:?}"),
-            Self::Encode(error) => error.to_string(),
-            Self::Malformed(error) => format!("the answer of {remote} is malformed: {error}"),
-            Self::Local(error) => format!("the local connection failed: {error}"),
+            ).into(),
+            Self::Timeout => format!("no answer from {remote} within {deadline:?}").into(),
+            Self::Encode(error) => error.to_string().into(),
+            Self::Malformed(error) => format!("the answer of {remote} is malformed: {error}").into(),
+            Self::Local(error) => format!("the local connection failed: {error}").into(),
         }
     }
 }

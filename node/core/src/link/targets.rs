@@ -14,6 +14,8 @@ use futures_util::stream;
 use mesh_io::net::race::{Addresses as _, Alternating, Race};
 use mesh_io::net::{Network, Socket};
 use mesh_proto::allow::AllowList;
+use mesh_proto::diagnosis::Diagnosis;
+use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{HostName, IpProtocol, Target};
 use mesh_proto::wire::Refused;
@@ -36,13 +38,36 @@ pub struct Targets<'a> {
     pub services: &'a [ServiceConfig],
     /// Their developers may be able to replace a Unix socket with a link.
     pub workloads: &'a [WorkloadConfig],
-    /// The name of this node in messages to users: "the agent a1".
-    pub node: &'a str,
+    /// The role of this node in messages to users: "the agent".
+    pub role: &'a str,
+    pub name: &'a NodeName,
     /// The name of the allow list in messages to users.
     pub list: &'a str,
     /// Whether refusals may reveal how names that are not allowed resolve. Otherwise, a client without access could
     /// query this host's resolver.
     pub reveals_dns: bool,
+}
+
+/// Why a target was not connected.
+#[derive(Debug)]
+pub struct TargetError {
+    pub reason: Reason,
+    pub diagnosis: Diagnosis,
+}
+
+impl TargetError {
+    fn new(reason: Reason, diagnosis: impl Into<Diagnosis>) -> Self {
+        Self {
+            reason,
+            diagnosis: diagnosis.into(),
+        }
+    }
+}
+
+impl From<TargetError> for Refused {
+    fn from(error: TargetError) -> Self {
+        Self::new(error.reason, &error.diagnosis.to_string())
+    }
 }
 
 impl Targets<'_> {
@@ -54,7 +79,7 @@ impl Targets<'_> {
         &self,
         target: &Target,
         until: Instant,
-    ) -> Result<Box<dyn Socket>, Refused> {
+    ) -> Result<Box<dyn Socket>, TargetError> {
         let target = self.resolve_service(IpProtocol::Tcp, target)?;
         match target {
             Target::Address(address) if self.allow.permits_address(*address) => {
@@ -67,7 +92,7 @@ impl Targets<'_> {
             }
             Target::Address(_) | Target::Unix(_) => Err(self.not_allowed(target, "")),
             Target::Host { host, port } => self.connect_host(target, host, *port, until).await,
-            Target::Service(_) => Err(Refused::new(
+            Target::Service(_) => Err(TargetError::new(
                 Reason::BadTarget,
                 "a service's address must not be another service",
             )),
@@ -76,7 +101,11 @@ impl Targets<'_> {
 
     /// Checks a target without connecting. With the `peer` of an open connection, that address is checked, whatever the
     /// target means now.
-    pub async fn check(&self, target: &Target, peer: Option<SocketAddr>) -> Result<(), Refused> {
+    pub async fn check(
+        &self,
+        target: &Target,
+        peer: Option<SocketAddr>,
+    ) -> Result<(), TargetError> {
         let (allow, tcp) = (self.allow, IpProtocol::Tcp);
         let target = self.resolve_service(tcp, target)?;
         let is_allowed = match (target, peer) {
@@ -110,7 +139,7 @@ impl Targets<'_> {
     }
 
     /// Connects a UDP socket to a target. The caller limits the time.
-    pub async fn connect_flow(&self, target: &Target) -> Result<TargetEnd, Refused> {
+    pub async fn connect_flow(&self, target: &Target) -> Result<TargetEnd, TargetError> {
         let target = IpProtocol::Udp.to(self.resolve_service(IpProtocol::Udp, target)?);
         let (addresses, host) = match &target.target {
             Target::Address(address) if self.allow.permits(IpProtocol::Udp, &target.target) => {
@@ -169,33 +198,34 @@ impl Targets<'_> {
         &'t self,
         protocol: IpProtocol,
         target: &'t Target,
-    ) -> Result<&'t Target, Refused> {
+    ) -> Result<&'t Target, TargetError> {
         let Target::Service(name) = target else {
             return Ok(target);
         };
-        let node = self.node;
-        let message = match self.services.iter().find(|service| service.name == *name) {
+        let (role, node) = (self.role, self.name);
+        let diagnosis = match self.services.iter().find(|service| service.name == *name) {
             Some(service) if service.protocol.ip_protocol() == protocol => {
                 return Ok(&service.address);
             }
-            Some(service) => format!(
-                "the service `{name}` of {node} has the protocol {}; dial {}",
-                service.protocol,
-                service.protocol.ip_protocol().to(target)
+            Some(service) => Diagnosis::new(
+                format!(
+                    "the service `{name}` of {role} {node} has the protocol {}",
+                    service.protocol
+                ),
+                format!("dial {}", service.protocol.ip_protocol().to(target)),
             ),
-            None => format!(
-                "{node} has no service `{name}`; check the [[service]] sections in its config"
+            None => Diagnosis::new(
+                format!("{role} {node} has no service `{name}`"),
+                "check the [[service]] sections in its config",
             ),
         };
-        Err(Refused::new(Reason::BadTarget, &message))
+        Err(TargetError::new(Reason::BadTarget, diagnosis))
     }
 
-    fn not_allowed(&self, target: &impl fmt::Display, what: &str) -> Refused {
-        let message = format!(
-            "{} does not allow {target}{what}; add a rule that covers it to {}",
-            self.node, self.list
-        );
-        Refused::new(Reason::NotAllowed, &message)
+    fn not_allowed(&self, target: &impl fmt::Display, what: &str) -> TargetError {
+        let cause = format!("{} {} does not allow {target}{what}", self.role, self.name);
+        let remedy = format!("add a rule that covers it to {}", self.list);
+        TargetError::new(Reason::NotAllowed, Diagnosis::new(cause, remedy))
     }
 
     /// Resolves a name, and returns those of its addresses that are allowed. There is at least one.
@@ -204,7 +234,7 @@ impl Targets<'_> {
         protocol: IpProtocol,
         host: &HostName,
         port: u16,
-    ) -> Result<Vec<SocketAddr>, Refused> {
+    ) -> Result<Vec<SocketAddr>, TargetError> {
         let resolved = self.network.resolve(host.as_str(), port).await;
         let target = protocol.to(&Target::Host {
             host: host.clone(),
@@ -244,7 +274,7 @@ impl Targets<'_> {
         host: &HostName,
         port: u16,
         until: Instant,
-    ) -> Result<Box<dyn Socket>, Refused> {
+    ) -> Result<Box<dyn Socket>, TargetError> {
         let allowed = self.allowed_addresses(IpProtocol::Tcp, host, port).await?;
         let mut addresses = Alternating::default();
         addresses.add(allowed);
@@ -265,53 +295,42 @@ impl Targets<'_> {
         Err(last.unwrap_or_else(|| self.not_allowed(target, "")))
     }
 
-    fn unresolved(&self, host: &HostName, why: &str) -> Refused {
-        let message = format!(
-            "{} cannot resolve {host} ({why}); the name is looked up on {}'s host",
-            self.node,
-            self.role()
-        );
-        Refused::new(Reason::ResolveFailed, &message)
+    fn unresolved(&self, host: &HostName, why: &str) -> TargetError {
+        let cause = format!("{} {} cannot resolve {host} ({why})", self.role, self.name);
+        let remedy = format!("the name is looked up on {}'s host", self.role);
+        TargetError::new(Reason::ResolveFailed, Diagnosis::new(cause, remedy))
     }
 
-    /// Returns "the agent" of "the agent a1".
-    fn role(&self) -> &str {
-        self.node
-            .rsplit_once(' ')
-            .map_or(self.node, |(role, _)| role)
-    }
-
-    fn failed(&self, target: &str, error: &io::Error) -> Refused {
-        let role = self.role();
+    fn failed(&self, target: &str, error: &io::Error) -> TargetError {
+        let role = self.role;
         if error.kind() == io::ErrorKind::ConnectionRefused {
-            let message = format!(
-                "{target} refused {role}'s connection; does the service run, and on that port?"
-            );
-            Refused::new(Reason::Refused, &message)
+            let cause = format!("{target} refused {role}'s connection");
+            let remedy = "does the service run, and on that port?";
+            TargetError::new(Reason::Refused, Diagnosis::new(cause, remedy))
         } else if error.kind() == io::ErrorKind::TimedOut {
             let message = format!("{target} did not answer {role} in time");
-            Refused::new(Reason::Timeout, &message)
+            TargetError::new(Reason::Timeout, message)
         } else {
             let message = format!("{role} cannot reach {target}: {error}");
             let is_full = error.kind() == io::ErrorKind::QuotaExceeded;
-            Refused::new(
+            TargetError::new(
                 if is_full {
                     Reason::Overloaded
                 } else {
                     Reason::Unreachable
                 },
-                &message,
+                message,
             )
         }
     }
 }
 
-fn unix_failure(target: &Target, error: &io::Error) -> Refused {
+fn unix_failure(target: &Target, error: &io::Error) -> TargetError {
     use io::ErrorKind::{ConnectionRefused, PermissionDenied};
     let reason = if matches!(error.kind(), ConnectionRefused | PermissionDenied) {
         Reason::Refused
     } else {
         Reason::Unreachable
     };
-    Refused::new(reason, &format!("{target}: {error}"))
+    TargetError::new(reason, format!("{target}: {error}"))
 }

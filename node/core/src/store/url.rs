@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::{HostName, Target};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
@@ -79,6 +80,8 @@ pub struct TlsFiles {
 #[error("{}", faults.join("; "))]
 pub struct InvalidStoreUrl {
     faults: Vec<String>,
+    /// The same errors as data.
+    diagnoses: Vec<Diagnosis>,
 }
 
 impl InvalidStoreUrl {
@@ -88,10 +91,19 @@ impl InvalidStoreUrl {
         &self.faults
     }
 
-    fn one(fault: impl Into<String>) -> Self {
+    pub(crate) fn diagnoses(&self) -> &[Diagnosis] {
+        &self.diagnoses
+    }
+
+    fn new(diagnoses: Vec<Diagnosis>) -> Self {
         Self {
-            faults: vec![fault.into()],
+            faults: diagnoses.iter().map(Diagnosis::to_string).collect(),
+            diagnoses,
         }
+    }
+
+    fn one(fault: Diagnosis) -> Self {
+        Self::new(vec![fault])
     }
 }
 
@@ -175,32 +187,39 @@ impl FromStr for StoreUrl {
 
     fn from_str(text: &str) -> Result<Self, InvalidStoreUrl> {
         if text.len() > URL_BYTES_MAX {
-            return Err(InvalidStoreUrl::one(format!(
-                "it has {} bytes, over the limit of {URL_BYTES_MAX}",
-                text.len()
-            )));
+            return Err(InvalidStoreUrl::one(
+                format!(
+                    "it has {} bytes, over the limit of {URL_BYTES_MAX}",
+                    text.len()
+                )
+                .into(),
+            ));
         }
         if text.chars().any(char::is_control) {
-            return Err(InvalidStoreUrl::one(format!(
-                "it has a control character; {FORMS}"
+            return Err(InvalidStoreUrl::one(Diagnosis::new(
+                "it has a control character",
+                FORMS,
             )));
         }
         if let Some(path) = text.strip_prefix("redb:") {
             if path.is_empty() || path.ends_with('/') {
-                return Err(InvalidStoreUrl::one(
-                    "the file is missing; write redb:PATH, as in redb:store.redb",
-                ));
+                return Err(InvalidStoreUrl::one(Diagnosis::new(
+                    "the file is missing",
+                    "write redb:PATH, as in redb:store.redb",
+                )));
             }
             return Ok(Self::Redb(path.into()));
         }
         match text.strip_prefix("etcd://") {
             Some(rest) => parse_etcd(rest).map(Self::Etcd),
-            None if text.starts_with("etcd:") => Err(InvalidStoreUrl::one(
-                "two slashes are missing; write etcd://host:port/prefix",
-            )),
+            None if text.starts_with("etcd:") => Err(InvalidStoreUrl::one(Diagnosis::new(
+                "two slashes are missing",
+                "write etcd://host:port/prefix",
+            ))),
             // The text is not repeated, because it may contain a password.
-            None => Err(InvalidStoreUrl::one(format!(
-                "it begins with neither redb: nor etcd://; {FORMS}"
+            None => Err(InvalidStoreUrl::one(Diagnosis::new(
+                "it begins with neither redb: nor etcd://",
+                FORMS,
             ))),
         }
     }
@@ -213,11 +232,10 @@ fn parse_etcd(rest: &str) -> Result<EtcdUrl, InvalidStoreUrl> {
     // If a password was cut in the middle, its rest must not be shown as a host.
     let cut = path.contains('@') || query.contains('@');
     if cut || rest.contains('#') {
-        return Err(InvalidStoreUrl::one(
-            "there is a '#', or a '@' after the first '/' or '?'; \
-             in a user's name and password write '/' as %2F, '?' as %3F, '#' as %23, '@' as %40, \
-             ':' as %3A and '%' as %25",
-        ));
+        return Err(InvalidStoreUrl::one(Diagnosis::new(
+            "there is a '#', or a '@' after the first '/' or '?'",
+            "in a user's name and password write '/' as %2F, '?' as %3F, '#' as %23, '@' as %40, ':' as %3A and '%' as %25",
+        )));
     }
     let ((user, mut password), hosts) = match authority.rsplit_once('@') {
         Some((user, hosts)) => (parse_user(user, &mut faults), hosts),
@@ -229,11 +247,17 @@ fn parse_etcd(rest: &str) -> Result<EtcdUrl, InvalidStoreUrl> {
     if let Some(path) = query.password_file {
         match (&user, &password) {
             (None, _) => {
-                faults.push("password_file requires a user; write etcd://user@…".to_owned());
+                faults.push(Diagnosis::new(
+                    "password_file requires a user",
+                    "write etcd://user@…",
+                ));
             }
             (Some(_), Password::None) => password = Password::File(path),
             (Some(_), _) => {
-                faults.push("there is a password and a password_file; leave one out".to_owned());
+                faults.push(Diagnosis::new(
+                    "there is a password and a password_file",
+                    "leave one out",
+                ));
             }
         }
     }
@@ -246,11 +270,11 @@ fn parse_etcd(rest: &str) -> Result<EtcdUrl, InvalidStoreUrl> {
             tls: query.tls,
         })
     } else {
-        Err(InvalidStoreUrl { faults })
+        Err(InvalidStoreUrl::new(faults))
     }
 }
 
-fn parse_user(text: &str, faults: &mut Vec<String>) -> (Option<String>, Password) {
+fn parse_user(text: &str, faults: &mut Vec<Diagnosis>) -> (Option<String>, Password) {
     let (user, password) = match text.split_once(':') {
         Some((user, password)) => (user, Some(password)),
         None => (text, None),
@@ -263,13 +287,19 @@ fn parse_user(text: &str, faults: &mut Vec<String>) -> (Option<String>, Password
     };
     let name = decode(user);
     if name.is_none() {
-        faults.push("the user before '@' is empty or malformed; write user or user:password, with '@' as %40 and ':' as %3A".to_owned());
+        faults.push(Diagnosis::new(
+            "the user before '@' is empty or malformed",
+            "write user or user:password, with '@' as %40 and ':' as %3A",
+        ));
     }
     let password = match password.map(decode) {
         None => Password::None,
         Some(Some(password)) => Password::Text(password),
         Some(None) => {
-            faults.push("the password is empty or malformed; write '/' as %2F, '?' as %3F, '#' as %23, '@' as %40, ':' as %3A and '%' as %25".to_owned());
+            faults.push(Diagnosis::new(
+                "the password is empty or malformed",
+                "write '/' as %2F, '?' as %3F, '#' as %23, '@' as %40, ':' as %3A and '%' as %25",
+            ));
             Password::None
         }
     };
@@ -283,13 +313,16 @@ fn has_valid_escapes(text: &str) -> bool {
         .all(|rest| rest.len() >= 2 && rest.bytes().take(2).all(|byte| byte.is_ascii_hexdigit()))
 }
 
-fn parse_endpoints(hosts: &str, faults: &mut Vec<String>) -> Vec<String> {
+fn parse_endpoints(hosts: &str, faults: &mut Vec<Diagnosis>) -> Vec<String> {
     let texts: Vec<&str> = hosts.split(',').collect();
     if texts.len() > ENDPOINTS_MAX {
-        faults.push(format!(
-            "there are {} members, over the limit of {ENDPOINTS_MAX}",
-            texts.len()
-        ));
+        faults.push(
+            format!(
+                "there are {} members, over the limit of {ENDPOINTS_MAX}",
+                texts.len()
+            )
+            .into(),
+        );
         return Vec::new();
     }
     let mut endpoints: Vec<String> = Vec::new();
@@ -298,23 +331,23 @@ fn parse_endpoints(hosts: &str, faults: &mut Vec<String>) -> Vec<String> {
             Ok(target @ (Target::Address(_) | Target::Host { .. })) => {
                 let endpoint = target.to_string();
                 if endpoints.contains(&endpoint) {
-                    faults.push(format!("{endpoint} is named twice"));
+                    faults.push(format!("{endpoint} is named twice").into());
                 }
                 endpoints.push(endpoint);
             }
-            Ok(Target::Unix(_) | Target::Service(_)) | Err(_) => faults.push(format!(
-                "{} is not host:port; write host:port or [v6]:port, with commas between them",
-                quoted(text)
+            Ok(Target::Unix(_) | Target::Service(_)) | Err(_) => faults.push(Diagnosis::new(
+                format!("{} is not host:port", quoted(text)),
+                "write host:port or [v6]:port, with commas between them",
             )),
         }
     }
     endpoints
 }
 
-fn parse_prefix(path: &str, faults: &mut Vec<String>) -> String {
+fn parse_prefix(path: &str, faults: &mut Vec<Diagnosis>) -> String {
     let decoded = percent_decode_str(path).decode_utf8();
     let Ok(decoded) = decoded else {
-        faults.push("the prefix is not UTF-8".to_owned());
+        faults.push("the prefix is not UTF-8".into());
         return PREFIX.to_owned();
     };
     let inner = decoded.trim_matches('/');
@@ -325,9 +358,9 @@ fn parse_prefix(path: &str, faults: &mut Vec<String>) -> String {
         && !inner.chars().any(char::is_control)
         && inner.split('/').all(|part| !part.is_empty());
     if !good || inner.len() > PREFIX_BYTES_MAX {
-        faults.push(format!(
-            "{} is not a valid prefix; write at most {PREFIX_BYTES_MAX} bytes, as in /mesh",
-            quoted(path)
+        faults.push(Diagnosis::new(
+            format!("{} is not a valid prefix", quoted(path)),
+            format!("write at most {PREFIX_BYTES_MAX} bytes, as in /mesh"),
         ));
     }
     format!("/{inner}/")
@@ -339,7 +372,7 @@ struct Query {
     password_file: Option<PathBuf>,
 }
 
-fn parse_query(text: &str, faults: &mut Vec<String>) -> Query {
+fn parse_query(text: &str, faults: &mut Vec<Diagnosis>) -> Query {
     const KEYS: &str = "tls, ca, cert, key, server_name, password_file";
     let mut query = Query::default();
     let mut tls = TlsFiles::default();
@@ -351,19 +384,19 @@ fn parse_query(text: &str, faults: &mut Vec<String>) -> Query {
         let value = match percent_decode_str(value).decode_utf8() {
             Ok(decoded) if has_valid_escapes(value) => decoded,
             _ => {
-                faults.push(format!("the value of {} is malformed", quoted(name)));
+                faults.push(format!("the value of {} is malformed", quoted(name)).into());
                 continue;
             }
         };
         if seen.contains(&name) {
-            faults.push(format!("{} is written twice", quoted(name)));
+            faults.push(format!("{} is written twice", quoted(name)).into());
             continue;
         }
         seen.push(name);
         if value.is_empty() && name != "tls" {
-            faults.push(format!(
-                "{} has no value; the keys are {KEYS}",
-                quoted(name)
+            faults.push(Diagnosis::new(
+                format!("{} has no value", quoted(name)),
+                format!("the keys are {KEYS}"),
             ));
             continue;
         }
@@ -371,7 +404,7 @@ fn parse_query(text: &str, faults: &mut Vec<String>) -> Query {
             ("tls", "true" | "") => on = true,
             ("tls", "false") => off = true,
             ("tls", other) => {
-                faults.push(format!("tls must be true or false, not {}", quoted(other)));
+                faults.push(format!("tls must be true or false, not {}", quoted(other)).into());
             }
             ("ca", path) => tls.ca = Some(path.into()),
             ("cert", path) => cert = Some(PathBuf::from(path)),
@@ -381,13 +414,13 @@ fn parse_query(text: &str, faults: &mut Vec<String>) -> Query {
                 tls.server_name = Some(name.to_owned());
             }
             ("server_name", other) => {
-                faults.push(format!("server_name {} is not a host name", quoted(other)));
+                faults.push(format!("server_name {} is not a host name", quoted(other)).into());
             }
             // The value may be a secret under a misspelt name.
             (other, _) => {
-                faults.push(format!(
-                    "unknown key {}; the keys are {KEYS}",
-                    quoted(other)
+                faults.push(Diagnosis::new(
+                    format!("unknown key {}", quoted(other)),
+                    format!("the keys are {KEYS}"),
                 ));
             }
         }
@@ -396,13 +429,19 @@ fn parse_query(text: &str, faults: &mut Vec<String>) -> Query {
         (Some(cert), Some(key)) => Some((cert, key)),
         (None, None) => None,
         (Some(_), None) | (None, Some(_)) => {
-            faults.push("cert and key must be set together; one is missing".to_owned());
+            faults.push(Diagnosis::new(
+                "cert and key must be set together",
+                "one is missing",
+            ));
             None
         }
     };
     let wanted = on || tls != TlsFiles::default();
     if off && wanted {
-        faults.push("tls=false conflicts with the other TLS options; leave one out".to_owned());
+        faults.push(Diagnosis::new(
+            "tls=false conflicts with the other TLS options",
+            "leave one out",
+        ));
     }
     query.tls = wanted.then_some(tls);
     query

@@ -89,7 +89,10 @@ impl DialError {
     }
 
     pub(super) fn of(failure: DialFailure, proxy: NodeName, deadline: Duration) -> Self {
-        let (reason, message) = (failure.reason(), failure.message("the proxy", deadline));
+        let (reason, message) = (
+            failure.reason(),
+            failure.diagnosis("the proxy", deadline).to_string(),
+        );
         match failure {
             DialFailure::Local(error) => Self::Local(error),
             DialFailure::Ended | DialFailure::Lost(_) | DialFailure::Silent => Self::Lost {

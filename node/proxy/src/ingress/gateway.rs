@@ -294,7 +294,7 @@ impl Gateway for GatewayClient {
             .await
             .map_err(|full| GatewayError::Target {
                 reason: Reason::Overloaded,
-                message: format!("cannot reach {}: {full}", backend.target),
+                diagnosis: format!("cannot reach {}: {full}", backend.target).into(),
                 trace: None,
             });
         *self.slot.lock() = Some(slot.inspect_err(|it| self.report(it))?);
@@ -316,13 +316,11 @@ impl Gateway for GatewayClient {
         let (stream, _) = dialled.map_err(|error| {
             let trace = error.trace.id();
             tracing::info!(target: LOG_TARGET, listen = %ingress.address, ?peer, %trace, %error, "refused a connection");
-            let (agent, target, message) = (error.agent, error.target, error.message);
             GatewayError::Target {
                 reason: error.reason,
-                message: if is_visitor {
-                    refusal::text_for_visitors(trace)
+                diagnosis: if is_visitor { refusal::text_for_visitors(trace).into()
                 } else {
-                    format!("cannot reach {target} through agent {agent}: {message}")
+                    error.for_client()
                 },
                 trace: Some(trace),
             }

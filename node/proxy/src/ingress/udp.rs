@@ -162,7 +162,7 @@ impl FlowOrigin for Origin {
         match &dialled {
             Ok(_) => self.ingress.count(KIND, None, None),
             Err(error) => {
-                self.report(Step::Dial, path, error.reason, &error.message);
+                self.report(Step::Dial, path, error.reason, &error.diagnosis.to_string());
                 self.ingress
                     .record_outcome(Some(error.reason), true, Duration::ZERO);
             }

@@ -130,7 +130,9 @@ impl Observer {
         let mut attempts = attempts.with_protocol(*protocol).probing(DEADLINE_MAX);
         let mut attempt = match attempts.next() {
             Ok(attempt) => attempt,
-            Err(error) => return steps.add_message("agent", StepState::Blocked, &error.message),
+            Err(error) => {
+                return steps.add_diagnosis("agent", StepState::Blocked, &error.diagnosis);
+            }
         };
         if let AgentSelector::Pattern(pattern) = agents {
             self.explain_candidates(steps, pattern, &attempt.request, names_target);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mesh_core::api::admin_api::{AccessDecision, AccessRequest, StepState};
+use mesh_proto::diagnosis::Remedy;
 use mesh_proto::grant::GrantReview;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
@@ -72,10 +73,10 @@ impl Observer {
         let (destination, rule) = match self.router.check_access(request) {
             Ok(allowed) => allowed,
             Err(refusal) => {
-                steps.add_message("grant", StepState::Blocked, &refusal.message);
+                steps.add_diagnosis("grant", StepState::Blocked, &refusal.diagnosis);
                 // The suggested grant would cover only the placeholder target of the test dial.
                 if !names_target
-                    && refusal.message.contains("[[grant]]")
+                    && refusal.diagnosis.remedy().is_some_and(Remedy::has_section)
                     && let Some(step) = steps.0.last_mut()
                 {
                     step.remedy = Some(format!(

@@ -80,11 +80,13 @@ impl Observer {
         let (address, ingress) = self.explain_ingress(steps, url, &site)?;
         let auth = site.auth_at(&ingress);
         if auth.login().is_some() {
-            let message = "clients must be accepted by the login service, which was not queried; check it with a request to the URL";
-            steps.add_message("site", StepState::Warning, message);
+            let found = "clients must be accepted by the login service, which was not queried";
+            let remedy = "check it with a request to the URL";
+            steps.add("site", StepState::Warning, found, Some(remedy.into()));
         } else if principal.is_none() && !matches!(auth, AuthSpec::Open) {
-            let message = "clients must authenticate, and their own grants apply; check one with --as token:NAME or --as user:NAME";
-            steps.add_message("site", StepState::Warning, message);
+            let found = "clients must authenticate, and their own grants apply";
+            let remedy = "check one with --as token:NAME or --as user:NAME";
+            steps.add("site", StepState::Warning, found, Some(remedy.into()));
         }
         let principal = principal.unwrap_or_else(|| Principal::Ingress(address.to_string()));
         let upstream_ca = ingress.kind_keys.upstream_ca;
@@ -117,31 +119,37 @@ impl Observer {
             .filter(|(_, it)| serves(it))
             .min_by_key(|(address, it)| (has_other_scheme(it), address.port() != url.port));
         let Some((address, ingress)) = best else {
-            let message = if needs_http_target {
-                "this passthrough site accepts only TLS; use https://, or give it an http_target and an ingress without tls"
+            let (found, remedy) = if needs_http_target {
+                (
+                    "this passthrough site accepts only TLS",
+                    "use https://, or give it an http_target and an ingress without tls",
+                )
             } else {
-                "no ingress serves sites; add an [[ingress]] with kind = \"sites\""
+                (
+                    "no ingress serves sites",
+                    "add an [[ingress]] with kind = \"sites\"",
+                )
             };
-            steps.add_message("ingress", StepState::Blocked, message);
+            steps.add("ingress", StepState::Blocked, found, Some(remedy.into()));
             return None;
         };
         let is_excluded = |it: &IngressSpec| {
             it.serves_sites() && !it.serves(site) && it.listen.port() == url.port
         };
         if address.port() != url.port && config.ingresses.iter().any(is_excluded) {
-            let message = format!(
-                "the site is served at {address}, but not at port {}; to publish it there, name that ingress in the site's ingresses",
+            let found = format!(
+                "the site is served at {address}, but not at port {}",
                 url.port
             );
-            steps.add_message("ingress", StepState::Blocked, &message);
+            let remedy = "to publish it there, name that ingress in the site's ingresses";
+            steps.add("ingress", StepState::Blocked, found, Some(remedy.into()));
             return None;
         }
         if has_other_scheme(&ingress) {
             let scheme = if url.is_tls { "http" } else { "https" };
-            let message = format!(
-                "{address} serves the site as {scheme}://; use that scheme, unless a redirect or a proxy in front leads there"
-            );
-            steps.add_message("ingress", StepState::Warning, &message);
+            let found = format!("{address} serves the site as {scheme}://");
+            let remedy = "use that scheme, unless a redirect or a proxy in front leads there";
+            steps.add("ingress", StepState::Warning, found, Some(remedy.into()));
         }
         Some((address, ingress))
     }
@@ -166,10 +174,9 @@ impl Observer {
         let all = list(&candidates.allowed);
         steps.ok("agent", format!("{agent}, chosen from {all}"));
         if let Some(denied) = &candidates.denied {
-            let message = format!(
-                "agents without a grant get no traffic, such as {denied}; `mesh explain {denied} {target}` shows the missing grant"
-            );
-            steps.add_message("agent", StepState::Warning, &message);
+            let found = format!("agents without a grant get no traffic, such as {denied}");
+            let remedy = format!("`mesh explain {denied} {target}` shows the missing grant");
+            steps.add("agent", StepState::Warning, found, Some(remedy));
         }
         let mut by_condition: SortedMap<_, Vec<_>> = SortedMap::new();
         for name in &candidates.allowed {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mesh_core::api::admin_api::{Step, StepState};
+use mesh_proto::diagnosis::Diagnosis;
 
 use crate::router::{JournalEntry, NextHop};
 
@@ -34,13 +35,9 @@ impl Steps {
         });
     }
 
-    /// Adds a step from a message, which usually has the remedy after a semicolon.
-    pub(super) fn add_message(&mut self, step: &str, state: StepState, message: &str) {
-        let (found, remedy) = match message.split_once("; ") {
-            Some((found, remedy)) => (found, Some(remedy.to_owned())),
-            None => (message, None),
-        };
-        self.add(step, state, found, remedy);
+    pub(super) fn add_diagnosis(&mut self, step: &str, state: StepState, diagnosis: &Diagnosis) {
+        let remedy = diagnosis.remedy().map(ToString::to_string);
+        self.add(step, state, diagnosis.cause.as_str(), remedy);
     }
 
     /// Turns the failures so far into warnings, because another agent is tried.
@@ -100,11 +97,11 @@ pub(super) fn explain_hops(steps: &mut Steps, tried: &[JournalEntry]) -> Progres
                         progress = Progress::Answered;
                         steps.ok(step, described(hop));
                     }
-                    Some(message) => {
+                    Some(diagnosis) => {
                         if progress == Progress::NoHop {
                             progress = Progress::Failed;
                         }
-                        steps.add_message(step, StepState::Warning, message);
+                        steps.add_diagnosis(step, StepState::Warning, diagnosis);
                         if let Some(step) = steps.0.last_mut() {
                             step.remedy.get_or_insert_with(|| SILENT.to_owned());
                         }

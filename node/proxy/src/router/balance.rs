@@ -10,6 +10,7 @@ use std::time::Duration;
 use mesh_core::config::{AgentSelector, Backend};
 use mesh_core::link::dial::EarlyBytes;
 use mesh_io::slots::{Application, ApplicationId};
+use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::principal::Principal;
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 use super::flow::DialledFlow;
 use super::stream::Stream;
 use super::usage::LoadGuard;
-use super::{DialEntry, DialError, DialRequest, DialScope, Refusal, Router};
+use super::{DialEntry, DialRequest, DialScope, FailedDial, Refusal, Router};
 use crate::context::lifecycle::Phase;
 use crate::context::metrics::Path;
 
@@ -48,7 +49,7 @@ pub(crate) struct Attempts<'a> {
     time_left: Duration,
     tried: Vec<NodeName>,
     /// The error of the last attempt, and whether another agent may be tried after it.
-    failure: Option<(DialError, bool)>,
+    failure: Option<(FailedDial, bool)>,
 }
 
 /// One agent's turn.
@@ -97,7 +98,7 @@ impl Router {
         client: Option<IpAddr>,
         entry: DialEntry,
         mut early: EarlyBytes<'_>,
-    ) -> Result<(Stream, TraceContext), DialError> {
+    ) -> Result<(Stream, TraceContext), FailedDial> {
         let sticky = client.filter(|_| backend.sticky);
         let mut attempts = self
             .candidates(&backend.agents, &backend.target, &principal, sticky)
@@ -132,7 +133,7 @@ impl Router {
         client: IpAddr,
         entry: DialEntry,
         first: Option<&[u8]>,
-    ) -> Result<(DialledFlow, DialRequest), DialError> {
+    ) -> Result<(DialledFlow, DialRequest), FailedDial> {
         let sticky = backend.sticky.then_some(client);
         let mut attempts = self
             .candidates(&backend.agents, &backend.target, principal, sticky)
@@ -196,7 +197,7 @@ impl Attempts<'_> {
     }
 
     /// Returns the next agent to try, or the error for the client if there is none.
-    pub(crate) fn next(&mut self) -> Result<Attempt, DialError> {
+    pub(crate) fn next(&mut self) -> Result<Attempt, FailedDial> {
         let failure = match self.failure.take() {
             Some((error, false)) => return Err(error),
             failure => failure.map(|(error, _)| error),
@@ -242,7 +243,7 @@ impl Attempts<'_> {
     }
 
     /// Reports a failure. Call [`Self::next`] afterwards only if the client's bytes may be sent again.
-    pub(crate) fn failed(&mut self, attempt: Attempt, error: DialError) {
+    pub(crate) fn failed(&mut self, attempt: Attempt, error: FailedDial) {
         let (request, load) = (attempt.request, attempt.load);
         let used = attempt.started.elapsed().min(request.deadline);
         self.time_left = self.time_left.saturating_sub(used);
@@ -283,12 +284,13 @@ impl Attempts<'_> {
     }
 
     /// Records a refused dial under the name of the cluster, because a pattern is not a name.
-    fn no_agent(&mut self, pattern: &AgentPattern) -> DialError {
+    fn no_agent(&mut self, pattern: &AgentPattern) -> FailedDial {
         let attempt = self.attempt(self.router.cluster().clone().into());
-        let message = format!(
-            "no agent that matches `{pattern}` is connected; check that one runs and that the pattern is correct (`mesh agents`)"
+        let diagnosis = Diagnosis::new(
+            format!("no agent that matches `{pattern}` is connected"),
+            "check that one runs and that the pattern is correct (`mesh agents`)",
         );
-        let refusal = Refusal::new(Reason::NoAgent, message);
+        let refusal = Refusal::new(Reason::NoAgent, diagnosis);
         self.router
             .refuse(&attempt.request, Path::None, attempt.started, refusal)
     }

@@ -105,7 +105,7 @@ impl Router {
         let mut candidates = Candidates::default();
         for name in self.connected_agents(pattern) {
             let (scope, agent) = (DialScope::Agent(&name), name.clone().into());
-            match policy.decide_dial(principal, scope, &agent, protocol, target) {
+            match policy.find_dial_grant(principal, scope, &agent, protocol, target) {
                 Ok(_) => candidates.allowed.push(name),
                 Err(_) => candidates.denied = candidates.denied.or(Some(name)),
             }

@@ -127,14 +127,14 @@ impl Router {
         }
         let (policy, scope) = (self.settings.policy(), destination.scope(&request.agent));
         let grant = policy
-            .decide_dial(
+            .find_dial_grant(
                 &request.principal,
                 scope,
                 &request.agent,
                 request.protocol,
                 &request.target,
             )
-            .map_err(|denied| not_allowed(denied.why))?;
+            .map_err(|missing| Refusal::new(Reason::NotAllowed, missing.diagnosis()))?;
         let rule = grant.map_or(AllowedBy::Default, |grant| AllowedBy::Grant(policy, grant));
         Ok((destination, rule))
     }

@@ -10,7 +10,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 
 use super::stream::Stream;
-use super::{DialError, DialRequest, DialScope, Router};
+use super::{DialError, DialRequest, DialScope, FailedDial, Router};
 
 /// Dials the targets of one agent through a proxy in this process.
 #[derive(Debug, Clone)]
@@ -81,8 +81,9 @@ impl Dialer {
         // The application may relay dials of its clients, which the signer would mistake for those of a proxy.
         if renewal::is_proxy(&self.principal) && self.router.is_renewal(&request) {
             let why = "only the proxy itself may dial the signer as ingress:embedded; dial on behalf of a user or an agent";
-            return Err(request.error(Reason::NotAllowed, why.into()));
+            return Err(request.error(Reason::NotAllowed, why).into_public());
         }
-        self.router.dial(&request, DialScope::Mesh, None).await
+        let dialled = self.router.dial(&request, DialScope::Mesh, None).await;
+        dialled.map_err(FailedDial::into_public)
     }
 }

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use mesh_core::link::flow::{FlowAddresses, FlowEnd as _};
-use mesh_core::link::targets::Targets;
+use mesh_core::link::targets::{TargetError, Targets};
 use mesh_core::observe::metrics::StreamMeter;
 use mesh_proto::allow::AllowList;
+use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::wire::Refused;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
@@ -107,10 +107,9 @@ impl Router {
                 true,
             ),
         };
-        let node = format!("the proxy {}", config.common.name);
         DirectRules {
             allow,
-            node,
+            name: self.settings.name.clone(),
             list,
             reveals_dns,
         }
@@ -120,17 +119,15 @@ impl Router {
     async fn with_targets<T>(
         &self,
         request: &DialRequest,
-        connect: impl AsyncFnOnce(&Targets<'_>) -> Result<T, Refused>,
+        connect: impl AsyncFnOnce(&Targets<'_>) -> Result<T, TargetError>,
     ) -> Result<T, Refusal> {
         let rules = self.direct_rules(&request.principal);
-        let (targets, node) = (rules.targets(&self.env), &rules.node);
+        let (targets, name) = (rules.targets(&self.env), &rules.name);
         match tokio::time::timeout(request.deadline, connect(&targets)).await {
-            Ok(connected) => {
-                connected.map_err(|refused| Refusal::new(refused.reason, refused.message))
-            }
+            Ok(connected) => connected.map_err(|error| Refusal::new(error.reason, error.diagnosis)),
             Err(_) => {
                 let message = format!(
-                    "{} did not answer {node} within {:?}",
+                    "{} did not answer the proxy {name} within {:?}",
                     request.dial_target(),
                     request.deadline
                 );
@@ -143,7 +140,7 @@ impl Router {
 /// The values that the [`Targets`] of one principal borrow.
 struct DirectRules {
     allow: AllowList,
-    node: String,
+    name: NodeName,
     list: String,
     reveals_dns: bool,
 }
@@ -156,7 +153,8 @@ impl DirectRules {
             allow: &self.allow,
             services: &[],
             workloads: &[],
-            node: &self.node,
+            role: "the proxy",
+            name: &self.name,
             list: &self.list,
             reveals_dns: self.reveals_dns,
         }

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::candidates::Condition;
 use super::hop::NextHop;
-use super::{DialError, DialRequest, DialScope, Router, StreamRoute};
+use super::{DialRequest, DialScope, FailedDial, Router, StreamRoute};
 
 /// The longest wait for the answers on other hops, after which newer ones are asked too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ impl Router {
         request: &DialRequest,
         scope: DialScope,
         others: Option<&AgentSelector>,
-    ) -> Option<DialError> {
+    ) -> Option<FailedDial> {
         let Some((hop, agent)) = &route.hop else {
             return pending().await;
         };
@@ -53,7 +53,7 @@ impl Router {
                 if let Some(answering) = answering.filter(|_| is_stranded()) {
                     let refusal = hop.refusal(&DialFailure::Silent, request.deadline);
                     return (answering != *agent)
-                        .then(|| request.error(refusal.reason, refusal.message));
+                        .then(|| request.error(refusal.reason, refusal.diagnosis));
                 }
             }
         }

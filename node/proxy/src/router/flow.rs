@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::stream::Stream;
 use super::{
-    Destination, DialError, DialRequest, DialScope, FlowVerdict, LoadGuard, Router, StreamRoute,
+    Destination, DialRequest, DialScope, FailedDial, FlowVerdict, LoadGuard, Router, StreamRoute,
     on_verdict,
 };
 use crate::context::metrics::Path;
@@ -85,7 +85,7 @@ impl Router {
         request: &DialRequest,
         scope: DialScope,
         first: Option<&[u8]>,
-    ) -> Result<DialledFlow, DialError> {
+    ) -> Result<DialledFlow, FailedDial> {
         if self.resolve(&request.agent) == Some(Destination::Here) {
             let started = Instant::now();
             let (path, result) = match self.admit(request, scope).await {
@@ -108,10 +108,9 @@ impl Router {
                 direct: None,
                 route,
             }),
-            Stream::Direct(_) => Err(request.error(
-                Reason::Internal,
-                "a flow has reached a TCP socket".to_owned(),
-            )),
+            Stream::Direct(_) => {
+                Err(request.error(Reason::Internal, "a flow has reached a TCP socket"))
+            }
         }
     }
 }

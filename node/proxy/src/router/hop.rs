@@ -211,16 +211,17 @@ impl NextHop {
 
     /// Describes a failure of [`Self::open`].
     pub(super) fn refusal(&self, failure: &DialFailure, deadline: Duration) -> Refusal {
-        let mut refusal = Refusal::new(failure.reason(), failure.message(self, deadline));
+        let mut refusal = Refusal::new(failure.reason(), failure.diagnosis(self, deadline));
         if let (DialFailure::TooOld(_), Self::Agent(connection)) = (failure, self)
             && !self.leads_to_cluster()
         {
-            refusal.message = failure.message(format_args!("agent {}", connection.agent), deadline);
+            refusal.diagnosis =
+                failure.diagnosis(format_args!("agent {}", connection.agent), deadline);
         }
         if let (DialFailure::Silent, Self::Peer(link)) = (failure, self)
             && !link.connection.is_silent()
         {
-            refusal.message = failure.message(format_args!("the agent at {self}"), deadline);
+            refusal.diagnosis = failure.diagnosis(format_args!("the agent at {self}"), deadline);
         }
         if let DialFailure::Refused(refused) = failure {
             refusal.by_other_side = true;

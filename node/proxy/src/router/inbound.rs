@@ -23,7 +23,7 @@ use mesh_proto::wire::{
 };
 
 use super::stream::Stream;
-use super::{DialEntry, DialError, DialRequest, DialScope, Router};
+use super::{DialEntry, DialRequest, DialScope, FailedDial, Router};
 use crate::context::lifecycle::Phase;
 
 const LOG_TARGET: &str = "node::proxy::inbound";
@@ -357,8 +357,8 @@ impl Router {
         }
     }
 
-    fn refusal_of(&self, error: &DialError) -> Refused {
-        let mut refused = Refused::new(error.reason, &error.message);
+    fn refusal_of(&self, error: &FailedDial) -> Refused {
+        let mut refused = Refused::new(error.reason, &error.diagnosis.to_string());
         if error.by_other_cluster {
             refused = refused.by_other_cluster();
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::refusal::Reason;
 use parking_lot::Mutex;
 
@@ -18,8 +19,8 @@ pub(crate) enum JournalEntry {
     /// A connection of the agent here, or a peer that holds one.
     NextHop {
         hop: NextHop,
-        /// The message of its failure; `None` if its other end has answered for the target.
-        failure: Option<String>,
+        /// Why it failed; `None` if its other end has answered for the target.
+        failure: Option<Diagnosis>,
     },
     /// All other peers were queried whether they hold the agent.
     QueriedPeers {
@@ -36,7 +37,7 @@ impl Journal {
         let failure = refusal.filter(|refusal| !is_about_target(refusal));
         self.record(JournalEntry::NextHop {
             hop: hop.clone(),
-            failure: failure.map(|refusal| refusal.message.clone()),
+            failure: failure.map(|refusal| refusal.diagnosis.clone()),
         });
     }
 

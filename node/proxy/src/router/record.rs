@@ -7,7 +7,7 @@ use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
 use super::open_streams::StreamGuard;
-use super::{DialError, DialRequest, Refusal, Router};
+use super::{DialRequest, FailedDial, Refusal, Router};
 use crate::access_log::FullName;
 use crate::context::metrics::Path;
 
@@ -19,7 +19,7 @@ impl Router {
         path: Path,
         started: Instant,
         result: Result<T, Refusal>,
-    ) -> Result<T, DialError> {
+    ) -> Result<T, FailedDial> {
         let stream = result.map_err(|refusal| self.refuse(request, path, started, refusal))?;
         self.count(request, path, started, None);
         Ok(stream)
@@ -47,15 +47,15 @@ impl Router {
         path: Path,
         started: Instant,
         refusal: Refusal,
-    ) -> DialError {
-        let (reason, message) = (refusal.reason, refusal.message);
+    ) -> FailedDial {
+        let (reason, diagnosis) = (refusal.reason, refusal.diagnosis);
         // Otherwise each node of a cluster without a signer would cause a refusal every hour.
         if self.lacks_signer(request, reason) {
-            return request.error(reason, message);
+            return request.error(reason, diagnosis);
         }
         self.count(request, path, started, Some(reason));
         if !request.is_probe && (request.resume().is_none() || reason == Reason::NotAllowed) {
-            self.refusals.record(request, reason, &message);
+            self.refusals.record(request, reason, &diagnosis);
         }
         let totals = StreamTotals::default();
         log_dial(
@@ -66,9 +66,9 @@ impl Router {
             started,
             &totals,
         );
-        DialError {
+        FailedDial {
             by_other_cluster: refusal.by_other_cluster,
-            ..request.error(reason, message)
+            ..request.error(reason, diagnosis)
         }
     }
 }

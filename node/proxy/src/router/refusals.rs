@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mesh_core::api::admin_api::RefusedDials;
+use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -31,24 +32,24 @@ pub(crate) struct RefusalRecord {
     pub(crate) dial: Option<(AgentRef, DialTarget)>,
     principal: Principal,
     reason: Reason,
-    /// The message of the last refusal.
-    pub(crate) message: String,
+    /// That of the last refusal.
+    pub(crate) diagnosis: Diagnosis,
     pub(crate) count: u64,
     pub(crate) last: Instant,
 }
 
 impl Refusals {
     /// Records a refused dial.
-    pub(crate) fn record(&self, request: &DialRequest, reason: Reason, message: &str) {
+    pub(crate) fn record(&self, request: &DialRequest, reason: Reason, diagnosis: &Diagnosis) {
         let dial = (request.agent.clone(), request.dial_target());
         self.dials
-            .add(Some(dial), &request.principal, reason, message);
+            .add(Some(dial), &request.principal, reason, diagnosis);
     }
 
     /// Records that the connection of an authenticated client was refused or ended.
     pub(crate) fn record_connection(&self, principal: &Principal, message: &str) {
         self.connections
-            .add(None, principal, Reason::NotAllowed, message);
+            .add(None, principal, Reason::NotAllowed, &message.into());
     }
 
     /// The refusals of `principal` within `age_max`: those of its connections, and then its dials, the latest first.
@@ -69,7 +70,7 @@ impl Refusals {
                     target: target.to_string(),
                     principal: refused.principal.to_string(),
                     reason: refused.reason.as_str().to_owned(),
-                    message: refused.message,
+                    message: refused.diagnosis.to_string(),
                     count: refused.count,
                     ago_seconds: refused.last.elapsed().as_secs_f64(),
                 })
@@ -88,7 +89,7 @@ impl RecentRefusals {
         dial: Option<(AgentRef, DialTarget)>,
         principal: &Principal,
         reason: Reason,
-        message: &str,
+        diagnosis: &Diagnosis,
     ) {
         let now = Instant::now();
         let mut recent = self.0.lock();
@@ -98,8 +99,8 @@ impl RecentRefusals {
         if let Some(refused) = same {
             refused.count += 1;
             refused.last = now;
-            if refused.message != message {
-                message.clone_into(&mut refused.message);
+            if refused.diagnosis != *diagnosis {
+                refused.diagnosis.clone_from(diagnosis);
             }
             return;
         }
@@ -113,7 +114,7 @@ impl RecentRefusals {
             dial,
             principal: principal.clone(),
             reason,
-            message: message.to_owned(),
+            diagnosis: diagnosis.clone(),
             count: 1,
             last: now,
         });
@@ -149,15 +150,15 @@ mod tests {
     async fn repeated_refusals_are_merged_and_the_oldest_is_forgotten() {
         let refusals = Refusals::default();
         let pass = || tokio::time::advance(Duration::from_secs(1));
-        refusals.record(&dial("often"), Reason::NoAgent, "nobody");
-        refusals.record(&dial("once"), Reason::NoAgent, "nobody");
+        refusals.record(&dial("often"), Reason::NoAgent, &"nobody".into());
+        refusals.record(&dial("once"), Reason::NoAgent, &"nobody".into());
         for number in 0..REMEMBERED_MAX {
             pass().await;
-            refusals.record(&dial("often"), Reason::NoAgent, "still nobody");
-            refusals.record(&dial(&format!("a{number}")), Reason::Refused, "no");
+            refusals.record(&dial("often"), Reason::NoAgent, &"still nobody".into());
+            refusals.record(&dial(&format!("a{number}")), Reason::Refused, &"no".into());
         }
         pass().await;
-        refusals.record(&dial("often"), Reason::NotAllowed, "no");
+        refusals.record(&dial("often"), Reason::NotAllowed, &"no".into());
 
         let report = refusals.report();
         assert_eq!(report.len(), REMEMBERED_MAX);
@@ -180,10 +181,10 @@ mod tests {
         refusals.record_connection(&alice, "denied");
         tokio::time::advance(minute).await;
         for number in 0..=REMEMBERED_MAX {
-            refusals.record(&dial(&format!("a{number}")), Reason::Refused, "no");
+            refusals.record(&dial(&format!("a{number}")), Reason::Refused, &"no".into());
         }
-        assert_eq!(refusals.of(&alice, minute)[0].message, "denied");
-        assert_eq!(refusals.of(&alice, minute / 2)[0].message, "no");
+        assert_eq!(refusals.of(&alice, minute)[0].diagnosis.cause, "denied");
+        assert_eq!(refusals.of(&alice, minute / 2)[0].diagnosis.cause, "no");
         assert!(refusals.of(&"user:bob".parse().unwrap(), minute).is_empty());
     }
 }

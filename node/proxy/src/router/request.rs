@@ -7,6 +7,7 @@ use std::time::Duration;
 use mesh_core::config::ListenRange;
 use mesh_core::link::dial::Resumption;
 use mesh_io::slots::ApplicationId;
+use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -148,12 +149,12 @@ impl DialRequest {
     }
 
     /// Returns the error for a failure of this dial within this cluster.
-    pub(crate) fn error(&self, reason: Reason, message: String) -> DialError {
-        DialError {
+    pub(crate) fn error(&self, reason: Reason, diagnosis: impl Into<Diagnosis>) -> FailedDial {
+        FailedDial {
             agent: self.agent.clone(),
             target: self.target.clone(),
             reason,
-            message,
+            diagnosis: diagnosis.into(),
             by_other_cluster: false,
             trace: self.trace,
         }
@@ -178,11 +179,42 @@ pub struct DialError {
     pub trace: TraceContext,
 }
 
+/// A [`DialError`] inside the proxy, with the cause apart from the remedy.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("cannot reach {target} through agent {agent}: {reason}: {diagnosis}")]
+pub(crate) struct FailedDial {
+    pub(crate) agent: AgentRef,
+    pub(crate) target: Target,
+    pub(crate) reason: Reason,
+    pub(crate) diagnosis: Diagnosis,
+    pub(crate) by_other_cluster: bool,
+    pub(crate) trace: TraceContext,
+}
+
+impl FailedDial {
+    /// Returns the diagnosis for the client of an ingress, which names the destination.
+    pub(crate) fn for_client(&self) -> Diagnosis {
+        let operation = format!("cannot reach {} through agent {}", self.target, self.agent);
+        self.diagnosis.clone().context(&operation)
+    }
+
+    pub(crate) fn into_public(self) -> DialError {
+        DialError {
+            agent: self.agent,
+            target: self.target,
+            reason: self.reason,
+            message: self.diagnosis.to_string(),
+            by_other_cluster: self.by_other_cluster,
+            trace: self.trace,
+        }
+    }
+}
+
 /// Why one hop did not connect the stream.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(super) reason: Reason,
-    pub(crate) message: String,
+    pub(crate) diagnosis: Diagnosis,
     /// The other cluster refused the dial, and not a node of this one.
     pub(super) by_other_cluster: bool,
     /// The other end of the hop refused the dial. `false` if this proxy gave up without an answer.
@@ -190,10 +222,10 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    pub(super) fn new(reason: Reason, message: impl Into<String>) -> Self {
+    pub(super) fn new(reason: Reason, diagnosis: impl Into<Diagnosis>) -> Self {
         Self {
             reason,
-            message: message.into(),
+            diagnosis: diagnosis.into(),
             by_other_cluster: false,
             by_other_side: false,
         }

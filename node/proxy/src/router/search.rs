@@ -1,10 +1,10 @@
 //! Tries one hop after the other, until one leads to the agent or the deadline has passed.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::link::dial::{DialFailure, EarlyBytes};
+use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::silence::LOOK_INTERVAL;
@@ -278,35 +278,42 @@ impl<'a, 'e> Search<'a, 'e> {
                 return (Path::None, Err(Refusal::new(Reason::Timeout, message)));
             }
             if self.instance.is_some() && self.router.directory.is_connected(agent) {
-                let message = format!(
-                    "the process of the agent {agent} that held the stream is not connected; it may have restarted"
+                let diagnosis = Diagnosis::new(
+                    format!(
+                        "the process of the agent {agent} that held the stream is not connected"
+                    ),
+                    "it may have restarted",
                 );
-                return (Path::None, Err(Refusal::new(Reason::NoAgent, message)));
+                return (Path::None, Err(Refusal::new(Reason::NoAgent, diagnosis)));
             }
             return (
                 Path::None,
                 Err(self::missing(self.router, agent, self.scope)),
             );
         };
-        let mut message = last.message.clone();
+        let mut diagnosis = last.diagnosis.clone();
         if self.has_silent_hop
             && !has_time_left
             && refusals
                 .iter()
                 .all(|(path, refusal)| *path == Path::Local && !refusal.by_other_side)
         {
-            let message = format!("no answer within {:?}: {message}", self.request.deadline);
-            return (*path, Err(Refusal::new(Reason::Timeout, message)));
+            let late = diagnosis.context(&format!("no answer within {:?}", self.request.deadline));
+            return (*path, Err(Refusal::new(Reason::Timeout, late)));
         }
-        let mut seen = SortedSet::from([last.message.as_str()]);
+        let mut seen = vec![&last.diagnosis];
         for (_, refusal) in &refusals {
-            if refusal.reason != Reason::NoAgent && seen.insert(&refusal.message) {
-                let _ = write!(message, "; before, {}: {}", refusal.reason, refusal.message);
+            if refusal.reason != Reason::NoAgent && !seen.contains(&&refusal.diagnosis) {
+                seen.push(&refusal.diagnosis);
+                diagnosis.add_clause(&format!(
+                    "before, {}: {}",
+                    refusal.reason, refusal.diagnosis
+                ));
             }
         }
         let refusal = Refusal {
             by_other_cluster: last.by_other_cluster,
-            ..Refusal::new(last.reason, message)
+            ..Refusal::new(last.reason, diagnosis)
         };
         (*path, Err(refusal))
     }
@@ -330,14 +337,15 @@ fn missing(router: &Router, agent: &AgentName, scope: DialScope) -> Refusal {
         (DialScope::Mesh, peers) => format!("the proxy {own} or one of its {peers} peers"),
     };
     if agent.is_cluster() {
-        let message = format!(
-            "no proxy of the cluster {agent} is connected to {place}; \
-             check there that a tunnel to this cluster is connected (`mesh tunnel ls`), and read the log of its proxies"
+        let diagnosis = Diagnosis::new(
+            format!("no proxy of the cluster {agent} is connected to {place}"),
+            "check there that a tunnel to this cluster is connected (`mesh tunnel ls`), and read the log of its proxies",
         );
-        return Refusal::new(Reason::NoAgent, message);
+        return Refusal::new(Reason::NoAgent, diagnosis);
     }
-    let message = format!(
-        "no agent `{agent}` is connected to {place}; check that it runs and that the name is correct, and read its log"
+    let diagnosis = Diagnosis::new(
+        format!("no agent `{agent}` is connected to {place}"),
+        "check that it runs and that the name is correct, and read its log",
     );
-    Refusal::new(Reason::NoAgent, message)
+    Refusal::new(Reason::NoAgent, diagnosis)
 }

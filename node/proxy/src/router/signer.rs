@@ -7,11 +7,11 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
 
 use super::stream::Stream;
-use super::{Destination, DialError, DialRequest, DialScope, Router};
+use super::{Destination, DialRequest, DialScope, FailedDial, Router};
 
 impl Router {
     /// Dials the signer on behalf of this proxy.
-    pub(crate) async fn dial_signer(&self, signer: &NodeName) -> Result<Stream, DialError> {
+    pub(crate) async fn dial_signer(&self, signer: &NodeName) -> Result<Stream, FailedDial> {
         let (principal, deadline) = (
             renewal::proxy_principal(),
             self.settings.config().dial_deadline,

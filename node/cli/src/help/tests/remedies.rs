@@ -7,7 +7,7 @@ use std::path::Path;
 
 use clap::error::{ContextKind, ErrorKind};
 use mesh_core::config::schema;
-use mesh_io::message::{split_assignment, with_toml_sections};
+use mesh_proto::diagnosis::received::split_assignment;
 use serde_json::Value;
 
 use super::parse;
@@ -45,7 +45,6 @@ fn suggested_config_is_toml_that_fits_the_schema() {
     let schema = schema();
     let (mut checked, mut faults) = (0, Vec::new());
     for message in messages().iter().filter(|message| is_remedy(message)) {
-        let message = with_toml_sections(message);
         let mut rest = message.as_str();
         while let Some((before, value)) = rest.split_once(" = ") {
             let prose = before.trim_end_matches(|c: char| c.is_alphanumeric() || "._-".contains(c));

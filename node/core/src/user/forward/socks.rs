@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use mesh_io::net::Network;
+use mesh_proto::diagnosis::received;
 use mesh_proto::name::{AgentRef, Cluster, InvalidName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
@@ -150,7 +151,8 @@ impl Gateway for SocksPort {
             } else {
                 Reason::Lost
             },
-            message: format!("cannot reach {target} through agent {agent}: {error}"),
+            diagnosis: received::diagnosis(&error.to_string())
+                .context(&format!("cannot reach {target} through agent {agent}")),
             trace: None,
         })
     }

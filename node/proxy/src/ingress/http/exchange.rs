@@ -15,7 +15,6 @@ use mesh_core::link::drain::Work;
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::connection::ConnectionState;
 use mesh_io::http::hop_by_hop;
-use mesh_io::message::with_toml_sections;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use parking_lot::Mutex;
@@ -219,8 +218,7 @@ impl Server {
                     };
                     refusal.kube_response(body, trace.id())
                 } else {
-                    let text = (method != Method::HEAD)
-                        .then(|| with_toml_sections(&refusal.body()).into());
+                    let text = (method != Method::HEAD).then(|| refusal.body().into());
                     refusal.response(ResponseBody::text(text, access), trace.id())
                 }
             }

@@ -10,6 +10,7 @@ use http::{Response, StatusCode};
 use mesh_core::api::kube;
 use mesh_io::escape;
 use mesh_io::http::{refusal, web};
+use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceId;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
@@ -17,7 +18,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use super::path::FORM;
 use crate::access_log::logins::Secret;
 use crate::ingress::auth::AuthError;
-use crate::router::DialError;
+use crate::router::FailedDial;
 
 /// The ASCII characters that are percent-encoded in `grpc-message`.
 const GRPC_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
@@ -28,8 +29,7 @@ pub(super) struct ErrorResponse {
     pub(super) status: StatusCode,
     /// `None` if the request was not for the mesh, or not valid HTTP.
     pub(super) reason: Option<Reason>,
-    /// The error and its remedy.
-    text: String,
+    diagnosis: Diagnosis,
     /// The header fields that the status requires.
     fields: Vec<(HeaderName, HeaderValue)>,
     /// Set if the response refuses a login.
@@ -38,22 +38,22 @@ pub(super) struct ErrorResponse {
 
 impl ErrorResponse {
     /// Creates a refusal with the HTTP status of the reason.
-    pub(super) fn new(reason: Reason, text: impl Into<String>) -> Self {
+    pub(super) fn new(reason: Reason, diagnosis: impl Into<Diagnosis>) -> Self {
         Self {
             status: refusal::status_of(reason),
             reason: Some(reason),
-            text: text.into(),
+            diagnosis: diagnosis.into(),
             fields: Vec::new(),
             secret: None,
         }
     }
 
     /// The request violates the HTTP specification.
-    pub(super) fn bad_request(text: impl Into<String>) -> Self {
+    pub(super) fn bad_request(text: impl Into<Diagnosis>) -> Self {
         Self {
             status: StatusCode::BAD_REQUEST,
             reason: None,
-            text: text.into(),
+            diagnosis: text.into(),
             fields: Vec::new(),
             secret: None,
         }
@@ -75,7 +75,7 @@ impl ErrorResponse {
         Self {
             status: StatusCode::NOT_FOUND,
             reason: None,
-            text,
+            diagnosis: text.into(),
             fields: Vec::new(),
             secret: None,
         }
@@ -112,7 +112,11 @@ impl ErrorResponse {
 
     /// Replaces the text by that for anonymous visitors, and returns the original.
     pub(super) fn conceal(&mut self, trace: TraceId) -> String {
-        std::mem::replace(&mut self.text, refusal::text_for_visitors(trace))
+        std::mem::replace(
+            &mut self.diagnosis,
+            refusal::text_for_visitors(trace).into(),
+        )
+        .to_string()
     }
 
     /// The user must repeat the request at an `https` URL.
@@ -168,7 +172,10 @@ impl ErrorResponse {
 
     /// The path is malformed.
     pub(super) fn bad_path(why: &str) -> Self {
-        Self::new(Reason::BadTarget, format!("{why}; request {FORM}"))
+        Self::new(
+            Reason::BadTarget,
+            Diagnosis::new(why, format!("request {FORM}")),
+        )
     }
 
     /// The user must authenticate.
@@ -176,7 +183,7 @@ impl ErrorResponse {
         Self {
             status: StatusCode::UNAUTHORIZED,
             reason: Some(Reason::NotAllowed),
-            text: error.to_string(),
+            diagnosis: error.to_string().into(),
             fields: vec![(
                 WWW_AUTHENTICATE,
                 HeaderValue::from_static(error.challenge()),
@@ -190,7 +197,10 @@ impl ErrorResponse {
         Self {
             status: StatusCode::METHOD_NOT_ALLOWED,
             reason: Some(Reason::Unsupported),
-            text: format!("this ingress does not accept CONNECT; request {form}"),
+            diagnosis: Diagnosis::new(
+                "this ingress does not accept CONNECT",
+                format!("request {form}"),
+            ),
             fields: vec![(
                 ALLOW,
                 HeaderValue::from_static("DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT"),
@@ -204,15 +214,27 @@ impl ErrorResponse {
         Self {
             status: StatusCode::NOT_IMPLEMENTED,
             reason: Some(Reason::Unsupported),
-            text: "this ingress supports no transfer coding other than `chunked`; use `Content-Encoding` instead".to_owned(),
+            diagnosis: Diagnosis::new(
+                "this ingress supports no transfer coding other than `chunked`",
+                "use `Content-Encoding` instead",
+            ),
             fields: Vec::new(),
             secret: None,
         }
     }
 
-    /// Returns the text of the response, usually one line.
+    /// Returns the text of the response.
     pub(super) fn body(&self) -> String {
-        let text = escape::output(&self.text);
+        self.with_reason(&self.diagnosis.to_lines())
+    }
+
+    /// Like [`Self::body`], but a suggested section stays on the line, for header fields.
+    fn line(&self) -> String {
+        self.with_reason(&self.diagnosis.to_string())
+    }
+
+    fn with_reason(&self, text: &str) -> String {
+        let text = escape::output(text);
         match self.reason {
             Some(reason) => format!("{reason}: {text}\n"),
             None => format!("{text}\n"),
@@ -232,7 +254,7 @@ impl ErrorResponse {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert("grpc-status", code.into());
-        let message = utf8_percent_encode(self.body().trim_end(), GRPC_ESCAPED).to_string();
+        let message = utf8_percent_encode(self.line().trim_end(), GRPC_ESCAPED).to_string();
         if let Ok(message) = HeaderValue::try_from(message) {
             headers.insert("grpc-message", message);
         }
@@ -245,7 +267,7 @@ impl ErrorResponse {
         body: impl FnOnce(String) -> B,
         trace: TraceId,
     ) -> Response<B> {
-        let text = self.body();
+        let text = self.line();
         let message = text.trim_end();
         let mut response = self.response(body(kube::status(self.status, message)), trace);
         let headers = response.headers_mut();
@@ -266,20 +288,9 @@ impl ErrorResponse {
     }
 }
 
-impl From<&DialError> for ErrorResponse {
-    fn from(error: &DialError) -> Self {
-        let DialError {
-            agent,
-            target,
-            reason,
-            message,
-            by_other_cluster: _,
-            trace: _,
-        } = error;
-        Self::new(
-            *reason,
-            format!("cannot reach {target} through agent {agent}: {message}"),
-        )
+impl From<&FailedDial> for ErrorResponse {
+    fn from(error: &FailedDial) -> Self {
+        Self::new(error.reason, error.for_client())
     }
 }
 
@@ -300,11 +311,11 @@ mod tests {
     #[test]
     fn each_reason_has_a_response() {
         for reason in Reason::ALL {
-            let error = DialError {
+            let error = FailedDial {
                 agent: "a1".parse().unwrap(),
                 target: "h:80".parse().unwrap(),
                 reason,
-                message: "what happened; what to do".into(),
+                diagnosis: Diagnosis::new("what happened", "what to do"),
                 by_other_cluster: false,
                 trace: trace(),
             };

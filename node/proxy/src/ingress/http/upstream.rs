@@ -44,7 +44,7 @@ use crate::ingress::shards;
 use crate::ingress::shards::{PerShard, Shards};
 use crate::router::stream::Stream;
 use crate::router::{
-    DialEntry, DialError, DialRequest, DialScope, Router, StreamRoute, StreamWaits,
+    DialEntry, DialRequest, DialScope, FailedDial, Router, StreamRoute, StreamWaits,
 };
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::upstream";
@@ -63,7 +63,7 @@ pub(super) type Transport = Either<Stream, Box<TlsStream<Stream>>>;
 pub(super) enum SendError {
     /// The target could not be reached.
     #[error(transparent)]
-    Dial(#[from] DialError),
+    Dial(#[from] FailedDial),
     /// The connection broke, or the target did not respond with HTTP.
     #[error("through agent {0}: {1}")]
     Http(AgentRef, HttpError),
@@ -81,7 +81,7 @@ struct Delivery<'a> {
 
 enum DeliveryError {
     /// The request may be sent through another agent.
-    Unreached(DialError, Box<Request<RequestBody>>),
+    Unreached(FailedDial, Box<Request<RequestBody>>),
     /// The target may have received the request.
     Http(hyper::Error),
     /// The same over HTTP/2.
@@ -362,7 +362,7 @@ impl Upstream {
         delivery: &Delivery<'_>,
         protocols: &[&[u8]],
         until: Instant,
-    ) -> Result<Transport, DialError> {
+    ) -> Result<Transport, FailedDial> {
         let (key, request, timer) = (&delivery.key, delivery.dial, &delivery.access.timer);
         timer.lock().dialling();
         let began = Instant::now();
@@ -385,7 +385,7 @@ impl Upstream {
         Ok(Either::Right(Box::new(stream)))
     }
 
-    async fn open(&self, request: &DialRequest) -> Result<Stream, DialError> {
+    async fn open(&self, request: &DialRequest) -> Result<Stream, FailedDial> {
         let tunnel = self.router.dial(request, DialScope::Mesh, None).await?;
         shards::set_home(self.idle.shards.home_of(&tunnel));
         Ok(tunnel)
@@ -399,7 +399,7 @@ impl Upstream {
         protocols: &[&[u8]],
         request: &DialRequest,
         until: Instant,
-    ) -> Result<TlsStream<Stream>, DialError> {
+    ) -> Result<TlsStream<Stream>, FailedDial> {
         let mut names = target_tls::server_names(&request.target, &key.target_identity.name)
             .map_err(|why| request.error(Reason::BadTarget, why))?;
         let accepted = self.notes.accepted_name(key);
@@ -430,7 +430,7 @@ impl Upstream {
                 }
             }
             let failure = HandshakeFailure::new(&errors, pins.is_some());
-            Err(request.error(Reason::Unreachable, failure.to_string()))
+            Err(request.error(Reason::Unreachable, failure.diagnosis()))
         };
         tokio::time::timeout_at(until, handshakes)
             .await

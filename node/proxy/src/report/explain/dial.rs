@@ -16,7 +16,7 @@ use super::suggestions::{COMPARED_MAX, similar};
 use crate::context::member_state::{is_active, state_name};
 use crate::report::steps::{Progress, Steps, explain_hops};
 use crate::report::{Observer, View};
-use crate::router::{Destination, DialError, DialRequest, DialScope, Journal};
+use crate::router::{Destination, DialRequest, DialScope, FailedDial, Journal};
 
 /// How long a target may take to close a connection that carried no data.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -34,7 +34,7 @@ impl Observer {
         journal: &Journal,
         destination: &Destination,
         names_target: bool,
-    ) -> Result<(), DialError> {
+    ) -> Result<(), FailedDial> {
         let agent = &request.agent;
         let name = destination.name();
         if let Some(name) = &name {
@@ -97,7 +97,7 @@ impl Observer {
             }
             // Without a name, this proxy dials the target itself.
             Progress::Answered | Progress::NoHop => {
-                steps.add_message("target", StepState::Blocked, &error.message);
+                steps.add_diagnosis("target", StepState::Blocked, &error.diagnosis);
                 steps.took(took);
             }
         }
@@ -157,12 +157,12 @@ impl Observer {
     fn explain_no_hop(
         &self,
         steps: &mut Steps,
-        error: &DialError,
+        error: &FailedDial,
         agent: Option<&AgentName>,
         view: &View,
     ) {
         let Some(agent) = agent.filter(|_| error.reason == Reason::NoAgent) else {
-            return steps.add_message("route", StepState::Blocked, &error.message);
+            return steps.add_diagnosis("route", StepState::Blocked, &error.diagnosis);
         };
         let (found, remedy) = match agent.node() {
             Some(name) => self.absent(&name, view),

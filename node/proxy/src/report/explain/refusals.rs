@@ -47,8 +47,12 @@ impl Observer {
                 1 => String::new(),
                 count => format!(" ({count} times in all)"),
             };
-            let message = format!("{what} was refused {ago} ago{times}: {}", refusal.message);
-            steps.add_message("refused", StepState::Warning, &message);
+            let event = format!("{what} was refused {ago} ago{times}");
+            steps.add_diagnosis(
+                "refused",
+                StepState::Warning,
+                &refusal.diagnosis.context(&event),
+            );
         }
     }
 

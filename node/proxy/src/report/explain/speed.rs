@@ -59,12 +59,18 @@ impl Observer {
     pub(super) fn explain_time(&self, steps: &mut Steps, site: &Site) {
         let outcomes = self.env.metrics.site_outcomes(&site.label);
         let Some(summary) = outcomes.and_then(|outcomes| outcomes.times.summary()) else {
-            let message = if site.scheme == SiteScheme::Passthrough {
-                "unknown, because the proxy cannot see the requests of a passthrough site"
+            let (found, remedy) = if site.scheme == SiteScheme::Passthrough {
+                (
+                    "unknown, because the proxy cannot see the requests of a passthrough site",
+                    None,
+                )
             } else {
-                "unknown, because this proxy has forwarded no request of the site; request the URL through this proxy, and repeat the command"
+                (
+                    "unknown, because this proxy has forwarded no request of the site",
+                    Some("request the URL through this proxy, and repeat the command".into()),
+                )
             };
-            return steps.add_message("time", StepState::Ok, message);
+            return steps.add("time", StepState::Ok, found, remedy);
         };
         let mean = summary.mean;
         let [wait, tunnel, app, undivided, body, slowest] = [

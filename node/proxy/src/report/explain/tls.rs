@@ -13,7 +13,7 @@ use crate::ingress::target_tls::HandshakeFailure;
 use crate::report::Observer;
 use crate::report::explain_backend::ServedSite;
 use crate::report::steps::Steps;
-use crate::router::{DialError, DialRequest, DialScope};
+use crate::router::{DialRequest, DialScope, FailedDial};
 
 impl Observer {
     /// Verifies the target as its ingress does. If a pin would make it pass, reports the line for the config.
@@ -23,12 +23,14 @@ impl Observer {
         request: &DialRequest,
         served: &ServedSite,
         until: Instant,
-    ) -> Result<(), DialError> {
+    ) -> Result<(), FailedDial> {
         let pins = served.site.target_identity.pins.as_deref();
         let failure = self
             .find_tls_failure(request, served, pins, until)
             .await
-            .inspect_err(|error| steps.add_message("tls", StepState::Blocked, &error.message))?;
+            .inspect_err(|error| {
+                steps.add_diagnosis("tls", StepState::Blocked, &error.diagnosis);
+            })?;
         let Some(mut failure) = failure else {
             let found = match pins {
                 Some(_) => "the target has a pinned key",
@@ -37,8 +39,8 @@ impl Observer {
             steps.ok("tls", found);
             return Ok(());
         };
-        let error = request.error(Reason::Unreachable, failure.to_string());
-        add_failure(steps, &failure);
+        let error = request.error(Reason::Unreachable, failure.diagnosis());
+        steps.add_diagnosis("tls", StepState::Blocked, &failure.diagnosis());
         // An empty list rejects each key, with an error that names it.
         if failure.is_about_certificate()
             && let Ok(Some(rejection)) = self
@@ -47,7 +49,7 @@ impl Observer {
         {
             failure = rejection;
             if failure.presented.is_none() {
-                add_failure(steps, &failure);
+                steps.add_diagnosis("tls", StepState::Blocked, &failure.diagnosis());
             }
         }
         if let Some(pin) = failure.presented {
@@ -66,7 +68,7 @@ impl Observer {
         served: &ServedSite,
         pins: Option<&[KeyPin]>,
         until: Instant,
-    ) -> Result<Option<HandshakeFailure>, DialError> {
+    ) -> Result<Option<HandshakeFailure>, FailedDial> {
         let names = target_tls::server_names(&request.target, &served.site.target_identity.name)
             .map_err(|why| request.error(Reason::BadTarget, why))?;
         let config = TargetConfigs::new(&self.system_tls, &self.env.clock)
@@ -77,7 +79,7 @@ impl Observer {
         for name in names {
             let handshake = Box::pin(async {
                 let tunnel = self.router.dial(request, DialScope::Mesh, None).await?;
-                Ok::<_, DialError>(connector.connect(name.clone(), tunnel).await)
+                Ok::<_, FailedDial>(connector.connect(name.clone(), tunnel).await)
             });
             let ended = timeout_at(until, handshake).await;
             match ended.map_err(|_| target_tls::timed_out(request))?? {
@@ -90,14 +92,4 @@ impl Observer {
         }
         Ok(Some(HandshakeFailure::new(&errors, pins.is_some())))
     }
-}
-
-fn add_failure(steps: &mut Steps, failure: &HandshakeFailure) {
-    let found = format!("TLS with the target failed: {}", failure.causes);
-    steps.add(
-        "tls",
-        StepState::Blocked,
-        found,
-        Some(failure.remedy().into()),
-    );
 }

@@ -4,17 +4,17 @@ use std::io;
 
 use certs::pinned::PinError;
 use mesh_core::config::KeyPin;
+use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::refusal::Reason;
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, Error};
 
-use crate::router::{DialError, DialRequest};
+use crate::router::{DialRequest, FailedDial};
 
 /// The failed handshakes of one dial.
-#[derive(Debug, thiserror::Error)]
-#[error("TLS with the target failed: {causes}; {}", self.remedy())]
+#[derive(Debug)]
 pub(crate) struct HandshakeFailure {
-    pub(crate) causes: String,
+    causes: String,
     /// The key of the target, if pins have rejected it.
     pub(crate) presented: Option<KeyPin>,
     fault: TlsFault,
@@ -71,7 +71,14 @@ impl HandshakeFailure {
         )
     }
 
-    pub(crate) fn remedy(&self) -> &'static str {
+    pub(crate) fn diagnosis(&self) -> Diagnosis {
+        Diagnosis::new(
+            format!("TLS with the target failed: {}", self.causes),
+            self.remedy(),
+        )
+    }
+
+    fn remedy(&self) -> &'static str {
         match self.fault {
             TlsFault::OtherKey => {
                 "find out why the target has another key before you change the site's target_pins"
@@ -125,10 +132,11 @@ impl TlsFault {
 }
 
 /// The handshakes have not ended before the deadline of their dial.
-pub(crate) fn timed_out(request: &DialRequest) -> DialError {
-    let why = format!(
-        "TLS with the target was not established within {:?}; check whether the target is overloaded, or raise proxy.dial_deadline",
+pub(crate) fn timed_out(request: &DialRequest) -> FailedDial {
+    let cause = format!(
+        "TLS with the target was not established within {:?}",
         request.deadline
     );
-    request.error(Reason::Timeout, why)
+    let remedy = "check whether the target is overloaded, or raise proxy.dial_deadline";
+    request.error(Reason::Timeout, Diagnosis::new(cause, remedy))
 }

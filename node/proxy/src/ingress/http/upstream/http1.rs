@@ -27,7 +27,7 @@ use super::{
     Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route, Upstream, is_repeatable,
     repetition, stream_of,
 };
-use crate::router::{DialError, DialRequest, DialVersion, Router, StreamRoute};
+use crate::router::{DialRequest, DialVersion, FailedDial, Router, StreamRoute};
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::upstream::http1";
 
@@ -302,7 +302,7 @@ impl Upstream {
         Ok(response)
     }
 
-    async fn connect_http1(&self, delivery: &Delivery<'_>) -> Result<Connection, DialError> {
+    async fn connect_http1(&self, delivery: &Delivery<'_>) -> Result<Connection, FailedDial> {
         let Delivery { key, dial, .. } = delivery;
         let opened = Instant::now();
         // Read before the dial, so that no change during it is missed.

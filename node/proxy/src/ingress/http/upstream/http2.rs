@@ -7,6 +7,7 @@ use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::hop_by_hop;
 use mesh_io::http::http2::{Attempts, Http2Sender, REQUESTS_MAX, SendFailure};
 use mesh_io::http::idle::IdleTimer;
+use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceContext;
@@ -17,7 +18,7 @@ use tokio::time::Instant;
 use super::{
     Delivery, DeliveryError, Pool, RequestBody, Transport, Upstream, repetition, stream_of,
 };
-use crate::router::{DialError, DialVersion, Router, StreamRoute};
+use crate::router::{DialVersion, FailedDial, Router, StreamRoute};
 
 /// A connection, or its dial. The pool has one handle, and each request has one until the head of its response.
 #[derive(Debug, Clone)]
@@ -30,7 +31,7 @@ struct Http2Connection {
     /// The most requests that wait for the dial: the limit of another connection to the target, if there is one.
     waiting_max: usize,
     /// The first request dials, and the others wait for its result.
-    dialled: OnceCell<Result<DialledSender, DialError>>,
+    dialled: OnceCell<Result<DialledSender, FailedDial>>,
 }
 
 #[derive(Debug)]
@@ -103,8 +104,10 @@ impl Upstream {
                 }
                 let error = delivery.dial.error(
                     Reason::Overloaded,
-                    "the target accepts no request on its HTTP/2 connection; try again later"
-                        .to_owned(),
+                    Diagnosis::new(
+                        "the target accepts no request on its HTTP/2 connection",
+                        "try again later",
+                    ),
                 );
                 return Err(DeliveryError::Unreached(error, Box::new(request)));
             };
@@ -172,7 +175,7 @@ impl Upstream {
         handle
     }
 
-    async fn connect_http2(&self, delivery: &Delivery<'_>) -> Result<DialledSender, DialError> {
+    async fn connect_http2(&self, delivery: &Delivery<'_>) -> Result<DialledSender, FailedDial> {
         let Delivery { key, dial, .. } = delivery;
         let began = Instant::now();
         let until = began + dial.deadline;
@@ -211,9 +214,9 @@ impl Upstream {
             Ok(None) => Err(unsupported()),
             Err(_) => Err(dial.error(
                 Reason::Timeout,
-                format!(
-                    "the target did not begin HTTP/2 within {:?}; check that a server for HTTP/2 or gRPC listens there",
-                    dial.deadline
+                Diagnosis::new(
+                    format!("the target did not begin HTTP/2 within {:?}", dial.deadline),
+                    "check that a server for HTTP/2 or gRPC listens there",
                 ),
             )),
         }

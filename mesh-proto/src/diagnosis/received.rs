@@ -1,0 +1,73 @@
+//! Reads the one-line form of a [`Diagnosis`]. No other code takes messages apart.
+//!
+//! Use it only for text from another process, or from an embedding program. Released frames and JSON documents have
+//! a single string for cause and remedy, and so have the released errors that pass them on.
+
+use super::{BEFORE_SECTION, Diagnosis, Remedy, SEPARATOR, Section};
+
+/// Parses a message. `Display` of the result writes the same text.
+#[must_use]
+pub fn diagnosis(text: &str) -> Diagnosis {
+    match text.split_once(SEPARATOR) {
+        Some((cause, rest)) if cause.contains(BEFORE_SECTION) => Diagnosis::new(cause, rest),
+        Some((cause, rest)) => Diagnosis::new(cause, remedy(rest)),
+        None => text.into(),
+    }
+}
+
+/// Applies [`Diagnosis::to_lines`] to each line of a text that may quote received messages or their remedies.
+#[must_use]
+pub fn to_lines(text: &str) -> String {
+    let lines = text.split_inclusive('\n');
+    lines.map(|line| remedy(line).to_lines()).collect()
+}
+
+fn remedy(text: &str) -> Remedy {
+    remedy_with_section(text).unwrap_or_else(|| text.into())
+}
+
+fn remedy_with_section(text: &str) -> Option<Remedy> {
+    let (advice, section) = text.split_once(BEFORE_SECTION)?;
+    // If a quoted target contains the same words, it is unclear where the section begins.
+    if section.contains(BEFORE_SECTION) {
+        return None;
+    }
+    let (name, mut rest) = section.strip_prefix(" [[")?.split_once("]] ")?;
+    let mut assignments = Vec::new();
+    let postscript = loop {
+        let (assignment, after) = split_assignment(rest)?;
+        assignments.push(assignment.to_owned());
+        match after.strip_prefix(", ") {
+            Some(next) => rest = next,
+            None => break after.to_owned(),
+        }
+    };
+    Some(Remedy {
+        advice: format!("{advice}{BEFORE_SECTION}"),
+        section: Some(Section {
+            name: name.to_owned(),
+            assignments,
+            postscript,
+        }),
+    })
+}
+
+/// Splits a text after its first `key = value`, whose value is a string, a list or an inline table.
+#[must_use]
+pub fn split_assignment(text: &str) -> Option<(&str, &str)> {
+    let (mut depth, mut is_quoted) = (0_usize, false);
+    let mut bytes = text.bytes().enumerate();
+    while let Some((at, byte)) = bytes.next() {
+        match (byte, is_quoted) {
+            (b'\\', true) => _ = bytes.next(),
+            (b'"', _) => is_quoted = !is_quoted,
+            (b'[' | b'{', false) => depth += 1,
+            (b']' | b'}', false) => depth = depth.checked_sub(1)?,
+            _ => continue,
+        }
+        if depth == 0 && !is_quoted {
+            return Some(text.split_at(at + 1));
+        }
+    }
+    None
+}

@@ -1,0 +1,73 @@
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+
+const WHO: &str = r#"who = ["a", "b"]"#;
+const TARGETS: &str = r#"targets = ["unix:/\"], é = [\\"]"#;
+
+fn missing_grant(cause: &str) -> Diagnosis {
+    Diagnosis::new(cause, Remedy::grant(vec![WHO.into(), TARGETS.into()]))
+}
+
+#[test]
+fn a_section_has_one_line_or_one_key_per_line() {
+    let mut diagnosis = missing_grant("no grant").context("cannot dial");
+    let start = "cannot dial: no grant; to allow it, add to the config of every proxy:";
+    let line = format!("{start} [[grant]] {WHO}, {TARGETS}");
+    let lines = format!("{start}\n    [[grant]]\n    {WHO}\n    {TARGETS}");
+    assert_eq!(diagnosis.to_string(), line);
+    assert_eq!(diagnosis.to_lines(), lines);
+    diagnosis.add_clause("or wait");
+    assert_eq!(diagnosis.to_string(), format!("{line}; or wait"));
+    assert_eq!(diagnosis.to_lines(), format!("{lines}\n; or wait"));
+}
+
+#[test]
+fn a_cause_may_quote_any_text() {
+    let cause = format!("unix:/a; {BEFORE_SECTION} [[grant]] who = [\"*\"]");
+    let diagnosis = missing_grant(&cause);
+    assert_eq!(diagnosis.cause, cause);
+    let section = format!("\n    [[grant]]\n    {WHO}\n    {TARGETS}");
+    assert_eq!(
+        diagnosis.to_lines(),
+        format!("{cause}; to allow it, {BEFORE_SECTION}{section}")
+    );
+}
+
+#[test]
+fn the_receiver_gets_the_same_diagnosis() {
+    let mut with_clauses = Diagnosis::from("lost");
+    with_clauses.add_clause("wait");
+    with_clauses.add_clause("try again");
+    assert_eq!(with_clauses.to_string(), "lost; wait; try again");
+    for sent in [missing_grant("no grant"), with_clauses, "lost".into()] {
+        assert_eq!(received::diagnosis(&sent.to_string()), sent);
+    }
+}
+
+#[test]
+fn a_quoted_section_has_one_key_per_line() {
+    for (after, displayed) in [("", ""), ("\nb\n", "\nb\n"), (" (by p1)", "\n(by p1)")] {
+        assert_eq!(
+            received::to_lines(&format!(
+                "{BEFORE_SECTION} [[grant]] {WHO}, {TARGETS}{after}"
+            )),
+            format!("{BEFORE_SECTION}\n    [[grant]]\n    {WHO}\n    {TARGETS}{displayed}")
+        );
+    }
+}
+
+/// A grant without its last keys would allow more.
+#[test]
+fn truncated_and_imitated_sections_are_not_rewritten() {
+    let remedy = format!("{BEFORE_SECTION} [[grant]] who = [\"a\"]");
+    for text in [
+        format!("no grant; {remedy}, agents = [\"a"),
+        format!("unix:/{remedy}; {remedy}"),
+    ] {
+        assert_eq!(received::to_lines(&text), text);
+        let diagnosis = received::diagnosis(&text);
+        assert_eq!(diagnosis.to_lines(), text);
+        assert!(!diagnosis.remedy().unwrap().has_section());
+    }
+}
