@@ -15,6 +15,7 @@ use crate::{Authority, Credentials, KeyKind, Request, Validity, leaf};
 
 mod foreign;
 mod leaf_names;
+mod possession;
 mod protocol;
 
 const ALPN: &[u8] = b"mesh-test/1";
