@@ -148,11 +148,11 @@ pub async fn examine(
             Some(loaded.clone().into_settings().0)
         }
         Some(Err(errors)) => {
-            findings.extend(errors.iter().map(|error| {
-                let text = error.to_string();
-                let found = text.strip_suffix(&format!(": {}", error.remedy));
-                Finding::error("config", found.unwrap_or(&text), error.remedy.as_str())
-            }));
+            findings.extend(
+                errors
+                    .iter()
+                    .map(|error| Finding::error("config", error.problem(), error.remedy.as_str())),
+            );
             None
         }
     };

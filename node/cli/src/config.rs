@@ -192,7 +192,8 @@ fn loaded(source: &SourceArgs, files: &ConfigFiles) -> Result<Resolved, CliError
 fn summary(args: &CheckArgs, loaded: Resolved) -> String {
     let identity = loaded.settings.credentials().identity().to_string();
     let mut text = format!("the configuration is good: {identity}\n");
-    let mut object = json!({ "identity": identity, "warnings": loaded.warnings });
+    let warnings = Vec::from_iter(loaded.warnings.iter().map(|it| &it.text));
+    let mut object = json!({ "identity": identity, "warnings": warnings });
     if args.staged.is_some() {
         let sources = args.source.sources();
         let is_absent = sources

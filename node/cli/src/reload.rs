@@ -184,7 +184,7 @@ impl Reloader {
             unsettled: Vec::new(),
             is_partly_applied: false,
             retry: None,
-            warnings: loaded.warnings.into_iter().collect(),
+            warnings: loaded.warnings.into_iter().map(|it| it.text).collect(),
         })
     }
 

@@ -119,7 +119,7 @@ fn sources(config: &Path) -> Sources {
 }
 
 /// Returns the warnings of a valid config.
-fn check_config(path: &Path, files: &ConfigFiles) -> Result<Vec<String>, CliError> {
+fn check_config(path: &Path, files: &ConfigFiles) -> Result<Vec<config::Warning>, CliError> {
     config::load_from(&sources(path), files, ReplacedCertificates::default())
         .map(|loaded| loaded.warnings)
         .map_err(|errors| usage(format!("the resulting configuration is invalid:\n{errors}")))

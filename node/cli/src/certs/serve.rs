@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use certs::{Authority, Credentials, Kind, Request};
 use clap::Args;
-use mesh_core::config::{NO_TARGETS_WARNING, Resolved, Role};
+use mesh_core::config::{Resolved, Role, Warning, WarningKind};
 
 use super::{authority_error, validity};
 use crate::CliError;
@@ -67,16 +67,15 @@ pub(super) fn run(args: &ServeArgs) -> Result<(), CliError> {
             )));
         }
         let warning = check_trust(&authority, &args.dir, &common.credentials)?;
-        loaded.warnings.extend(warning);
+        loaded.warnings.extend(warning.map(Warning::from));
         // A signer needs no targets.
         loaded
             .warnings
-            .retain(|warning| !warning.contains(NO_TARGETS_WARNING));
+            .retain(|warning| warning.kind != WarningKind::NoTargets);
         let (name, renewal) = (&common.name, loaded.settings.renewal());
         if let Some(other) = renewal.signer.as_ref().filter(|signer| *signer != name) {
             loaded.warnings.push(format!(
-                "this signer is the agent {name}, but tls.renew names {other}: set tls.renew = \"{name}\" here and on every node"
-            ));
+                "this signer is the agent {name}, but tls.renew names {other}: set tls.renew = \"{name}\" here and on every node" ).into());
         }
         loaded.settings.serve_renewals(authority.clone(), days);
         loaded

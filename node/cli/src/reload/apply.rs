@@ -22,7 +22,7 @@ impl Reloader {
         let Update { loaded, auth_files } = update;
         let running = loaded.as_ref().ok().map(RunningConfig::of);
         let warnings = match &loaded {
-            Ok(loaded) => loaded.warnings.iter().cloned().collect(),
+            Ok(loaded) => loaded.warnings.iter().map(|it| it.text.clone()).collect(),
             Err(_) => SortedSet::new(),
         };
         let text = loaded.as_ref().map(text).unwrap_or_default();

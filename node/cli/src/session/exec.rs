@@ -37,7 +37,9 @@ const JOINS_MAX: usize = 8;
 /// The longest wait until the ports of an ended command are free: a session of `start` may be stopped.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(1);
 
-const JUST_ENDED: &str = "the session has just ended";
+#[derive(Debug, thiserror::Error)]
+#[error("the session has just ended")]
+struct JustEnded;
 
 const SHELLS: &[&str] = &["sh", "ash", "bash", "dash", "fish", "ksh", "mksh", "zsh"];
 
@@ -97,7 +99,7 @@ async fn run(args: &ExecArgs, options: &SessionOptions) -> Result<i32> {
     // The session reports why it has ended a command, or has not started one.
     let left = terminal.leave().await;
     match code {
-        Err(error) if error.to_string() != JUST_ENDED => Err(error),
+        Err(error) if !error.is::<JustEnded>() => Err(error),
         code => left.and(code),
     }
 }
@@ -153,7 +155,7 @@ async fn enter(
         }
         return Ok((directory, SessionSignals::new()?));
     }
-    bail!(JUST_ENDED)
+    bail!(JustEnded)
 }
 
 async fn run_command(
@@ -165,7 +167,7 @@ async fn run_command(
     let request = async |request| {
         control::request(directory, &request)
             .await?
-            .context(JUST_ENDED)
+            .context(JustEnded)
     };
     let specs = args.start.intercepts.specs(Some(std::process::id()));
     // A new session has started them itself.

@@ -1,7 +1,7 @@
 //! `mesh setup site`: one more file in the proxy's shared directory, which the proxy reads without a restart.
 
 use clap::Args;
-use mesh_core::config::ConfigFiles;
+use mesh_core::config::{ConfigFiles, WarningKind};
 use mesh_proto::name::NodeName;
 
 use super::host::Host;
@@ -62,7 +62,7 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
     let warnings = check_config(&config, &staged)?;
     if warnings
         .iter()
-        .any(|it| it.contains("no ingress serves the sites"))
+        .any(|it| it.kind == WarningKind::NoSitesIngress)
     {
         return Err(usage(
             "the proxy has no ingress for sites: repeat `mesh setup cluster` with --email, which opens ports 80 and 443",

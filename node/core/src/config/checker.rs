@@ -9,7 +9,7 @@ use mesh_io::message::shell_word;
 use mesh_proto::sorted::{Sort as _, SortedSet};
 use serde_json::{Map, Value};
 
-use super::errors::{ERRORS_MAX, Place, Report, located, quoted, shortened};
+use super::errors::{ERRORS_MAX, Place, Report, Warning, WarningKind, located, quoted, shortened};
 use super::input::{self, Unreadable};
 use super::origins::{Origin, Origins};
 use super::sections::loaded_files::LoadedFiles;
@@ -32,7 +32,7 @@ pub(super) struct Checker<'a> {
     /// The same with defaults, canonical spellings and absolute paths.
     effective: Value,
     report: &'a mut Report,
-    warnings: Vec<(Place, String)>,
+    warnings: Vec<(Place, Warning)>,
     /// The current time in Unix seconds, for the validity of certificates.
     pub(super) now: i64,
     /// These may have expired, because the running node no longer uses them.
@@ -72,9 +72,9 @@ impl<'a> Checker<'a> {
     }
 
     /// Returns the effective values, and the warnings sorted by place.
-    pub(super) fn finish(mut self) -> (Value, Vec<String>) {
+    pub(super) fn finish(mut self) -> (Value, Vec<Warning>) {
         self.warnings.order_by(|a, b| a.0.order().cmp(&b.0.order()));
-        let warnings = self.warnings.into_iter().map(|(_, line)| line);
+        let warnings = self.warnings.into_iter().map(|(_, warning)| warning);
         (self.effective, warnings.collect())
     }
 
@@ -179,9 +179,14 @@ impl<'a> Checker<'a> {
 
     /// Adds a warning at `key`.
     pub(super) fn warn(&mut self, key: &str, text: &str) {
+        self.warn_of(WarningKind::Other, key, text);
+    }
+
+    /// Adds a warning that a command can recognize.
+    pub(super) fn warn_of(&mut self, kind: WarningKind, key: &str, text: &str) {
         let (place, key) = self.origins.find(key);
-        let line = shortened(located(&place, &key, text));
-        self.warnings.push((place, line));
+        let text = shortened(located(&place, &key, text));
+        self.warnings.push((place, Warning { kind, text }));
     }
 
     /// Warns if a certificate has expired or expires soon. Only for the node's own certificate is this an

@@ -60,10 +60,18 @@ pub struct ConfigError {
     pub remedy: String,
 }
 
+impl ConfigError {
+    /// Returns the line without the remedy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn problem(&self) -> String {
+        located(&self.place, &self.key, &self.what)
+    }
+}
+
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let problem = located(&self.place, &self.key, &self.what);
-        write!(f, "{problem}: {}", self.remedy)
+        write!(f, "{}: {}", self.problem(), self.remedy)
     }
 }
 
@@ -145,6 +153,39 @@ impl fmt::Display for ConfigErrors {
 }
 
 impl std::error::Error for ConfigErrors {}
+
+/// A doubtful setting, which does not stop a node. `Display` writes its text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Warning {
+    pub kind: WarningKind,
+    /// One line with place, key, problem and remedy.
+    pub text: String,
+}
+
+/// Identifies the warnings on which a command acts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WarningKind {
+    /// The agent allows no target.
+    NoTargets,
+    /// The proxy has sites, but no ingress for them.
+    NoSitesIngress,
+    Other,
+}
+
+impl From<String> for Warning {
+    fn from(text: String) -> Self {
+        Self {
+            kind: WarningKind::Other,
+            text,
+        }
+    }
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
 
 /// The findings of a load so far.
 #[derive(Debug, Default)]

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use mesh_proto::sorted::{Sort as _, SortedMap};
 use serde_json::{Value, json};
 
+use super::Warning;
 use super::checker::Checker;
 use super::cores::DefaultShards;
 use super::errors::ConfigErrors;
@@ -48,7 +49,7 @@ pub struct Sources {
 pub struct Resolved {
     pub settings: Settings,
     /// See [`Loaded::warnings`](super::Loaded::warnings).
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Warning>,
     /// See [`Loaded::files`](super::Loaded::files).
     pub files: Vec<PathBuf>,
     pub texts: ConfigTexts,
@@ -180,8 +181,8 @@ fn load_layers(
         // A misspelt variable may be the reason for a missing value.
         return Err(report.into_errors().and(misspelt));
     };
-    warnings.extend(misspelt.iter().map(ToString::to_string));
-    warnings.extend(ignored_variable);
+    warnings.extend(misspelt.iter().map(|it| Warning::from(it.to_string())));
+    warnings.extend(ignored_variable.map(Warning::from));
     let http_proxy = spec.transport.http_proxy.as_ref();
     Ok(Resolved {
         effective: EffectiveConfig {

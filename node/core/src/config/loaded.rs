@@ -42,7 +42,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigErrors> {
     Ok(Loaded {
         config,
         extensions,
-        warnings: resolved.warnings,
+        warnings: resolved.warnings.into_iter().map(|it| it.text).collect(),
         files: resolved.files,
         effective: resolved.effective,
     })

@@ -129,19 +129,23 @@ pub(super) fn parsed<T: FromStr + Display + 'static>(
     noun: &'static str,
     remedy: fn(T::Err) -> String,
 ) -> Setting<T> {
+    parsed_by(noun, move |text| text.parse().map_err(remedy))
+}
+
+/// Like [`parsed`], with a parser whose error is the remedy.
+pub(super) fn parsed_by<T: Display + 'static>(
+    noun: &'static str,
+    parse: impl Fn(&str) -> Result<T, String> + Send + Sync + 'static,
+) -> Setting<T> {
     let accepts = noun.split_once(' ').map_or(noun, |(_, rest)| rest);
-    string(accepts, move |check, key, text| match text.parse() {
+    string(accepts, move |check, key, text| match parse(text) {
         Ok(value) => Some(value),
         Err(_) if text.starts_with('@') => check.reject(
             key,
             format!("{} is not {noun}", quoted(text)),
             "this key accepts no set: write the value itself",
         ),
-        Err(error) => check.reject(
-            key,
-            format!("{} is not {noun}", quoted(text)),
-            remedy(error),
-        ),
+        Err(remedy) => check.reject(key, format!("{} is not {noun}", quoted(text)), remedy),
     })
     .shown(T::to_string)
 }
@@ -304,7 +308,7 @@ pub(super) fn parse_dial_address(check: &mut Checker<'_>, key: &str, text: &str)
             }
         };
     }
-    let why = match text.parse::<Target>() {
+    let why = match Target::parse_with_diagnosis(text) {
         Ok(Target::Address(_) | Target::Host { .. }) => {
             if let Some(why) = undialable(text) {
                 check.warn(key, &format!("{} cannot be dialled: {why}", quoted(text)));
@@ -312,7 +316,7 @@ pub(super) fn parse_dial_address(check: &mut Checker<'_>, key: &str, text: &str)
             return Some(text.to_owned());
         }
         Ok(Target::Unix(_) | Target::Service(_)) => String::new(),
-        Err(error) => format!("{}; ", without_forms(&error.rule)),
+        Err(error) => format!("{}; ", error.cause),
     };
     check.reject(
         key,
@@ -325,12 +329,6 @@ pub(super) fn parse_dial_address(check: &mut Checker<'_>, key: &str, text: &str)
 pub(super) fn undialable(text: &str) -> Option<String> {
     text.parse::<SocketAddr>().ok()?;
     text.parse::<DialAddress>().err().map(|error| error.rule)
-}
-
-/// Removes the list of all forms of targets from the error of a target. Callers that accept only some
-/// forms list their own.
-pub(super) fn without_forms(rule: &str) -> &str {
-    rule.split("; write ").next().unwrap_or(rule)
 }
 
 /// The networks of peers that may report the address of a client.

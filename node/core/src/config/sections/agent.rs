@@ -17,6 +17,7 @@ use mesh_proto::wire::Protocol;
 
 use super::common::{CommonSpec, drain_deadline};
 use super::health::{HealthCheck, check_statuses, health_check};
+use crate::config::WarningKind;
 use crate::config::checker::Checker;
 use crate::config::declare::settings;
 use crate::config::errors::quoted;
@@ -27,11 +28,10 @@ use crate::config::setting::Setting;
 use crate::config::spec::AgentSpec;
 use crate::config::values::{
     allow_list, boolean, dial_addresses, directory, duration, host_field, integer, listen_address,
-    name, parsed, seconds, string, strings, undialable, without_forms, word,
+    name, parsed_by, seconds, string, strings, undialable, word,
 };
 
-/// The text of the warning about an empty `agent.allow`, by which the signer recognizes it.
-pub const NO_TARGETS_WARNING: &str = "nothing is allowed: this agent connects, and refuses every dial; \
+const NO_TARGETS_WARNING: &str = "nothing is allowed: this agent connects, and refuses every dial; \
     list its targets, as in --allow 127.0.0.1:22 or allow = [\"127.0.0.1:22\"]";
 
 settings! {
@@ -226,7 +226,7 @@ impl AgentSection {
         }
         check.show("agent.allow", strings(&allow.0));
         if allow.0.is_empty() && !check.is_set("kubernetes.access") {
-            check.warn("agent.allow", NO_TARGETS_WARNING);
+            check.warn_of(WarningKind::NoTargets, "agent.allow", NO_TARGETS_WARNING);
         }
         let common = CommonSpec {
             drain_deadline: self.drain_deadline?,
@@ -280,8 +280,8 @@ fn require_dialable(
 
 fn service_address() -> Setting<Target> {
     const FORMS: &str = "write host:port, [v6]:port or unix:/path";
-    parsed::<Target>("an address", |error| {
-        format!("{}; {FORMS}", without_forms(&error.rule))
+    parsed_by("an address", |text| {
+        Target::parse_with_diagnosis(text).map_err(|error| format!("{}; {FORMS}", error.cause))
     })
     .and_then(|check, key, target| match target {
         Target::Service(_) => check.reject(key, "is itself a service", FORMS),

@@ -29,7 +29,16 @@ const ENROLLED_FILE_PREFIX: &str = "enrolled-";
 /// The start of the name of a renewed certificate's file.
 pub const RENEWED_FILE_PREFIX: &str = "renewed-";
 
-const EXPIRED: &str = "it has expired";
+/// Why a saved certificate is not used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+enum Misfit {
+    #[error("the configured file is for another cluster")]
+    OtherCluster,
+    #[error("it has expired")]
+    Expired,
+    #[error("the configured authority has not issued it")]
+    OtherAuthority,
+}
 
 /// The bytes of a SHA-256 digest that a file name has.
 const DIGEST_BYTES: usize = 16;
@@ -154,7 +163,7 @@ pub(super) fn prefer_saved(
             check.now,
         );
         if let Err(why) = fitting {
-            file.expired_at = (why == EXPIRED).then(|| saved.renewable_until());
+            file.expired_at = (why == Misfit::Expired).then(|| saved.renewable_until());
             let leaf = saved.chain().first().filter(|_| enrolment.is_some());
             file.previous = leaf.map(|leaf| leaf.to_vec());
             let name = &saved.identity().name;
@@ -203,18 +212,18 @@ fn fit(
     configured: &Credentials,
     enrolment: Option<&Enrolment>,
     now: i64,
-) -> Result<Credentials, &'static str> {
+) -> Result<Credentials, Misfit> {
     let identity = saved.identity();
     if !enrolment.map_or(identity == configured.identity(), |file| {
         file.has_prefix_of(identity)
     }) {
-        return Err("the configured file is for another cluster");
+        return Err(Misfit::OtherCluster);
     }
     // With an expired file, too, the error about the saved certificate is the more useful one.
     if now > saved.renewable_until() && now <= configured.not_after() {
-        return Err(EXPIRED);
+        return Err(Misfit::Expired);
     }
     saved
         .with_authorities_of(configured)
-        .map_err(|_| "the configured authority has not issued it")
+        .map_err(|_| Misfit::OtherAuthority)
 }

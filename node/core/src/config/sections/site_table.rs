@@ -10,6 +10,7 @@ use super::backend::KnownClusters;
 use super::ingress_spec::IngressSpec;
 use super::site::{Site, SiteScheme, SiteSection};
 use crate::config::IngressProtocol;
+use crate::config::WarningKind;
 use crate::config::checker::Checker;
 use crate::config::key::full_key;
 use crate::config::reload::Reloaded;
@@ -60,7 +61,7 @@ pub(super) fn validate(
         return Arc::default();
     }
     if serving.is_empty() && !sections.is_empty() {
-        check.warn("site[0]", "no ingress serves the sites: add an [[ingress]] with kind = \"sites\" and without redirect");
+        check.warn_of(WarningKind::NoSitesIngress, "site[0]", "no ingress serves the sites: add an [[ingress]] with kind = \"sites\" and without redirect");
     }
     let addresses = ingresses.map(|_| Vec::from_iter(serving.iter().map(|it| it.spec.listen)));
     let with_redirects = ingresses.map(|all| {

@@ -63,11 +63,12 @@ fn parse_url(check: &mut Checker<'_>, key: &str, text: &str) -> Option<StoreUrl>
         Ok(StoreUrl::Etcd(url)) => Some(StoreUrl::Etcd(resolve_files(check, url))),
         Ok(url) => Some(url),
         Err(error) => {
-            for problem in error.faults() {
-                let (what, remedy) = problem
-                    .rsplit_once("; ")
-                    .unwrap_or((problem, "write redb:PATH, or etcd://host:port/prefix"));
-                check.error(key, format!("is not a store URL: {what}"), remedy);
+            for fault in error.diagnoses() {
+                let remedy = fault.remedy().map_or_else(
+                    || "write redb:PATH, or etcd://host:port/prefix".to_owned(),
+                    ToString::to_string,
+                );
+                check.error(key, format!("is not a store URL: {}", fault.cause), remedy);
             }
             None
         }
