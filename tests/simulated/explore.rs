@@ -18,14 +18,14 @@ mod invariants;
 use mesh_harness::sim::{World, run_seeded};
 use mesh_harness::{Result, depth};
 
-use crate::explore::fleet::Fleet;
+use crate::explore::fleet::RandomFleet;
 
 /// Number of seeds at full depth.
 const SEEDS: u64 = 8;
 
 /// Runs one random fleet through its faults and its recovery. Returns a hash of all packets.
 async fn run_fleet(world: &mut World) -> Result<u64> {
-    let mut fleet = Fleet::start(world).await?;
+    let mut fleet = RandomFleet::start(world).await?;
     let outcome = async {
         fleet.cause_faults(world).await?;
         fleet.recover(world).await

@@ -18,10 +18,10 @@ mod scenario;
 use mesh_harness::sim::{World, run_seeded};
 use mesh_harness::{Result, depth};
 
-use crate::large::fleet::{Fleet, Size};
+use crate::large::fleet::{LoadedFleet, Size};
 
 async fn scenario(world: &mut World, size: Size) -> Result {
-    let mut fleet = Fleet::start(world, size).await?;
+    let mut fleet = LoadedFleet::start(world, size).await?;
     let result = fleet.run_phases(world).await;
     fleet.log_dials(world);
     if let Err(error) = result {
@@ -65,7 +65,7 @@ fn same_seed_gives_the_same_packets() -> Result {
     };
     let run = || {
         run_seeded("same_seed_gives_the_same_packets", 7, async |world| {
-            let mut fleet = Fleet::start(world, size).await?;
+            let mut fleet = LoadedFleet::start(world, size).await?;
             let has_all_phases = depth(false, true);
             if has_all_phases {
                 fleet.run_phases(world).await?;

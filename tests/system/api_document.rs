@@ -11,7 +11,7 @@ use mesh_harness::http::{Answer, Client, get};
 use mesh_harness::programs::{command, run_fed};
 use serde_json::{Value, json};
 
-use mesh_harness::mesh::Site;
+use mesh_harness::processes::Fleet;
 
 /// Method, path, query, body and expected status of each request. Some requests depend on earlier ones.
 const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
@@ -103,19 +103,19 @@ const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
 
 #[tokio::test]
 async fn responses_match_the_openapi_document() -> Result {
-    let mut site = Site::new(2, 1)?;
+    let mut fleet = Fleet::new(2, 1)?;
     let more = "drain_notice = \"20s\"\nexpected_agents_file = \"expected\"\n[store]\nurl = \"redb:store.redb\"\n";
-    std::fs::write(site.path().join("expected"), "a1\nabsent\n")?;
-    site.start_proxy(0, 1, more)?;
-    site.start_proxy(1, 1, "")?;
-    site.start_agent(1, &[0], 1)?;
-    let path = site.path().join(format!("{}.toml", site.proxies[0].name));
+    std::fs::write(fleet.dir().join("expected"), "a1\nabsent\n")?;
+    fleet.start_proxy(0, 1, more)?;
+    fleet.start_proxy(1, 1, "")?;
+    fleet.start_agent(1, &[0], 1)?;
+    let path = fleet.dir().join(format!("{}.toml", fleet.proxies[0].name));
     let config = std::fs::read_to_string(&path)?.replace("[tls]", "[tls]\ndeny = \"denied\"");
-    std::fs::write(site.path().join("denied"), "agent:old\n")?;
+    std::fs::write(fleet.dir().join("denied"), "agent:old\n")?;
     std::fs::write(path, config)?;
-    let process = site.proxies[0].process.as_mut().context("no proxy")?;
+    let process = fleet.proxies[0].process.as_mut().context("no proxy")?;
     process.wait_for_log("changed: tls.deny")?;
-    let admin = site.proxies[0].admin;
+    let admin = fleet.proxies[0].admin;
     let answer = get(admin, "/api/v1/openapi.json").await?;
     let document: Value = serde_json::from_slice(&answer.body)?;
     ensure!(document["openapi"] == "3.1.0", "{}", document["openapi"]);

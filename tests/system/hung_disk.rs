@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::command_line::Site;
+use mesh_harness::command_line::{agent_config, proxy_config};
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, http, probe, programs};
 
 const OVERDUE: &str = r#"mesh_problems{kind="file_overdue"}"#;
@@ -15,18 +16,18 @@ const OVERDUE: &str = r#"mesh_problems{kind="file_overdue"}"#;
 const INCLUDED_FILES: usize = 100;
 
 /// A node with the directory `backing` mounted at `disk`, which has its state, its key and included files.
-struct Node {
+struct NodeOnDisk {
     /// First, because a process cannot end while its files hang.
     disk: Process,
     process: Process,
-    site: Site,
+    fleet: Fleet,
     admin: SocketAddr,
     metrics: SocketAddr,
 }
 
-impl Node {
-    async fn start(site: Site, name: &str, config: &str, metrics: SocketAddr) -> Result<Self> {
-        let (at, admin) = (|file: &str| site.path().join(file), free_port()?);
+impl NodeOnDisk {
+    async fn start(fleet: Fleet, name: &str, config: &str, metrics: SocketAddr) -> Result<Self> {
+        let (at, admin) = (|file: &str| fleet.dir().join(file), free_port()?);
         fs::create_dir(at("disk"))?;
         fs::create_dir_all(at("backing/conf.d"))?;
         for index in 0..INCLUDED_FILES {
@@ -68,23 +69,17 @@ impl Node {
         node.args(["--mount", "--target", &disk.id().to_string()])
             .args(["sh", "-ec", r#"cd "$1"; exec "$0" --config node.toml"#])
             .arg(binary::path()?)
-            .arg(site.path());
+            .arg(fleet.dir());
         let process = Process::spawn(node)?;
         let this = Self {
             disk,
             process,
-            site,
+            fleet,
             admin,
             metrics,
         };
         this.accepts(&["ann", "bob", "eve"]).await?;
         Ok(this)
-    }
-
-    fn write(&self, file: &str, text: &str) -> Result {
-        let fresh = self.site.path().join("fresh");
-        fs::write(&fresh, text)?;
-        Ok(fs::rename(fresh, self.site.path().join(file))?)
     }
 
     async fn get(&self, path: &str, name: &str) -> Result<String> {
@@ -130,12 +125,13 @@ impl Node {
     /// Removes a token, a certificate and the text `removed` of the config, which is part of `key`.
     async fn check_removals(mut self, removed: &str, key: &str) -> Result {
         self.disk.signal("STOP")?;
-        self.write("tokens", &tokens(&["ann", "eve"]))?;
+        self.fleet.write("tokens", &tokens(&["ann", "eve"]))?;
         self.accepts(&["ann", "eve"]).await?;
-        let config = fs::read_to_string(self.site.path().join("node.toml"))?;
-        self.write("node.toml", &config.replace(removed, ""))?;
+        let config = fs::read_to_string(self.fleet.dir().join("node.toml"))?;
+        self.fleet
+            .write("node.toml", &config.replace(removed, ""))?;
         self.process.wait_for_log(&format!("changed: {key}"))?;
-        self.write("denied", "user:mallory\n")?;
+        self.fleet.write("denied", "user:mallory\n")?;
         self.process.wait_for_log("tls.deny")?;
 
         self.wait_for_problems(1.0).await?;
@@ -161,8 +157,8 @@ impl Node {
         ensure!(!log.contains("was not reloaded"), "{log}");
 
         // As another host's change of a network file system, this one causes no event.
-        self.write("few", &tokens(&["ann"]))?;
-        self.write(
+        self.fleet.write("few", &tokens(&["ann"]))?;
+        self.fleet.write(
             "backing/conf.d/0.toml",
             "admin.auth.tokens_file = \"../../few\"\n",
         )?;
@@ -181,17 +177,20 @@ fn tokens(names: &[&str]) -> String {
 
 #[tokio::test]
 async fn a_proxy_applies_removals_while_another_disk_hangs() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let grant = "[[grant]]\nwho = [\"user:bob\"]\nmay = [\"admin\"]\n";
-    let (config, metrics) = (site.proxy_config("0s", "1s", grant), site.metrics);
-    let node = Node::start(site, "proxy-1", &config, metrics).await?;
+    let (config, metrics) = (
+        proxy_config(&fleet, "0s", "1s", grant),
+        fleet.proxies[0].metrics,
+    );
+    let node = NodeOnDisk::start(fleet, "proxy-1", &config, metrics).await?;
     node.check_removals(grant, "grant").await
 }
 
 #[tokio::test]
 async fn an_agent_applies_removals_while_another_disk_hangs() -> Result {
-    let site = Site::new()?;
-    let (config, metrics) = (site.agent_config(""), site.agent_metrics);
-    let node = Node::start(site, "a1", &config, metrics).await?;
+    let fleet = Fleet::new(1, 1)?;
+    let (config, metrics) = (agent_config(&fleet, ""), fleet.agent_metrics[0]);
+    let node = NodeOnDisk::start(fleet, "a1", &config, metrics).await?;
     node.check_removals("\"127.0.0.1:*\"", "agent.allow").await
 }

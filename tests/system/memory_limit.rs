@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::command_line::{Site, checked};
+use mesh_harness::command_line::{agent_config, checked, proxy_config};
+use mesh_harness::processes::Fleet;
 use mesh_harness::services::{self, Service};
 use mesh_harness::{Result, probe, programs};
 use tokio::io::AsyncWriteExt as _;
@@ -56,12 +57,12 @@ impl Cgroup {
         Ok(this)
     }
 
-    fn mesh(&self, site: &Site, config: &str, args: &[&str]) -> Result<Command> {
-        let file = tempfile::NamedTempFile::new_in(site.path())?.keep()?.1;
+    fn mesh(&self, fleet: &Fleet, config: &str, args: &[&str]) -> Result<Command> {
+        let file = tempfile::NamedTempFile::new_in(fleet.dir())?.keep()?.1;
         fs::write(&file, config)?;
         let mut command = programs::command("sh")?;
         command
-            .current_dir(site.path())
+            .current_dir(fleet.dir())
             .args(["-ec", r#"echo $$ > "$0"; exec "$@""#])
             .args([self.0.join("cgroup.procs"), binary::path()?])
             .args(args)
@@ -79,7 +80,7 @@ impl Drop for Cgroup {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_roles_survive_a_burst_of_stalled_streams() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let targets = [
         Service::source(u64::MAX).await?,
         Service::silent().await?,
@@ -93,10 +94,10 @@ async fn both_roles_survive_a_burst_of_stalled_streams() -> Result {
     });
     let [downloads, uploads, echo] = ports;
     let groups = [Cgroup::new("proxy")?, Cgroup::new("agent")?];
-    let config = site.proxy_config("0s", "1s", &ingresses.concat());
-    let mut proxy = Process::spawn(groups[0].mesh(&site, &config, &[])?)?;
+    let config = proxy_config(&fleet, "0s", "1s", &ingresses.concat());
+    let mut proxy = Process::spawn(groups[0].mesh(&fleet, &config, &[])?)?;
     proxy.wait_for_log("proxy started")?;
-    let agent = Process::spawn(groups[1].mesh(&site, &site.agent_config(""), &[])?)?;
+    let agent = Process::spawn(groups[1].mesh(&fleet, &agent_config(&fleet, ""), &[])?)?;
     proxy.wait_for_log("agent connected")?;
 
     let mut paused = Vec::new();
@@ -132,7 +133,7 @@ async fn both_roles_survive_a_burst_of_stalled_streams() -> Result {
 
 #[test]
 fn a_written_budget_holds_with_a_warning_if_it_cannot_fit() -> Result {
-    let (site, group) = (Site::new()?, Cgroup::new("show")?);
+    let (fleet, group) = (Fleet::new(1, 1)?, Cgroup::new("show")?);
     for (written, buffer, stalled, warned_key) in [
         ("", "64MiB", 128, None),
         ("stream_window = '2MiB'", "64MiB", 32, None),
@@ -151,9 +152,9 @@ fn a_written_budget_holds_with_a_warning_if_it_cannot_fit() -> Result {
             Some("quic.stalled_streams_max"),
         ),
     ] {
-        let config = site.agent_config(&format!("[quic]\n{written}\n"));
+        let config = agent_config(&fleet, &format!("[quic]\n{written}\n"));
         let (shown, warnings) = checked(
-            &group.mesh(&site, &config, &["config", "show"])?.output()?,
+            &group.mesh(&fleet, &config, &["config", "show"])?.output()?,
             0,
         )?;
         ensure!(

@@ -12,8 +12,8 @@ use std::process::Command;
 use anyhow::{Context as _, bail, ensure};
 use mesh_harness::Result;
 use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::installation::Site;
 use mesh_harness::probe;
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{Daemon, Finished, command, find, run, run_fed};
 use mesh_harness::sshd::Sshd;
 use tempfile::TempDir;
@@ -492,11 +492,11 @@ async fn agent_without_config_file() -> Result {
     let [line] = &block.commands()[..] else {
         bail!("other commands: {block:?}")
     };
-    let mesh = Site::new()?.start(&["kind = \"http\"".into()], &[])?;
+    let mesh = Fleet::pair()?.start_pair(&["kind = \"http\"".into()], &[])?;
     let node = binary::path()?;
     let line = line
         .replace("mesh --role", &format!("exec {} --role", node.display()))
-        .replace("proxy.example.com:7443", &mesh.quic().to_string());
+        .replace("proxy.example.com:7443", &mesh.proxies[0].quic.to_string());
     let mut shell = command("sh")?;
     shell.current_dir(mesh.dir()).args(["-c", &line]);
     // This is a second instance of the agent `a1`; the newest instance is used.

@@ -9,7 +9,7 @@ use std::fs;
 use anyhow::Context as _;
 use mesh_harness::Result;
 use mesh_harness::binary::free_port;
-use mesh_harness::installation::Installation;
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{Daemon, command, run};
 use serde_json::Value;
 
@@ -43,7 +43,7 @@ async fn measure(streams: u64, expected: u64, reverse: bool) -> Result {
     let mut iperf3 = command("iperf3")?;
     iperf3.args(["-s", "-B", "127.0.0.1", "-p", &server.port().to_string()]);
     let _daemon = Daemon::start(iperf3, server)?;
-    let mesh = Installation::tcp(server)?;
+    let mesh = Fleet::tcp(server)?;
     let ingress = mesh.ingress(0)?;
     let mut client = command("iperf3")?;
     client.args(["-c", "127.0.0.1", "-p", &ingress.port().to_string(), "-J"]);

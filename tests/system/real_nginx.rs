@@ -12,8 +12,8 @@ use mesh_harness::binary::free_port;
 use mesh_harness::browser::Browser;
 use mesh_harness::curl::{curl, curled, download, upload};
 use mesh_harness::fleet::{Node, any_port, proxy_config};
-use mesh_harness::installation::{Installation, Site};
 use mesh_harness::pki::Pki;
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{Daemon, Sha256, command, run};
 use mesh_harness::{Result, probe, web};
 use node::config::{AdminConfig, AdminListen, IngressAuth};
@@ -119,7 +119,7 @@ async fn static_files_and_conditional_requests() -> Result {
     nginx.write("hello.txt", b"hello\n")?;
     nginx.write("empty.txt", b"")?;
     nginx.write("a file with spaces & more.txt", b"odd\n")?;
-    let mesh = Installation::http(&[nginx.rule()])?;
+    let mesh = Fleet::http(&[nginx.rule()])?;
     let url = |path: &str| mesh.url(nginx.addr, path);
 
     assert_eq!(curled(&[&url("/hello.txt")?])?, "hello\n");
@@ -163,7 +163,7 @@ async fn static_files_and_conditional_requests() -> Result {
 async fn big_files_and_ranges() -> Result {
     let nginx = Nginx::start("", "", "")?;
     nginx.write_pattern("big", BIG)?;
-    let mesh = Installation::http(&[nginx.rule()])?;
+    let mesh = Fleet::http(&[nginx.rule()])?;
     let url = mesh.url(nginx.addr, "/big")?;
     assert_eq!(digest(&[&url])?, web::digest(BIG));
 
@@ -213,7 +213,7 @@ async fn gzip_responses() -> Result {
     let nginx = Nginx::start("", http, "")?;
     let content = "a line that repeats, as text does\n".repeat(100_000);
     nginx.write("text.txt", content.as_bytes())?;
-    let mesh = Installation::http(&[nginx.rule()])?;
+    let mesh = Fleet::http(&[nginx.rule()])?;
     let url = mesh.url(nginx.addr, "/text.txt")?;
     let head = mesh.dir().join("head");
     let args = ["--compressed", "-D", text(&head)?, &url];
@@ -245,7 +245,7 @@ async fn large_headers() -> Result {
             .collect::<String>()
     );
     let nginx = Nginx::start("", http, &server)?;
-    let mesh = Installation::http(&[nginx.rule()])?;
+    let mesh = Fleet::http(&[nginx.rule()])?;
     let url = mesh.url(nginx.addr, "/")?;
     for length in [100, 8_000, 30_000] {
         let value = "v".repeat(length);
@@ -280,7 +280,7 @@ async fn gateway_behind_the_agent() -> Result {
                   client_max_body_size 0; proxy_request_buffering off; proxy_buffering off;\n\
                   location / { proxy_pass http://backend; }";
     let nginx = Nginx::start("", &http, server)?;
-    let mesh = Installation::http(&[nginx.rule()])?;
+    let mesh = Fleet::http(&[nginx.rule()])?;
     let size = 32 << 20;
     let pattern = web::digest(size);
     let chunked = mesh.url(nginx.addr, &format!("/chunked/{size}"))?;
@@ -313,7 +313,7 @@ async fn gateway_behind_the_agent() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_in_front_of_the_proxy() -> Result {
     let web = web::start().await?;
-    let mesh = Installation::http(&[web.rule()])?;
+    let mesh = Fleet::http(&[web.rule()])?;
     let ingress = mesh.ingress(0)?;
     let http = format!("upstream mesh {{ server {ingress}; keepalive 4; }}");
     // A public site of its own: its URLs do not contain the mesh's path.
@@ -436,7 +436,7 @@ async fn https_target_with_a_private_authority() -> Result {
     // `localhost` may resolve to IPv4 or IPv6; the target listens on one of them.
     let allow = [nginx.rule(), format!("localhost:{port}")];
     let ingresses = [ca, other, "kind = \"http\"".into()];
-    let mesh = Site::new()?.start(&ingresses, &allow)?;
+    let mesh = Fleet::pair()?.start_pair(&ingresses, &allow)?;
     let url = |ingress: usize, host: &str, path: &str| {
         let listen = mesh.ingress(ingress)?;
         anyhow::Ok(format!(
@@ -470,7 +470,7 @@ async fn slow_client_does_not_delay_others() -> Result {
     let nginx = Nginx::start("", "", "")?;
     nginx.write_pattern("big", BIG)?;
     nginx.write("hello.txt", b"hello\n")?;
-    let mesh = Installation::http(&[nginx.rule()])?;
+    let mesh = Fleet::http(&[nginx.rule()])?;
     let big = mesh.url(nginx.addr, "/big")?;
     // This client reads the head, and then nothing until the others are served.
     let mut slow = curl(["-i", &big])?

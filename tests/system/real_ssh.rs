@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::Context as _;
 use mesh_harness::binary::{Process, free_port};
 use mesh_harness::curl::{download, upload};
-use mesh_harness::installation::Installation;
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{Daemon, Sha256, run, run_fed, run_piped};
 use mesh_harness::sshd::Sshd;
 use mesh_harness::{Result, probe, web};
@@ -15,7 +15,7 @@ const SIZE: u64 = 64 << 20;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands() -> Result {
     let sshd = Sshd::start(None)?;
-    let mesh = Installation::tcp(sshd.addr())?;
+    let mesh = Fleet::tcp(sshd.addr())?;
     let ingress = mesh.ingress(0)?;
     let output = run(sshd.ssh(ingress)?.arg("echo out; echo err >&2; exit 7"))?;
     assert_eq!(
@@ -49,7 +49,7 @@ async fn commands() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pipes_in_both_directions() -> Result {
     let sshd = Sshd::start(None)?;
-    let mesh = Installation::tcp(sshd.addr())?;
+    let mesh = Fleet::tcp(sshd.addr())?;
     let (mut bytes, mut sha256) = (0, Sha256::default());
     run_piped(
         sshd.ssh(mesh.ingress(0)?)?.arg("cat"),
@@ -76,7 +76,7 @@ async fn pipes_in_both_directions() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scp_in_both_directions() -> Result {
     let sshd = Sshd::start(None)?;
-    let mesh = Installation::tcp(sshd.addr())?;
+    let mesh = Fleet::tcp(sshd.addr())?;
     let ingress = mesh.ingress(0)?;
     let [here, there, back] = ["here", "there", "back"].map(|name| sshd.path(name));
     let bytes = web::pieces(SIZE).collect::<Vec<_>>().concat();
@@ -118,7 +118,7 @@ async fn scp_in_both_directions() -> Result {
 async fn ssh_port_forwarding() -> Result {
     let web = web::start().await?;
     let sshd = Sshd::start(None)?;
-    let mesh = Installation::tcp(sshd.addr())?;
+    let mesh = Fleet::tcp(sshd.addr())?;
     let (local, ingress) = (free_port()?, mesh.ingress(0)?);
     let mut forward = sshd.client("ssh", ingress)?;
     forward
@@ -160,7 +160,7 @@ async fn ssh_port_forwarding() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_concurrent_sessions() -> Result {
     let sshd = Sshd::start(None)?;
-    let mesh = Installation::tcp(sshd.addr())?;
+    let mesh = Fleet::tcp(sshd.addr())?;
     let ingress = mesh.ingress(0)?;
     // Each session waits for this file, so that all are open at the same time.
     let go = sshd.path("go");
@@ -205,7 +205,7 @@ async fn ten_concurrent_sessions() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_session_ends_on_the_server() -> Result {
     let sshd = Sshd::start(None)?;
-    let mesh = Installation::tcp(sshd.addr())?;
+    let mesh = Fleet::tcp(sshd.addr())?;
     let mark = sshd.path("mark");
     let mut ssh = sshd.ssh(mesh.ingress(0)?)?;
     // When the connection ends, sshd closes the pipe and `cat` sees the end.

@@ -14,6 +14,7 @@ use mesh_harness::Result;
 use mesh_harness::binary::{self, Process, free_port};
 use mesh_harness::pki::Pki;
 use mesh_harness::probe::until;
+use mesh_harness::processes::Fleet;
 use node::clock::WallClock;
 use node::config::ProxyConfig;
 use node::config::join::JoinFile;
@@ -29,24 +30,22 @@ fn now() -> i64 {
     WallClock::system().unix_seconds().cast_signed()
 }
 
-struct Cluster {
-    dir: tempfile::TempDir,
-    authority: Authority,
+/// A fleet whose authority is old enough for certificates that are about to expire, and the ports of its proxy.
+struct Renewals {
+    fleet: Fleet,
     quic: SocketAddr,
     metrics: SocketAddr,
     admin: SocketAddr,
 }
 
-impl Cluster {
+impl Renewals {
     fn new() -> Result<Self> {
         let validity = Validity::between(now() - 100 * DAY, now() + 100 * DAY)?;
         let authority = Authority::create("example.com".parse()?, &validity)?;
-        let dir = tempfile::tempdir()?;
-        authority.save(dir.path())?;
-        fs::write(dir.path().join("denied"), "")?;
+        let fleet = Fleet::of(Pki::of(authority))?;
+        fleet.write("denied", "")?;
         Ok(Self {
-            dir,
-            authority,
+            fleet,
             quic: free_port()?,
             metrics: free_port()?,
             admin: free_port()?,
@@ -54,13 +53,13 @@ impl Cluster {
     }
 
     fn path(&self, file: &str) -> PathBuf {
-        self.dir.path().join(file)
+        self.fleet.dir().join(file)
     }
 
     /// Issues a certificate for 90 days, of which `left_secs` are left.
     fn issue(&self, kind: Kind, name: &str, left_secs: i64) -> Result<Issued> {
         let end = now() + left_secs;
-        Ok(self.authority.issue(&Request::new(
+        Ok(self.fleet.pki.authority().issue(&Request::new(
             kind,
             name.parse()?,
             Validity::between(end - 90 * DAY, end)?,
@@ -72,18 +71,16 @@ impl Cluster {
         let proxies = Vec::from_iter((kind == Kind::Agent).then(|| self.quic.to_string()));
         let join = JoinFile::new(
             proxies,
-            self.authority.ca_pem().into(),
+            self.fleet.pki.authority().ca_pem().into(),
             issued.cert_pem,
             issued.key_pem,
         );
-        let file = tempfile::NamedTempFile::new_in(&self.dir)?;
-        fs::write(&file, join.to_text("")?)?;
-        file.persist(self.path(&format!("{name}.join")))?;
-        Ok(())
+        self.fleet
+            .write(&format!("{name}.join"), &join.to_text("")?)
     }
 
     fn start(&self, line: &str, expected: &str) -> Result<Process> {
-        let mut process = Process::start(self.dir.path(), &Vec::from_iter(line.split(' ')))?;
+        let mut process = Process::start(self.fleet.dir(), &Vec::from_iter(line.split(' ')))?;
         process.wait_for_log(expected)?;
         Ok(process)
     }
@@ -103,20 +100,16 @@ impl Cluster {
     /// Starts the proxy with these keys.
     fn proxy_with(&self, config: &str) -> Result<Process> {
         self.bundle(Kind::Proxy, "p1", 89 * DAY)?;
-        let Self {
-            quic,
-            metrics,
-            admin,
-            ..
-        } = self;
-        fs::write(
-            self.path("p1.toml"),
-            format!("admin.listen = '{admin}'\n{config}"),
-        )?;
-        self.start(
-            &format!("--join p1.join --config p1.toml --set quic.listen={quic} --set metrics.listen={metrics}"),
-            "proxy started",
-        )
+        let listeners = format!(
+            "quic.listen = '{}'\nmetrics.listen = '{}'\nadmin.listen = '{}'",
+            self.quic, self.metrics, self.admin
+        );
+        self.fleet
+            .node(Kind::Proxy, "p1")
+            .joined()
+            .root(&listeners)
+            .text(config)
+            .start()
     }
 
     fn signer(&self) -> Result<Process> {
@@ -130,7 +123,7 @@ impl Cluster {
 
     /// Runs a command that must succeed, and returns its standard output.
     fn must(&self, line: &str) -> Result<String> {
-        binary::must(self.dir.path(), &Vec::from_iter(line.split(' ')))
+        binary::must(self.fleet.dir(), &Vec::from_iter(line.split(' ')))
     }
 
     /// Runs a verb at the proxy's admin API.
@@ -162,7 +155,7 @@ impl Cluster {
 
 #[test]
 fn nodes_save_renewed_certificates_and_start_with_them() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     let (mut proxy, signer) = (cluster.proxy()?, cluster.signer()?);
     cluster.bundle(Kind::Proxy, "p1", DUE)?;
     proxy.wait_for_log(RENEWED)?;
@@ -171,12 +164,8 @@ fn nodes_save_renewed_certificates_and_start_with_them() -> Result {
 
     cluster
         .issue(Kind::Agent, "a1", DUE)?
-        .save(cluster.dir.path())?;
-    let config = format!(
-        "role = 'agent'\ntls = {{ ca = 'ca.pem', cert = 'a1.pem', key = 'a1.key' }}\nagent.proxies = ['{}']",
-        cluster.quic
-    );
-    fs::write(cluster.path("a1.toml"), config)?;
+        .save(cluster.fleet.dir())?;
+    cluster.fleet.agent("a1", &[cluster.quic]).write()?;
     cluster.start("--config a1.toml", RENEWED)?;
     assert!(cluster.is_renewed("a1.pem")?);
     cluster.start("--config a1.toml", "agent started")?;
@@ -186,10 +175,10 @@ fn nodes_save_renewed_certificates_and_start_with_them() -> Result {
 
 #[tokio::test]
 async fn unsaved_certificates_survive_reloads_of_expired_files() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     let (mut proxy, _signer) = (cluster.proxy()?, cluster.signer()?);
     // Unlike permissions, the lock also stops root.
-    let directory = fs::File::open(&cluster.dir)?;
+    let directory = fs::File::open(cluster.fleet.dir())?;
     directory.lock()?;
     cluster.bundle(Kind::Proxy, "p1", 12)?;
     let end = now() + 12;
@@ -220,11 +209,11 @@ async fn unsaved_certificates_survive_reloads_of_expired_files() -> Result {
 
 #[test]
 fn users_renew_unless_the_signer_is_absent_or_denies_them() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     let _proxy = cluster.proxy()?;
     cluster
         .issue(Kind::User, "alice", DAY)?
-        .save(cluster.dir.path())?;
+        .save(cluster.fleet.dir())?;
     let renew = format!("certs renew alice.pem --proxy {}", cluster.quic);
     cluster.run(&renew, 1, "no agent `signer`")?;
     let mut signer = cluster.signer()?;
@@ -237,7 +226,7 @@ fn users_renew_unless_the_signer_is_absent_or_denies_them() -> Result {
 
 #[test]
 fn an_agent_refuses_the_dials_and_flows_of_a_user_that_it_denies() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     let _proxy = cluster.proxy()?;
     cluster.bundle(Kind::Agent, "a1", 89 * DAY)?;
     cluster.bundle_as("alice.join", "user alice")?;
@@ -253,7 +242,7 @@ fn an_agent_refuses_the_dials_and_flows_of_a_user_that_it_denies() -> Result {
         let dial = |user| format!("explain a1 {target} --identity {user}.join");
         cluster.must(&dial("bob"))?;
         let output = binary::run(
-            cluster.dir.path(),
+            cluster.fleet.dir(),
             &Vec::from_iter(dial("alice").split(' ')),
         )?;
         let text = String::from_utf8(output.stdout)?;
@@ -265,7 +254,7 @@ fn an_agent_refuses_the_dials_and_flows_of_a_user_that_it_denies() -> Result {
 
 #[tokio::test]
 async fn a_missing_signer_causes_no_warning_until_expiry_is_near() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     let proxy = cluster.proxy()?;
     cluster.bundle(Kind::Agent, "a1", DUE)?;
     let mut agent = cluster.start(
@@ -303,7 +292,7 @@ async fn embedding_applications_cannot_dial_the_signer_as_a_proxy() -> Result {
 
 #[test]
 fn unusable_clusters_are_rejected() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     cluster.run("certs init --cluster lab.1", 1, "last label is a number")?;
     cluster.run("certs init --cluster other.example.com", 0, "wrote")?;
     cluster.bundle(Kind::Agent, "signer", DUE)?;
@@ -316,7 +305,7 @@ fn unusable_clusters_are_rejected() -> Result {
 
 #[test]
 fn a_signer_reports_the_wrong_authority_but_follows_a_rotation() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     for dir in ["old", "new"] {
         cluster.must(&format!("certs init --cluster example.com --dir {dir}"))?;
     }

@@ -2,7 +2,8 @@
 
 use anyhow::ensure;
 use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::command_line::{Site, exits};
+use mesh_harness::command_line::{exits, proxy_config};
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, http as client, probe, programs};
 
 /// Moves the state directory to a small file system.
@@ -11,11 +12,11 @@ const MOVE: &str =
 const FILL: &str = "dd if=/dev/zero of=state/rest bs=4k 2>&- || true";
 
 /// Starts the proxy in a mount namespace, after a script in its directory.
-fn start_after(site: &Site, script: &str) -> Result<Process> {
+fn start_after(fleet: &Fleet, script: &str) -> Result<Process> {
     let mut command = programs::command("unshare")?;
     let script = format!("{script}\nexec \"$0\" --config proxy.toml");
     command
-        .current_dir(site.path())
+        .current_dir(fleet.dir())
         .args(["--mount", "sh", "-ec", &script])
         .arg(binary::path()?);
     Process::spawn(command)
@@ -31,12 +32,16 @@ fn epoch(text: &str) -> Result<u64> {
 
 #[tokio::test]
 async fn proxy_runs_with_unwritable_state_directory() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let admin = free_port()?;
-    let config = site
-        .proxy_config("0s", "1s", &format!("[admin]\nlisten = \"{admin}\"\n"))
-        .replace("[proxy]\n", "[proxy]\nstate_dir = \"state\"\n");
-    let mut first = site.start("proxy", &config)?;
+    let config = proxy_config(
+        &fleet,
+        "0s",
+        "1s",
+        &format!("[admin]\nlisten = \"{admin}\"\n"),
+    )
+    .replace("[proxy]\n", "[proxy]\nstate_dir = \"state\"\n");
+    let mut first = fleet.spawn("proxy", &config)?;
     first.wait_for_log("proxy started")?;
     let before = epoch(&first.log())?;
     first.signal("TERM")?;
@@ -57,7 +62,7 @@ async fn proxy_runs_with_unwritable_state_directory() -> Result {
         (format!("{MOVE}; rm state/*; {FILL}"), full),
         (format!("{MOVE}; mount -o remount,ro state"), read_only),
     ] {
-        let mut proxy = start_after(&site, &script)?;
+        let mut proxy = start_after(&fleet, &script)?;
         proxy.wait_for_log("proxy started")?;
         let log = proxy.log();
         ensure!(
@@ -66,9 +71,14 @@ async fn proxy_runs_with_unwritable_state_directory() -> Result {
         );
         ensure!(reasons.iter().all(|reason| log.contains(reason)), "{log}");
         ensure!(epoch(&log[log.find("proxy started").unwrap_or(0)..])? > before);
-        ensure!(client::get(site.metrics, "/readyz").await?.status == 200);
+        ensure!(
+            client::get(fleet.proxies[0].metrics, "/readyz")
+                .await?
+                .status
+                == 200
+        );
         let url = format!("http://{admin}");
-        let (status, _) = exits(site.path(), &["status", "--admin", &url], 0)?;
+        let (status, _) = exits(fleet.dir(), &["status", "--admin", &url], 0)?;
         ensure!(
             status.contains("the state of this proxy cannot be stored")
                 && reasons.iter().all(|reason| status.contains(reason)),

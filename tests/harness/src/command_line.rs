@@ -1,106 +1,39 @@
-//! A directory with certificates and config files, and nodes that run in it.
+//! The configs of `proxy-1` and `a1` for tests that edit them as text, and checks of exit codes.
 
-use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Output;
 
 use anyhow::{Context as _, ensure};
-use tempfile::TempDir;
 
-use crate::Result;
-use crate::binary::{self, Process, free_port};
+use crate::processes::Fleet;
+use crate::{Result, binary};
 
-/// The cluster of the certificates.
-pub const CLUSTER: &str = "test.example.com";
-
-/// A directory with certificates of `proxy-1` and `a1`, and the addresses of the nodes' listeners.
-pub struct Site {
-    /// The directory.
-    pub dir: TempDir,
-    /// The proxy's address for nodes.
-    pub quic: SocketAddr,
-    /// The proxy's HTTP ingress.
-    pub http: SocketAddr,
-    /// The proxy's listener for metrics.
-    pub metrics: SocketAddr,
-    /// The agent's listener for metrics.
-    pub agent_metrics: SocketAddr,
+/// Returns the config of the first proxy with metrics and one HTTP ingress, followed by `more`.
+#[must_use]
+pub fn proxy_config(fleet: &Fleet, notice: &str, deadline: &str, more: &str) -> String {
+    let drain = format!("drain_notice = \"{notice}\"\ndrain_deadline = \"{deadline}\"");
+    fleet
+        .proxy(0)
+        .table("proxy", &drain)
+        .listen("metrics", fleet.proxies[0].metrics)
+        .ingress("http", fleet.proxies[0].http)
+        .text(more)
+        .config()
 }
 
-impl Site {
-    /// Issues the certificates, and reserves the ports.
-    pub fn new() -> Result<Self> {
-        let dir = tempfile::tempdir()?;
-        for args in [
-            &["certs", "init", "--cluster", CLUSTER, "--dir", "."][..],
-            &["certs", "issue", "proxy", "proxy-1", "--dir", "."],
-            &["certs", "issue", "agent", "a1", "--dir", "."],
-        ] {
-            binary::must(dir.path(), args)?;
-        }
-        Ok(Self {
-            dir,
-            quic: free_port()?,
-            http: free_port()?,
-            metrics: free_port()?,
-            agent_metrics: free_port()?,
-        })
-    }
-
-    /// Returns the path of the directory.
-    pub fn path(&self) -> &Path {
-        self.dir.path()
-    }
-
-    /// Returns the proxy's config with one HTTP ingress, followed by `more`.
-    pub fn proxy_config(&self, notice: &str, deadline: &str, more: &str) -> String {
-        let Self {
-            quic,
-            http,
-            metrics,
-            ..
-        } = self;
-        format!(
-            "role = \"proxy\"\n\
-             [tls]\nca = \"ca.pem\"\ncert = \"proxy-1.pem\"\nkey = \"proxy-1.key\"\n\
-             [quic]\nlisten = \"{quic}\"\n\
-             [proxy]\ndrain_notice = \"{notice}\"\ndrain_deadline = \"{deadline}\"\n\
-             [metrics]\nlisten = \"{metrics}\"\n\
-             [[ingress]]\nkind = \"http\"\nlisten = \"{http}\"\n{more}"
+/// Returns the config of the agent `a1`, which has metrics and may dial this host, followed by `more`.
+#[must_use]
+pub fn agent_config(fleet: &Fleet, more: &str) -> String {
+    fleet
+        .agent("a1", &fleet.addresses())
+        .table(
+            "agent",
+            "allow = [\"127.0.0.1:*\"]\ndrain_deadline = \"5s\"",
         )
-    }
-
-    /// Returns the config of an agent that may dial this host, followed by `more`.
-    pub fn agent_config(&self, more: &str) -> String {
-        let Self {
-            quic,
-            agent_metrics,
-            ..
-        } = self;
-        format!(
-            "role = \"agent\"\n\
-             [tls]\nca = \"ca.pem\"\ncert = \"a1.pem\"\nkey = \"a1.key\"\n\
-             [agent]\nproxies = [\"{quic}\"]\nallow = [\"127.0.0.1:*\"]\ndrain_deadline = \"5s\"\n\
-             [metrics]\nlisten = \"{agent_metrics}\"\n{more}"
-        )
-    }
-
-    /// Writes `config` to `NAME.toml` and starts a node with it.
-    pub fn start(&self, name: &str, config: &str) -> Result<Process> {
-        let file = format!("{name}.toml");
-        std::fs::write(self.path().join(&file), config)?;
-        Process::start(self.path(), &["--config", &file])
-    }
-
-    /// Starts a proxy and an agent, and waits until they are connected.
-    pub fn start_both(&self, notice: &str, deadline: &str) -> Result<(Process, Process)> {
-        let mut proxy = self.start("proxy", &self.proxy_config(notice, deadline, ""))?;
-        proxy.wait_for_log("proxy started")?;
-        let agent = self.start("agent", &self.agent_config(""))?;
-        proxy.wait_for_log("agent connected")?;
-        Ok((proxy, agent))
-    }
+        .listen("metrics", fleet.agent_metrics[0])
+        .text(more)
+        .config()
 }
 
 /// Runs the binary and checks its exit code. Returns standard output and standard error.

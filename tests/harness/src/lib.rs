@@ -4,11 +4,10 @@
 //! |---|---|
 //! | [`pki`] | a temporary certificate authority and its identities |
 //! | [`fleet`] | proxies and agents in the test process, on free ports |
-//! | [`binary`] | the `mesh` binary, with config files |
-//! | [`command_line`] | config files for a proxy and an agent, and checks of exit codes |
+//! | [`binary`] | the `mesh` binary, its processes, and free ports |
+//! | [`processes`] | a fleet of processes of the binary |
+//! | [`command_line`] | configs that tests edit as text, and checks of exit codes |
 //! | [`clusters`] | trust and tunnels between two clusters |
-//! | [`installation`] | a proxy and an agent of the binary, installed as a user does it |
-//! | [`mesh`] | several proxies and agents of the binary |
 //! | [`programs`] | runs installed programs |
 //! | [`curl`] | curl |
 //! | [`browser`] | Chromium |
@@ -38,14 +37,13 @@ pub mod fleet;
 pub mod flood;
 pub mod hostile;
 pub mod http;
-pub mod installation;
 pub mod logs;
 pub mod machine;
-pub mod mesh;
 pub mod netns;
 pub mod network;
 pub mod pki;
 pub mod probe;
+pub mod processes;
 pub mod programs;
 pub mod quic;
 pub mod rogue;

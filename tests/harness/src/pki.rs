@@ -17,11 +17,12 @@ use crate::Result;
 
 /// The validity of identities, in days. It is above 14 days, because a node reports certificates that expire earlier
 /// as a problem.
-const DAYS: u32 = 90;
+pub(crate) const DAYS: u32 = 90;
 
 /// A certificate authority in memory.
+#[derive(Clone)]
 pub struct Pki {
-    authority: Authority,
+    authority: Arc<Authority>,
 }
 
 impl Pki {
@@ -34,7 +35,15 @@ impl Pki {
         crate::raise_file_limit()?;
         let authority =
             Authority::create(cluster.parse()?, &Validity::days(certs::AUTHORITY_DAYS)?)?;
-        Ok(Self { authority })
+        Ok(Self::of(authority))
+    }
+
+    /// Uses an existing authority.
+    #[must_use]
+    pub fn of(authority: Authority) -> Self {
+        Self {
+            authority: Arc::new(authority),
+        }
     }
 
     /// Returns the authority.

@@ -3,10 +3,10 @@
 //! ```
 //! use std::time::Duration;
 //!
+//! use mesh_harness::sim::Fleet;
+//!
 //! mesh_harness::sim::run("example", 1, async |world| {
-//!     let proxies = world.start_proxies(2).await?;
-//!     let agents = world.start_agents(3).await?;
-//!     world.until("every agent holds every proxy", |w| w.all_hold(&agents, 2)).await?;
+//!     let Fleet { proxies, agents, .. } = Fleet::builder(2, 3).connected(2).start(world).await?;
 //!     world.net().cut(agents[0], proxies[1]);
 //!     world.until("one connection has failed", |w| w.connections(agents[0]) == 1).await?;
 //!     world.net().heal_all();
@@ -21,7 +21,8 @@
 //! | file | content |
 //! |---|---|
 //! | `run.rs` | the runtime with virtual time, and the seed |
-//! | `world.rs` | nodes: start, kill, restart, freeze; waiting for a condition |
+//! | `fleet.rs` | the builder of a fleet |
+//! | `world.rs` | single nodes: start, kill, restart, freeze; waiting for a condition |
 //! | `world/plans.rs` | the settings of a node before it starts |
 //! | `world/traffic.rs` | services, connections, dials |
 //! | `control.rs` | the methods with which a scenario controls the network |
@@ -50,6 +51,7 @@ mod config;
 mod control;
 mod datagram;
 mod dns;
+mod fleet;
 mod link;
 mod nat;
 mod network;
@@ -65,6 +67,7 @@ pub use anyhow::Error;
 pub use balancer::Balancing;
 pub use config::settings;
 pub use dns::Answer;
+pub use fleet::{Fleet, FleetBuilder};
 pub use link::{Arrivals, Bandwidth, HEADER_BYTES, Link, LinkState};
 pub use nat::{Mapping, NatConfig};
 pub use network::{Datagrams, HostNetwork, SimNet};

@@ -5,35 +5,34 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use certs::Kind;
-use mesh_harness::binary::{Process, free_port, metrics};
+use mesh_harness::binary::{free_port, metrics};
 use mesh_harness::clusters::{A, B, trust, tunnel};
 use mesh_harness::pki::Pki;
+use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe};
 
-use crate::clusters::support::Site;
+use crate::clusters::support::ClusterNodes;
 
 const RELOADED: &str = "mesh_config_last_reload_successful";
 
 #[tokio::test]
 async fn trust_is_reloaded_by_sighup() -> Result {
-    let dir = tempfile::tempdir()?;
     let (a_pki, b_pki) = (Arc::new(Pki::new(A)?), Arc::new(Pki::new(B)?));
-    a_pki.write(dir.path(), Kind::Proxy, "p1")?;
-    fs::write(dir.path().join("b-ca.pem"), b_pki.authority().ca_pem())?;
+    let fleet = Fleet::of(Pki::clone(&a_pki))?;
+    fleet.write("b-ca.pem", b_pki.authority().ca_pem())?;
     let (quic, metrics_at) = (free_port()?, free_port()?);
-    let base = format!(
-        "role = \"proxy\"\n[tls]\nca = \"ca.pem\"\ncert = \"p1.pem\"\nkey = \"p1.key\"\n\
-         [quic]\nlisten = \"{quic}\"\n[proxy]\ndrain_notice = \"0s\"\n[metrics]\nlisten = \"{metrics_at}\"\n"
-    );
+    let proxy = fleet
+        .node(Kind::Proxy, "p1")
+        .listen("quic", quic)
+        .table("proxy", "drain_notice = \"0s\"")
+        .listen("metrics", metrics_at);
+    let (base, path) = (proxy.config(), fleet.dir().join("p1.toml"));
     let trusting = format!("{base}[[trust]]\ncluster = \"{B}\"\nca = \"b-ca.pem\"\n");
-    let path = dir.path().join("proxy.toml");
-    fs::write(&path, &base)?;
-    let mut process = Process::start(dir.path(), &["--config", "proxy.toml"])?;
-    process.wait_for_log("proxy started")?;
+    let mut process = proxy.start()?;
 
     let echo = Service::echo().await?;
-    let b = Site::start(&b_pki, 1, |_, config| {
+    let b = ClusterNodes::start(&b_pki, 1, |_, config| {
         config.trust = vec![trust(&a_pki, &[echo.rule()])?];
         Ok(())
     })

@@ -19,25 +19,25 @@ use mesh_proto::wire::{ALPN_AGENT, AgentFrame, Answer, Dial, Open};
 use node::config::{NodeConfig, Settings};
 use node::proxy::tunnels::TunnelState;
 
-use crate::clusters::support::{Site, dial};
+use crate::clusters::support::{ClusterNodes, dial};
 
-struct Pair {
-    a: Site,
-    b: Site,
+struct Tunnelled {
+    a: ClusterNodes,
+    b: ClusterNodes,
     echo: Service,
 }
 
-impl Pair {
+impl Tunnelled {
     /// Starts A with two proxies and B with one, and waits until they are connected.
     async fn start() -> Result<Self> {
         let echo = Service::echo().await?;
         let (a_pki, b_pki) = (Arc::new(Pki::new(A)?), Arc::new(Pki::new(B)?));
-        let a = Site::start(&a_pki, 2, |_, config| {
+        let a = ClusterNodes::start(&a_pki, 2, |_, config| {
             config.trust = vec![trust(&b_pki, &[])?];
             Ok(())
         })
         .await?;
-        let b = Site::start(&b_pki, 1, |_, config| {
+        let b = ClusterNodes::start(&b_pki, 1, |_, config| {
             config.trust = vec![trust(&a_pki, &[echo.rule()])?];
             Ok(())
         })
@@ -67,7 +67,7 @@ impl Pair {
 #[tokio::test]
 async fn trust_removed_where_it_is_dialled() -> Result {
     let logs = logs::capture();
-    let pair = Pair::start().await?;
+    let pair = Tunnelled::start().await?;
     let (a, b) = (&pair.a, &pair.b);
     let mut stream = a.proxies[0]
         .as_proxy()?
@@ -129,7 +129,7 @@ async fn trust_removed_where_it_is_dialled() -> Result {
 
 #[tokio::test]
 async fn trust_removed_where_the_tunnel_is() -> Result {
-    let pair = Pair::start().await?;
+    let pair = Tunnelled::start().await?;
     let (a, b) = (&pair.a, &pair.b);
     let proxy = b.proxies[0].as_proxy()?;
     proxy.set_trust(Vec::new());
@@ -153,7 +153,7 @@ async fn trust_removed_where_the_tunnel_is() -> Result {
         .await?
         .unwrap_err();
     ensure!(refused == Reason::NotAllowed, "{refused}");
-    let ids = |site: &Site| -> Result<Vec<u64>> {
+    let ids = |site: &ClusterNodes| -> Result<Vec<u64>> {
         let sessions = site.proxies[0].as_proxy()?.agent_connections();
         Ok(sessions.iter().map(|session| session.id).collect())
     };
@@ -171,7 +171,7 @@ async fn trust_removed_where_the_tunnel_is() -> Result {
 
 #[tokio::test]
 async fn a_tunnel_leaves_a_proxy_that_is_denied() -> Result {
-    let mut pair = Pair::start().await?;
+    let mut pair = Tunnelled::start().await?;
     let mut config = proxy_config(&pair.b.pki, "b1")?;
     config.trust = vec![trust(&pair.a.pki, &[])?];
     for denied in [format!("{A}/proxy/a1"), format!("{B}/proxy/a2")] {
@@ -188,7 +188,7 @@ async fn a_tunnel_leaves_a_proxy_that_is_denied() -> Result {
 #[tokio::test]
 async fn a_closing_tunnel_leaves_a_proxy_that_is_denied() -> Result {
     for by_serial in [false, true] {
-        let mut pair = Pair::start().await?;
+        let mut pair = Tunnelled::start().await?;
         let mut config = proxy_config(&pair.b.pki, "b1")?;
         config.trust = vec![trust(&pair.a.pki, &[pair.echo.rule()])?];
         config.common.drain_deadline = Duration::from_secs(3600);
@@ -217,7 +217,7 @@ async fn a_closing_tunnel_leaves_a_proxy_that_is_denied() -> Result {
 /// With another authority for the same cluster, sessions that the former one authenticated end.
 #[tokio::test]
 async fn an_authority_replaced() -> Result {
-    let pair = Pair::start().await?;
+    let pair = Tunnelled::start().await?;
     let (a, b) = (&pair.a, &pair.b);
     let new_pki = Pki::new(B)?;
     for proxy in &a.proxies {
@@ -245,7 +245,7 @@ async fn an_authority_replaced() -> Result {
 /// A removed tunnel whose streams are still open ends when the trust changes.
 #[tokio::test]
 async fn trust_removed_while_a_tunnel_is_left() -> Result {
-    let pair = Pair::start().await?;
+    let pair = Tunnelled::start().await?;
     let (a, b) = (&pair.a, &pair.b);
     let mut stream = a.proxies[0]
         .as_proxy()?
@@ -284,7 +284,7 @@ impl TrustedClusters for Trusted {
 async fn a_tunnel_that_is_left_takes_no_dials() -> Result {
     let echo = Service::echo().await?;
     let (a_pki, b_pki) = (Arc::new(Pki::new(A)?), Arc::new(Pki::new(B)?));
-    let b = Site::start(&b_pki, 1, |_, config| {
+    let b = ClusterNodes::start(&b_pki, 1, |_, config| {
         config.trust = vec![trust(&a_pki, &[echo.rule()])?];
         Ok(())
     })
@@ -340,7 +340,7 @@ async fn a_tunnel_that_is_left_takes_no_dials() -> Result {
 async fn another_cluster_cannot_disguise_a_dial_as_a_probe() -> Result {
     let (logs, echo) = (mesh_harness::logs::capture(), Service::echo().await?);
     let (a_pki, b_pki) = (Arc::new(Pki::new(A)?), Arc::new(Pki::new(B)?));
-    let b = Site::start(&b_pki, 1, |_, config| {
+    let b = ClusterNodes::start(&b_pki, 1, |_, config| {
         config.trust = vec![trust(&a_pki, &[echo.rule()])?];
         Ok(())
     })

@@ -12,7 +12,7 @@ use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::refusal::Reason;
 use node::config::ProxyConfig;
 
-use crate::clusters::support::{Site, dial};
+use crate::clusters::support::{ClusterNodes, dial};
 
 /// Lets cluster `who` dial these agents.
 fn grant(config: &mut ProxyConfig, who: &str, agents: &[&str]) -> Result {
@@ -33,12 +33,12 @@ async fn across_with_a_hop_on_each_side() -> Result {
     let logs = logs::capture();
     let (echo, web) = (Service::echo().await?, web::start().await?);
     let (a_pki, b_pki) = (Arc::new(Pki::new(A)?), Arc::new(Pki::new(B)?));
-    let a = Site::start(&a_pki, 2, |_, config| {
+    let a = ClusterNodes::start(&a_pki, 2, |_, config| {
         config.trust = vec![trust(&b_pki, &[])?];
         Ok(())
     })
     .await?;
-    let b = Site::start(&b_pki, 2, |_, config| {
+    let b = ClusterNodes::start(&b_pki, 2, |_, config| {
         config.trust = vec![trust(&a_pki, &[echo.rule(), web.rule()])?];
         grant(config, A, &["db"])
     })
@@ -91,12 +91,12 @@ async fn refusals_are_typed_and_say_who_refused() -> Result {
     let (echo, other) = (Service::echo().await?, Service::echo().await?);
     let closed = binary::free_port()?.to_string();
     let (a_pki, b_pki) = (Arc::new(Pki::new(A)?), Arc::new(Pki::new(B)?));
-    let a = Site::start(&a_pki, 2, |_, config| {
+    let a = ClusterNodes::start(&a_pki, 2, |_, config| {
         config.trust = vec![trust(&b_pki, &[])?];
         Ok(())
     })
     .await?;
-    let b = Site::start(&b_pki, 2, |_, config| {
+    let b = ClusterNodes::start(&b_pki, 2, |_, config| {
         let allow = [echo.rule(), closed.clone()];
         config.trust = vec![trust(&a_pki, &allow)?];
         grant(config, A, &["db", "gone"])
@@ -191,17 +191,17 @@ async fn no_transit() -> Result {
     let pkis = [A, B, C].map(Pki::new);
     let [a_pki, b_pki, c_pki] = pkis;
     let (a_pki, b_pki, c_pki) = (Arc::new(a_pki?), Arc::new(b_pki?), Arc::new(c_pki?));
-    let a = Site::start(&a_pki, 1, |_, config| {
+    let a = ClusterNodes::start(&a_pki, 1, |_, config| {
         config.trust = vec![trust(&b_pki, &[])?];
         Ok(())
     })
     .await?;
-    let b = Site::start(&b_pki, 2, |_, config| {
+    let b = ClusterNodes::start(&b_pki, 2, |_, config| {
         config.trust = vec![trust(&a_pki, &[echo.rule()])?, trust(&c_pki, &[])?];
         grant(config, A, &["*", "*.b.example.com", "*.c.b.example.com"])
     })
     .await?;
-    let c = Site::start(&c_pki, 1, |_, config| {
+    let c = ClusterNodes::start(&c_pki, 1, |_, config| {
         config.trust = vec![trust(&b_pki, &[echo.rule()])?];
         Ok(())
     })
@@ -238,12 +238,12 @@ async fn a_cluster_below_another_one() -> Result {
     const PARENT: &str = "example.com";
     let (here, there) = (Service::echo().await?, Service::echo().await?);
     let (parent_pki, a_pki) = (Arc::new(Pki::new(PARENT)?), Arc::new(Pki::new(A)?));
-    let parent = Site::start(&parent_pki, 1, |_, config| {
+    let parent = ClusterNodes::start(&parent_pki, 1, |_, config| {
         config.trust = vec![trust(&a_pki, &[])?];
         Ok(())
     })
     .await?;
-    let a = Site::start(&a_pki, 1, |_, config| {
+    let a = ClusterNodes::start(&a_pki, 1, |_, config| {
         config.trust = vec![trust(&parent_pki, &[there.rule()])?];
         Ok(())
     })

@@ -13,7 +13,7 @@ use mesh_proto::wire::{
     ALPN_AGENT, ALPN_PEER, ALPN_USER, AgentFrame, AgentHello, Answer, Open, OpenControl, ProxyFrame,
 };
 
-use crate::clusters::support::{Site, dial};
+use crate::clusters::support::{ClusterNodes, dial};
 
 const C: &str = "c.example.com";
 
@@ -31,7 +31,7 @@ fn client(
 }
 
 /// Connects and sends an agent's hello. Returns the connection after the proxy has answered.
-async fn hello(site: &Site, tls: rustls::ClientConfig) -> Result<quic::Raw> {
+async fn hello(site: &ClusterNodes, tls: rustls::ClientConfig) -> Result<quic::Raw> {
     let server_name = format!("proxy.{A}");
     let raw = quic::connect_tls(site.proxies[0].quic_addr()?, tls, &server_name).await?;
     let (mut send, mut recv) = raw.connection.open_bi().await?;
@@ -58,7 +58,7 @@ async fn every_kind_protocol_and_cluster() -> Result {
     let pkis = [A, B, C].map(|cluster| Pki::new(cluster).map(Arc::new));
     let [a_pki, b_pki, c_pki] = pkis;
     let (a_pki, b_pki, c_pki) = (a_pki?, b_pki?, c_pki?);
-    let site = Site::start(&a_pki, 1, |_, config| {
+    let site = ClusterNodes::start(&a_pki, 1, |_, config| {
         config.trust = vec![trust(&b_pki, &[])?];
         Ok(())
     })
@@ -126,7 +126,7 @@ async fn a_trusted_proxy_takes_nobodys_place() -> Result {
         Arc::new(Pki::new(B)?),
         Arc::new(Pki::new(C)?),
     );
-    let site = Site::start(&a_pki, 1, |_, config| {
+    let site = ClusterNodes::start(&a_pki, 1, |_, config| {
         config.trust = vec![trust(&b_pki, &[echo.rule()])?, trust(&c_pki, &[])?];
         config.allow = mesh_harness::clusters::rules(&[echo.rule()])?;
         Ok(())

@@ -15,7 +15,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_USER, Answer, Dial, Open};
 use tokio::io::AsyncWriteExt as _;
 
-use crate::clusters::support::{Site, dial};
+use crate::clusters::support::{ClusterNodes, dial};
 
 #[tokio::test]
 async fn through_every_ingress() -> Result {
@@ -25,7 +25,7 @@ async fn through_every_ingress() -> Result {
         web::start().await?,
     );
     let pki = Arc::new(Pki::new(A)?);
-    let site = Site::start(&pki, 2, |_, config| {
+    let site = ClusterNodes::start(&pki, 2, |_, config| {
         config.allow = rules(&[echo.rule(), web.rule()])?;
         config.ingresses.push(tcp_ingress(A, &echo.rule())?);
         config.ingresses.push(tcp_ingress(A, &other.rule())?);
@@ -86,7 +86,7 @@ async fn through_every_ingress() -> Result {
 async fn kept_connections_outlive_agents() -> Result {
     let web = web::start().await?;
     let pki = Arc::new(Pki::new(A)?);
-    let site = Site::start(&pki, 1, |_, config| {
+    let site = ClusterNodes::start(&pki, 1, |_, config| {
         config.allow = rules(&[web.rule()])?;
         Ok(())
     })
@@ -118,7 +118,7 @@ async fn kept_connections_outlive_agents() -> Result {
 async fn users_and_agents() -> Result {
     let echo = Service::echo().await?;
     let pki = Arc::new(Pki::new(A)?);
-    let site = Site::start(&pki, 1, |_, config| {
+    let site = ClusterNodes::start(&pki, 1, |_, config| {
         config.allow = rules(&[echo.rule()])?;
         config.grants.push(Grant {
             who: vec!["agent:may".parse()?],
@@ -162,7 +162,7 @@ async fn users_and_agents() -> Result {
     }
     site.stop().await;
 
-    let bare = Site::start(&pki, 1, |_, _| Ok(())).await?;
+    let bare = ClusterNodes::start(&pki, 1, |_, _| Ok(())).await?;
     let (reason, _) = dial(&bare.proxies[0], A, &echo.rule()).await?.unwrap_err();
     ensure!(reason == Reason::NotAllowed);
     bare.stop().await;

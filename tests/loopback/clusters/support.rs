@@ -18,14 +18,14 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// The proxies of one cluster.
-pub(crate) struct Site {
+pub(crate) struct ClusterNodes {
     pub(crate) pki: Arc<Pki>,
     pub(crate) proxies: Vec<Node>,
     /// Each dial that the proxies authorized, as `principal agent`.
     pub(crate) asked: Arc<Mutex<Vec<String>>>,
 }
 
-impl Site {
+impl ClusterNodes {
     /// Starts `count` proxies, each with an HTTP ingress, and waits until they are connected to each other.
     pub(crate) async fn start(
         pki: &Arc<Pki>,

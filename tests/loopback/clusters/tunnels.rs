@@ -13,15 +13,20 @@ use node::proxy::Phase;
 use node::proxy::tunnels::TunnelState;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::clusters::support::{Site, dial};
+use crate::clusters::support::{ClusterNodes, dial};
 
 /// Starts A with `of_a` proxies, which know each other if `meshed`, and B with `of_b`.
-async fn sites(echo: &Service, of_a: usize, of_b: usize, meshed: bool) -> Result<(Site, Site)> {
+async fn sites(
+    echo: &Service,
+    of_a: usize,
+    of_b: usize,
+    meshed: bool,
+) -> Result<(ClusterNodes, ClusterNodes)> {
     let (a_pki, b_pki) = (Arc::new(Pki::new(A)?), Arc::new(Pki::new(B)?));
     let start_a = |count: usize| {
         let (a_pki, b_pki) = (a_pki.clone(), b_pki.clone());
         async move {
-            Site::start(&a_pki, count, |_, config| {
+            ClusterNodes::start(&a_pki, count, |_, config| {
                 config.trust = vec![trust(&b_pki, &[])?];
                 config.duplicate_names = DuplicateNames::Refuse;
                 Ok(())
@@ -38,7 +43,7 @@ async fn sites(echo: &Service, of_a: usize, of_b: usize, meshed: bool) -> Result
         }
         a
     };
-    let b = Site::start(&b_pki, of_b, |_, config| {
+    let b = ClusterNodes::start(&b_pki, of_b, |_, config| {
         config.trust = vec![trust(&a_pki, &[echo.rule()])?];
         Ok(())
     })
@@ -286,7 +291,7 @@ async fn joining_proxy_keeps_no_tunnel() -> Result {
     let echo = Service::echo().await?;
     let (a, mut b) = sites(&echo, 1, 0, true).await?;
     let (trusted, dead) = (trust(&a.pki, &[])?, mesh_harness::binary::free_port()?);
-    let joining = Site::start(&b.pki, 1, |_, config| {
+    let joining = ClusterNodes::start(&b.pki, 1, |_, config| {
         config.trust = vec![trusted.clone()];
         config.peers = vec![dead.to_string()];
         config.join_deadline = Duration::from_secs(2);

@@ -2,7 +2,8 @@
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::command_line::{CLUSTER, exits, mode};
+use mesh_harness::command_line::{exits, mode};
+use mesh_harness::processes::CLUSTER;
 use serde_json::Value;
 
 /// The commands create all certificates of a cluster, with keys that only the owner can read.

@@ -1,14 +1,15 @@
 //! `mesh config`, `--set` and environment variables.
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::command_line::{Site, checked, exits};
+use mesh_harness::command_line::{checked, exits, proxy_config};
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, binary};
 use serde_json::json;
 
 /// All errors of a config are reported at once, each with its line, key and remedy.
 #[test]
 fn all_errors_are_reported_at_once() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let lines = [
         ("role = \"proxy\"", ""),
         ("name = \"Proxy_1\"", "name"),
@@ -36,8 +37,8 @@ fn all_errors_are_reported_at_once() -> Result {
         ("level = \"loud\"", "log.level"),
     ];
     let text: Vec<&str> = lines.iter().map(|(line, _)| *line).collect();
-    std::fs::write(site.path().join("bad.toml"), text.join("\n"))?;
-    let (printed, errors) = exits(site.path(), &["config", "check", "--config", "bad.toml"], 2)?;
+    std::fs::write(fleet.dir().join("bad.toml"), text.join("\n"))?;
+    let (printed, errors) = exits(fleet.dir(), &["config", "check", "--config", "bad.toml"], 2)?;
     ensure!(printed.is_empty(), "{printed}");
     for (index, (line, key)) in lines.iter().enumerate() {
         let place = format!("bad.toml:{}: ", index + 1);
@@ -51,7 +52,7 @@ fn all_errors_are_reported_at_once() -> Result {
         }
     }
     // A node that starts with this config reports the same errors.
-    let (_, same) = exits(site.path(), &["--config", "bad.toml"], 2)?;
+    let (_, same) = exits(fleet.dir(), &["--config", "bad.toml"], 2)?;
     for error in errors.lines().filter(|line| line.starts_with("bad.toml")) {
         ensure!(same.contains(error), "{error} is not in\n{same}");
     }
@@ -61,13 +62,13 @@ fn all_errors_are_reported_at_once() -> Result {
 /// Flags override the environment, which overrides the file. `config show` prints the result.
 #[test]
 fn layers_override_each_other() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     std::fs::write(
-        site.path().join("node.toml"),
-        site.proxy_config("1s", "20s", ""),
+        fleet.dir().join("node.toml"),
+        proxy_config(&fleet, "1s", "20s", ""),
     )?;
     let show = |env: &[(&str, &str)], args: &[&str]| {
-        let mut command = binary::command(site.path(), &[])?;
+        let mut command = binary::command(fleet.dir(), &[])?;
         command.args(["config", "show", "--config", "node.toml"]);
         let output = command.args(args).envs(env.iter().copied()).output()?;
         checked(&output, 0)
@@ -141,7 +142,7 @@ fn layers_override_each_other() -> Result {
     ensure!(values(&again) == values(&file), "{again}\nis not\n{file}");
 
     // Errors name the variable or flag that they come from.
-    let mut command = binary::command(site.path(), &[])?;
+    let mut command = binary::command(fleet.dir(), &[])?;
     command.env("MESH__QUIC__KEEPALIVE", "often");
     command.args([
         "config",
@@ -160,21 +161,21 @@ fn layers_override_each_other() -> Result {
 /// `config show` prints the origin of each value, as text and as JSON.
 #[test]
 fn config_show_prints_origins() -> Result {
-    let site = Site::new()?;
-    std::fs::create_dir(site.path().join("conf.d"))?;
+    let fleet = Fleet::new(1, 1)?;
+    std::fs::create_dir(fleet.dir().join("conf.d"))?;
     std::fs::write(
-        site.path().join("node.toml"),
+        fleet.dir().join("node.toml"),
         format!(
             "include = \"conf.d\"\n{}",
-            site.proxy_config("1s", "20s", "")
+            proxy_config(&fleet, "1s", "20s", "")
         ),
     )?;
     std::fs::write(
-        site.path().join("conf.d/10-log.toml"),
+        fleet.dir().join("conf.d/10-log.toml"),
         "\n[log]\nlevel = \"debug\"\n",
     )?;
     let show = |more: &[&str]| {
-        let mut command = binary::command(site.path(), &[])?;
+        let mut command = binary::command(fleet.dir(), &[])?;
         command
             .env("MESH__PROXY__GENERATION", "7")
             .args(["config", "show", "--config", "node.toml"])
@@ -228,7 +229,7 @@ fn config_show_prints_origins() -> Result {
 /// A node can run without a config file.
 #[test]
 fn flags_alone_will_do() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let files = [
         "--set",
         "tls.ca=ca.pem",
@@ -249,14 +250,14 @@ fn flags_alone_will_do() -> Result {
         &files[..],
     ]
     .concat();
-    exits(site.path(), &args, 0)?;
-    let (_, errors) = exits(site.path(), &["--role", "agent"], 2)?;
+    exits(fleet.dir(), &args, 0)?;
+    let (_, errors) = exits(fleet.dir(), &["--role", "agent"], 2)?;
     for key in ["tls: ", "agent.proxies: "] {
         ensure!(errors.contains(key), "{key} is not in\n{errors}");
     }
     // The certificate is of another kind than the role.
     let args = [&["config", "check", "--role", "proxy"], &files[..]].concat();
-    let (_, errors) = exits(site.path(), &args, 2)?;
+    let (_, errors) = exits(fleet.dir(), &args, 2)?;
     ensure!(
         errors.contains("agent") && errors.contains("proxy"),
         "{errors}"
@@ -267,15 +268,15 @@ fn flags_alone_will_do() -> Result {
 /// A listener on a non-loopback address needs `auth` or an explicit `open = true`.
 #[test]
 fn exposed_listeners_need_auth() -> Result {
-    let site = Site::new()?;
-    std::fs::write(site.path().join("tokens"), "ci:a-token-of-24-characters\n")?;
+    let fleet = Fleet::new(1, 1)?;
+    std::fs::write(fleet.dir().join("tokens"), "ci:a-token-of-24-characters\n")?;
     let check = |ingress: &str, code| {
         let config = format!(
             "role = \"proxy\"\n[tls]\nca = \"ca.pem\"\ncert = \"proxy-1.pem\"\nkey = \"proxy-1.key\"\n{ingress}"
         );
-        std::fs::write(site.path().join("node.toml"), config)?;
+        std::fs::write(fleet.dir().join("node.toml"), config)?;
         exits(
-            site.path(),
+            fleet.dir(),
             &["config", "check", "--config", "node.toml"],
             code,
         )

@@ -3,15 +3,16 @@
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 use mesh_harness::binary::{self, free_port};
-use mesh_harness::command_line::{CLUSTER, Site, exits};
+use mesh_harness::command_line::{agent_config, exits, proxy_config};
+use mesh_harness::processes::{CLUSTER, Fleet};
 use mesh_harness::services::Service;
 use node::doctor::{Examination, Finding, Health};
 
 /// Runs `mesh doctor` with this config.
-pub(super) fn examine(site: &Site, config: &str, healthy: bool) -> Result<Examination> {
-    std::fs::write(site.path().join("examined.toml"), config)?;
+pub(super) fn examine(fleet: &Fleet, config: &str, healthy: bool) -> Result<Examination> {
+    std::fs::write(fleet.dir().join("examined.toml"), config)?;
     let args = ["doctor", "--json", "--config", "examined.toml"];
-    let (stdout, stderr) = exits(site.path(), &args, if healthy { 0 } else { 1 })?;
+    let (stdout, stderr) = exits(fleet.dir(), &args, if healthy { 0 } else { 1 })?;
     let examination: Examination = serde_json::from_str(&stdout).context(stderr)?;
     ensure!(healthy == (examination.errors == 0), "{examination:?}");
     Ok(examination)
@@ -34,8 +35,8 @@ fn error(examination: &Examination) -> Result<&Finding> {
 /// The examination does not count as an agent or as a refused connection at the proxy.
 #[tokio::test]
 async fn good_host_has_no_errors() -> Result {
-    let site = Site::new()?;
-    let mut proxy = site.start("proxy", &site.proxy_config("0s", "5s", ""))?;
+    let fleet = Fleet::new(1, 1)?;
+    let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "0s", "5s", ""))?;
     proxy.wait_for_log("proxy started")?;
     let service = Service::echo().await?;
     let more = format!(
@@ -46,10 +47,10 @@ async fn good_host_has_no_errors() -> Result {
     // On loopback, the largest packets that a config allows arrive. On a stalled machine, the search for the packet
     // size may end early, so it is repeated.
     let largest = |agent: &Examination| of(agent, "packets")[0].found.contains("6500 bytes");
-    let mut agent = examine(&site, &site.agent_config(&more), true)?;
+    let mut agent = examine(&fleet, &agent_config(&fleet, &more), true)?;
     for _ in 0..5 {
         if !largest(&agent) {
-            agent = examine(&site, &site.agent_config(&more), true)?;
+            agent = examine(&fleet, &agent_config(&fleet, &more), true)?;
         }
     }
     ensure!(largest(&agent), "{agent:?}");
@@ -80,7 +81,7 @@ async fn good_host_has_no_errors() -> Result {
         );
     }
 
-    let running = examine(&site, &site.proxy_config("0s", "5s", ""), true)?;
+    let running = examine(&fleet, &proxy_config(&fleet, "0s", "5s", ""), true)?;
     let listen = of(&running, "listen");
     ensure!(listen[0].found.contains("proxy-1 runs here"), "{running:?}");
     // The file limit is that of the running node, not of the `doctor` process.
@@ -110,9 +111,9 @@ async fn good_host_has_no_errors() -> Result {
 /// Each error has a remedy, and the exit code is 1.
 #[tokio::test]
 async fn problems_are_found() -> Result {
-    let site = Site::new()?;
-    let agent = site.agent_config("");
-    let closed = examine(&site, &agent, false)?;
+    let fleet = Fleet::new(1, 1)?;
+    let agent = agent_config(&fleet, "");
+    let closed = examine(&fleet, &agent, false)?;
     let closed = error(&closed)?;
     ensure!(
         closed.check == "proxy"
@@ -124,9 +125,9 @@ async fn problems_are_found() -> Result {
         "{closed:?}"
     );
 
-    let quic = site.quic.to_string();
+    let quic = fleet.proxies[0].quic.to_string();
     let nowhere = examine(
-        &site,
+        &fleet,
         &agent.replace(&quic, "proxy.nowhere.invalid:7443"),
         false,
     )?;
@@ -137,18 +138,18 @@ async fn problems_are_found() -> Result {
     );
 
     // An agent with the same cluster name but another authority.
-    let mut proxy = site.start("proxy", &site.proxy_config("0s", "5s", ""))?;
+    let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "0s", "5s", ""))?;
     proxy.wait_for_log("proxy started")?;
     for args in [
         &["certs", "init", "--cluster", CLUSTER, "--dir", "other"][..],
         &["certs", "issue", "agent", "a1", "--dir", "other"],
     ] {
-        binary::must(site.path(), args)?;
+        binary::must(fleet.dir(), args)?;
     }
     let other = agent
         .replace("\"a1.", "\"other/a1.")
         .replace("\"ca.pem\"", "\"other/ca.pem\"");
-    let stranger = examine(&site, &other, false)?;
+    let stranger = examine(&fleet, &other, false)?;
     let stranger = error(&stranger)?;
     ensure!(
         stranger.found.contains("does not trust the proxy")
@@ -163,14 +164,14 @@ async fn problems_are_found() -> Result {
         "[[service]]\nname = \"web\"\naddress = \"{}\"\n",
         free_port()?
     );
-    let down = examine(&site, &site.agent_config(&down), false)?;
+    let down = examine(&fleet, &agent_config(&fleet, &down), false)?;
     let down = error(&down)?;
     ensure!(
         down.check == "service" && down.found.contains("web at "),
         "{down:?}"
     );
 
-    let wrong = examine(&site, &agent.replace("a1.key", "proxy-1.key"), false)?;
+    let wrong = examine(&fleet, &agent.replace("a1.key", "proxy-1.key"), false)?;
     let wrong = error(&wrong)?;
     ensure!(
         wrong.check == "config" && wrong.found.contains("tls.key") && wrong.remedy.is_some(),
@@ -178,7 +179,7 @@ async fn problems_are_found() -> Result {
     );
 
     // Without a config, `doctor` checks only the host, and prints text.
-    let (text, _) = exits(site.path(), &["doctor"], 0)?;
+    let (text, _) = exits(fleet.dir(), &["doctor"], 0)?;
     ensure!(
         text.contains("buffers") && text.contains("--config FILE"),
         "{text}"
@@ -190,23 +191,23 @@ async fn problems_are_found() -> Result {
 /// its own peers, as in a config that all proxies share.
 #[tokio::test]
 async fn ports_in_use_by_other_programs_are_found() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let admin = free_port()?;
     let more = format!("[admin]\nlisten = \"{admin}\"\n",);
-    let config = site.proxy_config("0s", "5s", &more).replace(
+    let config = proxy_config(&fleet, "0s", "5s", &more).replace(
         "[proxy]\n",
-        &format!("[proxy]\npeers = [\"{}\"]\n", site.quic),
+        &format!("[proxy]\npeers = [\"{}\"]\n", fleet.proxies[0].quic),
     );
-    let stopped = examine(&site, &config, true)?;
+    let stopped = examine(&fleet, &config, true)?;
     let ports = of(&stopped, "port");
     ensure!(
         ports.len() == 4 && ports.iter().all(|port| port.found.ends_with("is free")),
         "{stopped:?}"
     );
 
-    let mut proxy = site.start("proxy", &config)?;
+    let mut proxy = fleet.spawn("proxy", &config)?;
     proxy.wait_for_log("proxy started")?;
-    let running = examine(&site, &config, true)?;
+    let running = examine(&fleet, &config, true)?;
     ensure!(running.warnings == 0, "{running:?}");
     let ports = of(&running, "port");
     let is_own = |port: &&Finding| port.found.starts_with("the running node has TCP");
@@ -221,7 +222,7 @@ async fn ports_in_use_by_other_programs_are_found() -> Result {
             proxy.signal("KILL")?;
             proxy.wait()?;
         }
-        let taken = examine(&site, &wanted, false)?;
+        let taken = examine(&fleet, &wanted, false)?;
         let taken = error(&taken)?;
         let process = format!("(process {})", std::process::id());
         ensure!(

@@ -7,15 +7,16 @@ use std::process::Command;
 use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::binary::{self, Process};
-use mesh_harness::command_line::{Site, checked, exits};
+use mesh_harness::command_line::{checked, exits, proxy_config};
+use mesh_harness::processes::Fleet;
 
 /// Runs a script of bash in which `mesh` is the binary, and checks that its output is short and has `expected`.
-fn prints(site: &Site, script: &str, code: i32, expected: &str) -> Result {
+fn prints(fleet: &Fleet, script: &str, code: i32, expected: &str) -> Result {
     let output = Command::new("timeout")
         .args(["60", "bash", "-c"])
         .arg(format!("mesh() {{ \"$0\" \"$@\"; }}; {script}"))
         .arg(binary::path()?)
-        .current_dir(site.path())
+        .current_dir(fleet.dir())
         .output()?;
     let (stdout, stderr) =
         checked(&output, code).map_err(|error| error.context(script.to_owned()))?;
@@ -25,19 +26,19 @@ fn prints(site: &Site, script: &str, code: i32, expected: &str) -> Result {
     Ok(())
 }
 
-fn site_with_proxy(first_lines: &str) -> Result<Site> {
-    let site = Site::new()?;
-    let config = site.proxy_config("1s", "5s", "");
+fn site_with_proxy(first_lines: &str) -> Result<Fleet> {
+    let fleet = Fleet::new(1, 1)?;
+    let config = proxy_config(&fleet, "1s", "5s", "");
     fs::write(
-        site.path().join("p.toml"),
+        fleet.dir().join("p.toml"),
         format!("{first_lines}\n{config}"),
     )?;
-    Ok(site)
+    Ok(fleet)
 }
 
 #[test]
 fn pipes_with_a_writer_are_read() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     for script in [
         "mesh certs show <(cat a1.pem)",
         "cat a1.pem | mesh certs show /dev/stdin",
@@ -45,34 +46,34 @@ fn pipes_with_a_writer_are_read() -> Result {
         "mesh certs show <(sleep 5; cat a1.pem)",
         "mkfifo pipe; cat a1.pem > pipe & mesh certs show pipe",
     ] {
-        prints(&site, script, 0, "a1")?;
+        prints(&fleet, script, 0, "a1")?;
     }
     Ok(())
 }
 
 #[test]
 fn pipes_without_a_writer_are_refused() -> Result {
-    let site = site_with_proxy("")?;
+    let fleet = site_with_proxy("")?;
     let unused = binary::free_port()?;
     let refusal = "is a pipe without a writer";
     let identity = format!("mkfifo pipe; mesh status --proxy {unused} --identity pipe");
-    prints(&site, &identity, 2, refusal)?;
+    prints(&fleet, &identity, 2, refusal)?;
     let token = format!("mesh status --admin http://{unused} --token-file pipe");
-    prints(&site, &token, 2, refusal)?;
+    prints(&fleet, &token, 2, refusal)?;
     let once = "is a pipe, which can be read only once";
-    prints(&site, "mesh config check --config pipe", 2, once)?;
+    prints(&fleet, "mesh config check --config pipe", 2, once)?;
     let deny = "mesh config check --config p.toml --set tls.deny=pipe";
-    prints(&site, deny, 2, once)?;
-    prints(&site, "mkdir s; mkfifo s/epoch", 0, "")?;
+    prints(&fleet, deny, 2, once)?;
+    prints(&fleet, "mkdir s; mkfifo s/epoch", 0, "")?;
     let args = ["--config", "p.toml", "--set", "proxy.state_dir=s"];
-    Process::start(site.path(), &args)?.wait_for_log(once)?;
+    Process::start(fleet.dir(), &args)?.wait_for_log(once)?;
     let store = "mesh --config p.toml --set store.url=redb:$PWD/pipe";
-    prints(&site, store, 1, "not a regular file")
+    prints(&fleet, store, 1, "not a regular file")
 }
 
 #[test]
 fn cut_files_are_called_cut() -> Result {
-    let site = site_with_proxy("")?;
+    let fleet = site_with_proxy("")?;
     let check = "mesh config check --config p.toml --set";
     let cut = "cut off before its END line";
     for (file, command, code) in [
@@ -87,7 +88,7 @@ fn cut_files_are_called_cut() -> Result {
         ),
     ] {
         prints(
-            &site,
+            &fleet,
             &format!("head -c 92 {file} > cut; {command}"),
             code,
             cut,
@@ -96,7 +97,7 @@ fn cut_files_are_called_cut() -> Result {
     // The parser's own message has the whole line, and with it the key.
     let joined = format!("tr -d '\\n' < proxy-1.key > cut; {check} tls.key=cut");
     prints(
-        &site,
+        &fleet,
         &joined,
         2,
         "has lost its line breaks: copy the whole file",
@@ -105,7 +106,7 @@ fn cut_files_are_called_cut() -> Result {
 
 #[test]
 fn refusals_of_large_input_are_short_and_name_the_cause() -> Result {
-    let site = site_with_proxy("include = \"more.toml\"")?;
+    let fleet = site_with_proxy("include = \"more.toml\"")?;
     let long = "k".repeat(1_000_000);
     for (text, expected) in [
         (format!("{long} = 1"), "unknown key"),
@@ -119,16 +120,16 @@ fn refusals_of_large_input_are_short_and_name_the_cause() -> Result {
             "limit of 1MiB for such a file: check that",
         ),
     ] {
-        fs::write(site.path().join("more.toml"), text)?;
+        fs::write(fleet.dir().join("more.toml"), text)?;
         let script = "truncate -s 2M large; mesh config check --config p.toml";
-        prints(&site, script, 2, expected)?;
+        prints(&fleet, script, 2, expected)?;
     }
     Ok(())
 }
 
 #[test]
 fn one_file_holds_a_grant_for_each_of_10_000_agents() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let mut grants = String::new();
     for n in 0..10_000 {
         writeln!(
@@ -137,9 +138,9 @@ fn one_file_holds_a_grant_for_each_of_10_000_agents() -> Result {
         )?;
     }
     fs::write(
-        site.path().join("p.toml"),
-        site.proxy_config("1s", "5s", &grants),
+        fleet.dir().join("p.toml"),
+        proxy_config(&fleet, "1s", "5s", &grants),
     )?;
-    exits(site.path(), &["config", "check", "--config", "p.toml"], 0)?;
+    exits(fleet.dir(), &["config", "check", "--config", "p.toml"], 0)?;
     Ok(())
 }

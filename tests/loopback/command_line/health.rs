@@ -9,8 +9,9 @@ use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use mesh_harness::binary::{self, free_port};
-use mesh_harness::command_line::{Site, exits, mode};
+use mesh_harness::command_line::{agent_config, exits, mode, proxy_config};
 use mesh_harness::http::{self as client, Client};
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, probe, web};
 use tokio::net::UnixStream;
 
@@ -29,49 +30,49 @@ async fn until_status(listener: SocketAddr, path: &str, wanted: u16) -> Result {
 
 #[tokio::test]
 async fn an_isolated_proxy_is_ready_only_for_agents() -> Result {
-    let site = Site::new()?;
-    let mut proxy = site.start("proxy", &site.proxy_config("300s", "600s", ""))?;
+    let fleet = Fleet::new(1, 1)?;
+    let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "300s", "600s", ""))?;
     proxy.wait_for_log("proxy started")?;
-    until_status(site.metrics, "/readyz", 200).await?;
-    ensure!(status(site.metrics, "/readyz/users").await? == 503);
-    let agent = site.start("agent", &site.agent_config(""))?;
-    until_status(site.metrics, "/readyz/users", 200).await?;
+    until_status(fleet.proxies[0].metrics, "/readyz", 200).await?;
+    ensure!(status(fleet.proxies[0].metrics, "/readyz/users").await? == 503);
+    let agent = fleet.spawn("agent", &agent_config(&fleet, ""))?;
+    until_status(fleet.proxies[0].metrics, "/readyz/users", 200).await?;
     agent.signal("TERM")?;
-    until_status(site.metrics, "/readyz/users", 503).await?;
-    ensure!(status(site.metrics, "/readyz").await? == 200);
+    until_status(fleet.proxies[0].metrics, "/readyz/users", 503).await?;
+    ensure!(status(fleet.proxies[0].metrics, "/readyz").await? == 200);
 
     // The first process may still have the port for metrics.
     drop(agent);
-    let _agent = site.start("agent", &site.agent_config(""))?;
-    until_status(site.metrics, "/readyz/users", 200).await?;
+    let _agent = fleet.spawn("agent", &agent_config(&fleet, ""))?;
+    until_status(fleet.proxies[0].metrics, "/readyz/users", 200).await?;
     proxy.signal("TERM")?;
-    until_status(site.metrics, "/readyz/users", 503).await
+    until_status(fleet.proxies[0].metrics, "/readyz/users", 503).await
 }
 
 /// An agent is ready while it has a connection. A proxy is ready until it begins to drain, but continues to serve until
 /// a balancer has noticed.
 #[tokio::test]
 async fn readiness_follows_the_node() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let echo = web::start().await?;
     let path = format!("/client/a1/http/{}/", echo.addr);
     let timers = "[quic]\nhandshake_timeout = '3s'\nkeepalive = '1s'\nidle_timeout = '5s'\n";
-    let mut agent = site.start("agent", &site.agent_config(timers))?;
+    let mut agent = fleet.spawn("agent", &agent_config(&fleet, timers))?;
     agent.wait_for_log("agent started")?;
-    until_status(site.agent_metrics, "/healthz", 200).await?;
-    ensure!(status(site.agent_metrics, "/readyz").await? == 503);
+    until_status(fleet.agent_metrics[0], "/healthz", 200).await?;
+    ensure!(status(fleet.agent_metrics[0], "/readyz").await? == 503);
     agent.wait_for_log("cannot connect to a proxy")?;
-    ensure!(status(site.agent_metrics, "/readyz").await? == 503);
+    ensure!(status(fleet.agent_metrics[0], "/readyz").await? == 503);
 
     // The notice is long enough for the checks below, and the second signal ends the node.
-    let mut proxy = site.start("proxy", &site.proxy_config("300s", "600s", ""))?;
+    let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "300s", "600s", ""))?;
     proxy.wait_for_log("proxy started")?;
-    until_status(site.metrics, "/readyz", 200).await?;
-    ensure!(status(site.metrics, "/healthz").await? == 200);
-    until_status(site.agent_metrics, "/readyz", 200).await?;
+    until_status(fleet.proxies[0].metrics, "/readyz", 200).await?;
+    ensure!(status(fleet.proxies[0].metrics, "/healthz").await? == 200);
+    until_status(fleet.agent_metrics[0], "/readyz", 200).await?;
     for (listener, series) in [
-        (site.metrics, "mesh_proxy_agents"),
-        (site.agent_metrics, "mesh_agent_connected_proxies"),
+        (fleet.proxies[0].metrics, "mesh_proxy_agents"),
+        (fleet.agent_metrics[0], "mesh_agent_connected_proxies"),
     ] {
         let answer = client::get(listener, "/metrics").await?;
         ensure!(answer.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8");
@@ -91,23 +92,25 @@ async fn readiness_follows_the_node() -> Result {
             ensure!(status(listener, path).await? == 404, "{path}");
         }
     }
-    ensure!(client::get(site.http, &path).await?.status == 200);
+    ensure!(client::get(fleet.proxies[0].http, &path).await?.status == 200);
 
     proxy.signal("TERM")?;
-    until_status(site.metrics, "/readyz", 503).await?;
+    until_status(fleet.proxies[0].metrics, "/readyz", 503).await?;
     for _ in 0..3 {
-        let answer = client::get(site.http, &path).await?;
+        let answer = client::get(fleet.proxies[0].http, &path).await?;
         ensure!(answer.status == 200, "{}", answer.text());
-        ensure!(status(site.metrics, "/readyz").await? == 503);
-        ensure!(status(site.metrics, "/healthz").await? == 200);
+        ensure!(status(fleet.proxies[0].metrics, "/readyz").await? == 503);
+        ensure!(status(fleet.proxies[0].metrics, "/healthz").await? == 200);
     }
-    let draining = binary::metrics(site.metrics).await?.get("mesh_draining")?;
+    let draining = binary::metrics(fleet.proxies[0].metrics)
+        .await?
+        .get("mesh_draining")?;
     ensure!(draining.to_bits() == 1f64.to_bits());
-    ensure!(status(site.agent_metrics, "/readyz").await? == 200);
+    ensure!(status(fleet.agent_metrics[0], "/readyz").await? == 200);
     proxy.signal("TERM")?;
     ensure!(proxy.wait()?.code() == Some(1));
-    until_status(site.agent_metrics, "/readyz", 503).await?;
-    ensure!(status(site.agent_metrics, "/healthz").await? == 200);
+    until_status(fleet.agent_metrics[0], "/readyz", 503).await?;
+    ensure!(status(fleet.agent_metrics[0], "/healthz").await? == 200);
     agent.signal("TERM")?;
     ensure!(agent.wait()?.code() == Some(0), "{}", agent.log());
     Ok(())
@@ -116,30 +119,30 @@ async fn readiness_follows_the_node() -> Result {
 /// If two proxies have the same name, the one that started earlier is superseded and not ready.
 #[tokio::test]
 async fn a_superseded_proxy_is_not_ready() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let (quic, http, metrics) = (free_port()?, free_port()?, free_port()?);
     let peers =
         |peer: SocketAddr| format!("[proxy]\npeers = [\"{peer}\"]\njoin_deadline = \"1s\"\n");
-    let config = site.proxy_config("0s", "1s", "");
+    let config = proxy_config(&fleet, "0s", "1s", "");
     let earlier = config.replace("[proxy]\n", &peers(quic));
-    let mut earlier = site.start("earlier", &earlier)?;
+    let mut earlier = fleet.spawn("earlier", &earlier)?;
     earlier.wait_for_log("proxy started")?;
-    until_status(site.metrics, "/readyz", 200).await?;
+    until_status(fleet.proxies[0].metrics, "/readyz", 200).await?;
 
-    std::fs::create_dir(site.path().join("state"))?;
-    std::fs::write(site.path().join("state/epoch"), "9999999999\n")?;
+    std::fs::create_dir(fleet.dir().join("state"))?;
+    std::fs::write(fleet.dir().join("state/epoch"), "9999999999\n")?;
     let later = config
-        .replace(&site.quic.to_string(), &quic.to_string())
-        .replace(&site.http.to_string(), &http.to_string())
-        .replace(&site.metrics.to_string(), &metrics.to_string())
+        .replace(&fleet.proxies[0].quic.to_string(), &quic.to_string())
+        .replace(&fleet.proxies[0].http.to_string(), &http.to_string())
+        .replace(&fleet.proxies[0].metrics.to_string(), &metrics.to_string())
         .replace(
             "[proxy]\n",
-            &format!("{}state_dir = \"state\"\n", peers(site.quic)),
+            &format!("{}state_dir = \"state\"\n", peers(fleet.proxies[0].quic)),
         );
-    let mut later = site.start("later", &later)?;
+    let mut later = fleet.spawn("later", &later)?;
     later.wait_for_log("proxy started")?;
-    until_status(site.metrics, "/readyz", 503).await?;
-    let answer = client::get(site.metrics, "/readyz").await?;
+    until_status(fleet.proxies[0].metrics, "/readyz", 503).await?;
+    let answer = client::get(fleet.proxies[0].metrics, "/readyz").await?;
     ensure!(
         answer.text().starts_with("superseded: "),
         "{}",
@@ -154,12 +157,12 @@ async fn a_superseded_proxy_is_not_ready() -> Result {
 #[tokio::test]
 async fn admin_listener_checks_origin_and_token() -> Result {
     const TOKEN: &str = "an-admin-token-of-some-length";
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let admin = free_port()?;
-    std::fs::write(site.path().join("tokens"), format!("root:{TOKEN}\n"))?;
+    std::fs::write(fleet.dir().join("tokens"), format!("root:{TOKEN}\n"))?;
     for auth in ["", "auth = { tokens_file = \"tokens\" }\n"] {
         let more = format!("[admin]\nlisten = \"{admin}\"\n{auth}");
-        let mut proxy = site.start("proxy", &site.proxy_config("0s", "1s", &more))?;
+        let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "0s", "1s", &more))?;
         proxy.wait_for_log("proxy started")?;
         let bearer = format!("Bearer {TOKEN}");
         let open = auth.is_empty();
@@ -258,11 +261,11 @@ async fn get_unix(socket: &Path, path: &str) -> Result<(u16, Bytes)> {
 /// that a killed node has left.
 #[tokio::test]
 async fn the_admin_listener_on_a_unix_socket() -> Result {
-    let site = Site::new()?;
-    let socket = site.path().join("admin.sock");
+    let fleet = Fleet::new(1, 1)?;
+    let socket = fleet.dir().join("admin.sock");
     let more = format!("[admin]\nlisten = \"unix:{}\"\n", socket.display());
-    let config = site.proxy_config("0s", "1s", &more);
-    let mut proxy = site.start("proxy", &config)?;
+    let config = proxy_config(&fleet, "0s", "1s", &more);
+    let mut proxy = fleet.spawn("proxy", &config)?;
     proxy.wait_for_log("proxy started")?;
     ensure!(mode(&socket)? == 0o600);
     ensure!(get_unix(&socket, "/readyz").await?.0 == 200);
@@ -270,9 +273,9 @@ async fn the_admin_listener_on_a_unix_socket() -> Result {
     ensure!(status == 200 && String::from_utf8_lossy(&body).contains("mesh_proxy_agents 0"));
 
     // Another node cannot take it over.
-    let agent = site.agent_config(&more);
-    std::fs::write(site.path().join("agent.toml"), agent)?;
-    let (_, error) = exits(site.path(), &["--config", "agent.toml"], 1)?;
+    let agent = agent_config(&fleet, &more);
+    std::fs::write(fleet.dir().join("agent.toml"), agent)?;
+    let (_, error) = exits(fleet.dir(), &["--config", "agent.toml"], 1)?;
     ensure!(
         error.contains("admin.listen") && error.contains("admin.sock"),
         "{error}"
@@ -283,7 +286,7 @@ async fn the_admin_listener_on_a_unix_socket() -> Result {
     proxy.signal("KILL")?;
     proxy.wait()?;
     ensure!(socket.exists());
-    let mut proxy = site.start("proxy", &config)?;
+    let mut proxy = fleet.spawn("proxy", &config)?;
     proxy.wait_for_log("proxy started")?;
     ensure!(get_unix(&socket, "/readyz").await?.0 == 200);
     proxy.signal("TERM")?;
@@ -295,15 +298,13 @@ async fn the_admin_listener_on_a_unix_socket() -> Result {
 /// Its only peer has stopped, and it serves targets of its own.
 #[tokio::test]
 async fn a_proxy_that_needs_no_agent_is_ready_for_users() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let keys = format!(
         "[proxy]\nallow = [\"127.0.0.1:*\"]\npeers = [\"{}\"]\njoin_deadline = \"1s\"\n",
         free_port()?
     );
-    let config = site
-        .proxy_config("0s", "1s", "")
-        .replace("[proxy]\n", &keys);
-    let mut proxy = site.start("proxy", &config)?;
+    let config = proxy_config(&fleet, "0s", "1s", "").replace("[proxy]\n", &keys);
+    let mut proxy = fleet.spawn("proxy", &config)?;
     proxy.wait_for_log("proxy started")?;
-    until_status(site.metrics, "/readyz/users", 200).await
+    until_status(fleet.proxies[0].metrics, "/readyz/users", 200).await
 }

@@ -7,15 +7,16 @@ use std::path::Path;
 
 use anyhow::ensure;
 use mesh_harness::binary::{self, Process};
-use mesh_harness::command_line::{CLUSTER, Site, checked, exits, mode};
+use mesh_harness::command_line::{checked, exits, mode, proxy_config};
+use mesh_harness::processes::{CLUSTER, Fleet};
 use mesh_harness::programs::{command, run};
 use mesh_harness::{Result, http, probe, web};
 
 /// Runs `mesh certs bundle agent NAME` with standard output redirected to a file.
-fn bundle(site: &Site, name: &str, file: &Path) -> Result<String> {
-    let output = binary::command(site.path(), &[])?
+fn bundle(fleet: &Fleet, name: &str, file: &Path) -> Result<String> {
+    let output = binary::command(fleet.dir(), &[])?
         .args(["certs", "bundle", "agent", name, "--dir", "."])
-        .args(["--proxy", &site.quic.to_string()])
+        .args(["--proxy", &fleet.proxies[0].quic.to_string()])
         .stdout(File::create(file)?)
         .output()?;
     Ok(checked(&output, 0)?.1)
@@ -24,13 +25,13 @@ fn bundle(site: &Site, name: &str, file: &Path) -> Result<String> {
 /// The join file is all that another machine needs. Targets are allowed on that machine.
 #[tokio::test]
 async fn an_agent_joins_with_one_file() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let there = tempfile::tempdir()?;
     let file = there.path().join("far.join");
     // A shell creates the file with these permissions under the usual umask.
     fs::write(&file, "")?;
     fs::set_permissions(&file, Permissions::from_mode(0o644))?;
-    let printed = bundle(&site, "far", &file)?;
+    let printed = bundle(&fleet, "far", &file)?;
     ensure!(mode(&file)? == 0o600, "others can read the key");
     for part in [
         &format!("spiffe://{CLUSTER}/agent/far until "),
@@ -40,14 +41,14 @@ async fn an_agent_joins_with_one_file() -> Result {
         ensure!(printed.contains(part), "{part} is not in\n{printed}");
     }
     ensure!(!printed.contains("BEGIN"), "{printed}");
-    ensure!(!site.path().join("far.key").exists());
+    ensure!(!fleet.dir().join("far.key").exists());
     let (shown, _) = exits(there.path(), &["certs", "show", "far.join"], 0)?;
     ensure!(
         shown.contains("far") && shown.contains("authority"),
         "{shown}"
     );
 
-    let mut proxy = site.start("proxy", &site.proxy_config("0s", "5s", ""))?;
+    let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "0s", "5s", ""))?;
     proxy.wait_for_log("proxy started")?;
     let echo = web::start().await?;
     let path = format!("/client/far/http/{}/", echo.addr);
@@ -61,7 +62,7 @@ async fn an_agent_joins_with_one_file() -> Result {
         closed.log()
     );
     probe::eventually("the dial is refused", || async {
-        let answer = http::get(site.http, &path).await?;
+        let answer = http::get(fleet.proxies[0].http, &path).await?;
         ensure!(answer.status == 403, "{}", answer.text());
         Ok(())
     })
@@ -85,7 +86,7 @@ async fn an_agent_joins_with_one_file() -> Result {
         agent.log()
     );
     probe::eventually("the service is reached", || async {
-        let answer = http::get(site.http, &path).await?;
+        let answer = http::get(fleet.proxies[0].http, &path).await?;
         ensure!(answer.status == 200, "{}", answer.text());
         Ok(())
     })
@@ -98,14 +99,14 @@ async fn an_agent_joins_with_one_file() -> Result {
 /// A join file contains a private key: the command does not print it to a terminal and overwrites no file.
 #[test]
 fn a_bundle_is_kept_private() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let node = binary::path()?;
     let bundle = format!(
         "{} certs bundle agent far --dir . --proxy lb.example.com",
         node.display()
     );
     // `script` runs the command with a terminal.
-    let shown = run(command("script")?.current_dir(site.path()).args([
+    let shown = run(command("script")?.current_dir(fleet.dir()).args([
         "--quiet",
         "--return",
         "--command",
@@ -119,20 +120,20 @@ fn a_bundle_is_kept_private() -> Result {
     let to_file = [
         "certs", "bundle", "agent", "far", "--dir", ".", "--proxy", "a:1,b", "--output", "far.join",
     ];
-    let (printed, _) = exits(site.path(), &to_file, 0)?;
+    let (printed, _) = exits(fleet.dir(), &to_file, 0)?;
     ensure!(
         printed.starts_with("wrote far.join\n") && !printed.contains("BEGIN"),
         "{printed}"
     );
-    ensure!(mode(site.path().join("far.join"))? == 0o600);
-    let before = fs::read_to_string(site.path().join("far.join"))?;
+    ensure!(mode(fleet.dir().join("far.join"))? == 0o600);
+    let before = fs::read_to_string(fleet.dir().join("far.join"))?;
     ensure!(
         before.contains("\"a:1\"") && before.contains("\"b:7443\""),
         "{before}"
     );
-    let (_, error) = exits(site.path(), &to_file, 1)?;
+    let (_, error) = exits(fleet.dir(), &to_file, 1)?;
     ensure!(error.contains("never overwritten"), "{error}");
-    ensure!(fs::read_to_string(site.path().join("far.join"))? == before);
+    ensure!(fs::read_to_string(fleet.dir().join("far.join"))? == before);
 
     for (args, code, why) in [
         (&["agent", "far", "--dir", "."][..], 2, "--proxy"),
@@ -150,7 +151,7 @@ fn a_bundle_is_kept_private() -> Result {
         (&["agent", "far", "--proxy", "a:1"], 1, "certs/ca.pem"),
     ] {
         let args = [&["certs", "bundle"], args].concat();
-        let (printed, error) = exits(site.path(), &args, code)?;
+        let (printed, error) = exits(fleet.dir(), &args, code)?;
         ensure!(
             printed.is_empty() && error.contains(why),
             "{args:?}: {printed}{error}"
@@ -162,9 +163,9 @@ fn a_bundle_is_kept_private() -> Result {
 /// Errors in a join file are reported like those in a config.
 #[test]
 fn invalid_join_files_are_rejected() -> Result {
-    let site = Site::new()?;
-    let at = |name: &str| site.path().join(name);
-    bundle(&site, "far", &at("far.join"))?;
+    let fleet = Fleet::new(1, 1)?;
+    let at = |name: &str| fleet.dir().join(name);
+    bundle(&fleet, "far", &at("far.join"))?;
     let good = fs::read_to_string(at("far.join"))?;
     fs::write(at("empty.join"), "")?;
     fs::write(at("cut.join"), &good[..good.len() - 60])?;
@@ -198,12 +199,12 @@ fn invalid_join_files_are_rejected() -> Result {
         (&["--config", "both.toml"], 2, "both.toml:3: tls.ca"),
     ] {
         let args = [&["config", "check"], args].concat();
-        let (_, reported) = exits(site.path(), &args, code)?;
+        let (_, reported) = exits(fleet.dir(), &args, code)?;
         ensure!(reported.contains(why), "{args:?}: {reported}");
         ensure!(!reported.contains("BEGIN"), "{reported}");
     }
     // Containers can use an environment variable instead.
-    let output = binary::command(site.path(), &[])?
+    let output = binary::command(fleet.dir(), &[])?
         .env("MESH__JOIN", "far.join")
         .args(["config", "show", "--allow", "127.0.0.1:22"])
         .output()?;
@@ -212,7 +213,7 @@ fn invalid_join_files_are_rejected() -> Result {
     for line in [
         "role = \"agent\"",
         "name = \"far\"",
-        &format!("proxies = [\"{}\"]", site.quic),
+        &format!("proxies = [\"{}\"]", fleet.proxies[0].quic),
         "allow = [\"127.0.0.1:22\"]",
     ] {
         ensure!(shown.contains(line), "{line} is not in\n{shown}");
@@ -224,27 +225,27 @@ fn invalid_join_files_are_rejected() -> Result {
 /// `config init` writes a config that is valid as soon as the certificates exist, and never overwrites a file.
 #[test]
 fn config_init_writes_valid_configs() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     for (role, name) in [("proxy", "proxy-1"), ("agent", "a1")] {
         let file = format!("{role}.toml");
         let init = ["config", "init", role, "--name", name, "--output", &file];
-        let (printed, _) = exits(site.path(), &init, 0)?;
+        let (printed, _) = exits(fleet.dir(), &init, 0)?;
         ensure!(
             printed.contains(&format!("mesh config check --config {file}")),
             "{printed}"
         );
-        let (good, _) = exits(site.path(), &["config", "check", "--config", &file], 0)?;
+        let (good, _) = exits(fleet.dir(), &["config", "check", "--config", &file], 0)?;
         ensure!(good.contains(&format!("/{role}/{name}")), "{good}");
-        let before = fs::read(site.path().join(&file))?;
-        let (_, error) = exits(site.path(), &init, 1)?;
+        let before = fs::read(fleet.dir().join(&file))?;
+        let (_, error) = exits(fleet.dir(), &init, 1)?;
         ensure!(error.contains("already exists"), "{error}");
-        ensure!(fs::read(site.path().join(&file))? == before);
-        let (shown, _) = exits(site.path(), &["config", "init", role, "--name", name], 0)?;
+        ensure!(fs::read(fleet.dir().join(&file))? == before);
+        let (shown, _) = exits(fleet.dir(), &["config", "init", role, "--name", name], 0)?;
         ensure!(shown.as_bytes() == before, "{shown}");
     }
 
     // With a join file, the certificates are written, too.
-    bundle(&site, "far", &site.path().join("far.join"))?;
+    bundle(&fleet, "far", &fleet.dir().join("far.join"))?;
     let init = [
         "config",
         "init",
@@ -256,10 +257,10 @@ fn config_init_writes_valid_configs() -> Result {
         "--output",
         "etc/agent.toml",
     ];
-    exits(site.path(), &init, 0)?;
-    ensure!(mode(site.path().join("etc/far.key"))? == 0o600);
+    exits(fleet.dir(), &init, 0)?;
+    ensure!(mode(fleet.dir().join("etc/far.key"))? == 0o600);
     let (good, warnings) = exits(
-        site.path(),
+        fleet.dir(),
         &["config", "check", "--config", "etc/agent.toml"],
         0,
     )?;
@@ -268,12 +269,12 @@ fn config_init_writes_valid_configs() -> Result {
         "{good}{warnings}"
     );
     let (shown, _) = exits(
-        site.path(),
+        fleet.dir(),
         &["config", "show", "--config", "etc/agent.toml"],
         0,
     )?;
     ensure!(
-        shown.contains(&format!("proxies = [\"{}\"]", site.quic)),
+        shown.contains(&format!("proxies = [\"{}\"]", fleet.proxies[0].quic)),
         "{shown}"
     );
     for args in [
@@ -281,7 +282,7 @@ fn config_init_writes_valid_configs() -> Result {
         &["config", "init", "proxy", "--allow", "127.0.0.1:22"],
         &["config", "init"],
     ] {
-        exits(site.path(), args, 2)?;
+        exits(fleet.dir(), args, 2)?;
     }
     Ok(())
 }

@@ -9,8 +9,9 @@ use anyhow::{Context as _, ensure};
 use http::Request;
 use http_body_util::Full;
 use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::command_line::{Site, exits};
+use mesh_harness::command_line::{agent_config, exits, proxy_config};
 use mesh_harness::http::{Client, get};
+use mesh_harness::processes::Fleet;
 use mesh_harness::services::{Service, echoes};
 use mesh_harness::{Result, probe, web};
 use serde_json::Value;
@@ -37,12 +38,13 @@ async fn json_lines_and_no_secrets() -> Result {
     const TOKEN: &str = "a-token-that-nobody-may-read";
     const PRESENTED: &str = "a-token-that-was-mistyped";
     const QUERY: &str = "of-the-query";
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let (echo, web) = (Service::echo().await?, web::start().await?);
     let tcp = free_port()?;
-    std::fs::write(site.path().join("tokens"), format!("ci:{TOKEN}\n"))?;
+    std::fs::write(fleet.dir().join("tokens"), format!("ci:{TOKEN}\n"))?;
     let log = "[log]\nlevel = \"debug\"\nformat = \"json\"\n";
-    let config = site.proxy_config(
+    let config = proxy_config(
+        &fleet,
         "0s",
         "10s",
         &format!(
@@ -51,9 +53,9 @@ async fn json_lines_and_no_secrets() -> Result {
             echo.addr
         ),
     );
-    let mut proxy = site.start("proxy", &config)?;
+    let mut proxy = fleet.spawn("proxy", &config)?;
     proxy.wait_for_log("proxy started")?;
-    let mut agent = site.start("agent", &site.agent_config(log))?;
+    let mut agent = fleet.spawn("agent", &agent_config(&fleet, log))?;
     proxy.wait_for_log("agent connected")?;
 
     echoes(tcp, b"through the tcp ingress").await?;
@@ -67,7 +69,10 @@ async fn json_lines_and_no_secrets() -> Result {
                 .header(name, value)
                 .header("cookie", "session=of-the-cookie")
                 .body(Full::default())?;
-            let answer = Client::connect(site.http).await?.ask(request).await?;
+            let answer = Client::connect(fleet.proxies[0].http)
+                .await?
+                .ask(request)
+                .await?;
             ensure!(answer.status == status, "{}", answer.text());
         }
     }
@@ -132,7 +137,7 @@ async fn json_lines_and_no_secrets() -> Result {
         "of-the-cookie".into(),
     ];
     for key in ["ca.key", "proxy-1.key", "a1.key"] {
-        let pem = std::fs::read_to_string(site.path().join(key))?;
+        let pem = std::fs::read_to_string(fleet.dir().join(key))?;
         secrets.extend(
             pem.lines()
                 .filter(|line| !line.starts_with('-'))
@@ -151,15 +156,15 @@ async fn json_lines_and_no_secrets() -> Result {
 /// `mesh log-level` changes the level of a running node, also for a limited time.
 #[test]
 fn log_level_changes_temporarily() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let admin = free_port()?;
     let more = format!("[admin]\nlisten = \"{admin}\"\n");
-    let mut proxy = site.start("proxy", &site.proxy_config("0s", "10s", &more))?;
+    let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "0s", "10s", &more))?;
     proxy.wait_for_log("proxy started")?;
     let url = format!("http://{admin}");
     let level = |args: &[&str], code| {
         exits(
-            site.path(),
+            fleet.dir(),
             &[&["log-level", "--admin", &url], args].concat(),
             code,
         )
@@ -171,7 +176,7 @@ fn log_level_changes_temporarily() -> Result {
         printed == "debug until the node exits, instead of info\n",
         "{printed}"
     );
-    let _agent = site.start("agent", &site.agent_config(""))?;
+    let _agent = fleet.spawn("agent", &agent_config(&fleet, ""))?;
     proxy.wait_for_log("DEBUG")?;
 
     level(&["warn", "--for", "1s"], 0)?;
@@ -188,8 +193,8 @@ fn log_level_changes_temporarily() -> Result {
 }
 
 /// Creates a named pipe `log` in the directory, which only [`drain`] reads.
-fn pipe(site: &Site) -> Result<File> {
-    let path = site.path().join("log");
+fn pipe(fleet: &Fleet) -> Result<File> {
+    let path = fleet.dir().join("log");
     ensure!(Command::new("mkfifo").arg(&path).status()?.success());
     // O_NONBLOCK applies only to this descriptor, because the node opens the pipe itself.
     let mut options = OpenOptions::new();
@@ -206,13 +211,13 @@ fn drain(mut pipe: &File, into: &mut Vec<u8>) {
 }
 
 /// Starts a proxy from `config` that logs into the pipe.
-fn start_into_pipe(site: &Site, config: &str) -> Result<Process> {
-    std::fs::write(site.path().join("proxy.toml"), config)?;
+fn start_into_pipe(fleet: &Fleet, config: &str) -> Result<Process> {
+    std::fs::write(fleet.dir().join("proxy.toml"), config)?;
     let mut command = Command::new("sh");
     command
         .args(["-c", "exec \"$0\" --config proxy.toml 2>log"])
         .arg(binary::path()?)
-        .current_dir(site.path())
+        .current_dir(fleet.dir())
         .env_remove("RUST_LOG");
     Process::spawn(command)
 }
@@ -222,21 +227,28 @@ fn start_into_pipe(site: &Site, config: &str) -> Result<Process> {
 #[tokio::test]
 async fn unread_log_stops_nothing() -> Result {
     const DROPPED: &str = "mesh_log_lines_dropped_total";
-    let site = Site::new()?;
-    let pipe = pipe(&site)?;
+    let fleet = Fleet::new(1, 1)?;
+    let pipe = pipe(&fleet)?;
     // Many lines for each request.
-    let config = site.proxy_config("0s", "5s", "[log]\nlevel = \"trace\"\n");
-    let mut proxy = start_into_pipe(&site, &config)?;
-    probe::eventually("the proxy runs", || get(site.metrics, "/healthz")).await?;
+    let config = proxy_config(&fleet, "0s", "5s", "[log]\nlevel = \"trace\"\n");
+    let mut proxy = start_into_pipe(&fleet, &config)?;
+    probe::eventually("the proxy runs", || {
+        get(fleet.proxies[0].metrics, "/healthz")
+    })
+    .await?;
 
     // Long lines fill the queue sooner. They stay under the 4,096 bytes that a pipe accepts atomically.
     let path = format!("/client/a1/http/127.0.0.1:80/{}", "x".repeat(3000));
     let request = async || {
-        let answer = get(site.http, &path).await?;
+        let answer = get(fleet.proxies[0].http, &path).await?;
         ensure!(answer.status == 502, "{}", answer.text());
         Ok(())
     };
-    while binary::metrics(site.metrics).await?.get(DROPPED)? == 0.0 {
+    while binary::metrics(fleet.proxies[0].metrics)
+        .await?
+        .get(DROPPED)?
+        == 0.0
+    {
         for _ in 0..100 {
             request().await?;
         }
@@ -255,7 +267,9 @@ async fn unread_log_stops_nothing() -> Result {
         .filter(|line| line.contains(note))
         .filter_map(|line| line.rsplit_once("lines=")?.1.parse::<f64>().ok())
         .sum();
-    let counted = binary::metrics(site.metrics).await?.get(DROPPED)?;
+    let counted = binary::metrics(fleet.proxies[0].metrics)
+        .await?
+        .get(DROPPED)?;
     ensure!(reported == counted, "{reported} of {counted} were reported");
 
     // More than a pipe holds.
@@ -274,16 +288,16 @@ async fn unread_log_stops_nothing() -> Result {
 #[tokio::test]
 async fn journal_lines_have_a_level_prefix() -> Result {
     const LOG: &str = "exec \"$0\" --config proxy.toml 2>log";
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let start = async |config: &str, command: &str| -> Result<String> {
-        std::fs::write(site.path().join("proxy.toml"), config)?;
-        let log = site.path().join("log");
+        std::fs::write(fleet.dir().join("proxy.toml"), config)?;
+        let log = fleet.dir().join("log");
         let journal = File::create(&log)?.metadata()?;
         let mut shell = Command::new("sh");
         shell
             .args(["-c", command])
             .arg(binary::path()?)
-            .current_dir(site.path())
+            .current_dir(fleet.dir())
             .env(
                 "JOURNAL_STREAM",
                 format!("{}:{}", journal.dev(), journal.ino()),
@@ -301,11 +315,9 @@ async fn journal_lines_have_a_level_prefix() -> Result {
         Ok(text)
     };
     // The certificate expires soon, which causes a warning.
-    let authority = certs::Authority::load(site.path())?;
-    mesh_harness::pki::issue_aged(&authority, certs::Kind::Proxy, "short", 3)?.save(site.path())?;
-    let config = site
-        .proxy_config("0s", "5s", "")
-        .replace("proxy-1.", "short.");
+    let authority = certs::Authority::load(fleet.dir())?;
+    mesh_harness::pki::issue_aged(&authority, certs::Kind::Proxy, "short", 3)?.save(fleet.dir())?;
+    let config = proxy_config(&fleet, "0s", "5s", "").replace("proxy-1.", "short.");
     let text = start(&config, LOG).await?;
     let lines: Vec<&str> = text.lines().collect();
     ensure!(lines[0].starts_with("<4>WARN node::"), "{text}");
@@ -335,17 +347,17 @@ async fn journal_lines_have_a_level_prefix() -> Result {
 /// A node that cannot start exits even if its error is not read.
 #[test]
 fn failed_start_does_not_wait_for_a_reader() -> Result {
-    let site = Site::new()?;
-    let mut pipe = pipe(&site)?;
+    let fleet = Fleet::new(1, 1)?;
+    let mut pipe = pipe(&fleet)?;
     while pipe.write(&[b'x'; 4096]).is_ok() {}
-    let taken = std::net::TcpListener::bind(site.http)?;
-    let in_use = site.proxy_config("0s", "5s", "");
+    let taken = std::net::TcpListener::bind(fleet.proxies[0].http)?;
+    let in_use = proxy_config(&fleet, "0s", "5s", "");
     for (config, code, why) in [
         (in_use.as_str(), 1, "ingress[0].listen"),
         ("role = \"none\"\n", 2, "role"),
     ] {
         for is_full in [true, false] {
-            let mut proxy = start_into_pipe(&site, config)?;
+            let mut proxy = start_into_pipe(&fleet, config)?;
             ensure!(proxy.wait()?.code() == Some(code), "{why}");
             let mut log = Vec::new();
             drain(&pipe, &mut log);
@@ -361,9 +373,9 @@ fn failed_start_does_not_wait_for_a_reader() -> Result {
 
 #[test]
 fn a_mistyped_filter_starts_with_a_warning() -> Result {
-    let site = Site::new()?;
-    let config = site.proxy_config("0s", "5s", "[log]\nlevel = \"info;access=off\"\n");
-    let mut proxy = site.start("proxy", &config)?;
+    let fleet = Fleet::new(1, 1)?;
+    let config = proxy_config(&fleet, "0s", "5s", "[log]\nlevel = \"info;access=off\"\n");
+    let mut proxy = fleet.spawn("proxy", &config)?;
     proxy.wait_for_log("log.level: \"info;access\" is read as a target")?;
     Ok(())
 }
@@ -372,16 +384,16 @@ fn a_mistyped_filter_starts_with_a_warning() -> Result {
 #[tokio::test]
 async fn health_checks_of_tls_ports_are_not_logged() -> Result {
     const FAILED: &str = "TLS with a user failed";
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let tcp = free_port()?;
     let tls = "tls = { cert = 'proxy-1.pem', key = 'proxy-1.key' }\n";
     let more = format!(
         "{tls}[[ingress]]\nkind = 'tcp'\nlisten = '{tcp}'\nagent = 'a1'\ntarget = '127.0.0.1:1'\n{tls}"
     );
-    let mut proxy = site.start("proxy", &site.proxy_config("0s", "10s", &more))?;
+    let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "0s", "10s", &more))?;
     proxy.wait_for_log("proxy started")?;
     for sent in ["", "GET / HTTP/1.1\r\n\r\n"] {
-        for address in [site.http, tcp] {
+        for address in [fleet.proxies[0].http, tcp] {
             let mut client = TcpStream::connect(address).await?;
             client.write_all(sent.as_bytes()).await?;
             // The proxy may already have reset the connection.

@@ -3,15 +3,16 @@
 use std::process::Stdio;
 
 use anyhow::ensure;
-use mesh_harness::command_line::{Site, checked};
+use mesh_harness::command_line::{checked, proxy_config};
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, binary};
 
 #[test]
 fn a_closed_pipe_ends_every_command_quietly() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let admin = binary::free_port()?;
     let more = format!("[admin]\nlisten = \"{admin}\"\n");
-    let mut proxy = site.start("proxy", &site.proxy_config("0s", "5s", &more))?;
+    let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "0s", "5s", &more))?;
     proxy.wait_for_log("proxy started")?;
     let url = format!("http://{admin}");
     for args in [
@@ -37,7 +38,7 @@ fn a_closed_pipe_ends_every_command_quietly() -> Result {
         drop(reader);
         let output = binary::program()?
             .args(args)
-            .current_dir(site.path())
+            .current_dir(fleet.dir())
             .env_remove("RUST_LOG")
             .stdout(writer)
             .stderr(Stdio::piped())

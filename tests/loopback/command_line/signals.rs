@@ -1,15 +1,17 @@
 //! Shutdown of a node.
 
 use anyhow::ensure;
-use mesh_harness::command_line::Site;
+use mesh_harness::binary::Process;
+use mesh_harness::command_line::{agent_config, proxy_config};
+use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, http, probe, web};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// Sends a request through the mesh to a target that never answers.
-async fn open_stream(site: &Site, target: &Service) -> Result<TcpStream> {
-    let mut stream = TcpStream::connect(site.http).await?;
+async fn open_stream(fleet: &Fleet, target: &Service) -> Result<TcpStream> {
+    let mut stream = TcpStream::connect(fleet.proxies[0].http).await?;
     let head = format!(
         "GET /client/a1/http/{}/ HTTP/1.1\r\nHost: localhost\r\n\r\n",
         target.addr
@@ -28,14 +30,27 @@ async fn mute() -> Result<Service> {
     .await
 }
 
+/// Starts a proxy and an agent, and waits until they are connected.
+fn start_both(fleet: &Fleet, notice: &str, deadline: &str) -> Result<(Process, Process)> {
+    let mut proxy = fleet.spawn("proxy", &proxy_config(fleet, notice, deadline, ""))?;
+    proxy.wait_for_log("proxy started")?;
+    let agent = fleet.spawn("agent", &agent_config(fleet, ""))?;
+    proxy.wait_for_log("agent connected")?;
+    Ok((proxy, agent))
+}
+
 /// SIGTERM and SIGINT shut a proxy or an agent down gracefully, with exit code 0.
 #[tokio::test]
 async fn first_signal_shuts_down_gracefully() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let echo = web::start().await?;
     for signal in ["TERM", "INT"] {
-        let (mut proxy, mut agent) = site.start_both("0s", "10s")?;
-        let answer = http::get(site.http, &format!("/client/a1/http/{}/", echo.addr)).await?;
+        let (mut proxy, mut agent) = start_both(&fleet, "0s", "10s")?;
+        let answer = http::get(
+            fleet.proxies[0].http,
+            &format!("/client/a1/http/{}/", echo.addr),
+        )
+        .await?;
         ensure!(answer.status == 200, "{}", answer.text());
         agent.signal(signal)?;
         ensure!(agent.wait()?.code() == Some(0), "{}", agent.log());
@@ -60,10 +75,10 @@ async fn first_signal_shuts_down_gracefully() -> Result {
 /// Streams that are open at the drain deadline are cut, and the exit code is still 0.
 #[tokio::test]
 async fn the_deadline_bounds_a_drain() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let silent = mute().await?;
-    let (mut proxy, _agent) = site.start_both("0s", "1s")?;
-    let mut stream = open_stream(&site, &silent).await?;
+    let (mut proxy, _agent) = start_both(&fleet, "0s", "1s")?;
+    let mut stream = open_stream(&fleet, &silent).await?;
     proxy.signal("TERM")?;
     ensure!(proxy.wait()?.code() == Some(0), "{}", proxy.log());
     ensure!(
@@ -84,11 +99,11 @@ async fn the_deadline_bounds_a_drain() -> Result {
 /// A second signal ends the node immediately, with exit code 1 and a log line.
 #[tokio::test]
 async fn second_signal_exits_immediately() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let silent = mute().await?;
     for (first, second) in [("TERM", "TERM"), ("INT", "TERM")] {
-        let (mut proxy, mut agent) = site.start_both("0s", "600s")?;
-        let _stream = open_stream(&site, &silent).await?;
+        let (mut proxy, mut agent) = start_both(&fleet, "0s", "600s")?;
+        let _stream = open_stream(&fleet, &silent).await?;
         for (node, word) in [(&mut agent, "leaving"), (&mut proxy, "draining")] {
             node.signal(first)?;
             node.wait_for_log(word)?;

@@ -5,17 +5,18 @@ use std::net::{TcpListener, UdpSocket};
 use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::binary::free_port;
-use mesh_harness::command_line::{Site, exits};
+use mesh_harness::command_line::{exits, proxy_config};
+use mesh_harness::processes::Fleet;
 
 /// If a port is in use, the exit code is 1, and the error names the config key and the address.
 #[test]
 fn ports_in_use_are_named() -> Result {
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let admin = free_port()?;
     let more = format!("[admin]\nlisten = \"{admin}\"\n");
     std::fs::write(
-        site.path().join("proxy.toml"),
-        site.proxy_config("0s", "1s", &more),
+        fleet.dir().join("proxy.toml"),
+        proxy_config(&fleet, "0s", "1s", &more),
     )?;
     let take = |address, is_udp| -> Result<Box<dyn Send>> {
         Ok(if is_udp {
@@ -25,13 +26,13 @@ fn ports_in_use_are_named() -> Result {
         })
     };
     for (key, address, is_udp) in [
-        ("quic.listen", site.quic, true),
-        ("ingress[0].listen", site.http, false),
-        ("metrics.listen", site.metrics, false),
+        ("quic.listen", fleet.proxies[0].quic, true),
+        ("ingress[0].listen", fleet.proxies[0].http, false),
+        ("metrics.listen", fleet.proxies[0].metrics, false),
         ("admin.listen", admin, false),
     ] {
         let taken = take(address, is_udp)?;
-        let (_, error) = exits(site.path(), &["--config", "proxy.toml"], 1)?;
+        let (_, error) = exits(fleet.dir(), &["--config", "proxy.toml"], 1)?;
         let last = error.lines().last().unwrap_or_default();
         ensure!(
             last.starts_with("error: ")
@@ -47,28 +48,25 @@ fn ports_in_use_are_named() -> Result {
 /// An error about a file names the file and the reason.
 #[test]
 fn unusable_files_are_named() -> Result {
-    let site = Site::new()?;
-    let blocked = site.path().join("blocked");
+    let fleet = Fleet::new(1, 1)?;
+    let blocked = fleet.dir().join("blocked");
     std::fs::write(&blocked, "a file")?;
-    let config = site
-        .proxy_config("0s", "1s", "")
+    let config = proxy_config(&fleet, "0s", "1s", "")
         .replace("[proxy]\n", "[proxy]\nstate_dir = \"blocked/state\"\n");
-    std::fs::write(site.path().join("proxy.toml"), config)?;
-    let (_, error) = exits(site.path(), &["--config", "proxy.toml"], 1)?;
+    std::fs::write(fleet.dir().join("proxy.toml"), config)?;
+    let (_, error) = exits(fleet.dir(), &["--config", "proxy.toml"], 1)?;
     ensure!(
         error.contains("proxy.state_dir") && error.contains("blocked/state"),
         "{error}"
     );
-    let config = site
-        .proxy_config("0s", "1s", "")
-        .replace("proxy-1.key", "a1.key");
-    std::fs::write(site.path().join("proxy.toml"), config)?;
-    let (_, error) = exits(site.path(), &["--config", "proxy.toml"], 2)?;
+    let config = proxy_config(&fleet, "0s", "1s", "").replace("proxy-1.key", "a1.key");
+    std::fs::write(fleet.dir().join("proxy.toml"), config)?;
+    let (_, error) = exits(fleet.dir(), &["--config", "proxy.toml"], 2)?;
     ensure!(
         error.contains("proxy.toml:") && error.contains("a1.key"),
         "{error}"
     );
-    let (_, error) = exits(site.path(), &["--config", "missing.toml"], 2)?;
+    let (_, error) = exits(fleet.dir(), &["--config", "missing.toml"], 2)?;
     ensure!(error.contains("missing.toml"), "{error}");
     Ok(())
 }

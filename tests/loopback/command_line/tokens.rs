@@ -1,25 +1,26 @@
 //! `--token-file` and `MESH_TOKEN_FILE` accept a file with only the token, or the node's tokens file.
 
 use anyhow::ensure;
-use mesh_harness::command_line::{Site, checked};
+use mesh_harness::command_line::{checked, proxy_config};
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, binary};
 
 #[test]
 fn clients_accept_the_tokens_file_of_the_node() -> Result {
     const TOKEN: &str = "an-admin-token-of-some-length";
-    let site = Site::new()?;
+    let fleet = Fleet::new(1, 1)?;
     let admin = binary::free_port()?;
     // The last token contains a colon and is sent as a whole.
     let tokens = format!("# who\nroot:{TOKEN}\ncolon:{TOKEN}:{TOKEN}\n");
-    std::fs::write(site.path().join("tokens"), &tokens)?;
+    std::fs::write(fleet.dir().join("tokens"), &tokens)?;
     let more = format!("[admin]\nlisten = \"{admin}\"\nauth = {{ tokens_file = \"tokens\" }}\n");
-    let mut proxy = site.start("proxy", &site.proxy_config("0s", "5s", &more))?;
+    let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "0s", "5s", &more))?;
     proxy.wait_for_log("proxy started")?;
     let status = |flag: Option<&str>, variable: Option<&str>, code: i32| {
         let mut command = binary::program()?;
         command
             .args(["status", "--admin", &format!("http://{admin}")])
-            .current_dir(site.path());
+            .current_dir(fleet.dir());
         if let Some(file) = flag {
             command.args(["--token-file", file]);
         }
@@ -28,7 +29,7 @@ fn clients_accept_the_tokens_file_of_the_node() -> Result {
         }
         checked(&command.output()?, code)
     };
-    let write = |text: &str| std::fs::write(site.path().join("token"), text);
+    let write = |text: &str| std::fs::write(fleet.dir().join("token"), text);
     for text in [
         format!("{TOKEN}\n"),
         format!("\u{feff}{TOKEN}\r\n"),

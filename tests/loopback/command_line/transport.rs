@@ -5,24 +5,24 @@ use std::net::TcpListener;
 use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::command_line::Site;
+use mesh_harness::command_line::{agent_config, proxy_config};
+use mesh_harness::processes::Fleet;
 use node::doctor::Health;
 
 use crate::command_line::doctor::{examine, of};
 
-fn start_proxy(site: &Site, quic: &str, more: &str) -> Result<Process> {
-    let config = site
-        .proxy_config("0s", "5s", more)
-        .replace("[quic]\n", &format!("[quic]\n{quic}\n"));
-    let mut proxy = site.start("proxy", &config)?;
+fn start_proxy(fleet: &Fleet, quic: &str, more: &str) -> Result<Process> {
+    let config =
+        proxy_config(fleet, "0s", "5s", more).replace("[quic]\n", &format!("[quic]\n{quic}\n"));
+    let mut proxy = fleet.spawn("proxy", &config)?;
     proxy.wait_for_log("proxy started")?;
     Ok(proxy)
 }
 
 /// Starts a command whose only environment variable is `HTTPS_PROXY`.
-fn start(site: &Site, args: &str, https_proxy: &str) -> Result<Process> {
+fn start(fleet: &Fleet, args: &str, https_proxy: &str) -> Result<Process> {
     let mut command = binary::program()?;
-    command.args(args.split(' ')).current_dir(site.path());
+    command.args(args.split(' ')).current_dir(fleet.dir());
     command.env_clear().env("HTTPS_PROXY", https_proxy);
     command.env("XDG_CONFIG_HOME", binary::NO_CONFIG_HOME);
     Process::spawn(command)
@@ -30,18 +30,18 @@ fn start(site: &Site, args: &str, https_proxy: &str) -> Result<Process> {
 
 #[test]
 fn commands_accept_urls_and_show_the_transport() -> Result {
-    let site = Site::new()?;
-    let run = |args: &str| binary::must(site.path(), &Vec::from_iter(args.split(' ')));
+    let fleet = Fleet::new(1, 1)?;
+    let run = |args: &str| binary::must(fleet.dir(), &Vec::from_iter(args.split(' ')));
     let (admin, agent_admin) = (free_port()?, free_port()?);
-    let mut proxy = start_proxy(&site, "", &format!("[admin]\nlisten = '{admin}'"))?;
-    let url = format!("https://{}/nodes", site.quic);
+    let mut proxy = start_proxy(&fleet, "", &format!("[admin]\nlisten = '{admin}'"))?;
+    let url = format!("https://{}/nodes", fleet.proxies[0].quic);
     run(&format!(
         "certs bundle agent a2 --dir . --proxy {url} --output a2.join"
     ))?;
     let args =
         format!("--join a2.join --set admin.listen={agent_admin} --set quic.transport=websocket");
-    let mut agent = start(&site, &args, "")?;
-    let _over_udp = site.start("agent", &site.agent_config("[quic]\ntransport = 'udp'"))?;
+    let mut agent = start(&fleet, &args, "")?;
+    let _over_udp = fleet.spawn("agent", &agent_config(&fleet, "[quic]\ntransport = 'udp'"))?;
     agent.wait_for_log("connected to a proxy")?;
     proxy.wait_for_logs("agent connected", 2)?;
 
@@ -63,14 +63,14 @@ fn commands_accept_urls_and_show_the_transport() -> Result {
     run("certs issue user alice --dir .")?;
     let forward = format!("forward --proxy {url} --identity alice.pem 0:a1/{admin}");
     let closed = free_port()?;
-    let mut text = start(&site, &forward, &format!("socks5://{closed}"))?;
+    let mut text = start(&fleet, &forward, &format!("socks5://{closed}"))?;
     text.wait_for_log("warning: HTTPS_PROXY is ignored: only http:// is supported")?;
     text.wait_for_log(&format!(
         "connected to proxy-1 at {} over WebSocket",
-        site.quic
+        fleet.proxies[0].quic
     ))?;
-    start(&site, &format!("{forward} --json"), "")?.wait_for_log(r#""transport":"websocket""#)?;
-    let mut failing = start(&site, &forward, &format!("http://me:s3cret@{closed}"))?;
+    start(&fleet, &format!("{forward} --json"), "")?.wait_for_log(r#""transport":"websocket""#)?;
+    let mut failing = start(&fleet, &forward, &format!("http://me:s3cret@{closed}"))?;
     failing.wait_for_log(&format!("HTTP proxy {closed}"))?;
     ensure!(!failing.log().contains("s3cret"));
     Ok(())
@@ -78,12 +78,11 @@ fn commands_accept_urls_and_show_the_transport() -> Result {
 
 #[test]
 fn doctor_names_the_transports_that_answer() -> Result {
-    let site = Site::new()?;
-    let (udp, tcp) = (site.quic.to_string(), free_port()?.to_string());
-    let _proxy = start_proxy(&site, &format!("websocket_listen = '{tcp}'"), "")?;
+    let fleet = Fleet::new(1, 1)?;
+    let (udp, tcp) = (fleet.proxies[0].quic.to_string(), free_port()?.to_string());
+    let _proxy = start_proxy(&fleet, &format!("websocket_listen = '{tcp}'"), "")?;
     let config = |address: &str, quic: &str| {
-        site.agent_config(&format!("[quic]\nmtu_max = 1200\n{quic}"))
-            .replace(&udp, address)
+        agent_config(&fleet, &format!("[quic]\nmtu_max = 1200\n{quic}")).replace(&udp, address)
     };
     for (address, state, text) in [
         (&udp, Health::Ok, "answers over UDP only (WebSocket: "),
@@ -94,7 +93,7 @@ fn doctor_names_the_transports_that_answer() -> Result {
             "answers over WebSocket",
         ),
     ] {
-        let examination = examine(&site, &config(address, "http_proxy = 'off'"), true)?;
+        let examination = examine(&fleet, &config(address, "http_proxy = 'off'"), true)?;
         let finding = of(&examination, "transport")[0];
         ensure!(
             finding.state == state && finding.found.contains(text),
@@ -113,7 +112,7 @@ fn doctor_names_the_transports_that_answer() -> Result {
             format!("HTTP proxy {closed}"),
         ),
     ] {
-        let examination = examine(&site, &config(&tcp, &quic), false)?;
+        let examination = examine(&fleet, &config(&tcp, &quic), false)?;
         ensure!(
             of(&examination, "proxy")[0].found.contains(&text),
             "{examination:?}"
@@ -124,30 +123,39 @@ fn doctor_names_the_transports_that_answer() -> Result {
 
 #[test]
 fn doctor_checks_the_websocket_port() -> Result {
-    let site = Site::new()?;
-    let _other = TcpListener::bind(site.quic)?;
+    let fleet = Fleet::new(1, 1)?;
+    let _other = TcpListener::bind(fleet.proxies[0].quic)?;
     for (key, address, state, text) in [
-        ("listen", site.quic, Health::Warning, "another program"),
+        (
+            "listen",
+            fleet.proxies[0].quic,
+            Health::Warning,
+            "another program",
+        ),
         (
             "websocket_listen",
-            site.quic,
+            fleet.proxies[0].quic,
             Health::Error,
             "another program",
         ),
         (
             "listen",
-            site.metrics,
+            fleet.proxies[0].metrics,
             Health::Warning,
             "metrics.listen has",
         ),
-        ("listen", site.http, Health::Ok, "shared with ingress[0]"),
+        (
+            "listen",
+            fleet.proxies[0].http,
+            Health::Ok,
+            "shared with ingress[0]",
+        ),
     ] {
-        let listen = format!("listen = \"{}\"", site.quic);
+        let listen = format!("listen = \"{}\"", fleet.proxies[0].quic);
         let kept = if key == "listen" { "" } else { &listen };
-        let config = site
-            .proxy_config("0s", "5s", "")
+        let config = proxy_config(&fleet, "0s", "5s", "")
             .replace(&listen, &format!("{kept}\n{key} = '{address}'"));
-        let examination = examine(&site, &config, state != Health::Error)?;
+        let examination = examine(&fleet, &config, state != Health::Error)?;
         let port = of(&examination, "port")[2];
         ensure!(
             port.state == state && port.found.contains(text),

@@ -12,12 +12,12 @@ use node::agent::DialerError;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
-use crate::grants::support::{Mesh, dial_frame, echoed, grant, refused};
+use crate::grants::support::{EchoAgents, dial_frame, echoed, grant, refused};
 
 /// Without a grant an agent may dial nothing. The refusal names the grant to add, and the target agent gets no request.
 #[tokio::test]
 async fn agents_may_dial_nothing_by_default() -> Result {
-    let mesh = Mesh::start(Vec::new(), &["a1", "a2"]).await?;
+    let mesh = EchoAgents::start(Vec::new(), &["a1", "a2"]).await?;
     for target in ["service:echo", &mesh.echoes[1].rule()] {
         let (reason, message) = refused(mesh.dial(0, "a2", target).await?)?;
         let add = format!(
@@ -47,7 +47,7 @@ async fn a_grant_lets_an_agent_dial() -> Result {
         &["a2"],
         &["service:*", "127.0.0.1:*"],
     )?];
-    let mesh = Mesh::start(grants, &["a1", "a2", "a3"]).await?;
+    let mesh = EchoAgents::start(grants, &["a1", "a2", "a3"]).await?;
     let echo = mesh.echoes[1].rule();
     for agent in ["a2", "a2.test.example.com"] {
         for target in ["service:echo", echo.as_str()] {
@@ -84,7 +84,7 @@ async fn a_grant_lets_an_agent_dial() -> Result {
 /// An agent with a grant for itself can dial itself, over its one connection.
 #[tokio::test]
 async fn an_agent_dials_itself() -> Result {
-    let mesh = Mesh::start(vec![grant(&["agent:a1"], &["a1"], &[])?], &["a1"]).await?;
+    let mesh = EchoAgents::start(vec![grant(&["agent:a1"], &["a1"], &[])?], &["a1"]).await?;
     let mut dials = JoinSet::new();
     for number in 0..4 {
         let dialer = mesh.agent(0)?.dialer("a1")?;
@@ -116,7 +116,7 @@ async fn dial_from_both_ends() -> Result {
         grant(&["agent:*"], &[], &["service:echo"])?,
         grant(&["user:alice"], &[], &[])?,
     ];
-    let mesh = Mesh::start(grants, &["a1", "a2"]).await?;
+    let mesh = EchoAgents::start(grants, &["a1", "a2"]).await?;
     let alice = Arc::new(mesh.user("alice").await?);
     let mut dials: JoinSet<Result> = JoinSet::new();
     for round in 0..ROUNDS {
@@ -153,7 +153,7 @@ async fn dial_from_both_ends() -> Result {
 /// An agent that shuts down waits for the streams that it has dialled, and dials no more.
 #[tokio::test]
 async fn a_leaving_agent_waits_for_its_own_dials() -> Result {
-    let mut mesh = Mesh::start(vec![grant(&["agent:a1"], &[], &[])?], &["a1", "a2"]).await?;
+    let mut mesh = EchoAgents::start(vec![grant(&["agent:a1"], &[], &[])?], &["a1", "a2"]).await?;
     let dialer = mesh.agent(0)?.dialer("a2")?;
     let mut stream = dialer.dial("service:echo").await?;
     stream.write_all(b"before").await?;
@@ -188,7 +188,7 @@ async fn a_leaving_agent_waits_for_its_own_dials() -> Result {
 #[tokio::test]
 async fn own_dials_are_cut_at_the_drain_deadline() -> Result {
     use std::time::Duration;
-    let mesh = Mesh::start(vec![grant(&["agent:a1"], &[], &[])?], &["a2"]).await?;
+    let mesh = EchoAgents::start(vec![grant(&["agent:a1"], &[], &[])?], &["a2"]).await?;
     let mut config =
         mesh_harness::fleet::agent_config(&mesh.pki, "a1", &[mesh.proxy.quic_addr()?], &[])?;
     config.common.drain_deadline = Duration::from_millis(200);
@@ -215,7 +215,7 @@ async fn own_dials_are_cut_at_the_drain_deadline() -> Result {
 /// Dials that fail before a proxy gets them return their own errors.
 #[tokio::test]
 async fn dials_without_a_proxy_return_typed_errors() -> Result {
-    let mesh = Mesh::start(Vec::new(), &[]).await?;
+    let mesh = EchoAgents::start(Vec::new(), &[]).await?;
     let closed = mesh_harness::fleet::any_port();
     let config = mesh_harness::fleet::agent_config(&mesh.pki, "a1", &[closed], &[])?;
     let agent = Node::agent(config).await?;

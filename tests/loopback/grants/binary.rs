@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail, ensure};
 use certs::Credentials;
 use mesh_harness::fleet::Node;
-use mesh_harness::installation::Site;
+use mesh_harness::processes::Fleet;
 use mesh_harness::services::{Service, pattern};
 use mesh_harness::{Result, binary, http, probe};
 use mesh_proto::refusal::Reason;
@@ -30,19 +30,22 @@ async fn dial(dialer: &Dialer, target: &str, bytes: &[u8]) -> Result<Option<(Rea
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_that_dials_needs_a_grant() -> Result {
     let (echo, other) = (Service::echo().await?, Service::echo().await?);
-    let site = Site::new()?;
+    let fleet = Fleet::pair()?;
     let issue = ["certs", "issue", "agent", "a2", "--dir", "certs"];
-    binary::must(site.dir(), &issue)?;
+    binary::must(fleet.dir(), &issue)?;
     let lines = format!(
         "kind = \"http\"\n\n\
          [[grant]]\nwho = [\"agent:a2\"]\nmay = [\"dial\"]\nagents = [\"a1\"]\ntargets = [\"127.0.0.0/8:{}\"]\n\n\
          [[grant]]\nwho = [\"ingress:*\"]\nmay = [\"dial\"]\ntargets = [\"service:*\"]\n",
         echo.addr.port()
     );
-    let mesh = site.start(&[lines], &[echo.rule(), other.rule()])?;
+    let mesh = fleet.start_pair(&[lines], &[echo.rule(), other.rule()])?;
     let file = |name: &str| mesh.dir().join("certs").join(name);
     let credentials = Credentials::load(&file("ca.pem"), &file("a2.pem"), &file("a2.key"))?;
-    let config = AgentConfig::new(Arc::new(credentials), vec![mesh.quic().to_string()]);
+    let config = AgentConfig::new(
+        Arc::new(credentials),
+        vec![mesh.proxies[0].quic.to_string()],
+    );
     let agent = Node::agent(config).await?;
     let running = agent.0.agent().context("an agent")?;
     let connected = running.connected();

@@ -9,7 +9,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Open};
 use quinn::{Connection, RecvStream, SendStream};
 
-use crate::grants::support::{Mesh, dial_frame};
+use crate::grants::support::{EchoAgents, dial_frame};
 
 /// Opens a stream if the limit allows one more now.
 fn open(connection: &Connection) -> Option<(SendStream, RecvStream)> {
@@ -24,7 +24,8 @@ fn open(connection: &Connection) -> Option<(SendStream, RecvStream)> {
 #[tokio::test]
 async fn streams_of_users_are_allowed_as_they_are_used() -> Result {
     const MAX: u32 = 300;
-    let mesh = Mesh::start_with(&["a1"], |config| config.common.quic.streams_max = MAX).await?;
+    let mesh =
+        EchoAgents::start_with(&["a1"], |config| config.common.quic.streams_max = MAX).await?;
     let user = mesh.user("alice").await?;
     let mut streams = Vec::new();
     // The proxy does not notice a stream before data is sent on it.
@@ -59,7 +60,7 @@ async fn streams_of_users_are_allowed_as_they_are_used() -> Result {
 /// A dial with a deadline of 0 is refused with `Timeout`, not with `NoAgent`.
 #[tokio::test]
 async fn dial_without_time_is_refused_with_timeout() -> Result {
-    let mesh = Mesh::start(Vec::new(), &["a1"]).await?;
+    let mesh = EchoAgents::start(Vec::new(), &["a1"]).await?;
     let user = mesh.user("alice").await?;
     let Open::Dial(mut dial) = dial_frame("a1", "service:echo", "user:alice")? else {
         bail!("no dial")

@@ -15,9 +15,9 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_AGENT, AgentFrame, AgentHello, Answer, Open, OpenControl};
 use quinn::{Connection, ConnectionError};
 
-use crate::grants::support::{Mesh, dial_frame, echoed, grant};
+use crate::grants::support::{EchoAgents, dial_frame, echoed, grant};
 
-async fn agent(mesh: &Mesh, name: &str) -> Result<RawAgent> {
+async fn agent(mesh: &EchoAgents, name: &str) -> Result<RawAgent> {
     let credentials = mesh.pki.issue(Kind::Agent, name)?;
     quic::agent(mesh.proxy.quic_addr()?, &credentials).await
 }
@@ -49,7 +49,7 @@ async fn a_claimed_principal_is_ignored() -> Result {
         grant(&["agent:a1"], &[], &[])?,
         grant(&["user:alice"], &[], &[])?,
     ];
-    let mesh = Mesh::start(grants, &["a1"]).await?;
+    let mesh = EchoAgents::start(grants, &["a1"]).await?;
     let mallory = agent(&mesh, "mallory").await?;
     for claim in [
         "agent:a1",
@@ -93,7 +93,7 @@ async fn a_claimed_principal_is_ignored() -> Result {
 /// dial. A flood does not affect other clients, and closed streams free their places.
 #[tokio::test]
 async fn streams_of_agents_are_bounded() -> Result {
-    let mesh = Mesh::start(vec![grant(&["agent:may"], &["a1"], &[])?], &["a1"]).await?;
+    let mesh = EchoAgents::start(vec![grant(&["agent:may"], &["a1"], &[])?], &["a1"]).await?;
     for (name, bound) in [("may", 256), ("may-not", 16)] {
         let flooding = agent(&mesh, name).await?;
         let connection = &flooding.raw.connection;
@@ -158,7 +158,7 @@ async fn streams_of_agents_are_bounded() -> Result {
 /// stream without a hello gets no answer.
 #[tokio::test]
 async fn a_dial_before_the_hello_is_not_served() -> Result {
-    let mesh = Mesh::start_with(&["a1"], |config| {
+    let mesh = EchoAgents::start_with(&["a1"], |config| {
         config.common.quic.handshake_timeout = Duration::from_secs(1);
         config.grants.extend(grant(&["agent:*"], &[], &[]));
     })
@@ -198,7 +198,7 @@ async fn a_dial_before_the_hello_is_not_served() -> Result {
 /// A dial that arrives before the hello on a later stream is served after the hello.
 #[tokio::test]
 async fn a_dial_beside_the_hello_waits_for_it() -> Result {
-    let mesh = Mesh::start(vec![grant(&["agent:early"], &[], &[])?], &["a1"]).await?;
+    let mesh = EchoAgents::start(vec![grant(&["agent:early"], &[], &[])?], &["a1"]).await?;
     let credentials = mesh.pki.issue(Kind::Agent, "early")?;
     let frame = dial_frame("a1", "service:echo", "agent:early")?;
     let raw = quic::connect(mesh.proxy.quic_addr()?, &credentials, ALPN_AGENT).await?;

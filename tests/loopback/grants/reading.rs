@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::mesh::Site;
+use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, http, probe};
 use serde_json::Value;
@@ -18,18 +18,18 @@ const CONFIG: &str = "dial_needs_grant = true\nread_needs_grant = true\n\
     [[grant]]\nwho = ['user:guest']\nmay = ['dial', 'tunnel']\ntargets = []\n";
 
 /// Runs a command as a user, checks its exit code, and returns all its output.
-fn command(site: &Site, user: &str, line: &str, code: i32) -> Result<String> {
+fn command(fleet: &Fleet, user: &str, line: &str, code: i32) -> Result<String> {
     let line = format!(
         "{line} --proxy {} --identity {user}.pem",
-        site.proxies[0].quic
+        fleet.proxies[0].quic
     );
-    let (output, error) = site.node(&Vec::from_iter(line.split(' ')), code)?;
+    let (output, error) = fleet.exits(&Vec::from_iter(line.split(' ')), code)?;
     Ok(output + &error)
 }
 
-fn json(site: &Site, user: &str, verb: &str) -> Result<Value> {
+fn json(fleet: &Fleet, user: &str, verb: &str) -> Result<Value> {
     Ok(serde_json::from_str(&command(
-        site,
+        fleet,
         user,
         &format!("{verb} --json"),
         0,
@@ -37,13 +37,13 @@ fn json(site: &Site, user: &str, verb: &str) -> Result<Value> {
 }
 
 /// Opens a stream to the echo service of an agent, through `mesh forward`.
-async fn open_stream(site: &Site, user: &str, agent: &str) -> Result<(Process, TcpStream)> {
-    let (local, proxy) = (free_port()?, site.proxies[0].quic);
+async fn open_stream(fleet: &Fleet, user: &str, agent: &str) -> Result<(Process, TcpStream)> {
+    let (local, proxy) = (free_port()?, fleet.proxies[0].quic);
     let line = format!(
         "forward {}:{agent}/service:of-{agent} --proxy {proxy} --identity {user}.pem",
         local.port()
     );
-    let forward = Process::start(site.path(), &Vec::from_iter(line.split(' ')))?;
+    let forward = Process::start(fleet.dir(), &Vec::from_iter(line.split(' ')))?;
     let stream = probe::eventually("the forward works", || async {
         let mut stream = TcpStream::connect(local).await?;
         stream.write_all(b"x").await?;
@@ -55,30 +55,26 @@ async fn open_stream(site: &Site, user: &str, agent: &str) -> Result<(Process, T
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_without_a_grant_see_only_their_streams_and_agents() -> Result {
-    let (mut site, echo) = (Site::new(1, 0)?, Service::echo().await?);
-    site.start_proxy(0, 0, CONFIG)?;
+    let (mut fleet, echo) = (Fleet::new(1, 0)?, Service::echo().await?);
+    fleet.start_proxy(0, 0, CONFIG)?;
     let issue =
-        |kind, name| binary::must(site.path(), &["certs", "issue", kind, name, "--dir", "."]);
+        |kind, name| binary::must(fleet.dir(), &["certs", "issue", kind, name, "--dir", "."]);
     for user in ["root", "auditor", "alice", "guest"] {
         issue("user", user)?;
     }
     let mut agents = Vec::new();
     for name in ["web-1", "web-2"] {
-        issue("agent", name)?;
-        let config = format!(
-            "role = 'agent'\ntls = {{ ca = 'ca.pem', cert = '{name}.pem', key = '{name}.key' }}\n\
-             agent.proxies = '{}'\n[[service]]\nname = 'of-{name}'\naddress = '{}'\n",
-            site.proxies[0].quic, echo.addr
+        let service = format!("[[service]]\nname = 'of-{name}'\naddress = '{}'", echo.addr);
+        agents.push(
+            fleet
+                .agent(name, &fleet.addresses())
+                .text(&service)
+                .connect()?,
         );
-        let file = format!("{name}.toml");
-        fs::write(site.path().join(&file), config)?;
-        let mut agent = Process::start(site.path(), &["--config", &file])?;
-        agent.wait_for_log("connected to a proxy")?;
-        agents.push(agent);
     }
     let mut streams = Vec::new();
     for (user, agent) in [("alice", "web-1"), ("root", "web-1"), ("root", "web-2")] {
-        streams.push(open_stream(&site, user, agent).await?);
+        streams.push(open_stream(&fleet, user, agent).await?);
     }
 
     for (user, open, agents, at_first) in [
@@ -87,17 +83,17 @@ async fn users_without_a_grant_see_only_their_streams_and_agents() -> Result {
         ("alice", 1, 1, Some(1)),
         ("guest", 0, 0, None),
     ] {
-        let listed = json(&site, user, "streams")?;
+        let listed = json(&fleet, user, "streams")?;
         assert_eq!(listed["open"], open, "{user}");
         assert_eq!(listed["streams"].as_array().map(Vec::len), Some(open));
-        let services = json(&site, user, "services")?;
+        let services = json(&fleet, user, "services")?;
         assert_eq!(services["services"].as_array().map(Vec::len), Some(agents));
-        let listed = json(&site, user, "agents")?;
+        let listed = json(&fleet, user, "agents")?;
         assert_eq!(listed["agents"].as_array().map(Vec::len), Some(agents));
         let counted = &listed["agents"][0]["holders"][0]["sessions"][0]["streams"];
         assert_eq!(counted.as_u64(), at_first, "{user}");
     }
-    let route = json(&site, "alice", "routes web-1")?;
+    let route = json(&fleet, "alice", "routes web-1")?;
     assert_eq!(route["holders"][0]["sessions"][0]["streams"], 1);
 
     let refused = "requires the right `read`";
@@ -120,7 +116,7 @@ async fn users_without_a_grant_see_only_their_streams_and_agents() -> Result {
             "the right `admin`",
         ),
     ] {
-        let output = command(&site, "alice", line, code)?;
+        let output = command(&fleet, "alice", line, code)?;
         ensure!(output.contains(expected), "{line}: {output}");
         ensure!(
             !output.contains("web-2") && !output.contains("user:root"),
@@ -130,25 +126,25 @@ async fn users_without_a_grant_see_only_their_streams_and_agents() -> Result {
     // An agent that she may not dial looks like one that does not exist.
     for verb in ["routes", "explain"] {
         let [hidden, absent] = ["web-2", "web-9"].map(|agent| {
-            let output = command(&site, "alice", &format!("{verb} {agent}"), 1)?;
+            let output = command(&fleet, "alice", &format!("{verb} {agent}"), 1)?;
             Result::Ok(output.replace(agent, "AGENT"))
         });
         assert_eq!(hidden?, absent?);
     }
 
     // A further route for such users needs a line above.
-    let document = http::get(site.proxies[0].admin, "/api/v1/openapi.json")
+    let document = http::get(fleet.proxies[0].admin, "/api/v1/openapi.json")
         .await?
         .text();
     assert_eq!(document.matches("A user without it").count(), 8);
 
-    let path = site.path().join("proxy-1.toml");
+    let path = fleet.dir().join("proxy-1.toml");
     let config = fs::read_to_string(&path)?.replace("read_needs_grant = true", "");
     fs::write(path, config)?;
-    let proxy = site.proxies[0].process.as_mut().context("no proxy")?;
+    let proxy = fleet.proxies[0].process.as_mut().context("no proxy")?;
     proxy.wait_for_log("changed: proxy.read_needs_grant")?;
-    assert_eq!(json(&site, "guest", "streams")?["open"], 3);
-    site.until_status(0, |status| {
+    assert_eq!(json(&fleet, "guest", "streams")?["open"], 3);
+    fleet.until_status(0, &|status| {
         status.contains("proxy.read_needs_grant was removed")
     })
 }

@@ -1,39 +1,28 @@
 //! Named sets in a running proxy, and the explanation of a decision.
 
-use std::fs;
-
 use anyhow::ensure;
 use mesh_harness::binary::{self, Process};
-use mesh_harness::mesh::Site;
+use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, http, probe};
 
 const LOCAL_TO_STAGING: &str =
     "[[grant]]\nwho = ['@local']\nmay = ['dial']\nagents = ['@staging']\n";
 
-/// Replaces a file atomically.
-fn write(site: &Site, file: &str, text: &str) -> Result {
-    let fresh = site.path().join(".new");
-    fs::write(&fresh, text)?;
-    Ok(fs::rename(fresh, site.path().join(file))?)
-}
-
 /// Starts a proxy whose config includes `policy.toml`, and whose deny list has the user mallory.
-fn start(policy: &str) -> Result<(Site, Process)> {
-    let site = Site::new(1, 1)?;
-    let proxy = &site.proxies[0];
-    let config = format!(
-        "role = 'proxy'\ninclude = 'policy.toml'\nquic.listen = '{}'\nadmin.listen = '{}'\n\
-         tls = {{ ca = 'ca.pem', cert = 'proxy-1.pem', key = 'proxy-1.key', deny = 'denied.txt' }}\n\
-         [[ingress]]\nkind = 'http'\nlisten = '{}'\n",
-        proxy.quic, proxy.admin, proxy.http
-    );
-    write(&site, "proxy.toml", &config)?;
-    write(&site, "policy.toml", policy)?;
-    write(&site, "denied.txt", "user:mallory\n")?;
-    let mut process = Process::start(site.path(), &["--config", "proxy.toml"])?;
-    process.wait_for_log("proxy started")?;
-    Ok((site, process))
+fn start(policy: &str) -> Result<(Fleet, Process)> {
+    let fleet = Fleet::new(1, 1)?;
+    let proxy = &fleet.proxies[0];
+    fleet.write("policy.toml", policy)?;
+    fleet.write("denied.txt", "user:mallory\n")?;
+    let process = fleet
+        .proxy(0)
+        .root("include = 'policy.toml'")
+        .tls("deny = 'denied.txt'")
+        .listen("admin", proxy.admin)
+        .ingress("http", proxy.http)
+        .start()?;
+    Ok((fleet, process))
 }
 
 fn policy(ingresses: &str, agents: &str) -> String {
@@ -43,8 +32,8 @@ fn policy(ingresses: &str, agents: &str) -> String {
 }
 
 /// Waits until a request through the agent a1 has this status, and checks that `mesh explain` agrees.
-async fn until_status(site: &Site, wanted: u16) -> Result {
-    let proxy = &site.proxies[0];
+async fn until_status(fleet: &Fleet, wanted: u16) -> Result {
+    let proxy = &fleet.proxies[0];
     probe::eventually(&format!("the status is {wanted}"), || async {
         let answer = http::get(proxy.http, "/client/a1/http/service:staging/").await?;
         ensure!(
@@ -57,49 +46,49 @@ async fn until_status(site: &Site, wanted: u16) -> Result {
     })
     .await?;
     let args = ["explain", "a1/service:staging", "--admin", &proxy.url()];
-    site.node(&args, i32::from(wanted == 403)).map(drop)
+    fleet.exits(&args, i32::from(wanted == 403)).map(drop)
 }
 
 #[tokio::test]
 async fn sets_follow_reloads_of_an_included_file() -> Result {
     let allowing = policy("'127.0.0.1:*'", "'a*'");
-    let (site, _proxy) = start(&allowing)?;
+    let (fleet, _proxy) = start(&allowing)?;
     for refusing in [policy("", "'a*'"), policy("'127.0.0.1:*'", "")] {
         // No agent is connected.
-        until_status(&site, 502).await?;
-        write(&site, "policy.toml", &refusing)?;
-        until_status(&site, 403).await?;
-        write(&site, "policy.toml", &allowing)?;
+        until_status(&fleet, 502).await?;
+        fleet.write("policy.toml", &refusing)?;
+        until_status(&fleet, 403).await?;
+        fleet.write("policy.toml", &allowing)?;
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn an_agent_cannot_add_itself_to_a_set() -> Result {
-    let (site, _proxy) = start(&policy("'*'", "'staging-*'"))?;
+    let (fleet, _proxy) = start(&policy("'*'", "'staging-*'"))?;
     let service = Service::echo().await?;
     let config = format!(
         "role = 'agent'\ntls = {{ ca = 'ca.pem', cert = 'a1.pem', key = 'a1.key' }}\n\
          agent = {{ proxies = '{}', namespace = 'staging' }}\nsets.agent.staging = ['a1']\n\
          [[service]]\nname = 'staging'\naddress = '{}'\naliases = ['staging-1']\n",
-        site.proxies[0].quic, service.addr
+        fleet.proxies[0].quic, service.addr
     );
-    write(&site, "a1.toml", &config)?;
-    let mut agent = Process::start(site.path(), &["--config", "a1.toml"])?;
+    fleet.write("a1.toml", &config)?;
+    let mut agent = Process::start(fleet.dir(), &["--config", "a1.toml"])?;
     agent.wait_for_log("connected to a proxy")?;
-    until_status(&site, 403).await?;
+    until_status(&fleet, 403).await?;
     ensure!(service.accepted() == 0);
 
-    write(&site, "policy.toml", &policy("'*'", "'a1'"))?;
+    fleet.write("policy.toml", &policy("'*'", "'a1'"))?;
     let args = [
         "explain",
         "a1",
         "service:staging",
         "--admin",
-        &site.proxies[0].url(),
+        &fleet.proxies[0].url(),
     ];
     probe::eventually("the proxy's set admits the agent", || async {
-        let (text, _) = site.node(&args, 0)?;
+        let (text, _) = fleet.exits(&args, 0)?;
         ensure!(text.contains("agents: a1 in @staging"), "{text}");
         Ok(())
     })
@@ -108,7 +97,7 @@ async fn an_agent_cannot_add_itself_to_a_set() -> Result {
 
 #[tokio::test]
 async fn explain_names_the_deciding_rule_without_a_dial() -> Result {
-    let (site, _proxy) = start(
+    let (fleet, _proxy) = start(
         "sets.user = { developers = ['alice', 'dev-*', 'mallory'], operators = ['bob'] }\n\
          sets.agent.staging = ['a*', 'db-7']\n\
          [[grant]]\nwho = ['@developers']\nmay = ['dial']\nagents = ['@staging']\n\
@@ -116,7 +105,7 @@ async fn explain_names_the_deciding_rule_without_a_dial() -> Result {
          [[grant]]\nwho = ['@operators']\nmay = ['admin']\n",
     )?;
     // No agent is connected, so each dial would fail.
-    let admin = site.proxies[0].url();
+    let admin = fleet.proxies[0].url();
     for (principal, what, code, wanted) in [
         (
             "user:dev-1",
@@ -156,7 +145,7 @@ async fn explain_names_the_deciding_rule_without_a_dial() -> Result {
         ),
         ("user:alice", "a*/service:web", 1, "for one agent"),
     ] {
-        let (text, error) = site.node(
+        let (text, error) = fleet.exits(
             &["explain", "--as", principal, what, "--admin", &admin],
             code,
         )?;
@@ -166,13 +155,13 @@ async fn explain_names_the_deciding_rule_without_a_dial() -> Result {
         );
     }
 
-    let quic = site.proxies[0].quic.to_string();
+    let quic = fleet.proxies[0].quic.to_string();
     for (user, principal, code, wanted) in [
         ("alice", None, 0, "as user:alice"),
         ("dev-1", Some("user:alice"), 1, "requires the right `admin`"),
         ("bob", Some("user:alice"), 0, "as user:alice"),
     ] {
-        binary::must(site.path(), &["certs", "issue", "user", user, "--dir", "."])?;
+        binary::must(fleet.dir(), &["certs", "issue", "user", user, "--dir", "."])?;
         let identity = format!("{user}.pem");
         let mut args = vec![
             "explain",
@@ -187,7 +176,7 @@ async fn explain_names_the_deciding_rule_without_a_dial() -> Result {
                 .into_iter()
                 .flat_map(|principal| ["--as", principal]),
         );
-        let (text, error) = site.node(&args, code)?;
+        let (text, error) = fleet.exits(&args, code)?;
         ensure!(
             format!("{text}{error}").contains(wanted),
             "{user}: {text}{error}"

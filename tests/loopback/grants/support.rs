@@ -35,20 +35,20 @@ pub(crate) fn grant(who: &[&str], agents: &[&str], targets: &[&str]) -> Result<G
 }
 
 /// A proxy and agents, each with an echo server as its service `echo`.
-pub(crate) struct Mesh {
+pub(crate) struct EchoAgents {
     pub(crate) pki: Pki,
     pub(crate) proxy: Node,
     pub(crate) agents: Vec<Node>,
     pub(crate) echoes: Vec<Service>,
 }
 
-impl Mesh {
+impl EchoAgents {
     /// Starts all nodes, and waits until the agents are connected.
     pub(crate) async fn start(grants: Vec<Grant>, agents: &[&str]) -> Result<Self> {
         Self::start_with(agents, |config| config.grants = grants).await
     }
 
-    /// Like [`Mesh::start`], with a closure that changes the proxy's config.
+    /// Like [`EchoAgents::start`], with a closure that changes the proxy's config.
     pub(crate) async fn start_with(
         names: &[&str],
         change: impl FnOnce(&mut ProxyConfig),

@@ -6,11 +6,11 @@ use mesh_harness::{Result, http, quic};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Answer;
 
-use crate::grants::support::{Mesh, dial_frame, grant};
+use crate::grants::support::{EchoAgents, dial_frame, grant};
 
 /// Dials as a user. Returns the reason and the text if the dial is refused.
 async fn refusal(
-    mesh: &Mesh,
+    mesh: &EchoAgents,
     user: &str,
     agent: &str,
     target: &str,
@@ -26,7 +26,7 @@ async fn refusal(
 /// Users may dial everything until a grant names a user. Such a grant does not restrict ingresses.
 #[tokio::test]
 async fn users_are_restricted_by_grants() -> Result {
-    let free = Mesh::start(Vec::new(), &["db-1", "web"]).await?;
+    let free = EchoAgents::start(Vec::new(), &["db-1", "web"]).await?;
     for user in ["alice", "bob"] {
         for agent in ["db-1", "web"] {
             let refusal = refusal(&free, user, agent, "service:echo").await?;
@@ -36,7 +36,7 @@ async fn users_are_restricted_by_grants() -> Result {
     free.stop().await?;
 
     let grants = vec![grant(&["user:alice"], &["db-*"], &["service:*"])?];
-    let mesh = Mesh::start_with(&["db-1", "web"], |config| {
+    let mesh = EchoAgents::start_with(&["db-1", "web"], |config| {
         config.grants = grants;
         config.ingresses = vec![http_ingress()];
     })
@@ -71,7 +71,7 @@ async fn users_are_restricted_by_grants() -> Result {
 #[tokio::test]
 async fn ingresses_are_restricted_by_grants() -> Result {
     let grants = vec![grant(&["ingress:192.0.2.1:80"], &[], &[])?];
-    let mesh = Mesh::start_with(&["web"], |config| {
+    let mesh = EchoAgents::start_with(&["web"], |config| {
         config.grants = grants;
         config.ingresses = vec![http_ingress()];
     })

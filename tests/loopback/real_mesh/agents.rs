@@ -9,22 +9,22 @@ use mesh_harness::probe::PATIENCE;
 use mesh_harness::{Result, binary, http};
 use node::admin_api::{Agent, AgentState, Agents, Status};
 
-use mesh_harness::mesh::Site;
+use mesh_harness::processes::Fleet;
 
 /// The agents that `mesh agents ARGS` lists for a proxy.
-fn agents(site: &Site, proxy: usize, args: &[&str]) -> Result<Vec<Agent>> {
-    let url = site.proxies[proxy].url();
+fn agents(fleet: &Fleet, proxy: usize, args: &[&str]) -> Result<Vec<Agent>> {
+    let url = fleet.proxies[proxy].url();
     let args = [&["agents", "--json", "--admin", &url], args].concat();
-    let (json, _) = site.node(&args, 0)?;
+    let (json, _) = fleet.exits(&args, 0)?;
     let agents: Agents = serde_json::from_str(&json)?;
     Ok(agents.agents)
 }
 
 /// Waits until a proxy reports this state of an agent.
-fn wait_for_state(site: &Site, proxy: usize, name: &str, state: AgentState) -> Result<Agent> {
+fn wait_for_state(fleet: &Fleet, proxy: usize, name: &str, state: AgentState) -> Result<Agent> {
     let started = Instant::now();
     loop {
-        let found = agents(site, proxy, &[name])?;
+        let found = agents(fleet, proxy, &[name])?;
         if let [agent] = &found[..]
             && agent.state == state
         {
@@ -33,7 +33,7 @@ fn wait_for_state(site: &Site, proxy: usize, name: &str, state: AgentState) -> R
         if started.elapsed() > PATIENCE {
             bail!(
                 "{name} is not {state:?} for {}: {found:?}",
-                site.proxies[proxy].name
+                fleet.proxies[proxy].name
             );
         }
         std::thread::sleep(std::time::Duration::from_millis(50));
@@ -41,10 +41,10 @@ fn wait_for_state(site: &Site, proxy: usize, name: &str, state: AgentState) -> R
 }
 
 /// Waits until the agent has reported that it has the one connection that it wants.
-fn wait_for_connection_count(site: &Site, proxy: usize, name: &str) -> Result {
+fn wait_for_connection_count(fleet: &Fleet, proxy: usize, name: &str) -> Result {
     let started = Instant::now();
     loop {
-        let found = agents(site, proxy, &[name])?;
+        let found = agents(fleet, proxy, &[name])?;
         let counts = found.first().map(|agent| (agent.connected, agent.desired));
         if counts == Some((Some(1), Some(1))) {
             return Ok(());
@@ -56,25 +56,25 @@ fn wait_for_connection_count(site: &Site, proxy: usize, name: &str) -> Result {
 
 #[tokio::test]
 async fn agents_are_listed_with_their_state() -> Result {
-    let mut site = Site::new(2, 2)?;
+    let mut fleet = Fleet::new(2, 2)?;
     std::fs::write(
-        site.path().join("expected"),
+        fleet.dir().join("expected"),
         "a1\n# the second one\na2\nghost\n",
     )?;
     let expected = "expected_agents_file = \"expected\"\n";
-    site.start_proxy(0, 1, expected)?;
-    site.start_proxy(1, 1, "")?;
-    site.start_agent(1, &[0], 1)?;
-    site.start_agent(2, &[1], 1)?;
+    fleet.start_proxy(0, 1, expected)?;
+    fleet.start_proxy(1, 1, "")?;
+    fleet.start_agent(1, &[0], 1)?;
+    fleet.start_agent(2, &[1], 1)?;
 
     // One agent is connected here, one at the peer, and one nowhere.
-    let first = wait_for_state(&site, 0, "a1", AgentState::Connected)?;
+    let first = wait_for_state(&fleet, 0, "a1", AgentState::Connected)?;
     let here = first.holders.first().context("no proxy holds the agent")?;
     ensure!(
         here.here && here.proxy == "proxy-1" && first.expected,
         "{first:?}"
     );
-    wait_for_connection_count(&site, 0, "a1")?;
+    wait_for_connection_count(&fleet, 0, "a1")?;
     let session = here.sessions.first().context("the agent has no session")?;
     ensure!(
         session.remote.starts_with("127.0.0.1:")
@@ -84,22 +84,22 @@ async fn agents_are_listed_with_their_state() -> Result {
             && !session.leaving,
         "{session:?}"
     );
-    let second = wait_for_state(&site, 0, "a2", AgentState::Connected)?;
+    let second = wait_for_state(&fleet, 0, "a2", AgentState::Connected)?;
     ensure!(
         second.holders.len() == 1
             && second.holders[0].proxy == "proxy-2"
             && !second.holders[0].here,
         "{second:?}"
     );
-    let ghost = wait_for_state(&site, 0, "ghost", AgentState::Missing)?;
+    let ghost = wait_for_state(&fleet, 0, "ghost", AgentState::Missing)?;
     ensure!(ghost.holders.is_empty() && ghost.end.is_none(), "{ghost:?}");
-    site.until_status(0, |status| {
+    fleet.until_status(0, &|status| {
         status.starts_with("1 problem: ")
             && status.contains("an expected agent is connected to no proxy: ghost")
             && status.contains("2 of 3 expected agents are connected to the mesh")
     })?;
     ensure!(
-        agents(&site, 1, &[])?.len() == 2,
+        agents(&fleet, 1, &[])?.len() == 2,
         "the second proxy does not list exactly two agents"
     );
 
@@ -107,7 +107,7 @@ async fn agents_are_listed_with_their_state() -> Result {
     let (mut names, mut after) = (Vec::new(), String::new());
     loop {
         let path = format!("/api/v1/agents?limit=1{after}");
-        let answer = http::get(site.proxies[0].admin, &path).await?;
+        let answer = http::get(fleet.proxies[0].admin, &path).await?;
         ensure!(answer.status == 200, "{}", answer.text());
         let page: Agents = serde_json::from_slice(&answer.body)?;
         ensure!(page.agents.len() <= 1, "{page:?}");
@@ -120,27 +120,27 @@ async fn agents_are_listed_with_their_state() -> Result {
     ensure!(names == ["a1", "a2", "ghost"], "{names:?}");
 
     // One agent is stopped, the other killed. The proxy that it was connected to knows the reason.
-    let mut killed = site.agents.pop().context("the process is not running")?;
+    let mut killed = fleet.agents.pop().context("the process is not running")?;
     killed.process.signal("KILL")?;
     killed.process.wait()?;
-    let mut stopped = site.agents.pop().context("the process is not running")?;
+    let mut stopped = fleet.agents.pop().context("the process is not running")?;
     stopped.process.signal("TERM")?;
     stopped.process.wait()?;
-    let first = wait_for_state(&site, 0, "a1", AgentState::Gone)?
+    let first = wait_for_state(&fleet, 0, "a1", AgentState::Gone)?
         .end
         .context("no end")?;
     ensure!(
         first.reason == "left" && first.proxy == "proxy-1" && first.remote.is_some(),
         "{first:?}"
     );
-    let there = wait_for_state(&site, 1, "a2", AgentState::Gone)?
+    let there = wait_for_state(&fleet, 1, "a2", AgentState::Gone)?
         .end
         .context("no end")?;
     ensure!(
         matches!(there.reason.as_str(), "idle_timeout" | "reset") && there.remote.is_some(),
         "{there:?}"
     );
-    let second = wait_for_state(&site, 0, "a2", AgentState::Gone)?
+    let second = wait_for_state(&fleet, 0, "a2", AgentState::Gone)?
         .end
         .context("no end")?;
     ensure!(
@@ -148,7 +148,7 @@ async fn agents_are_listed_with_their_state() -> Result {
         "{second:?}"
     );
     let started = Instant::now();
-    while binary::metrics(site.proxies[0].admin)
+    while binary::metrics(fleet.proxies[0].admin)
         .await?
         .get("mesh_proxy_agents_missing")?
         != 3.0
@@ -160,8 +160,8 @@ async fn agents_are_listed_with_their_state() -> Result {
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
 
-    let url = site.proxies[0].url();
-    let (table, _) = site.node(&["agents", "a*", "--state", "gone", "--admin", &url], 0)?;
+    let url = fleet.proxies[0].url();
+    let (table, _) = fleet.exits(&["agents", "a*", "--state", "gone", "--admin", &url], 0)?;
     ensure!(
         table.starts_with("NAME ")
             && table.contains("\na1 ")
@@ -173,16 +173,16 @@ async fn agents_are_listed_with_their_state() -> Result {
         "{table}"
     );
     for wrong in ["a**", "a/b"] {
-        let (_, error) = site.node(&["agents", wrong, "--admin", &url], 1)?;
+        let (_, error) = fleet.exits(&["agents", wrong, "--admin", &url], 1)?;
         ensure!(error.contains(wrong), "{error}");
     }
 
     // The agent returns at the other proxy.
-    site.start_agent(1, &[1], 1)?;
-    wait_for_state(&site, 0, "a1", AgentState::Connected)?;
+    fleet.start_agent(1, &[1], 1)?;
+    wait_for_state(&fleet, 0, "a1", AgentState::Connected)?;
 
     // An agent reconnects after a kick, and logs its reason.
-    let second = site.proxies[1].url();
+    let second = fleet.proxies[1].url();
     let kick = [
         "agents",
         "kick",
@@ -192,36 +192,36 @@ async fn agents_are_listed_with_their_state() -> Result {
         "--admin",
         &second,
     ];
-    let (output, _) = site.node(&kick, 0)?;
+    let (output, _) = fleet.exits(&kick, 0)?;
     ensure!(
         output == "closed the connection of a1 to proxy-2\n",
         "{output}"
     );
-    let agent = site
+    let agent = fleet
         .agents
         .last_mut()
         .context("the process is not running")?;
     agent.process.wait_for_log("its host moves")?;
-    wait_for_state(&site, 1, "a1", AgentState::Connected)?;
+    wait_for_state(&fleet, 1, "a1", AgentState::Connected)?;
 
     // A forgotten agent is no longer listed.
-    site.node(&["agents", "forget", "a2", "--admin", &second], 0)?;
-    ensure!(agents(&site, 1, &["a2"])?.is_empty());
-    let (_, error) = site.node(&["agents", "forget", "a2", "--admin", &second], 1)?;
+    fleet.exits(&["agents", "forget", "a2", "--admin", &second], 0)?;
+    ensure!(agents(&fleet, 1, &["a2"])?.is_empty());
+    let (_, error) = fleet.exits(&["agents", "forget", "a2", "--admin", &second], 1)?;
     ensure!(
         error.contains("has no agent a2 in the state `gone`"),
         "{error}"
     );
 
     // A reload reads the changed list.
-    std::fs::write(site.path().join("expected"), "a1\n")?;
-    let proxy = site.proxies[0]
+    std::fs::write(fleet.dir().join("expected"), "a1\n")?;
+    let proxy = fleet.proxies[0]
         .process
         .as_ref()
         .context("the process is not running")?;
     proxy.signal("HUP")?;
-    site.until_ok(0)?;
-    let (status, _) = site.node(&["status", "--json", "--admin", &url], 0)?;
+    fleet.until_ok(0)?;
+    let (status, _) = fleet.exits(&["status", "--json", "--admin", &url], 0)?;
     let status: Status = serde_json::from_str(&status)?;
     let proxy = status.proxy.context("no proxy")?;
     ensure!(

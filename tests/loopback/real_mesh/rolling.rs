@@ -12,7 +12,7 @@ use mesh_harness::{Result, depth, http, probe, web};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
-use mesh_harness::mesh::Site;
+use mesh_harness::processes::Fleet;
 
 const AGENTS: usize = 20;
 
@@ -49,8 +49,9 @@ struct Backend {
     admin: SocketAddr,
 }
 
-fn backends(site: &Site) -> Vec<Backend> {
-    site.proxies
+fn backends(fleet: &Fleet) -> Vec<Backend> {
+    fleet
+        .proxies
         .iter()
         .map(|proxy| Backend {
             http: proxy.http,
@@ -144,22 +145,22 @@ impl Backend {
 /// connection to a proxy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_upgrade_loses_nothing() -> Result {
-    let mut site = Site::new(3, AGENTS)?;
+    let mut fleet = Fleet::new(3, AGENTS)?;
     let drain = "drain_notice = \"1s\"\ndrain_deadline = \"30s\"\n";
     for index in 0..3 {
-        site.start_proxy(index, 1, drain)?;
+        fleet.start_proxy(index, 1, drain)?;
     }
     for number in 1..=AGENTS {
-        site.start_agent(number, &[0, 1, 2], if number % 2 == 0 { 0 } else { 1 })?;
+        fleet.start_agent(number, &[0, 1, 2], if number % 2 == 0 { 0 } else { 1 })?;
     }
     for index in 0..3 {
-        site.until_ok(index)?;
+        fleet.until_ok(index)?;
     }
     let target = web::start().await?;
     let tally = Arc::new(Tally::default());
     let mut load = JoinSet::new();
     let mut sessions = JoinSet::new();
-    for backend in backends(&site) {
+    for backend in backends(&fleet) {
         load.spawn(backend.short_requests(target.addr, tally.clone()));
         load.spawn(backend.downloads(target.addr, tally.clone()));
         sessions.spawn(backend.highest_session_count(tally.clone()));
@@ -167,15 +168,15 @@ async fn rolling_upgrade_loses_nothing() -> Result {
     let upgrades: usize = depth(1, 2);
     for generation in (2..).take(upgrades) {
         for index in 0..3 {
-            let url = site.proxies[index].url();
-            site.node(&["drain", "--wait", "--admin", &url], 0)?;
-            let mut process = site.proxies[index]
+            let url = fleet.proxies[index].url();
+            fleet.exits(&["drain", "--wait", "--admin", &url], 0)?;
+            let mut process = fleet.proxies[index]
                 .process
                 .take()
                 .context("the process is not running")?;
             ensure!(process.wait()?.code() == Some(0), "{}", process.log());
-            site.start_proxy(index, generation, drain)?;
-            site.until_status(index, |status| status.contains(" is serving"))?;
+            fleet.start_proxy(index, generation, drain)?;
+            fleet.until_status(index, &|status| status.contains(" is serving"))?;
         }
     }
     tally.over.store(true, Ordering::Release);
@@ -215,20 +216,20 @@ struct Download {
 /// the remaining ones within the idle timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_proxy_breaks_only_its_own_streams() -> Result {
-    let mut site = Site::new(3, 2)?;
+    let mut fleet = Fleet::new(3, 2)?;
     for index in 0..3 {
-        site.start_proxy(index, 1, "")?;
+        fleet.start_proxy(index, 1, "")?;
     }
-    site.start_agent(1, &[0, 1, 2], 0)?;
-    site.start_agent(2, &[0], 1)?;
+    fleet.start_agent(1, &[0, 1, 2], 0)?;
+    fleet.start_agent(2, &[0], 1)?;
     for index in 0..3 {
-        site.until_ok(index)?;
+        fleet.until_ok(index)?;
     }
     for index in [1, 2] {
-        site.until_status(index, |status| status.contains("agents 1 in 1 sessions"))?;
+        fleet.until_status(index, &|status| status.contains("agents 1 in 1 sessions"))?;
     }
     let target = web::start().await?;
-    let backends = backends(&site);
+    let backends = backends(&fleet);
     let mut downloads = JoinSet::new();
     for (what, through, agent, survives) in [
         ("a survivor's own agent", 1, 1, true),
@@ -262,7 +263,7 @@ async fn killed_proxy_breaks_only_its_own_streams() -> Result {
             }
         });
     }
-    let mut killed = site.proxies[0]
+    let mut killed = fleet.proxies[0]
         .process
         .take()
         .context("the process is not running")?;
@@ -298,7 +299,7 @@ async fn killed_proxy_breaks_only_its_own_streams() -> Result {
         ensure!(outcome.as_ref().ok() == expected, "{what}: {outcome:?}");
     }
     // The client got a broken connection. The access log of the proxy that served it contains the reason.
-    let log = site.proxies[1]
+    let log = fleet.proxies[1]
         .process
         .as_ref()
         .context("the process is not running")?

@@ -5,7 +5,7 @@ use http::Request;
 use http_body_util::Full;
 use mesh_harness::binary::free_port;
 use mesh_harness::http::{Answer, Client};
-use mesh_harness::mesh::Site;
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, web};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -13,13 +13,13 @@ const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 /// The agent is connected to the first proxy, and users to the second: the path has three processes.
 #[tokio::test]
 async fn trace_id_is_in_the_logs_of_all_nodes_on_the_path() -> Result {
-    let mut site = Site::new(2, 1)?;
-    site.start_proxy(0, 1, "")?;
-    site.start_proxy(1, 1, "drain_notice = \"0s\"\n")?;
-    site.start_agent(1, &[0], 1)?;
-    site.until_ok(0)?;
-    site.until_ok(1)?;
-    let entry = site.proxies[1].http;
+    let mut fleet = Fleet::new(2, 1)?;
+    fleet.start_proxy(0, 1, "")?;
+    fleet.start_proxy(1, 1, "drain_notice = \"0s\"\n")?;
+    fleet.start_agent(1, &[0], 1)?;
+    fleet.until_ok(0)?;
+    fleet.until_ok(1)?;
+    let entry = fleet.proxies[1].http;
     let send_request = async |target: &str, traceparent: Option<String>| -> Result<Answer> {
         let mut request = Request::get(format!("/client/a1/http/{target}/"));
         if let Some(traceparent) = traceparent {
@@ -60,7 +60,7 @@ async fn trace_id_is_in_the_logs_of_all_nodes_on_the_path() -> Result {
         ensure!(!answer.headers.contains_key("x-mesh-trace"), "{answer:?}");
     }
     traces.push(dialled.to_owned());
-    let mut second = site.proxies[1]
+    let mut second = fleet.proxies[1]
         .process
         .take()
         .context("the process is not running")?;
@@ -69,11 +69,11 @@ async fn trace_id_is_in_the_logs_of_all_nodes_on_the_path() -> Result {
     let line = format!("trace={later} dial_trace={dialled}");
     ensure!(second.log().contains(&line), "{}", second.log());
 
-    let first = site.proxies[0]
+    let first = fleet.proxies[0]
         .process
         .as_mut()
         .context("the process is not running")?;
-    let nodes = [&mut second, first, &mut site.agents[0].process];
+    let nodes = [&mut second, first, &mut fleet.agents[0].process];
     for (node, kinds) in nodes.into_iter().zip([
         &["kind=\"http\"", "kind=\"dial\""][..],
         &["kind=\"dial\""],

@@ -9,13 +9,13 @@ use mesh_harness::binary::free_port;
 use mesh_harness::pki::Pki;
 use mesh_harness::{Result, http, probe};
 
-use super::support::{Installed, agent};
+use super::support::{Reloading, agent};
 
 const AUTH: &str = "auth.tokens_file = 'tokens'\n";
 
 /// An agent whose admin listener starts with the tokens of ann and bob.
 struct AdminNode {
-    node: Installed,
+    node: Reloading,
     admin: SocketAddr,
     /// The config, which ends inside `[admin]`.
     text: String,
@@ -28,7 +28,7 @@ impl AdminNode {
             "{}[admin]\nlisten = '{admin}'\n{AUTH}",
             agent(&[free_port()?], "127.0.0.1:1")
         );
-        let node = Installed::start(
+        let node = Reloading::start(
             &pki,
             Kind::Agent,
             "a1",

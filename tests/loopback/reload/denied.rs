@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::reload::support::{EchoConnection, Installed, agent, port, proxy};
+use crate::reload::support::{EchoConnection, Reloading, agent, port, proxy};
 
 const REFUSED: &str = r#"mesh_proxy_handshakes_refused_total{reason="denied"}"#;
 
@@ -33,9 +33,9 @@ async fn revoked_identity_is_cut() -> Result {
         port(second, echo.addr).replace("\"a1\"", "\"a2\"")
     );
     let files = [("denied.txt", "# nobody yet\n")];
-    let mut p1 = Installed::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
-    let mut a1 = Installed::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
-    let a2 = Installed::start(&pki, Kind::Agent, "a2", &agent(&[quic], &echo.rule()), &[])?;
+    let mut p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
+    let mut a1 = Reloading::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
+    let a2 = Reloading::start(&pki, Kind::Agent, "a2", &agent(&[quic], &echo.rule()), &[])?;
     let connection = EchoConnection::connect(first).await?;
     let mut other = EchoConnection::connect(second).await?;
     let alice = pki.issue(Kind::User, "alice")?;
@@ -96,8 +96,8 @@ async fn draining_proxy_applies_the_deny_list() -> Result {
         port(tcp, echo.addr)
     );
     let files = [("denied.txt", "")];
-    let mut p1 = Installed::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
-    let a1 = Installed::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
+    let mut p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
+    let a1 = Reloading::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
     let mut connection = EchoConnection::connect(tcp).await?;
     p1.process.signal("TERM")?;
     p1.wait_for_metric("mesh_draining", 1.0).await?;
@@ -125,8 +125,8 @@ async fn denied_user_of_an_ingress_is_disconnected() -> Result {
         port(tcp, echo.addr)
     );
     let files = [("denied.txt", "")];
-    let mut p1 = Installed::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
-    let a1 = Installed::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
+    let mut p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
+    let a1 = Reloading::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
     let connect = async |name: &str| {
         let identity = hostile::identity(&*pki.issue(Kind::User, name)?)?;
         let connector = TlsConnector::from(Arc::new(careless_tls(Some(identity), &[])?.0));
@@ -158,7 +158,7 @@ async fn adopted_entries_apply_at_ingresses_and_keep_their_matches() -> Result {
     let [first, quic, admin, tcp] = [free_port()?, free_port()?, free_port()?, free_port()?];
     let files = [("denied.txt", "")];
     let sections = format!("deny = 'denied.txt'\n{}", proxy(first, free_port()?));
-    let p1 = Installed::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
+    let p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
     let adopting = format!("[proxy]\nadopt_denials = true\npeers = ['{first}']");
     let sections = format!(
         "{}{}tls = {{ cert = 'node.pem', key = 'node.key' }}\nauth = {{ client_ca = 'ca.pem' }}\n\
@@ -166,8 +166,8 @@ async fn adopted_entries_apply_at_ingresses_and_keep_their_matches() -> Result {
         proxy(quic, free_port()?).replace("[proxy]", &adopting),
         port(tcp, echo.addr)
     );
-    let mut p2 = Installed::start(&pki, Kind::Proxy, "p2", &sections, &[])?;
-    let _a1 = Installed::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
+    let mut p2 = Reloading::start(&pki, Kind::Proxy, "p2", &sections, &[])?;
+    let _a1 = Reloading::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
     let alice = pki.issue(Kind::User, "alice")?;
     let connector = TlsConnector::from(Arc::new(
         careless_tls(Some(hostile::identity(&alice)?), &[])?.0,
@@ -213,10 +213,10 @@ async fn an_agent_leaves_a_proxy_that_it_denies() -> Result {
     let echo = Service::echo().await?;
     let [quic, http, tcp] = [free_port()?, free_port()?, free_port()?];
     let sections = format!("{}{}", proxy(quic, http), port(tcp, echo.addr));
-    let p1 = Installed::start(&pki, Kind::Proxy, "p1", &sections, &[])?;
+    let p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &[])?;
     let sections = format!("deny = \"denied.txt\"\n{}", agent(&[quic], &echo.rule()));
     let files = [("denied.txt", "")];
-    let mut a1 = Installed::start(&pki, Kind::Agent, "a1", &sections, &files)?;
+    let mut a1 = Reloading::start(&pki, Kind::Agent, "a1", &sections, &files)?;
     let connection = EchoConnection::connect(tcp).await?;
     a1.replace_file("denied.txt", "proxy:p1\n")?;
     connection.expect_reset().await?;

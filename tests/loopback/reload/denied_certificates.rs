@@ -8,45 +8,43 @@ use anyhow::ensure;
 use certs::{BACKDATED_SECS, Credentials, Inspection, Kind, Validity, format_utc};
 use mesh_harness::binary::{self, Process, free_port};
 use mesh_harness::hostile::{self, careless_tls};
-use mesh_harness::pki::Pki;
+use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe, quic};
 use mesh_proto::wire::ALPN_USER;
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::support::{EchoConnection, Installed, agent, port};
+use super::support::{EchoConnection, Reloading, agent, port};
 
 const FILE: &str = "denied.txt";
 const DENY: &str = "deny = \"denied.txt\"\n";
 
 /// An authority, and the files of the users admin and alice.
 struct Operator {
-    pki: Pki,
-    dir: TempDir,
+    fleet: Fleet,
 }
 
 impl Operator {
     fn new() -> Result<Self> {
-        let (pki, dir) = (Pki::new("test.example.com")?, tempfile::tempdir()?);
-        pki.authority().save(dir.path())?;
+        let fleet = Fleet::new(0, 0)?;
         for user in ["admin", "alice"] {
-            pki.write(dir.path(), Kind::User, user)?;
+            fleet.issue(Kind::User, user)?;
         }
-        Ok(Self { pki, dir })
+        Ok(Self { fleet })
     }
 
-    fn start(&self, kind: Kind, name: &str, sections: &str) -> Result<Installed> {
-        let mut node = Installed::start(&self.pki, kind, name, sections, &[(FILE, "# stolen")])?;
+    fn start(&self, kind: Kind, name: &str, sections: &str) -> Result<Reloading> {
+        let mut node =
+            Reloading::start(&self.fleet.pki, kind, name, sections, &[(FILE, "# stolen")])?;
         node.process.wait_for_log(&format!("{kind} started"))?;
         Ok(node)
     }
 
     /// Runs `node`, checks its exit code and a part of its output, and returns the output.
     fn run(&self, args: &[&str], code: i32, part: &str) -> Result<String> {
-        let output = binary::run(self.dir.path(), args)?;
+        let output = binary::run(self.fleet.dir(), args)?;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
         ensure!(
             output.status.code() == Some(code) && text.contains(part),
@@ -102,7 +100,7 @@ fn proxy(quic: SocketAddr, peer: SocketAddr) -> String {
     )
 }
 
-fn certificate(node: &Installed) -> Result<Inspection> {
+fn certificate(node: &Reloading) -> Result<Inspection> {
     Ok(certs::inspect_file(&node.path("node.pem"))?.remove(0))
 }
 
@@ -160,7 +158,7 @@ async fn a_stolen_identity_is_replaced_under_its_name() -> Result {
         Ok(())
     })
     .await?;
-    let dir = operator.dir.path();
+    let dir = operator.fleet.dir();
     let join = binary::must(
         dir,
         &[
@@ -272,8 +270,8 @@ async fn only_the_denied_certificate_of_a_user_is_rejected() -> Result {
         anyhow::Ok(stream)
     };
     let (stolen, other) = (
-        operator.pki.issue(Kind::User, "bob")?,
-        operator.pki.issue(Kind::User, "bob")?,
+        operator.fleet.pki.issue(Kind::User, "bob")?,
+        operator.fleet.pki.issue(Kind::User, "bob")?,
     );
     let mut open = request(&stolen, tcp).await?;
     let user = quic::connect(quic, &stolen, ALPN_USER).await?;
@@ -375,7 +373,7 @@ async fn the_signer_renews_no_denied_certificate() -> Result {
         "p1",
         &(proxy(quic, quic).replace(DENY, "") + &ingress),
     )?;
-    let (dir, address) = (operator.dir.path(), &quic.to_string());
+    let (dir, address) = (operator.fleet.dir(), &quic.to_string());
     let join = binary::must(
         dir,
         &[

@@ -13,7 +13,7 @@ use mesh_harness::http::Client;
 use mesh_harness::pki::Pki;
 use mesh_harness::{Result, probe};
 
-use super::support::{Installed, RELOADED, proxy};
+use super::support::{RELOADED, Reloading, proxy};
 
 const TOKEN: &str = "a-token-of-sufficient-length";
 
@@ -47,7 +47,7 @@ async fn the_last_token_stops_working_everywhere() -> Result {
         proxy(free_port()?, http)
     );
     let line = format!("ci:{TOKEN}\n");
-    let node = Installed::start(&pki, Kind::Proxy, "p1", &sections, &[("tokens", "")])?;
+    let node = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &[("tokens", "")])?;
     for tokens in [&line, "# none\n", &line, ""] {
         node.replace_file("tokens", tokens)?;
         // No agent is connected.
@@ -75,7 +75,7 @@ async fn a_grant_without_agents_or_targets_permits_nothing() -> Result {
         )
     };
     let path = "/client/a1/http/127.0.0.1:80/";
-    let node = Installed::start(&pki, Kind::Proxy, "p1", &sections(""), &[])?;
+    let node = Reloading::start(&pki, Kind::Proxy, "p1", &sections(""), &[])?;
     for restriction in ["agents = []", "targets = []"] {
         node.configure(&sections(""))?;
         until_status(http, path, 502).await?;
@@ -95,7 +95,7 @@ async fn a_return_to_the_default_is_reported_unless_dials_need_grants() -> Resul
     let plain = format!("{}[admin]\nlisten = '{admin}'\n", proxy(quic, http));
     let strict = plain.replace("[proxy]", "[proxy]\ndial_needs_grant = true");
     let granted = format!("{plain}[[grant]]\nwho = ['ingress:*']\nmay = ['dial']\nagents = []\n");
-    let mut node = Installed::start(&pki, Kind::Proxy, "p1", &granted, &[])?;
+    let mut node = Reloading::start(&pki, Kind::Proxy, "p1", &granted, &[])?;
     for (sections, status, problems) in [
         (&granted, 403, 0),
         (&plain, 502, 1),

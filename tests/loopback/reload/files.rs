@@ -13,7 +13,7 @@ use mesh_harness::services::Service;
 use mesh_harness::{Result, probe};
 use tokio::net::TcpStream;
 
-use crate::reload::support::{EchoConnection, Installed, RELOADED, agent, port, proxy};
+use crate::reload::support::{EchoConnection, RELOADED, Reloading, agent, port, proxy};
 
 const EXPIRY: &str = r#"mesh_cert_expiry_timestamp_seconds{certificate="node"}"#;
 
@@ -32,9 +32,9 @@ async fn running_nodes_follow_their_files() -> Result {
     );
     let tokens = "first:0123456789abcdef0123\n";
     let files = [("tokens.txt", tokens)];
-    let mut p1 = Installed::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
+    let mut p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
     let only_echo = agent(&[quic], &echo.rule());
-    let mut a1 = Installed::start(&pki, Kind::Agent, "a1", &only_echo, &[])?;
+    let mut a1 = Reloading::start(&pki, Kind::Agent, "a1", &only_echo, &[])?;
     let mut connection = EchoConnection::connect(tcp).await?;
 
     // The new token is accepted, and the former one is refused.
@@ -129,8 +129,8 @@ async fn ingresses_are_added_and_removed() -> Result {
     let log = |level: &str| format!("[log]\nlevel = \"{level}\"\n");
     let base = proxy(quic, http);
     let with = |tcp| format!("{base}{}", port(tcp, echo.addr));
-    let mut p1 = Installed::start(&pki, Kind::Proxy, "p1", &with(first), &[])?;
-    let a1 = Installed::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
+    let mut p1 = Reloading::start(&pki, Kind::Proxy, "p1", &with(first), &[])?;
+    let a1 = Reloading::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
     let mut connection = EchoConnection::connect(first).await?;
     let mut kept = http::Client::connect(http).await?;
     // The agent does not allow this target, so the response is 403.

@@ -10,7 +10,7 @@ use mesh_harness::pki::Pki;
 use mesh_harness::{Result, probe};
 use node::admin_api::{Agents, ProblemKind, Status};
 
-use crate::reload::support::{Installed, agent, proxy};
+use crate::reload::support::{Reloading, agent, proxy};
 
 /// The `[admin]` section.
 fn admin(listen: SocketAddr) -> String {
@@ -49,7 +49,7 @@ async fn unreadable_deny_list_is_reported_and_the_previous_one_applies() -> Resu
     let sections = proxy(quic, http) + &admin(listen);
     let sections = format!("deny = \"denied.txt\"\n{sections}");
     let files = [("denied.txt", "agent:a1\n")];
-    let mut p1 = Installed::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
+    let mut p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
     wait_for_problem(listen, None).await?;
 
     let list = p1.path("denied.txt");
@@ -60,7 +60,7 @@ async fn unreadable_deny_list_is_reported_and_the_previous_one_applies() -> Resu
         .wait_for_log("ERROR node::cli::reload: tls.deny could not be read")?;
     p1.wait_for_metric(r#"mesh_problems{kind="deny_list"}"#, 1.0)
         .await?;
-    let a1 = Installed::start(&pki, Kind::Agent, "a1", &agent(&[quic], "127.0.0.1:*"), &[])?;
+    let a1 = Reloading::start(&pki, Kind::Agent, "a1", &agent(&[quic], "127.0.0.1:*"), &[])?;
     probe::eventually("the agent is refused", || async {
         ensure!(p1.metric(REFUSED).await? >= 1.0);
         Ok(())
@@ -86,7 +86,7 @@ async fn rejected_config_is_reported_until_it_is_corrected() -> Result {
     let pki = Pki::new("test.example.com")?;
     let listen = free_port()?;
     let sections = proxy(free_port()?, free_port()?) + &admin(listen);
-    let p1 = Installed::start(&pki, Kind::Proxy, "p1", &sections, &[])?;
+    let p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &[])?;
     wait_for_problem(listen, None).await?;
     let rejected = |why| Some((ProblemKind::Config, why));
     p1.configure(&sections.replace("\"5s\"", "\"soon\""))?;
@@ -114,9 +114,9 @@ async fn expiring_certificates_are_reported() -> Result {
     let pki = Pki::new("test.example.com")?;
     let [quic, p1_admin, a1_admin] = [free_port()?, free_port()?, free_port()?];
     let sections = proxy(quic, free_port()?) + &admin(p1_admin);
-    let p1 = Installed::start(&pki, Kind::Proxy, "p1", &sections, &[])?;
+    let p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &[])?;
     let sections = agent(&[quic], "127.0.0.1:*") + &admin(a1_admin);
-    let a1 = Installed::start(&pki, Kind::Agent, "a1", &sections, &[])?;
+    let a1 = Reloading::start(&pki, Kind::Agent, "a1", &sections, &[])?;
     p1.wait_for_metric("mesh_proxy_agents", 1.0).await?;
     wait_for_problem(p1_admin, None).await?;
     wait_for_problem(a1_admin, None).await?;

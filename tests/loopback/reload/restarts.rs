@@ -6,7 +6,7 @@ use mesh_harness::Result;
 use mesh_harness::binary::{self, free_port};
 use mesh_harness::pki::Pki;
 
-use crate::reload::support::{Installed, RELOADED, agent, proxy};
+use crate::reload::support::{RELOADED, Reloading, agent, proxy};
 
 const PENDING: &str = r#"mesh_problems{kind="restart_pending"}"#;
 
@@ -21,7 +21,7 @@ async fn a_pending_restart_is_a_problem_until_the_change_is_undone() -> Result {
     ] {
         let admin = free_port()?;
         let sections = format!("{sections}[admin]\nlisten = \"{admin}\"\n");
-        let node = Installed::start(&pki, kind, name, &sections, &[])?;
+        let node = Reloading::start(&pki, kind, name, &sections, &[])?;
         node.wait_for_metric(RELOADED, 1.0).await?;
         node.configure(&format!("{sections}[log]\nformat = \"json\"\n"))?;
         node.wait_for_metric(PENDING, 1.0).await?;
@@ -37,5 +37,5 @@ async fn a_pending_restart_is_a_problem_until_the_change_is_undone() -> Result {
         node.wait_for_metric(PENDING, 0.0).await?;
         nodes.push(node);
     }
-    nodes.into_iter().rev().try_for_each(Installed::stop)
+    nodes.into_iter().rev().try_for_each(Reloading::stop)
 }

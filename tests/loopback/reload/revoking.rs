@@ -15,7 +15,7 @@ use mesh_harness::{Result, probe};
 use tokio::sync::Mutex;
 
 use self::ways::{Auth, Listener, TOKEN, Target, Way};
-use super::support::{EchoConnection, Installed, port};
+use super::support::{EchoConnection, Reloading, port};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Removal {
@@ -111,7 +111,7 @@ impl Removal {
 }
 
 /// The inputs of the configs of a proxy and its agent.
-struct Fleet {
+struct Revocation {
     pki: Pki,
     target: Target,
     ways: Vec<Way>,
@@ -121,7 +121,7 @@ struct Fleet {
     notice: &'static str,
 }
 
-impl Fleet {
+impl Revocation {
     async fn new(admin: Auth, notice: &'static str) -> Result<Self> {
         Ok(Self {
             pki: Pki::new("test.example.com")?,
@@ -178,19 +178,19 @@ impl Fleet {
         )
     }
 
-    async fn start(&self, kind: Kind, name: &str) -> Result<Installed> {
+    async fn start(&self, kind: Kind, name: &str) -> Result<Reloading> {
         let tokens = format!("bob:{TOKEN}\n");
         let files = [
             ("denied", ""),
             ("tokens", &tokens),
             ("clients.pem", self.pki.authority().ca_pem()),
         ];
-        let node = Installed::start(&self.pki, kind, name, &self.config(kind, None), &files)?;
+        let node = Reloading::start(&self.pki, kind, name, &self.config(kind, None), &files)?;
         logged(&node, &format!("{kind} started")).await?;
         Ok(node)
     }
 
-    fn forward(&self, proxy: &Installed) -> Result<Process> {
+    fn forward(&self, proxy: &Reloading) -> Result<Process> {
         let dir = proxy.path("user");
         fs::create_dir(&dir)?;
         self.pki.write(&dir, Kind::User, "bob")?;
@@ -204,7 +204,7 @@ impl Fleet {
     }
 }
 
-async fn logged(node: &Installed, text: &str) -> Result {
+async fn logged(node: &Reloading, text: &str) -> Result {
     let found = probe::until(text, || node.process.log().contains(text));
     found.await.with_context(|| node.process.log())
 }
@@ -216,7 +216,7 @@ async fn take_access_away(removal: Removal, state: State) -> Result {
     } else {
         Auth::Token
     };
-    let fleet = Fleet::new(admin, if is_closed { "0s" } else { "1h" }).await?;
+    let fleet = Revocation::new(admin, if is_closed { "0s" } else { "1h" }).await?;
     let proxy = fleet.start(Kind::Proxy, "p1").await?;
     let agent = fleet.start(Kind::Agent, "a1").await?;
     let forward = fleet.forward(&proxy)?;
@@ -346,7 +346,7 @@ async fn access_is_taken_away_beside_a_broken_config() -> Result {
 
 #[tokio::test]
 async fn a_drain_keeps_the_tunnels_of_a_moved_ingress_and_ends_those_of_agents() -> Result {
-    let mut fleet = Fleet::new(Auth::Open, "0s").await?;
+    let mut fleet = Revocation::new(Auth::Open, "0s").await?;
     fleet.ways.retain(|way| {
         matches!(
             (way.listener, way.auth),
@@ -376,7 +376,7 @@ async fn a_drain_keeps_the_tunnels_of_a_moved_ingress_and_ends_those_of_agents()
 
 #[tokio::test]
 async fn auth_users_admits_no_agent_at_any_ingress() -> Result {
-    let fleet = Fleet::new(Auth::Open, "0s").await?;
+    let fleet = Revocation::new(Auth::Open, "0s").await?;
     let _proxy = fleet.start(Kind::Proxy, "p1").await?;
     let _agent = fleet.start(Kind::Agent, "a1").await?;
     EchoConnection::connect(fleet.bystander).await?;

@@ -13,7 +13,7 @@ use mesh_harness::{Result, probe, quic};
 use mesh_proto::wire::ALPN_AGENT;
 use tokio::task::JoinSet;
 
-use crate::reload::support::{EchoConnection, Installed, agent, port, proxy};
+use crate::reload::support::{EchoConnection, Reloading, agent, port, proxy};
 
 /// Follows the procedure of docs/reference/certificates.md while users send requests through both proxies: first both
 /// authorities on all nodes, then new certificates, then only the new authority.
@@ -31,14 +31,14 @@ async fn an_authority_is_replaced_without_a_failed_request() -> Result {
             sections = sections.replace("[proxy]\n", &format!("[proxy]\npeers = [\"{first}\"]\n"));
         }
         sections.push_str(&port(tcp, echo.addr));
-        nodes.push(Installed::start(&old, Kind::Proxy, name, &sections, &[])?);
+        nodes.push(Reloading::start(&old, Kind::Proxy, name, &sections, &[])?);
         proxies.push(quic);
         ports.push(tcp);
     }
     // The agent is connected to one proxy, so that dials through the other one take a hop.
     let sections =
         agent(&proxies, &echo.rule()).replace("[agent]\n", "[agent]\nconnection_count = 1\n");
-    nodes.push(Installed::start(&old, Kind::Agent, "a1", &sections, &[])?);
+    nodes.push(Reloading::start(&old, Kind::Agent, "a1", &sections, &[])?);
     let mut connections = Vec::new();
     for tcp in &ports {
         connections.push(EchoConnection::connect(*tcp).await?);
@@ -112,7 +112,7 @@ async fn an_authority_is_replaced_without_a_failed_request() -> Result {
     let refused = r#"mesh_proxy_handshakes_refused_total{reason="unknown_authority"}"#;
     nodes[0].wait_for_metric(refused, 1.0).await?;
     let newcomer = agent(&proxies, &echo.rule());
-    let mut a2 = Installed::start(&new, Kind::Agent, "a2", &newcomer, &[])?;
+    let mut a2 = Reloading::start(&new, Kind::Agent, "a2", &newcomer, &[])?;
     a2.process.wait_for_log("connected to a proxy")?;
     a2.stop()?;
     drop(connections);

@@ -1,6 +1,5 @@
 //! Nodes in their own directories, whose files change.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -8,24 +7,24 @@ use anyhow::{Context as _, ensure};
 use certs::{Kind, Request, Validity};
 use mesh_harness::binary::{Process, free_port, metrics};
 use mesh_harness::pki::Pki;
+use mesh_harness::processes::{Fleet, NodeBuilder};
 use mesh_harness::{Result, probe};
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 pub(crate) const RELOADED: &str = "mesh_config_last_reload_successful";
 
 /// A node in a directory that contains its certificate as `node.pem` and `node.key`.
-pub(crate) struct Installed {
-    dir: TempDir,
+pub(crate) struct Reloading {
+    fleet: Fleet,
     kind: Kind,
     name: String,
     pub(crate) metrics: SocketAddr,
     pub(crate) process: Process,
 }
 
-impl Installed {
-    /// Starts a node. `sections` is its config without `[tls]` and `[metrics]`; `files` are written beside it.
+impl Reloading {
+    /// Starts a node. `sections` continues `[tls]`, and has no `[metrics]`; `files` are written beside it.
     pub(crate) fn start(
         pki: &Pki,
         kind: Kind,
@@ -33,22 +32,17 @@ impl Installed {
         sections: &str,
         files: &[(&str, &str)],
     ) -> Result<Self> {
-        let dir = tempfile::tempdir()?;
-        for (file, text) in files {
-            fs::write(dir.path().join(file), text)?;
-        }
-        fs::write(dir.path().join("ca.pem"), pki.authority().ca_pem())?;
+        let (fleet, metrics) = (Fleet::of(pki.clone())?, free_port()?);
         let [cert, key] = issue(pki, kind, name, 60)?;
-        fs::write(dir.path().join("node.pem"), cert)?;
-        fs::write(dir.path().join("node.key"), key)?;
-        let metrics = free_port()?;
-        fs::write(
-            dir.path().join("node.toml"),
-            config(kind, metrics, sections),
-        )?;
-        let process = Process::start(dir.path(), &["--config", "node.toml"])?;
+        for (file, text) in [("node.pem", cert.as_str()), ("node.key", key.as_str())]
+            .iter()
+            .chain(files)
+        {
+            fleet.write(file, text)?;
+        }
+        let process = Process::spawn(config(&fleet, kind, name, metrics, sections).command()?)?;
         Ok(Self {
-            dir,
+            fleet,
             kind,
             name: name.to_owned(),
             metrics,
@@ -57,20 +51,19 @@ impl Installed {
     }
 
     pub(crate) fn path(&self, file: &str) -> PathBuf {
-        self.dir.path().join(file)
+        self.fleet.dir().join(file)
     }
 
     /// Replaces a file atomically.
     pub(crate) fn replace_file(&self, file: &str, text: &str) -> Result {
-        let fresh = self.path(&format!(".{file}.new"));
-        fs::write(&fresh, text)?;
-        fs::rename(fresh, self.path(file))?;
-        Ok(())
+        self.fleet.write(file, text)
     }
 
     /// Replaces the config's sections.
     pub(crate) fn configure(&self, sections: &str) -> Result {
-        self.replace_file("node.toml", &config(self.kind, self.metrics, sections))
+        config(&self.fleet, self.kind, &self.name, self.metrics, sections)
+            .write()
+            .map(drop)
     }
 
     /// A new certificate for the same identity, and its key. The caller writes them to the directory.
@@ -104,11 +97,18 @@ impl Installed {
     }
 }
 
-fn config(kind: Kind, metrics: SocketAddr, sections: &str) -> String {
-    format!(
-        "role = \"{kind}\"\n[metrics]\nlisten = \"{metrics}\"\n\
-         [tls]\nca = \"ca.pem\"\ncert = \"node.pem\"\nkey = \"node.key\"\n{sections}"
-    )
+fn config<'a>(
+    fleet: &'a Fleet,
+    kind: Kind,
+    name: &str,
+    metrics: SocketAddr,
+    sections: &str,
+) -> NodeBuilder<'a> {
+    fleet
+        .node(kind, name)
+        .files("node")
+        .root(&format!("metrics.listen = \"{metrics}\""))
+        .tls(sections)
 }
 
 fn issue(pki: &Pki, kind: Kind, name: &str, days: u32) -> Result<[String; 2]> {

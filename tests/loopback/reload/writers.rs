@@ -10,7 +10,7 @@ use mesh_harness::binary::{self, free_port};
 use mesh_harness::pki::Pki;
 use mesh_harness::{Result, http, probe};
 
-use crate::reload::support::{Installed, RELOADED, agent, proxy};
+use crate::reload::support::{RELOADED, Reloading, agent, proxy};
 
 const DELAYED: &str = r#"mesh_problems{kind="reload_delayed"}"#;
 
@@ -23,7 +23,7 @@ fn grant(agent: &str) -> String {
 /// A proxy with a deny list, whose ingress may dial only the agent `public`, by `conf.d/grants.toml`.
 struct Guarded {
     pki: Pki,
-    node: Installed,
+    node: Reloading,
     quic: SocketAddr,
     http: SocketAddr,
     admin: String,
@@ -38,7 +38,7 @@ impl Guarded {
             proxy(quic, http)
         );
         let files = [("denied.txt", "agent:old\n")];
-        let mut node = Installed::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
+        let mut node = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
         node.wait_for_metric(RELOADED, 1.0).await?;
         fs::create_dir(node.path("conf.d"))?;
         fs::write(node.path("conf.d/grants.toml"), grant("public"))?;
@@ -123,7 +123,7 @@ async fn a_file_that_is_removed_and_written_again_is_applied_whole() -> Result {
 async fn an_open_deny_list_gains_entries_and_loses_none() -> Result {
     let mut p1 = Guarded::start("").await?;
     let sections = agent(&[p1.quic], "127.0.0.1:1");
-    let a1 = Installed::start(&p1.pki, Kind::Agent, "a1", &sections, &[])?;
+    let a1 = Reloading::start(&p1.pki, Kind::Agent, "a1", &sections, &[])?;
     p1.node.wait_for_metric("mesh_proxy_agents", 1.0).await?;
     let mut writer = File::create(p1.node.path("denied.txt"))?;
     writer.write_all(b"agent:a1\n")?;

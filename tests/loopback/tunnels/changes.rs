@@ -16,13 +16,13 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 
 /// A proxy with a store in a file, and its admin listener.
-struct Site {
+struct StoreApi {
     proxy: Node,
     admin: SocketAddr,
     _dir: TempDir,
 }
 
-impl Site {
+impl StoreApi {
     async fn start() -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let pki = Pki::new("a.example.com")?;
@@ -83,7 +83,7 @@ fn changes(answers: &[Answer]) -> Result<Vec<TunnelChange>> {
 /// Each change replaces another revision, and each request that came too late gets an error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_upsert_is_lost_silently() -> Result {
-    let site = Site::start().await?;
+    let site = StoreApi::start().await?;
     let mut conflicts = 0;
     let mut replaced = BTreeSet::new();
     for round in 0..10 {
@@ -121,7 +121,7 @@ async fn no_upsert_is_lost_silently() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_updates_have_one_winner() -> Result {
-    let site = Site::start().await?;
+    let site = StoreApi::start().await?;
     let mut expected = 0;
     for round in 0..10 {
         let requests = (1..=8)
@@ -156,7 +156,7 @@ async fn concurrent_updates_have_one_winner() -> Result {
 /// Concurrent requests with equal content all renew the tunnel.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_renewals_all_succeed() -> Result {
-    let site = Site::start().await?;
+    let site = StoreApi::start().await?;
     for round in 0..10 {
         let mut wanted = request(7, None);
         wanted.ttl_seconds = Some(600.0);

@@ -10,7 +10,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_USER, Answer, Open, OpenAdmin};
 use node::admin_api::{Status, Tunnels};
 
-use crate::tunnels::support::Site;
+use crate::tunnels::support::TunnelAdmin;
 
 const CONFIG: &str = "drain_notice = \"20s\"\ndrain_deadline = \"25s\"\n\
     [store]\nurl = \"redb:store.redb\"\n\
@@ -19,7 +19,7 @@ const CONFIG: &str = "drain_notice = \"20s\"\ndrain_deadline = \"25s\"\n\
 
 #[test]
 fn grants_say_who_may_do_what() -> Result {
-    let mut site = Site::new(&["alice", "bob", "carol"])?;
+    let mut site = TunnelAdmin::new(&["alice", "bob", "carol"])?;
     site.start(CONFIG)?;
 
     // Every user may read.
@@ -154,7 +154,7 @@ fn grants_say_who_may_do_what() -> Result {
 
 #[test]
 fn the_last_given_address_selects_the_proxy() -> Result {
-    let mut site = Site::new(&["alice"])?;
+    let mut site = TunnelAdmin::new(&["alice"])?;
     site.start(&CONFIG.replace("drain_notice = \"20s\"", "drain_notice = \"0s\""))?;
     let (quic, admin) = (site.quic.to_string(), format!("http://{}", site.admin));
     let upsert = ["tunnel", "upsert", "b.example.com", "10.0.0.4"];
@@ -213,7 +213,7 @@ fn the_last_given_address_selects_the_proxy() -> Result {
         1,
     )?;
     ensure!(error.contains("no node answers at 127.0.0.1:9"), "{error}");
-    let other = Site::new(&["alice"])?;
+    let other = TunnelAdmin::new(&["alice"])?;
     let flags = ["status", "--proxy", &quic, "--identity", "alice.pem"];
     let (_, error) = other.node_with(&[], &flags, 1)?;
     ensure!(error.contains("do not trust each other"), "{error}");

@@ -7,13 +7,15 @@ use std::process::Output;
 use std::sync::Arc;
 
 use anyhow::ensure;
+use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::pki::Pki;
+use mesh_harness::processes::{Fleet, NodeBuilder};
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::{Draft, Tunnel};
 use node::proxy::tunnels::{TunnelRunner, TunnelState};
 use parking_lot::{Mutex, MutexGuard};
-use tempfile::TempDir;
 
 /// Records the tunnels that the proxy applies, and reports the states that the test sets.
 #[derive(Debug, Default)]
@@ -84,28 +86,23 @@ pub(crate) fn tunnel(cluster: &str, addresses: &[&str]) -> Result<Tunnel> {
     Ok(draft.check()?)
 }
 
-/// A directory with the certificates of a proxy and of users, and the proxy process if it runs.
-pub(crate) struct Site {
-    dir: TempDir,
+/// A proxy, running or not, and the commands with which operators and users manage its tunnels.
+pub(crate) struct TunnelAdmin {
     pub(crate) quic: SocketAddr,
     pub(crate) admin: SocketAddr,
     pub(crate) process: Option<Process>,
+    fleet: Fleet,
 }
 
-impl Site {
+impl TunnelAdmin {
     pub(crate) fn new(users: &[&str]) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("mesh-tunnels-").tempdir()?;
-        let certs = |args: &[&str]| {
-            let args = [&["certs"], args, &["--dir", "."]].concat();
-            binary::must(dir.path(), &args).map(drop)
-        };
-        certs(&["init", "--cluster", "a.example.com"])?;
-        certs(&["issue", "proxy", "proxy-1"])?;
+        let fleet = Fleet::of(Pki::new("a.example.com")?)?;
+        fleet.issue(Kind::Proxy, "proxy-1")?;
         for user in users {
-            certs(&["issue", "user", user])?;
+            fleet.issue(Kind::User, user)?;
         }
         Ok(Self {
-            dir,
+            fleet,
             quic: free_port()?,
             admin: free_port()?,
             process: None,
@@ -113,27 +110,22 @@ impl Site {
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.dir.path()
+        self.fleet.dir()
     }
 
-    /// Writes the proxy's config, with `more` after its `[proxy]` table.
-    pub(crate) fn configure(&self, more: &str) -> Result {
-        let (quic, admin) = (self.quic, self.admin);
-        let config = format!(
-            "role = \"proxy\"\n[tls]\nca = \"ca.pem\"\ncert = \"proxy-1.pem\"\nkey = \"proxy-1.key\"\n\
-             [quic]\nlisten = \"{quic}\"\n[admin]\nlisten = \"{admin}\"\n\
-             [proxy]\nstate_dir = \"state\"\n{more}"
-        );
-        std::fs::write(self.path().join("proxy-1.toml"), config)?;
-        Ok(())
+    /// Returns the proxy's config, with `more` after its `[proxy]` table.
+    pub(crate) fn config(&self, more: &str) -> NodeBuilder<'_> {
+        self.fleet
+            .node(Kind::Proxy, "proxy-1")
+            .listen("quic", self.quic)
+            .listen("admin", self.admin)
+            .table("proxy", "state_dir = \"state\"")
+            .text(more)
     }
 
     /// Writes the config and starts the proxy.
     pub(crate) fn start(&mut self, more: &str) -> Result {
-        self.configure(more)?;
-        let mut process = Process::start(self.path(), &["--config", "proxy-1.toml"])?;
-        process.wait_for_log("proxy started")?;
-        self.process = Some(process);
+        self.process = Some(self.config(more).start()?);
         Ok(())
     }
 

@@ -9,18 +9,18 @@ use mesh_harness::http::Client;
 use mesh_harness::probe::PATIENCE;
 use node::admin_api::{Status, TunnelChange, Tunnels};
 
-use crate::tunnels::support::Site;
+use crate::tunnels::support::TunnelAdmin;
 
 const STORE: &str = "[store]\nurl = \"redb:store.redb\"\n";
 
-fn list(site: &Site) -> Result<Tunnels> {
+fn list(site: &TunnelAdmin) -> Result<Tunnels> {
     let (list, _) = site.node(&["tunnel", "ls", "--json"], 0)?;
     Ok(serde_json::from_str(&list)?)
 }
 
 #[test]
 fn tunnels_are_created_changed_and_deleted() -> Result {
-    let mut site = Site::new(&[])?;
+    let mut site = TunnelAdmin::new(&[])?;
     site.start(STORE)?;
     let (text, _) = site.node(&["tunnel", "ls"], 0)?;
     ensure!(text.contains("there are no tunnels"), "{text}");
@@ -154,7 +154,7 @@ fn tunnels_are_created_changed_and_deleted() -> Result {
 
 #[test]
 fn a_tunnel_expires_after_its_time_to_live() -> Result {
-    let mut site = Site::new(&[])?;
+    let mut site = TunnelAdmin::new(&[])?;
     site.start(STORE)?;
     site.node(
         &[
@@ -179,7 +179,7 @@ fn a_tunnel_expires_after_its_time_to_live() -> Result {
 
 #[tokio::test]
 async fn every_address_is_validated() -> Result {
-    let mut site = Site::new(&[])?;
+    let mut site = TunnelAdmin::new(&[])?;
     site.start(STORE)?;
     let upsert =
         |addresses: &str| ["tunnel", "upsert", "b.example.com", addresses].map(str::to_owned);
@@ -250,7 +250,7 @@ async fn every_address_is_validated() -> Result {
 
 #[test]
 fn invalid_arguments_are_reported_before_connecting() -> Result {
-    let site = Site::new(&[])?;
+    let site = TunnelAdmin::new(&[])?;
     for (args, what) in [
         (&["upsert", "b", "10.0.0.4"][..], "cluster"),
         (&["upsert", "b.example.com"], "ADDR"),
@@ -294,7 +294,7 @@ fn invalid_arguments_are_reported_before_connecting() -> Result {
 
 #[test]
 fn errors_without_a_store_name_the_remedy() -> Result {
-    let mut site = Site::new(&[])?;
+    let mut site = TunnelAdmin::new(&[])?;
     site.start("")?;
     for args in [
         &["tunnel", "ls"][..],
@@ -312,7 +312,7 @@ fn errors_without_a_store_name_the_remedy() -> Result {
 
 #[test]
 fn a_damaged_store_is_a_clear_error() -> Result {
-    let mut site = Site::new(&[])?;
+    let mut site = TunnelAdmin::new(&[])?;
     site.start(STORE)?;
     site.node(&["tunnel", "upsert", "b.example.com", "10.0.0.4"], 0)?;
     site.stop()?;
@@ -339,7 +339,8 @@ fn a_damaged_store_is_a_clear_error() -> Result {
     site.start(STORE)?;
     ensure!(list(&site)?.tunnels.len() == 1);
     // Only one proxy can use a file.
-    site.configure(&format!("[store]\nurl = \"redb:{}\"\n", path.display()))?;
+    site.config(&format!("[store]\nurl = \"redb:{}\"\n", path.display()))
+        .write()?;
     let other = std::fs::read_to_string(site.path().join("proxy-1.toml"))?
         .replace("state_dir = \"state\"", "state_dir = \"other\"")
         .replace(&site.admin.to_string(), "127.0.0.1:0")

@@ -16,7 +16,7 @@ use crate::tunnels::support::{Runner, runner, tunnel};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Proxies with a shared store, and the runner of each.
-struct Fleet {
+struct Watchers {
     store: Arc<dyn Store>,
     cut: Arc<Outages>,
     runners: Vec<Arc<Runner>>,
@@ -24,13 +24,13 @@ struct Fleet {
 }
 
 /// Starts proxies that share a store. `is_down` sets whether the store is unreachable at first.
-async fn fleet(world: &mut World, count: usize, is_down: bool) -> Result<Fleet> {
+async fn fleet(world: &mut World, count: usize, is_down: bool) -> Result<Watchers> {
     let store: Arc<dyn Store> = Arc::new(Memory::new(virtual_clock()));
     let cut = Outages::new(store.clone());
     cut.set_down(is_down);
     let mut runners = Vec::new();
     let proxies = world
-        .start_proxies_with(count, |_, plan| {
+        .start_proxies_with(count, &mut |_, plan| {
             let (mine, its) = runner();
             runners.push(mine);
             plan.hooks.store = Some(cut.clone());
@@ -38,7 +38,7 @@ async fn fleet(world: &mut World, count: usize, is_down: bool) -> Result<Fleet> 
             Ok(())
         })
         .await?;
-    Ok(Fleet {
+    Ok(Watchers {
         store,
         cut,
         runners,
@@ -46,7 +46,7 @@ async fn fleet(world: &mut World, count: usize, is_down: bool) -> Result<Fleet> 
     })
 }
 
-impl Fleet {
+impl Watchers {
     /// Waits until all runners have exactly these tunnels, for a second at most.
     async fn wait_for_tunnels(&self, world: &World, wanted: &[&str]) -> Result {
         let all = |_: &World| {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
-use mesh_harness::sim::{BalancerId, Balancing, Link, NodeId, World, run};
+use mesh_harness::sim::{BalancerId, Balancing, Fleet, Link, NodeId, World, run};
 use mesh_harness::{Result, depth};
 
 use super::support::{
@@ -15,8 +15,8 @@ use super::support::{
 /// Longer than an agent needs to reach ten proxies by chance.
 const LONG: Duration = Duration::from_secs(4 * 3600);
 
-/// A fleet behind a balancer.
-struct Fleet {
+/// A balancer, and the agents that dial it.
+struct Balanced {
     agents: Vec<NodeId>,
     balancer: BalancerId,
 }
@@ -28,17 +28,18 @@ async fn behind_balancer(
     agents: usize,
     policy: Balancing,
     reachable: bool,
-) -> Result<Fleet> {
+) -> Result<Balanced> {
     let net = world.net().clone();
     net.set_default_link(Link::latency(10 * MS).jittery(3 * MS));
     let balancer = net.add_balancer(7443, policy);
-    let proxies = world
-        .start_proxies_with(proxies, |_, plan| {
+    let Fleet { proxies, .. } = Fleet::builder(proxies, 0)
+        .each_proxy(&|plan| {
             if !reachable {
                 advertise_nowhere(plan);
             }
             Ok(())
         })
+        .start(world)
         .await?;
     for proxy in &proxies {
         net.add_backend(balancer, world.quic_addr(*proxy));
@@ -46,12 +47,12 @@ async fn behind_balancer(
     wait_until_proxies_know_each_other(world).await;
     let address = net.balancer_address(balancer).to_string();
     let agents = world
-        .start_agents_with(agents, |_, plan| {
+        .start_agents_with(agents, &mut |_, plan| {
             plan.config.proxies = vec![address.clone()];
             Ok(())
         })
         .await?;
-    Ok(Fleet { agents, balancer })
+    Ok(Balanced { agents, balancer })
 }
 
 /// Returns the number of dials of each agent until it is connected to all proxies, whose advertised addresses are
@@ -82,7 +83,8 @@ async fn through_balancer_alone(
     agents: usize,
     policy: Balancing,
 ) -> Result<(Vec<usize>, Duration)> {
-    let Fleet { agents, balancer } = behind_balancer(world, count, agents, policy, false).await?;
+    let Balanced { agents, balancer } =
+        behind_balancer(world, count, agents, policy, false).await?;
     let started = world.elapsed();
     world
         .within(LONG, "every agent holds every proxy", |w| {
@@ -150,14 +152,14 @@ fn no_redundant_dial() -> Result {
     seeds(name, 2, async |world| {
         world.net().set_default_link(Link::latency(10 * MS));
         world
-            .start_proxies_with(5, |_, plan| {
+            .start_proxies_with(5, &mut |_, plan| {
                 plan.config.agent_connection_count = Some(3);
                 Ok(())
             })
             .await?;
         wait_until_proxies_know_each_other(world).await;
         let agents = world
-            .start_agents_with(8, |index, plan| {
+            .start_agents_with(8, &mut |index, plan| {
                 plan.config.connection_count = [None, Some(0), Some(1), Some(2)][index % 4];
                 stay(plan);
                 Ok(())

@@ -92,7 +92,7 @@ async fn churn(world: &mut World) -> Result {
         .set_default_link(Link::latency(10 * MS).jittery(5 * MS).lossy(0.005));
     let proxies = world.start_proxies(3).await?;
     let agents = world
-        .start_agents_with(COUNTS.len(), |index, plan| {
+        .start_agents_with(COUNTS.len(), &mut |index, plan| {
             plan.config.connection_count = Some(COUNTS[index]);
             plan.allow(&["10.0.0.0/8:7".into()])
         })

@@ -49,7 +49,7 @@ impl Herd {
             .set_default_link(Link::latency(10 * MS).jittery(5 * MS));
         let arrivals: Vec<Arrivals> = (0..proxies).map(|_| Arrivals::default()).collect();
         let proxies = world
-            .start_proxies_with(proxies, |index, plan| {
+            .start_proxies_with(proxies, &mut |index, plan| {
                 arrivals[index].watch(plan);
                 plan.config.reconnects_per_second = u32::try_from(budget)?;
                 // The limit is high enough that proxies do not require address validation from reconnecting agents.
@@ -68,7 +68,7 @@ impl Herd {
             }
             let some = (size - agents.len()).min(1000);
             let started = world
-                .start_agents_with(some, |_, plan| {
+                .start_agents_with(some, &mut |_, plan| {
                     plan.config.connection_count = Some(count);
                     stay(plan);
                     Ok(())

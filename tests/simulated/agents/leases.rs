@@ -9,7 +9,7 @@ use mesh_harness::pki::Pki;
 use mesh_harness::probe::Metrics;
 use mesh_harness::quic;
 use mesh_harness::rogue::{Friend, Rogue, greeted, hello, member, sends, serve, welcome};
-use mesh_harness::sim::{Answer as Resolved, FIRST_EPOCH, Link, NodeId, World, run};
+use mesh_harness::sim::{Answer as Resolved, FIRST_EPOCH, Fleet, Link, NodeId, World, run};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Member, MemberState, Opened, Refused};
 
@@ -59,21 +59,20 @@ const LASTING: [Stage; 5] = [
 ];
 
 /// Two proxies, a fake proxy (`friend`) with a scripted view, and an agent that is configured only with the friend.
-struct Fleet {
+struct ScriptedView {
     proxies: Vec<NodeId>,
     friend: Friend,
     agent: NodeId,
 }
 
-impl Fleet {
+impl ScriptedView {
     async fn start(world: &mut World) -> Result<Self> {
         world.net().set_default_link(Link::latency(10 * MS));
-        let proxies = world.start_proxies(2).await?;
-        world.run_for(5 * SECOND).await;
+        let Fleet { proxies, .. } = Fleet::builder(2, 0).settle(5 * SECOND).start(world).await?;
         let friend = Friend::start(world, "friend")?;
         let address = friend.rogue.address.to_string();
         let agents = world
-            .start_agents_with(1, |_, plan| {
+            .start_agents_with(1, &mut |_, plan| {
                 plan.config.proxies = vec![address.clone()];
                 plan.config.common.drain_deadline = 5 * SECOND;
                 Ok(())
@@ -222,7 +221,7 @@ fn rogue(world: &World, name: &str, stage: Stage) -> Result<Rogue> {
 }
 
 /// Lets attempts fail for this time, and returns the highest number of concurrent dials.
-async fn fail_for(world: &World, fleet: &Fleet, time: Duration) -> Result<usize> {
+async fn fail_for(world: &World, fleet: &ScriptedView, time: Duration) -> Result<usize> {
     let end = world.elapsed() + time;
     let mut most = 0;
     while world.elapsed() < end {
@@ -243,7 +242,7 @@ async fn fail_for(world: &World, fleet: &Fleet, time: Duration) -> Result<usize>
 
 /// Lets attempts fail at this stage for a while, then removes the bad members from the view.
 async fn stage(world: &mut World, stage: Stage, result: &str) -> Result {
-    let fleet = Fleet::start(world).await?;
+    let fleet = ScriptedView::start(world).await?;
     let (bad, rogues) = fleet.bad(world, stage)?;
     let before = connects(world, fleet.agent, result)?;
     let mut view = fleet.good(world)?;
@@ -277,7 +276,7 @@ async fn stage(world: &mut World, stage: Stage, result: &str) -> Result {
 
 /// Shuts an agent down while attempts are in progress at this stage.
 async fn shutdown(world: &mut World, stage: Stage) -> Result {
-    let fleet = Fleet::start(world).await?;
+    let fleet = ScriptedView::start(world).await?;
     let (bad, _rogues) = fleet.bad(world, stage)?;
     let mut view = fleet.good(world)?;
     view.extend(bad);

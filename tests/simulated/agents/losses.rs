@@ -169,11 +169,13 @@ async fn restarted(world: &mut World, count: usize) -> Result {
     let proxies = world.start_proxies(1).await?;
     let mut agents = Vec::new();
     for _ in 0..count {
-        let agent = world.start_agents_with(1, |_, plan| {
-            plan.config.common.quic.keepalive = 2 * SECOND;
-            Ok(())
-        });
-        agents.extend(agent.await?);
+        let agent = world
+            .start_agents_with(1, &mut |_, plan| {
+                plan.config.common.quic.keepalive = 2 * SECOND;
+                Ok(())
+            })
+            .await?;
+        agents.extend(agent);
         world.run_for(37 * MS).await;
     }
     world

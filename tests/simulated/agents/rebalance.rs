@@ -23,7 +23,7 @@ const INGRESS_PORT: u16 = 9000;
 async fn start_proxies(world: &mut World, count: usize) -> Result<Vec<NodeId>> {
     world.net().set_default_link(Link::latency(10 * MS));
     let proxies = world
-        .start_proxies_with(count, |_, plan| {
+        .start_proxies_with(count, &mut |_, plan| {
             let mut ingress = tcp_ingress("a-1", ECHO)?;
             ingress.listen = SocketAddr::from(([0, 0, 0, 0], INGRESS_PORT));
             plan.config.ingresses = vec![ingress];
@@ -42,7 +42,7 @@ async fn start_agents(
     change: impl Fn(&mut AgentPlan),
 ) -> Result<Vec<NodeId>> {
     let agents = world
-        .start_agents_with(agents, |_, plan| {
+        .start_agents_with(agents, &mut |_, plan| {
             plan.config.proxies = vec![first.to_string()];
             plan.config.connection_count = Some(count);
             change(plan);
@@ -206,7 +206,7 @@ fn agents_move_through_a_balancer_without_extra_sessions() -> Result {
         net.set_default_link(Link::latency(10 * MS));
         let balancer = net.add_balancer(7443, Balancing::RoundRobin);
         let proxies = world
-            .start_proxies_with(3, |_, plan| {
+            .start_proxies_with(3, &mut |_, plan| {
                 advertise_nowhere(plan);
                 Ok(())
             })
@@ -238,11 +238,12 @@ fn an_unreachable_generation_is_no_outage() -> Result {
         let old = start_proxies(world, 2).await?;
         let first = world.quic_addr(old[0]);
         let agent = start_agents(world, (1, 1), first, stay).await?[0];
-        let canary = world.start_proxies_with(1, |_, plan| {
-            plan.config.generation = Generation(1);
-            Ok(())
-        });
-        let canary = canary.await?[0];
+        let canary = world
+            .start_proxies_with(1, &mut |_, plan| {
+                plan.config.generation = Generation(1);
+                Ok(())
+            })
+            .await?[0];
         world.cut(agent, canary);
         send_for(world, agent, old[0], 25).await?;
 

@@ -30,7 +30,7 @@ fn wanted(count: u32, proxies: usize) -> usize {
 
 async fn start_generation(world: &mut World, generation: u64, count: usize) -> Result<Vec<NodeId>> {
     world
-        .start_proxies_with(count, |_, plan| {
+        .start_proxies_with(count, &mut |_, plan| {
             plan.config.group = "blue".parse()?;
             plan.config.generation = Generation(generation);
             Ok(())
@@ -50,7 +50,7 @@ async fn start(
     let proxies = start_generation(world, 1, proxies).await?;
     wait_until_proxies_know_each_other(world).await;
     let agents = world
-        .start_agents_with(AGENTS, |_, plan| {
+        .start_agents_with(AGENTS, &mut |_, plan| {
             plan.config.connection_count = Some(count);
             stay(plan);
             Ok(())

@@ -18,7 +18,7 @@ fn a_balancer_to_one_proxy_is_enough() -> Result {
         world.run_for(5 * SECOND).await;
         let address = net.balancer_address(balancer).to_string();
         let agent = world
-            .start_agents_with(1, |_, plan| {
+            .start_agents_with(1, &mut |_, plan| {
                 plan.config.proxies = vec![address.clone()];
                 Ok(())
             })

@@ -19,7 +19,7 @@ fn connects(world: &World, agent: NodeId, result: &str) -> Result<usize> {
 /// Starts an agent that is configured with these addresses.
 async fn agent_of(world: &mut World, proxies: &[String]) -> Result<NodeId> {
     let agents = world
-        .start_agents_with(1, |_, plan| {
+        .start_agents_with(1, &mut |_, plan| {
             plan.config.proxies = proxies.to_vec();
             Ok(())
         })

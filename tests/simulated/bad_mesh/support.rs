@@ -86,7 +86,7 @@ impl Mesh {
         };
         mesh.friend.announce(mesh.good_view(world)?);
         let agents = world
-            .start_agents_with(1, |_, plan| {
+            .start_agents_with(1, &mut |_, plan| {
                 plan.config.proxies = vec![address.clone()];
                 Ok(())
             })

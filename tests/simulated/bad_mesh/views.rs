@@ -187,7 +187,7 @@ fn unannounced_proxy_stays_connected() -> Result {
         let rogue = Rogue::start(world, "forgets", &forgets)?;
         let address = rogue.address.to_string();
         let agents = world
-            .start_agents_with(1, |_, plan| {
+            .start_agents_with(1, &mut |_, plan| {
                 plan.config.proxies = vec![address.clone()];
                 Ok(())
             })

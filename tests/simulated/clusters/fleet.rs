@@ -47,14 +47,14 @@ fn thousand_tunnels_change_at_random() -> Result {
         // Each cluster that does not answer has an authority of its own, too.
         let trusts = trusts(&pkis)?;
         let keeper = world
-            .start_proxies_with(1, |_, plan| {
+            .start_proxies_with(1, &mut |_, plan| {
                 plan.config.trust = trusts.clone();
                 Ok(())
             })
             .await?[0];
         let own = trust_of(world.pki())?;
         let live: Vec<NodeId> = world
-            .start_proxies_with(LIVE, |index, plan| {
+            .start_proxies_with(LIVE, &mut |index, plan| {
                 let config = &mut plan.config;
                 let credentials = pkis[index].issue(Kind::Proxy, &format!("live-{index}"))?;
                 config.common.name = credentials.identity().name.clone();

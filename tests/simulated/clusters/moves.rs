@@ -16,7 +16,7 @@ async fn world_of(world: &mut World) -> Result<(NodeId, NodeId, [NodeId; 2])> {
     let pki = Pki::new(A)?;
     let of_a = trust(&pki, &[])?;
     let keeper = world
-        .start_proxies_with(1, |_, plan| {
+        .start_proxies_with(1, &mut |_, plan| {
             plan.config.trust = vec![of_a.clone()];
             Ok(())
         })
@@ -24,7 +24,7 @@ async fn world_of(world: &mut World) -> Result<(NodeId, NodeId, [NodeId; 2])> {
     let own = trust(world.pki(), &[])?;
     let mut first: Option<String> = None;
     let proxies = world
-        .start_proxies_with(3, |index, plan| {
+        .start_proxies_with(3, &mut |index, plan| {
             let config = &mut plan.config;
             let credentials = pki.issue(Kind::Proxy, &format!("a{index}"))?;
             config.common.name = credentials.identity().name.clone();

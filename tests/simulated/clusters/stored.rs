@@ -41,7 +41,7 @@ const DOORS: usize = 2;
 const NOWHERE: &str = "10.99.0.1:7443";
 
 /// The proxies, and the store that they follow.
-struct Fleet {
+struct Keepers {
     memory: Memory,
     /// The store as each keeper sees it, with outages of its own.
     ways: Vec<Arc<Outages>>,
@@ -111,7 +111,7 @@ async fn scenario(world: &mut World) -> Result {
     rest(world, &fleet).await
 }
 
-async fn start(world: &mut World) -> Result<Fleet> {
+async fn start(world: &mut World) -> Result<Keepers> {
     let pkis: Vec<Pki> = (0..LIVE)
         .map(|number| Pki::new(&cluster(number)))
         .collect::<Result<_>>()?;
@@ -119,7 +119,7 @@ async fn start(world: &mut World) -> Result<Fleet> {
     let memory = Memory::new(virtual_clock());
     let mut ways = Vec::new();
     let keepers = world
-        .start_proxies_with(KEEPERS, |_, plan| {
+        .start_proxies_with(KEEPERS, &mut |_, plan| {
             let way = Outages::new(Arc::new(memory.clone()));
             ways.push(way.clone());
             plan.hooks.store = Some(way);
@@ -129,7 +129,7 @@ async fn start(world: &mut World) -> Result<Fleet> {
         .await?;
     let own = trust_of(world.pki())?;
     let doors = world
-        .start_proxies_with(LIVE * DOORS, |index, plan| {
+        .start_proxies_with(LIVE * DOORS, &mut |index, plan| {
             let config = &mut plan.config;
             let credentials = pkis[index / DOORS].issue(Kind::Proxy, &format!("door-{index}"))?;
             config.common.name = credentials.identity().name.clone();
@@ -150,7 +150,7 @@ async fn start(world: &mut World) -> Result<Fleet> {
             keepers.iter().all(|keeper| serves(world, keeper))
         })
         .await?;
-    Ok(Fleet {
+    Ok(Keepers {
         memory,
         ways,
         keepers,
@@ -159,7 +159,7 @@ async fn start(world: &mut World) -> Result<Fleet> {
 }
 
 /// Changes one or many tunnels in the store. Returns how many of them got a time to live.
-async fn change(world: &World, fleet: &Fleet, rng: &mut StdRng, round: usize) -> Result<usize> {
+async fn change(world: &World, fleet: &Keepers, rng: &mut StdRng, round: usize) -> Result<usize> {
     let mut lives = 0;
     let puts = match rng.random_range(0..4) {
         // The first round creates all tunnels at once.
@@ -203,7 +203,7 @@ fn pick(rng: &mut StdRng) -> usize {
 }
 
 /// Returns the tunnels in the store.
-async fn stored(fleet: &Fleet) -> Result<TunnelSettings> {
+async fn stored(fleet: &Keepers) -> Result<TunnelSettings> {
     let listing = fleet.memory.list(KEY_PREFIX).await?;
     let forms = listing.entries.iter().map(|entry| {
         let tunnel = Tunnel::decode(&entry.key, &entry.value, entry.modified.0)?;
@@ -242,7 +242,7 @@ fn running(world: &World, keeper: NodeId) -> Result<TunnelSettings> {
 }
 
 /// Waits until the pools of a keeper match the store.
-async fn settled(world: &World, fleet: &Fleet, keeper: usize, bound: Duration) -> Result {
+async fn settled(world: &World, fleet: &Keepers, keeper: usize, bound: Duration) -> Result {
     let started = world.elapsed();
     loop {
         // Entries expire meanwhile, so the store is read each time.
@@ -270,7 +270,7 @@ fn differing<'a>(stored: &'a TunnelSettings, runs: &'a TunnelSettings) -> Vec<&'
 
 /// Ends all outages and stops the changes. Checks that sessions exist exactly for the stored tunnels, that the metrics
 /// agree, and that no session is left after all tunnels are deleted.
-async fn rest(world: &World, fleet: &Fleet) -> Result {
+async fn rest(world: &World, fleet: &Keepers) -> Result {
     for way in &fleet.ways {
         way.set_down(false);
     }

@@ -6,12 +6,12 @@ use mesh_harness::sim::{NodeId, Service, World, echoes};
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 
-use crate::explore::fleet::{Fleet, SECOND};
+use crate::explore::fleet::{RandomFleet, SECOND};
 
 /// Number of faults in one scenario.
 const FAULTS: usize = 12;
 
-impl Fleet {
+impl RandomFleet {
     /// Causes one fault after the other, with dials between them.
     pub(crate) async fn cause_faults(&mut self, world: &mut World) -> Result {
         for _ in 0..FAULTS {

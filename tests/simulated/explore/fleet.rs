@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mesh_harness::Result;
 use mesh_harness::sim::{
-    Answer, Balancing, Link, Mapping, NatConfig, NodeId, Running, Service, World,
+    Answer, Balancing, Fleet, Link, Mapping, NatConfig, NodeId, Running, Service, World,
 };
 use rand::Rng as _;
 use rand::SeedableRng as _;
@@ -18,7 +18,7 @@ const MS: Duration = Duration::from_millis(1);
 pub(crate) const RECONNECTS_PER_SECOND: u32 = 50;
 
 /// The nodes, their state, and the history of faults.
-pub(crate) struct Fleet {
+pub(crate) struct RandomFleet {
     pub(crate) rng: StdRng,
     pub(crate) proxies: Vec<NodeId>,
     pub(crate) agents: Vec<(NodeId, Running)>,
@@ -31,7 +31,7 @@ pub(crate) struct Fleet {
     history: Vec<String>,
 }
 
-impl Fleet {
+impl RandomFleet {
     /// Starts a fleet of random size and shape.
     pub(crate) async fn start(world: &mut World) -> Result<Self> {
         let mut rng = StdRng::seed_from_u64(world.seed());
@@ -69,14 +69,16 @@ impl Fleet {
                 nat.is_some()
             ),
         );
-        fleet.proxies = world
-            .start_proxies_with(proxies, |_, plan| {
+        fleet.proxies = Fleet::builder(proxies, 0)
+            .each_proxy(&|plan| {
                 plan.config.reconnects_per_second = RECONNECTS_PER_SECOND;
                 plan.config.drain_notice = SECOND;
                 plan.config.common.drain_deadline = 10 * SECOND;
                 Ok(())
             })
-            .await?;
+            .start(world)
+            .await?
+            .proxies;
         let net = world.net().clone();
         if balanced {
             let policy = if fleet.rng.random_bool(0.5) {
@@ -92,7 +94,7 @@ impl Fleet {
             net.set_name("lb.example.com", Answer::Addresses(vec![address]));
         }
         let started = world
-            .start_agents_with(agents, |_, plan| {
+            .start_agents_with(agents, &mut |_, plan| {
                 plan.behind = nat;
                 plan.config.connection_count = Some(count);
                 plan.config.common.drain_deadline = 5 * SECOND;

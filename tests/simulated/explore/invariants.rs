@@ -6,7 +6,7 @@ use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::sim::{NodeId, World};
 
-use crate::explore::fleet::{Fleet, RECONNECTS_PER_SECOND, SECOND};
+use crate::explore::fleet::{RECONNECTS_PER_SECOND, RandomFleet, SECOND};
 
 /// Time after the last fault until every agent has its connections: the idle timeout (15 s) to detect the loss of a
 /// proxy, the longest backoff (30 s), one failed dial to a proxy that has not returned yet (10 s), and another backoff.
@@ -21,7 +21,7 @@ const PARALLEL_DIALS_MAX: f64 = 4.0;
 /// Maximum number of dials of one agent per minute, even with faults.
 const DIALS_PER_MINUTE_MAX: f64 = 240.0;
 
-impl Fleet {
+impl RandomFleet {
     /// Checks the invariants that always hold.
     pub(crate) fn check_limits(&self, world: &World) -> Result {
         let minutes = (world.elapsed().as_secs_f64() / 60.0).max(1.0);

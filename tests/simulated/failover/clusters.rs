@@ -85,34 +85,37 @@ async fn start_clusters(
         agents: Some(vec!["a-1".parse()?]),
         targets: None,
     };
-    let own = world.start_proxies_with(3, |_, plan| {
-        plan.config.trust = vec![trust(&pki, &[])?];
-        Ok(())
-    });
-    let mut own = own.await?;
-    let foreign = world.start_proxies_with(foreign_count, |index, plan| {
-        let config = &mut plan.config;
-        config.peers.drain(..3);
-        config.common.credentials = pki.issue(Kind::Proxy, &format!("proxy-{}", index + 4))?;
-        config.common.cluster = B.parse()?;
-        config.trust = vec![own_trust.clone()];
-        config.grants = vec![grant.clone()];
-        Ok(())
-    });
-    let foreign = foreign.await?;
+    let mut own = world
+        .start_proxies_with(3, &mut |_, plan| {
+            plan.config.trust = vec![trust(&pki, &[])?];
+            Ok(())
+        })
+        .await?;
+    let foreign = world
+        .start_proxies_with(foreign_count, &mut |index, plan| {
+            let config = &mut plan.config;
+            config.peers.drain(..3);
+            config.common.credentials = pki.issue(Kind::Proxy, &format!("proxy-{}", index + 4))?;
+            config.common.cluster = B.parse()?;
+            config.trust = vec![own_trust.clone()];
+            config.grants = vec![grant.clone()];
+            Ok(())
+        })
+        .await?;
     wait_until_proxies_know_each_other(world).await;
     let addresses: Vec<_> = own.iter().map(|proxy| world.quic_addr(*proxy)).collect();
     for &proxy in &foreign {
         let wanted = tunnel(world.cluster(), &addresses, 1)?;
         world.proxy(proxy)?.tunnels().apply(vec![wanted]);
     }
-    let agents = world.start_agents_with(1, |_, plan| {
-        plan.config.common.credentials = pki.issue(Kind::Agent, "a-1")?;
-        plan.config.common.cluster = B.parse()?;
-        plan.config.proxies.drain(..3);
-        plan.allow(&[ECHO.into()])
-    });
-    let agent = agents.await?[0];
+    let agent = world
+        .start_agents_with(1, &mut |_, plan| {
+            plan.config.common.credentials = pki.issue(Kind::Agent, "a-1")?;
+            plan.config.common.cluster = B.parse()?;
+            plan.config.proxies.drain(..3);
+            plan.allow(&[ECHO.into()])
+        })
+        .await?[0];
     world.serve_loopback(agent, 7, Service::Echo)?;
     world.run_for(20 * SECOND).await;
     own.sort_by_key(|proxy| world.agent_connections(*proxy));

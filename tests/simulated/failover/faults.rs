@@ -78,14 +78,15 @@ async fn fail_over(world: &mut World, fault: Fault, connections: u32) -> Result 
     };
     let mut proxies = start_proxies(world, pattern).await?;
     let nat = world.net().add_nat(NatConfig::default());
-    let agents = world.start_agents_with(count, |_, plan| {
-        plan.config.connection_count = Some(connections);
-        plan.config.common.quic.streams_max = 256;
-        plan.behind = Some(nat);
-        stay(plan);
-        plan.allow(&["127.0.0.1:7-80".into(), format!("udp:{ECHO}")])
-    });
-    let agents = agents.await?;
+    let agents = world
+        .start_agents_with(count, &mut |_, plan| {
+            plan.config.connection_count = Some(connections);
+            plan.config.common.quic.streams_max = 256;
+            plan.behind = Some(nat);
+            stay(plan);
+            plan.allow(&["127.0.0.1:7-80".into(), format!("udp:{ECHO}")])
+        })
+        .await?;
     let (posts, mut targets) = (PostLog::default(), JoinSet::new());
     for &agent in &agents {
         world.serve_loopback(agent, 7, Service::Echo)?;
@@ -146,12 +147,13 @@ fn an_idle_agent_replaces_a_path_that_works_in_one_direction() -> Result {
     for is_towards_agent in [false, true] {
         seeds(name, 10, async |world| {
             let proxies = start_proxies(world, "a-1").await?;
-            let agents = world.start_agents_with(1, |_, plan| {
-                plan.config.connection_count = Some(1);
-                stay(plan);
-                Ok(())
-            });
-            let agent = agents.await?[0];
+            let agent = world
+                .start_agents_with(1, &mut |_, plan| {
+                    plan.config.connection_count = Some(1);
+                    stay(plan);
+                    Ok(())
+                })
+                .await?[0];
             world.run_for(20 * SECOND).await;
             let (holders, others): (Vec<NodeId>, Vec<NodeId>) = proxies
                 .iter()
@@ -179,9 +181,9 @@ fn a_long_request_is_repeated_only_after_a_long_silence() -> Result {
             1,
             async |world| {
                 let entry = start_proxies(world, "a-1").await?[0];
-                let agents =
-                    world.start_agents_with(1, |_, plan| plan.allow(&["127.0.0.1:80".into()]));
-                let agent = agents.await?[0];
+                let agent = world
+                    .start_agents_with(1, &mut |_, plan| plan.allow(&["127.0.0.1:80".into()]))
+                    .await?[0];
                 let target = world
                     .net()
                     .network(agent.into())
@@ -217,11 +219,12 @@ async fn start_proxies(world: &mut World, agent: &str) -> Result<Vec<NodeId>> {
          [[site]]\nname = 'web'\nagent = '{agent}'\ntarget = '127.0.0.1:80'"
     );
     let settings = settings(world, Kind::Proxy, &text)?;
-    let proxies = world.start_proxies_with(3, |_, plan| {
-        plan.settings = settings.clone();
-        Ok(())
-    });
-    let proxies = proxies.await?;
+    let proxies = world
+        .start_proxies_with(3, &mut |_, plan| {
+            plan.settings = settings.clone();
+            Ok(())
+        })
+        .await?;
     wait_until_proxies_know_each_other(world).await;
     Ok(proxies)
 }

@@ -17,12 +17,15 @@ use crate::websocket::support::{ECHO, EchoStream, start_agent};
 fn an_agent_follows_a_floating_address() -> Result {
     for count in [Some(1), None] {
         seeds("an_agent_follows_a_floating_address", 10, async |world| {
-            let proxies = world.start_proxies_with(3, |index, plan| {
-                advertise_nowhere(plan);
-                plan.config.common.quic.peer_advertise = Some(format!("p{index}.example.com:7443"));
-                Ok(())
-            });
-            let (proxies, net) = (proxies.await?, world.net().clone());
+            let proxies = world
+                .start_proxies_with(3, &mut |index, plan| {
+                    advertise_nowhere(plan);
+                    plan.config.common.quic.peer_advertise =
+                        Some(format!("p{index}.example.com:7443"));
+                    Ok(())
+                })
+                .await?;
+            let (proxies, net) = (proxies, world.net().clone());
             for (index, proxy) in proxies.iter().enumerate() {
                 let answer = Answer::Addresses(vec![net.ip(proxy)]);
                 net.set_name(&format!("p{index}.example.com"), answer);
@@ -58,11 +61,12 @@ fn an_agent_returns_while_dns_is_down() -> Result {
     for outage in [Answer::Failure, Answer::Silence] {
         seeds("an_agent_returns_while_dns_is_down", 10, async |world| {
             let address = format!("{HOST}:7443");
-            let proxies = world.start_proxies_with(1, |_, plan| {
-                plan.config.common.quic.advertise = vec![address.clone()];
-                Ok(())
-            });
-            let proxy = proxies.await?[0];
+            let proxy = world
+                .start_proxies_with(1, &mut |_, plan| {
+                    plan.config.common.quic.advertise = vec![address.clone()];
+                    Ok(())
+                })
+                .await?[0];
             let answer = Answer::Addresses(vec![world.net().ip(proxy)]);
             world.net().set_name(HOST, answer);
             let agent =
@@ -142,14 +146,15 @@ fn a_fleet_returns_within_one_spread_after_all_proxies_were_down() -> Result {
         // Both give a spread of 7.6 s.
         let (size, budget): (usize, usize) = depth((100, 35), (1000, 200));
         let arrivals: [Arrivals; 2] = Default::default();
-        let proxies = world.start_proxies_with(2, |index, plan| {
-            arrivals[index].watch(plan);
-            plan.config.reconnects_per_second = u32::try_from(budget)?;
-            Ok(())
-        });
-        let proxies = proxies.await?;
+        let proxies = world
+            .start_proxies_with(2, &mut |index, plan| {
+                arrivals[index].watch(plan);
+                plan.config.reconnects_per_second = u32::try_from(budget)?;
+                Ok(())
+            })
+            .await?;
         wait_until_proxies_know_each_other(world).await;
-        let agents = world.start_agents_with(size, |_, _| Ok(())).await?;
+        let agents = world.start_agents_with(size, &mut |_, _| Ok(())).await?;
         // The agents' timers are in step at the first outage, and no longer at the second.
         for outage in [8, 5] {
             // By then the proxies have announced the current spread.

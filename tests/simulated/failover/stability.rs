@@ -115,22 +115,25 @@ fn a_paused_proxy_causes_no_stampede() -> Result {
     run("a_paused_proxy_causes_no_stampede", 1, async |world| {
         let (size, budget): (usize, usize) = depth((100, 2), (10_000, 200));
         let arrivals: [Arrivals; 3] = Default::default();
-        let proxies = world.start_proxies_with(3, |index, plan| {
-            arrivals[index].watch(plan);
-            plan.config.reconnects_per_second = u32::try_from(budget)?;
-            Ok(())
-        });
-        let paused = proxies.await?[0];
+        let paused = world
+            .start_proxies_with(3, &mut |index, plan| {
+                arrivals[index].watch(plan);
+                plan.config.reconnects_per_second = u32::try_from(budget)?;
+                Ok(())
+            })
+            .await?[0];
         wait_until_proxies_know_each_other(world).await;
         let mut agents = Vec::new();
         while agents.len() < size {
-            let batch = world.start_agents_with(budget, |_, plan| {
-                plan.config.proxies.truncate(1);
-                plan.config.connection_count = Some(1);
-                stay(plan);
-                Ok(())
-            });
-            agents.extend(batch.await?);
+            let batch = world
+                .start_agents_with(budget, &mut |_, plan| {
+                    plan.config.proxies.truncate(1);
+                    plan.config.connection_count = Some(1);
+                    stay(plan);
+                    Ok(())
+                })
+                .await?;
+            agents.extend(batch);
             // This spreads the keepalives evenly over their interval.
             world.run_for(1100 * MS).await;
         }

@@ -39,13 +39,13 @@ fn lines() -> [(&'static str, Link, Action); 4] {
 async fn through_all(world: &mut World, congestion: Congestion) -> Result {
     world.net().set_default_link(Link::latency(25 * MS));
     let proxies = world
-        .start_proxies_with(1, |_, plan| {
+        .start_proxies_with(1, &mut |_, plan| {
             plan.config.common.quic.congestion = congestion;
             Ok(())
         })
         .await?;
     let agents = world
-        .start_agents_with(1, |_, plan| {
+        .start_agents_with(1, &mut |_, plan| {
             plan.config.common.quic.congestion = congestion;
             plan.allow(&["127.0.0.1:7".into()])
         })

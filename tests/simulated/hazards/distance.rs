@@ -44,7 +44,7 @@ impl Path {
         congestion: Congestion,
     ) -> Result<Self> {
         let agent = world
-            .start_agents_with(1, |_, plan| {
+            .start_agents_with(1, &mut |_, plan| {
                 plan.config.common.quic.congestion = congestion;
                 plan.allow(&["127.0.0.1:*".into()])
             })

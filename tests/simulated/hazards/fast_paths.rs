@@ -31,7 +31,7 @@ impl Downloads {
         world.net().set_default_link(link);
         let proxy = world.start_proxies(1).await?[0];
         let agent = world
-            .start_agents_with(1, |_, plan| plan.allow(&["127.0.0.1:*".into()]))
+            .start_agents_with(1, &mut |_, plan| plan.allow(&["127.0.0.1:*".into()]))
             .await?[0];
         world.serve_loopback(agent, 7, Service::Echo)?;
         world.serve_loopback(agent, 9, Service::Source(u64::MAX))?;

@@ -51,13 +51,13 @@ async fn body_over(world: &mut World, bad: Link) -> Result<u64> {
     let good = Link::latency(LATENCY);
     world.net().set_default_link(good.clone());
     let proxies = world
-        .start_proxies_with(1, |_, plan| {
+        .start_proxies_with(1, &mut |_, plan| {
             plan.config.common.quic.stream_window_bytes = WINDOW_BYTES;
             Ok(())
         })
         .await?;
     let agents = world
-        .start_agents_with(1, |_, plan| {
+        .start_agents_with(1, &mut |_, plan| {
             plan.config.common.quic.stream_window_bytes = WINDOW_BYTES;
             plan.allow(&["127.0.0.1:7".into()])
         })

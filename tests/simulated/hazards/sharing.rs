@@ -47,7 +47,7 @@ async fn requests_beside_bulk(world: &mut World) -> Result {
         .set_default_link(Link::latency(LATENCY).limited(RATE, QUEUE_BYTES));
     let proxies = world.start_proxies(1).await?;
     let agents = world
-        .start_agents_with(1, |_, plan| plan.allow(&["127.0.0.1:*".into()]))
+        .start_agents_with(1, &mut |_, plan| plan.allow(&["127.0.0.1:*".into()]))
         .await?;
     world.serve_loopback(agents[0], 7, Service::Echo)?;
     world.serve_loopback(agents[0], 9, Service::Source(u64::MAX))?;

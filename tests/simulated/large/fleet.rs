@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use mesh_harness::sim::{Link, NodeId, Running, Service, World};
+use mesh_harness::sim::{Fleet, Link, NodeId, Running, Service, World};
 use mesh_harness::{Result, depth};
 use mesh_proto::name::AgentName;
 use rand::SeedableRng as _;
@@ -39,7 +39,7 @@ pub(crate) struct Size {
 }
 
 /// The nodes, and the results of their dials.
-pub(crate) struct Fleet {
+pub(crate) struct LoadedFleet {
     pub(crate) rng: StdRng,
     pub(crate) proxies: Vec<NodeId>,
     pub(crate) agents: Vec<(NodeId, Running)>,
@@ -55,16 +55,21 @@ pub(crate) fn healthy() -> Link {
     Link::latency(20 * MS).jittery(5 * MS)
 }
 
-impl Fleet {
+impl LoadedFleet {
     /// Starts a fleet and waits until all nodes are connected.
     pub(crate) async fn start(world: &mut World, size: Size) -> Result<Self> {
         world.net().set_default_link(healthy());
-        let proxies = world.start_proxies(size.proxies).await?;
-        let started = world
-            .start_agents_with(size.agents, |_, plan| {
+        let Fleet {
+            proxies,
+            agents: started,
+            ..
+        } = Fleet::builder(size.proxies, size.agents)
+            .each_agent(&|plan| {
                 plan.config.connection_count = Some(u32::try_from(WANTED)?);
-                plan.allow(&["127.0.0.1:7".into()])
+                Ok(())
             })
+            .allow("127.0.0.1:7")
+            .start(world)
             .await?;
         let mut agents = Vec::new();
         for agent in started {
@@ -209,7 +214,7 @@ impl Fleet {
         self.recover(world, HEALED).await
     }
 
-    /// Like [`Fleet::heal`], for faults that have already ended.
+    /// Like [`LoadedFleet::heal`], for faults that have already ended.
     pub(crate) async fn recover(&mut self, world: &World, bound: Duration) -> Result {
         let meshed = self
             .within(

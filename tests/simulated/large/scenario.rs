@@ -8,7 +8,7 @@ use mesh_harness::{Result, depth};
 use rand::Rng as _;
 use rand::seq::SliceRandom as _;
 
-use crate::large::fleet::{Fleet, SECOND, healthy};
+use crate::large::fleet::{LoadedFleet, SECOND, healthy};
 use crate::large::load::Ended;
 
 /// All certificates are valid for a clock that is off by this much.
@@ -17,7 +17,7 @@ const HALF_AN_HOUR: i64 = 1_800;
 /// No certificate is valid for a clock that is off by this much.
 const A_YEAR: i64 = 365 * 86_400;
 
-impl Fleet {
+impl LoadedFleet {
     /// Runs all phases; the fleet recovers after each.
     pub(crate) async fn run_phases(&mut self, world: &mut World) -> Result {
         self.partition(world).await?;

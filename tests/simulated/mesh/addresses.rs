@@ -31,7 +31,7 @@ fn peers_found_by_a_shared_name() -> Result {
     for rotated in [false, true] {
         run("peers_found_by_a_shared_name", 1, async |world| {
             let proxies = world
-                .start_proxies_with(4, |_, plan| {
+                .start_proxies_with(4, &mut |_, plan| {
                     plan.config.peers = vec!["proxies.example.com:7443".into()];
                     Ok(())
                 })
@@ -58,7 +58,7 @@ fn peers_found_through_a_balancer() -> Result {
             let balancer = world.net().add_balancer(7443, policy);
             let address = world.net().balancer_address(balancer).to_string();
             let proxies = world
-                .start_proxies_with(5, |_, plan| {
+                .start_proxies_with(5, &mut |_, plan| {
                     plan.config.peers = vec![address.clone()];
                     Ok(())
                 })
@@ -78,7 +78,7 @@ fn peers_found_through_a_balancer() -> Result {
 fn peers_over_ipv6_with_agents_over_ipv4() -> Result {
     run("peers_over_ipv6_with_agents_over_ipv4", 1, async |world| {
         let proxies = world
-            .start_proxies_with(3, |_, plan| {
+            .start_proxies_with(3, &mut |_, plan| {
                 plan.config.common.quic.listen = "[::]:7443".parse()?;
                 plan.config.peers = vec!["proxies.example.com:7443".into()];
                 let name = plan.config.common.name.clone();

@@ -84,13 +84,14 @@ fn a_list_that_has_missed_entries_is_a_problem_from_the_start() -> Result {
     let name = "a_list_that_has_missed_entries_is_a_problem_from_the_start";
     for is_released_peer in [false, true] {
         run(name, 1, async |world| {
-            let proxies = world.start_proxies_with(2, |index, plan| {
-                if index == 0 && is_released_peer {
-                    plan.hooks.on_frame = Some(Arc::new(without_entries));
-                }
-                Ok(())
-            });
-            let proxies = proxies.await?;
+            let proxies = world
+                .start_proxies_with(2, &mut |index, plan| {
+                    if index == 0 && is_released_peer {
+                        plan.hooks.on_frame = Some(Arc::new(without_entries));
+                    }
+                    Ok(())
+                })
+                .await?;
             world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
             world.stop(proxies[1]).await?;
             deny(world, proxies[0], &["user:alice"])?;
@@ -149,13 +150,14 @@ fn edit_frame(frame: Vec<u8>, edit: fn(&mut PeerFrame)) -> Vec<u8> {
 fn a_peer_without_a_digest_is_not_compared() -> Result {
     let name = "a_peer_without_a_digest_is_not_compared";
     run(name, 1, async |world| {
-        let proxies = world.start_proxies_with(2, |index, plan| {
-            if index == 1 {
-                plan.hooks.on_frame = Some(Arc::new(without_digests));
-            }
-            Ok(())
-        });
-        let proxies = proxies.await?;
+        let proxies = world
+            .start_proxies_with(2, &mut |index, plan| {
+                if index == 1 {
+                    plan.hooks.on_frame = Some(Arc::new(without_digests));
+                }
+                Ok(())
+            })
+            .await?;
         world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
         deny(world, proxies[0], &["agent:a1"])?;
         world.run_for(300 * SECOND).await;
@@ -168,13 +170,14 @@ fn a_peer_without_a_digest_is_not_compared() -> Result {
 #[test]
 fn peers_with_other_grants_are_marked() -> Result {
     run("peers_with_other_grants_are_marked", 1, async |world| {
-        let proxies = world.start_proxies_with(3, |index, plan| {
-            if index == 2 {
-                plan.hooks.on_frame = Some(Arc::new(without_digests));
-            }
-            Ok(())
-        });
-        let proxies = proxies.await?;
+        let proxies = world
+            .start_proxies_with(3, &mut |index, plan| {
+                if index == 2 {
+                    plan.hooks.on_frame = Some(Arc::new(without_digests));
+                }
+                Ok(())
+            })
+            .await?;
         world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
         for (proxy, expected) in [(proxies[0], "proxy-2 grants"), (proxies[1], "")] {
             world.settings(proxy).set_dial_needs_grant(true);

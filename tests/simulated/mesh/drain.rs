@@ -16,7 +16,7 @@ const GRACE: std::time::Duration = SECOND.saturating_mul(5);
 fn drain_is_bounded() -> Result {
     run("drain_is_bounded", 1, async |world| {
         let proxies = world
-            .start_proxies_with(3, |_, plan| {
+            .start_proxies_with(3, &mut |_, plan| {
                 plan.config.common.drain_deadline = 20 * SECOND;
                 plan.config.drain_notice = 5 * SECOND;
                 Ok(())

@@ -132,7 +132,7 @@ async fn restarted_below(
     hooks: impl Fn() -> Hooks,
 ) -> Result<(Vec<NodeId>, NodeId)> {
     let proxies = world
-        .start_proxies_with(3, |index, plan| {
+        .start_proxies_with(3, &mut |index, plan| {
             if index == 2 {
                 let dir = plan.config.state_dir.clone().context("no directory")?;
                 fs::create_dir_all(&dir)?;
@@ -259,7 +259,7 @@ fn proxy_joins_once_its_clock_is_correct() -> Result {
 async fn twin(world: &mut World, last_epoch: u64) -> Result<NodeId> {
     let credentials = world.pki().issue(certs::Kind::Proxy, "proxy-1")?;
     let twin = world
-        .start_proxies_with(1, |_, plan| {
+        .start_proxies_with(1, &mut |_, plan| {
             let twin = ProxyConfig::new(credentials.clone(), "sim".parse()?);
             let config = std::mem::replace(&mut plan.config, twin);
             plan.config.common.quic = config.common.quic;

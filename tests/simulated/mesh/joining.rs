@@ -61,7 +61,7 @@ fn dead_addresses_of_a_name_do_not_delay_the_join() -> Result {
                     .net()
                     .set_name("proxies.example.com", Answer::Addresses(addresses));
                 let new = world
-                    .start_proxies_with(1, |_, plan| {
+                    .start_proxies_with(1, &mut |_, plan| {
                         plan.config.peers = vec!["proxies.example.com:7443".into()];
                         Ok(())
                     })
@@ -87,18 +87,20 @@ fn dead_advertised_addresses_do_not_delay_the_join() -> Result {
         async |world| {
             let mut proxies = world.start_proxies(1).await?;
             let (first, dead) = (world.quic_addr(proxies[0]), dead_hosts(world, 2));
-            let others = world.start_proxies_with(2, |_, plan| {
-                plan.config.peers = vec![first.to_string()];
-                for ip in &dead {
-                    plan.config
-                        .common
-                        .quic
-                        .advertise
-                        .insert(0, format!("{ip}:7443"));
-                }
-                Ok(())
-            });
-            proxies.extend(others.await?);
+            let others = world
+                .start_proxies_with(2, &mut |_, plan| {
+                    plan.config.peers = vec![first.to_string()];
+                    for ip in &dead {
+                        plan.config
+                            .common
+                            .quic
+                            .advertise
+                            .insert(0, format!("{ip}:7443"));
+                    }
+                    Ok(())
+                })
+                .await?;
+            proxies.extend(others);
             world
                 .within(6 * SECOND, "the proxies are a mesh", |w| {
                     is_meshed(w, &proxies)
@@ -121,7 +123,7 @@ fn a_distant_proxy_with_two_addresses_stays_connected() -> Result {
                 ..Link::default()
             });
             let proxies = world
-                .start_proxies_with(2, |index, plan| {
+                .start_proxies_with(2, &mut |index, plan| {
                     plan.config.common.quic.listen = "[::]:7443".parse()?;
                     plan.config.peers = vec!["proxies.example.com:7443".into(); index];
                     Ok(())

@@ -21,7 +21,7 @@ fn one_connection_per_pair() -> Result {
         // Each config lists all proxies, so that both sides of each pair dial.
         let addresses: Vec<String> = (1..=4).map(|host| format!("10.0.0.{host}:7443")).collect();
         let proxies = world
-            .start_proxies_with(4, |_, plan| {
+            .start_proxies_with(4, &mut |_, plan| {
                 plan.config.peers.clone_from(&addresses);
                 Ok(())
             })
@@ -55,7 +55,7 @@ fn proxy_that_joins_one_peer_is_known_to_all() -> Result {
             let mut proxies = mesh(world, 5).await?;
             let seed = world.quic_addr(proxies[0]).to_string();
             let fresh = world
-                .start_proxies_with(1, |_, plan| {
+                .start_proxies_with(1, &mut |_, plan| {
                     plan.config.peers = vec![seed.clone()];
                     Ok(())
                 })
@@ -212,7 +212,7 @@ fn later_of_two_proxies_with_one_name_is_used() -> Result {
             let credentials = world.pki().issue(certs::Kind::Proxy, "proxy-1")?;
             // Its state directory is a copy with a later epoch.
             let duplicate = world
-                .start_proxies_with(1, |_, plan| {
+                .start_proxies_with(1, &mut |_, plan| {
                     let config = &mut plan.config;
                     let (quic, peers, dir) = (
                         config.common.quic.clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 use mesh_harness::fleet::tcp_ingress;
-use mesh_harness::sim::{HostId, NodeId, Service, World, echoes, run};
+use mesh_harness::sim::{Fleet, NodeId, Service, World, echoes, run};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::mesh::support::{SECOND, connected_agent_at, mesh};
@@ -17,46 +17,32 @@ async fn pause(world: &World, node: NodeId, time: Duration) {
     world.thaw(node);
 }
 
-/// Proxies with a `tcp` ingress for the echo service of one agent, and the host of a client.
-struct Fleet {
-    proxies: Vec<NodeId>,
-    agent: NodeId,
-    client: HostId,
+/// Starts proxies with a `tcp` ingress for the echo service of one agent.
+async fn start(world: &mut World, proxies: usize, connections: u32) -> Result<Fleet> {
+    let host = world.net().add_host("service");
+    let echo = world.serve(host, 7, Service::Echo)?;
+    Fleet::builder(proxies, 1)
+        .each_proxy(&|plan| {
+            let mut ingress = tcp_ingress("a-1", &echo.rule())?;
+            ingress.listen = "0.0.0.0:2222".parse()?;
+            plan.config.ingresses = vec![ingress];
+            Ok(())
+        })
+        .each_agent(&|plan| {
+            plan.config.connection_count = Some(connections);
+            Ok(())
+        })
+        .allow(&echo.rule())
+        .settle(20 * SECOND)
+        .start(world)
+        .await
 }
 
-impl Fleet {
-    async fn start(world: &mut World, proxies: usize, connections: u32) -> Result<Self> {
-        let host = world.net().add_host("service");
-        let echo = world.serve(host, 7, Service::Echo)?;
-        let proxies = world
-            .start_proxies_with(proxies, |_, plan| {
-                let mut ingress = tcp_ingress("a-1", &echo.rule())?;
-                ingress.listen = "0.0.0.0:2222".parse()?;
-                plan.config.ingresses = vec![ingress];
-                Ok(())
-            })
-            .await?;
-        let agents = world
-            .start_agents_with(1, |_, plan| {
-                plan.config.connection_count = Some(connections);
-                plan.allow(&[echo.rule()])
-            })
-            .await?;
-        world.run_for(20 * SECOND).await;
-        let client = world.net().add_host("client");
-        Ok(Self {
-            proxies,
-            agent: agents[0],
-            client,
-        })
-    }
-
-    /// The client sends first, so that its bytes may follow the dial.
-    async fn echoes(&self, world: &World, proxy: NodeId) -> Result {
-        let mut ingress = world.quic_addr(proxy);
-        ingress.set_port(2222);
-        echoes(world.connect(self.client, ingress).await?, b"hello").await
-    }
+/// The client sends first, so that its bytes may follow the dial.
+async fn echo(world: &World, fleet: &Fleet, proxy: NodeId) -> Result {
+    let mut ingress = world.quic_addr(proxy);
+    ingress.set_port(2222);
+    echoes(world.connect(fleet.client, ingress).await?, b"hello").await
 }
 
 #[test]
@@ -66,16 +52,16 @@ fn new_connections_wait_for_a_paused_agent() -> Result {
             "new_connections_wait_for_a_paused_agent",
             1,
             async |world| {
-                let fleet = Fleet::start(world, proxies, connections).await?;
+                let fleet = start(world, proxies, connections).await?;
                 for (&proxy, seconds) in fleet
                     .proxies
                     .iter()
                     .flat_map(|proxy| [(proxy, 3), (proxy, 8)])
                 {
                     // Recent packets keep the pause apart from the idle timeout.
-                    fleet.echoes(world, proxy).await?;
-                    let paused = pause(world, fleet.agent, seconds * SECOND);
-                    let ((), echoed) = tokio::join!(biased; paused, fleet.echoes(world, proxy));
+                    echo(world, &fleet, proxy).await?;
+                    let paused = pause(world, fleet.agents[0], seconds * SECOND);
+                    let ((), echoed) = tokio::join!(biased; paused, echo(world, &fleet, proxy));
                     echoed.with_context(|| {
                         format!("{seconds} s, {connections} connections to {proxies} proxies")
                     })?;
@@ -97,19 +83,19 @@ fn the_first_connection_avoids_a_broken_path() -> Result {
                 "the_first_connection_avoids_a_broken_path",
                 1,
                 async |world| {
-                    let fleet = Fleet::start(world, 3, connections).await?;
+                    let fleet = start(world, 3, connections).await?;
                     let ends = [fleet.proxies[first], fleet.proxies[second]];
                     // With two connections, the third proxy dials through peers.
                     let other = if connections == 2 {
                         ends[1]
                     } else {
-                        fleet.agent
+                        fleet.agents[0]
                     };
                     world.cut(ends[0], other);
                     world.run_for(3 * SECOND).await;
                     // Twice, because peers take turns.
                     for proxy in [ends, ends].concat() {
-                        fleet.echoes(world, proxy).await?;
+                        echo(world, &fleet, proxy).await?;
                     }
                     Ok(())
                 },

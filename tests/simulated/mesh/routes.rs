@@ -186,7 +186,7 @@ fn proxy_without_peers_is_ready_after_its_join_deadline() -> Result {
             let proxies = world.start_proxies(1).await?;
             world.kill(proxies[0]);
             let alone = world
-                .start_proxies_with(1, |_, plan| {
+                .start_proxies_with(1, &mut |_, plan| {
                     plan.config.join_deadline = 4 * SECOND;
                     Ok(())
                 })

@@ -17,7 +17,7 @@ async fn twins(world: &mut World, homes: [NodeId; 2]) -> Result<([NodeId; 2], Ru
     for home in homes {
         let address = world.quic_addr(home).to_string();
         let started = world
-            .start_agents_with(1, |_, plan| {
+            .start_agents_with(1, &mut |_, plan| {
                 let quic = plan.config.common.quic.clone();
                 plan.config = AgentConfig::new(credentials.clone(), vec![address.clone()]);
                 plan.config.common.quic = quic;
@@ -127,7 +127,7 @@ fn lookup_never_waits_on_io() -> Result {
 fn clones_are_refused_if_configured() -> Result {
     run("clones_are_refused_if_configured", 1, async |world| {
         let proxies = world
-            .start_proxies_with(2, |_, plan| {
+            .start_proxies_with(2, &mut |_, plan| {
                 plan.config.duplicate_names = node::config::DuplicateNames::Refuse;
                 Ok(())
             })
@@ -138,7 +138,7 @@ fn clones_are_refused_if_configured() -> Result {
             let address = world.quic_addr(*home).to_string();
             twins.extend(
                 world
-                    .start_agents_with(1, |_, plan| {
+                    .start_agents_with(1, &mut |_, plan| {
                         let quic = plan.config.common.quic.clone();
                         plan.config = AgentConfig::new(credentials.clone(), vec![address.clone()]);
                         plan.config.common.quic = quic;

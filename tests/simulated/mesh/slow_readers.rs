@@ -30,7 +30,7 @@ const STREAMS_MAX: u32 = 48;
 const CUT: &str = r#"mesh_streams_cut_total{reason="stalled"}"#;
 
 /// Two proxies, and an agent of the second one.
-struct Site {
+struct Downloads {
     proxies: Vec<NodeId>,
     agent: NodeId,
     echo: Running,
@@ -40,11 +40,11 @@ struct Site {
     connections: JoinSet<hyper::Result<()>>,
 }
 
-impl Site {
+impl Downloads {
     /// The proxy with the index `small` has the budget [`BUDGET`].
     async fn start(world: &mut World, small: usize) -> Result<Self> {
         let proxies = world
-            .start_proxies_with(2, |index, plan| {
+            .start_proxies_with(2, &mut |index, plan| {
                 let mut ingress = http_ingress();
                 ingress.listen = "0.0.0.0:80".parse()?;
                 plan.config.ingresses = vec![ingress];
@@ -138,7 +138,7 @@ fn only_the_largest_client_loses_downloads() -> Result {
             "only_the_largest_client_loses_downloads",
             1,
             async |world| {
-                let mut site = Site::start(world, small).await?;
+                let mut site = Downloads::start(world, small).await?;
                 let limited = site.proxies[small];
                 let [modest, greedy] = ["modest", "greedy"].map(|name| world.net().add_host(name));
                 let oldest = site.unread(world, modest, is_http2, 2).await?;
@@ -186,7 +186,7 @@ fn unread_small_responses_leave_streams_for_others() -> Result {
             "unread_small_responses_leave_streams_for_others",
             1,
             async |world| {
-                let mut site = Site::start(world, 0).await?;
+                let mut site = Downloads::start(world, 0).await?;
                 if streams_max != STREAMS_MAX {
                     let NodeConfig::Proxy(config) = world.config(site.proxies[0]) else {
                         bail!("not a proxy");
@@ -219,7 +219,7 @@ fn unread_small_responses_leave_streams_for_others() -> Result {
 #[test]
 fn trickling_readers_count_as_stalled() -> Result {
     run("trickling_readers_count_as_stalled", 1, async |world| {
-        let site = Site::start(world, 1).await?;
+        let site = Downloads::start(world, 1).await?;
         let (proxy, mut readers) = (site.proxies[1], JoinSet::new());
         for _ in 0..BUDGET + 2 {
             let mut stream = world.dial(proxy, site.agent, &site.files.rule()).await?;
@@ -241,7 +241,7 @@ fn trickling_readers_count_as_stalled() -> Result {
 #[test]
 fn streams_without_data_are_not_stalled() -> Result {
     run("streams_without_data_are_not_stalled", 1, async |world| {
-        let site = Site::start(world, 1).await?;
+        let site = Downloads::start(world, 1).await?;
         let (proxy, mut streams) = (site.proxies[1], Vec::new());
         for _ in 0..2 * BUDGET {
             streams.push(world.dial(proxy, site.agent, &site.echo.rule()).await?);

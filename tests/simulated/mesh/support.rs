@@ -16,7 +16,7 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) async fn agent_at(world: &mut World, proxy: NodeId) -> Result<(NodeId, Running)> {
     let address = world.quic_addr(proxy).to_string();
     let agents = world
-        .start_agents_with(1, |_, plan| {
+        .start_agents_with(1, &mut |_, plan| {
             plan.config.proxies = vec![address.clone()];
             plan.config.connection_count = Some(1);
             plan.allow(&["10.0.0.0/8:7".into()])

@@ -114,7 +114,7 @@ fn neighbouring_versions_interoperate() -> Result {
         world.net().set_default_link(Link::latency(10 * MS));
         let version = Later::default();
         let proxies = world
-            .start_proxies_with(4, |index, plan| {
+            .start_proxies_with(4, &mut |index, plan| {
                 if index % 2 == 1 {
                     plan.hooks = version.hooks();
                 }
@@ -125,7 +125,7 @@ fn neighbouring_versions_interoperate() -> Result {
             .await?;
         let mut agents = Vec::new();
         let started = world
-            .start_agents_with(8, |index, plan| {
+            .start_agents_with(8, &mut |index, plan| {
                 if index % 2 == 1 {
                     plan.hooks = version.hooks();
                 }

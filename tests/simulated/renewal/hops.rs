@@ -51,12 +51,13 @@ pub(super) async fn peer_hop(world: &mut World, name: &str) -> Result<Hop> {
     let connected = |world: &World| world.agent_connections(holder) == 1;
     world.until("the agent is connected", connected).await?;
     let credentials = world.pki().issue(Kind::Proxy, name)?;
-    let proxies = world.start_proxies_with(1, |_, plan| {
-        plan.config.common.name = credentials.identity().name.clone();
-        plan.config.common.credentials = credentials.clone();
-        Ok(())
-    });
-    let entry = proxies.await?[0];
+    let entry = world
+        .start_proxies_with(1, &mut |_, plan| {
+            plan.config.common.name = credentials.identity().name.clone();
+            plan.config.common.credentials = credentials.clone();
+            Ok(())
+        })
+        .await?[0];
     world.cut(agent, entry);
     Ok(Hop {
         ends: [entry, holder],
@@ -68,19 +69,20 @@ pub(super) async fn peer_hop(world: &mut World, name: &str) -> Result<Hop> {
 pub(super) async fn tunnel_hop(world: &mut World) -> Result<Hop> {
     let pki = Pki::new(A)?;
     let own = trust(world.pki(), &[])?;
-    let proxies = world.start_proxies_with(2, |index, plan| {
-        let config = &mut plan.config;
-        config.peers.clear();
-        if index == 0 {
-            config.trust = vec![trust(&pki, &[ECHO.into()])?];
-        } else {
-            config.common.credentials = pki.issue(Kind::Proxy, "proxy-2")?;
-            config.common.cluster = A.parse()?;
-            config.trust = vec![own.clone()];
-        }
-        Ok(())
-    });
-    let proxies = proxies.await?;
+    let proxies = world
+        .start_proxies_with(2, &mut |index, plan| {
+            let config = &mut plan.config;
+            config.peers.clear();
+            if index == 0 {
+                config.trust = vec![trust(&pki, &[ECHO.into()])?];
+            } else {
+                config.common.credentials = pki.issue(Kind::Proxy, "proxy-2")?;
+                config.common.cluster = A.parse()?;
+                config.trust = vec![own.clone()];
+            }
+            Ok(())
+        })
+        .await?;
     let (keeper, foreign) = (proxies[0], proxies[1]);
     world.serve_loopback(keeper, 7, Service::Echo)?;
     let wanted = tunnel(A, &[world.quic_addr(foreign)], 0)?;

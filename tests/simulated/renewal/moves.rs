@@ -194,11 +194,10 @@ fn a_replaced_connection_without_its_successor_is_still_denied() -> Result {
             let entry = serial_entry(world, renewed)?;
 
             // The agent releases the successor of a proxy that has a later generation beside it.
-            let later = world.start_proxies_with(1, |_, plan| {
+            let later = world.start_proxies_with(1, &mut |_, plan| {
                 plan.config.generation.0 += 1;
                 Ok(())
-            });
-            let later = later.await?[0];
+            }).await?[0];
             world.run_for(120 * SECOND).await;
             ensure!(world.agent_connections(proxy) == 1 && world.agent_connections(later) == 1);
             // With this certificate, the agent cannot return to the first proxy.
@@ -263,13 +262,14 @@ fn a_rejected_certificate_does_not_end_the_connection() -> Result {
 fn agents_move_behind_a_load_balancer() -> Result {
     sim::run("agents_move_behind_a_load_balancer", 1, async |world| {
         let balancer = world.net().add_balancer(7443, Balancing::FourTuple);
-        let proxies = world.start_proxies_with(3, |_, plan| {
-            let quic = &mut plan.config.common.quic;
-            quic.peer_advertise = quic.advertise.first().cloned();
-            quic.advertise = vec!["192.0.2.1:7443".into()];
-            Ok(())
-        });
-        let proxies = proxies.await?;
+        let proxies = world
+            .start_proxies_with(3, &mut |_, plan| {
+                let quic = &mut plan.config.common.quic;
+                quic.peer_advertise = quic.advertise.first().cloned();
+                quic.advertise = vec!["192.0.2.1:7443".into()];
+                Ok(())
+            })
+            .await?;
         for proxy in &proxies {
             world.net().add_backend(balancer, world.quic_addr(*proxy));
         }

@@ -17,11 +17,12 @@ const AGENTS: usize = 20;
 const SPREAD: Duration = Duration::from_secs(300);
 
 async fn start(world: &mut World) -> Result<(NodeId, Vec<NodeId>)> {
-    let proxies = world.start_proxies_with(1, |_, plan| {
-        plan.config.reconnects_per_second = 1;
-        Ok(())
-    });
-    let proxy = proxies.await?[0];
+    let proxy = world
+        .start_proxies_with(1, &mut |_, plan| {
+            plan.config.reconnects_per_second = 1;
+            Ok(())
+        })
+        .await?[0];
     let agents = world.start_agents(AGENTS).await?;
     world.run_for(SPREAD).await;
     ensure!(world.agent_connections(proxy) == AGENTS);

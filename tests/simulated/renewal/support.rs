@@ -40,23 +40,27 @@ pub(super) async fn start_agent(
     world: &mut World,
     credentials: Arc<Credentials>,
 ) -> Result<NodeId> {
-    let started = world.start_agents_with(1, |_, plan| {
-        plan.config.common.name = credentials.identity().name.clone();
-        plan.config.common.credentials = credentials.clone();
-        Ok(())
-    });
-    Ok(started.await?[0])
+    let started = world
+        .start_agents_with(1, &mut |_, plan| {
+            plan.config.common.name = credentials.identity().name.clone();
+            plan.config.common.credentials = credentials.clone();
+            Ok(())
+        })
+        .await?;
+    Ok(started[0])
 }
 
 pub(super) async fn start_signer(world: &mut World) -> Result<NodeId> {
     let (credentials, authority) = (issue(world, "signer", DAYS)?, copy_authority(world.pki())?);
-    let started = world.start_agents_with(1, |_, plan| {
-        plan.config.common.name = credentials.identity().name.clone();
-        plan.config.common.credentials = credentials.clone();
-        plan.settings.serve_renewals(authority.clone(), DAYS);
-        Ok(())
-    });
-    Ok(started.await?[0])
+    let started = world
+        .start_agents_with(1, &mut |_, plan| {
+            plan.config.common.name = credentials.identity().name.clone();
+            plan.config.common.credentials = credentials.clone();
+            plan.settings.serve_renewals(authority.clone(), DAYS);
+            Ok(())
+        })
+        .await?;
+    Ok(started[0])
 }
 
 /// Advances the wall clocks, and lets the nodes react.

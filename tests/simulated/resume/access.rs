@@ -8,7 +8,9 @@ use node::config::NodeConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::sockets::expect_reset;
-use super::support::{DETECTION, Fleet, SECOND, expect_no_request_to_resume, grant, resumptions};
+use super::support::{
+    DETECTION, Resumable, SECOND, expect_no_request_to_resume, grant, resumptions,
+};
 
 const KICK: &[u8] = b"POST /api/v1/agents/a-1/kick HTTP/1.1\r\nhost: localhost\r\n\
     content-type: application/json\r\ncontent-length: 2\r\n\r\n{}";
@@ -17,7 +19,7 @@ const KICK: &[u8] = b"POST /api/v1/agents/a-1/kick HTTP/1.1\r\nhost: localhost\r
 fn streams_of_a_kicked_connection_do_not_resume() -> Result {
     let name = "streams_of_a_kicked_connection_do_not_resume";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world).await?;
+        let fleet = Resumable::start(world).await?;
         let mut sockets = fleet.open().await?;
         let (_, mut admin) = fleet.user.client.dialer().administer().await?;
         admin.write_all(KICK).await?;
@@ -33,7 +35,7 @@ fn streams_of_a_kicked_connection_do_not_resume() -> Result {
 #[test]
 fn streams_of_a_denied_user_do_not_resume() -> Result {
     run("streams_of_a_denied_user_do_not_resume", 1, async |world| {
-        let fleet = Fleet::start(world).await?;
+        let fleet = Resumable::start(world).await?;
         let mut sockets = fleet.open().await?;
         world.settings(fleet.proxies[0]).deny("user:alice")?;
         world.reload(fleet.proxies[0])?;
@@ -46,7 +48,7 @@ fn streams_of_a_denied_user_do_not_resume() -> Result {
 fn a_user_that_the_agent_denies_does_not_resume() -> Result {
     let name = "a_user_that_the_agent_denies_does_not_resume";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world).await?;
+        let fleet = Resumable::start(world).await?;
         let mut sockets = fleet.open().await?;
         world.settings(fleet.agent).deny("user:alice")?;
         world.reload(fleet.agent)?;
@@ -62,7 +64,7 @@ fn a_user_that_the_agent_denies_does_not_resume() -> Result {
 #[test]
 fn a_removed_grant_refuses_the_resumption() -> Result {
     run("a_removed_grant_refuses_the_resumption", 1, async |world| {
-        let fleet = Fleet::start(world).await?;
+        let fleet = Resumable::start(world).await?;
         let mut sockets = fleet.open().await?;
         grant_only(world, fleet.proxies[1], "user:bob")?;
         world.kill(fleet.proxies[0]);
@@ -75,7 +77,7 @@ fn a_removed_grant_refuses_the_resumption() -> Result {
 fn a_narrowed_allow_list_refuses_the_resumption() -> Result {
     let name = "a_narrowed_allow_list_refuses_the_resumption";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world).await?;
+        let fleet = Resumable::start(world).await?;
         let mut sockets = fleet.open().await?;
         let NodeConfig::Agent(config) = world.config(fleet.agent) else {
             bail!("not an agent")
@@ -99,7 +101,7 @@ fn a_refusal_frees_the_target_behind_a_peer() -> Result {
         "a_refusal_frees_the_target_behind_a_peer",
         1,
         async |world| {
-            let fleet = Fleet::start_with(world, 3, |plan| {
+            let fleet = Resumable::start_with(world, 3, &|plan| {
                 plan.config.connection_count = Some(1);
                 Ok(())
             })
@@ -121,7 +123,7 @@ fn a_refusal_frees_the_target_behind_a_peer() -> Result {
 fn a_refusal_reaches_an_agent_that_returns_later() -> Result {
     let name = "a_refusal_reaches_an_agent_that_returns_later";
     run(name, 1, async |world| {
-        let fleet = Fleet::start_with(world, 1, |_| Ok(())).await?;
+        let fleet = Resumable::start_with(world, 1, &|_| Ok(())).await?;
         let (proxy, mut sockets) = (fleet.proxies[0], fleet.open().await?);
         grant_only(world, proxy, "user:bob")?;
         world.cut(proxy, fleet.agent);
@@ -140,7 +142,7 @@ fn a_refusal_reaches_an_agent_that_returns_later() -> Result {
 #[test]
 fn a_stream_survives_a_refused_move() -> Result {
     run("a_stream_survives_a_refused_move", 1, async |world| {
-        let fleet = Fleet::start(world).await?;
+        let fleet = Resumable::start(world).await?;
         let (first, second) = (fleet.proxies[0], fleet.proxies[1]);
         let mut sockets = fleet.open().await?;
         world.config(first).common_mut().drain_deadline = 20 * SECOND;

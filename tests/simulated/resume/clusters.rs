@@ -8,11 +8,11 @@ use mesh_harness::sim::{Link, NodeId, World, run};
 use mesh_proto::grant::{Grant, Permission};
 
 use super::sockets::Traffic;
-use super::support::{Fleet, MS, SECOND, TIMEOUT, Target};
+use super::support::{MS, Resumable, SECOND, TIMEOUT, Target};
 use crate::sim::users::{User, addresses};
 
 /// Starts the user's proxy in the cluster of the world, and a proxy and the agent in the cluster `B`.
-async fn two_clusters(world: &mut World) -> Result<Fleet> {
+async fn two_clusters(world: &mut World) -> Result<Resumable> {
     world.net().set_default_link(Link::latency(10 * MS));
     let (pki, own) = (Pki::new(B)?, trust(world.pki(), &[])?);
     let grant = Grant {
@@ -22,7 +22,7 @@ async fn two_clusters(world: &mut World) -> Result<Fleet> {
         targets: None,
     };
     let proxies = world
-        .start_proxies_with(2, |index, plan| {
+        .start_proxies_with(2, &mut |index, plan| {
             let config = &mut plan.config;
             config.peers.clear();
             if index == 0 {
@@ -39,7 +39,7 @@ async fn two_clusters(world: &mut World) -> Result<Fleet> {
     apply_tunnel(world, &proxies)?;
     let (target, foreign) = (Target::start(world)?, world.quic_addr(proxies[1]));
     let agents = world
-        .start_agents_with(1, |_, plan| {
+        .start_agents_with(1, &mut |_, plan| {
             plan.config.common.credentials = pki.issue(Kind::Agent, "a-1")?;
             plan.config.common.cluster = B.parse()?;
             plan.config.proxies = vec![foreign.to_string()];
@@ -52,7 +52,7 @@ async fn two_clusters(world: &mut World) -> Result<Fleet> {
     let user = User::start(world, user_host, addresses(world, &proxies[..1]), &forward)?;
     user.client.set_resume_timeout(TIMEOUT);
     user.client.connected().await?;
-    Ok(Fleet {
+    Ok(Resumable {
         proxies,
         agent: agents[0],
         user,

@@ -9,17 +9,17 @@ use mesh_harness::{Result, logs};
 
 use super::sockets::expect_reset;
 use super::support::{
-    DETECTION, Fleet, MS, SECOND, TIMEOUT, detached_streams, expect_no_request_to_resume,
+    DETECTION, MS, Resumable, SECOND, TIMEOUT, detached_streams, expect_no_request_to_resume,
 };
 
 /// Starts a fleet with these timeouts. That of the agent can only be set in a file.
-async fn with_timeouts(world: &mut World, origin: Duration, agent: Duration) -> Result<Fleet> {
+async fn with_timeouts(world: &mut World, origin: Duration, agent: Duration) -> Result<Resumable> {
     let text = format!(
         "role = \"agent\"\n[agent]\nproxies = [\"proxy.example.com:7443\"]\nresume_timeout = \"{}s\"\n",
         agent.as_secs()
     );
     let settings = settings(world, Kind::Agent, &text)?;
-    let fleet = Fleet::start_with(world, 2, |plan| {
+    let fleet = Resumable::start_with(world, 2, &|plan| {
         plan.settings = settings.clone();
         Ok(())
     })
@@ -73,7 +73,7 @@ fn the_exit_of_a_user_leaves_no_detached_stream() -> Result {
     let name = "the_exit_of_a_user_leaves_no_detached_stream";
     for closes_ports in [true, false] {
         run(name, 1, async |world| {
-            let fleet = Fleet::start(world).await?;
+            let fleet = Resumable::start(world).await?;
             let mut sockets = fleet.open().await?;
             if closes_ports {
                 ensure!(fleet.user.stop().await == 1);
@@ -92,7 +92,7 @@ fn the_exit_of_a_user_leaves_no_detached_stream() -> Result {
 fn the_exit_of_an_agent_leaves_no_paused_stream() -> Result {
     let name = "the_exit_of_an_agent_leaves_no_paused_stream";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world).await?;
+        let fleet = Resumable::start(world).await?;
         let mut sockets = fleet.open().await?;
         world.stop(fleet.agent).await?;
         sockets.expect_resets(SECOND).await?;
@@ -106,7 +106,7 @@ fn detached_streams_of_a_principal_are_limited() -> Result {
     let name = "detached_streams_of_a_principal_are_limited";
     let (log, scenario) = (logs::capture(), logs::of_scenario(name));
     run(name, 1, async |world| {
-        let fleet = Fleet::start_with(world, 2, |plan| {
+        let fleet = Resumable::start_with(world, 2, &|plan| {
             plan.config.common.quic.streams_max = 64;
             Ok(())
         })

@@ -9,12 +9,12 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::sockets::{Traffic, expect_reset, read_rest, transfer};
 use super::support::{
-    DETECTION, Fleet, SECOND, TIMEOUT, detached_streams, expect_no_request_to_resume,
+    DETECTION, Resumable, SECOND, TIMEOUT, detached_streams, expect_no_request_to_resume,
 };
 
 /// Starts three proxies, of which the agent holds one, or all.
-async fn three_proxies(world: &mut World, holds_one: bool) -> Result<Fleet> {
-    Fleet::start_with(world, 3, |plan| {
+async fn three_proxies(world: &mut World, holds_one: bool) -> Result<Resumable> {
+    Resumable::start_with(world, 3, &|plan| {
         plan.config.connection_count = holds_one.then_some(1);
         Ok(())
     })
@@ -67,7 +67,7 @@ fn streams_move_when_the_second_proxy_of_their_path_drains() -> Result {
 fn streams_survive_the_death_of_all_proxies() -> Result {
     let name = "streams_survive_the_death_of_all_proxies";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world).await?;
+        let fleet = Resumable::start(world).await?;
         let traffic = Traffic::start(&fleet).await?;
         world.run_for(SECOND).await;
         for &proxy in &fleet.proxies {
@@ -92,7 +92,7 @@ fn the_backoff_restarts_when_the_only_proxy_has_drained() -> Result {
     let name = "the_backoff_restarts_when_the_only_proxy_has_drained";
     for seed in 1..=8 {
         run(name, seed, async |world| {
-            let fleet = Fleet::start_with(world, 1, |_| Ok(())).await?;
+            let fleet = Resumable::start_with(world, 1, &|_| Ok(())).await?;
             let mut sockets = fleet.open().await?;
             ensure!(
                 world.stop(fleet.proxies[0]).await? > 0,
@@ -116,7 +116,7 @@ fn streams_survive_a_partition_of_either_end() -> Result {
     let name = "streams_survive_a_partition_of_either_end";
     for is_user in [true, false] {
         run(name, 1, async |world| {
-            let fleet = Fleet::start(world).await?;
+            let fleet = Resumable::start(world).await?;
             let traffic = Traffic::start(&fleet).await?;
             world.run_for(SECOND).await;
             let host = if is_user {
@@ -143,7 +143,7 @@ fn streams_survive_a_partition_of_either_end() -> Result {
 fn a_half_closed_stream_resumes() -> Result {
     for (is_upload, is_end_lost) in [(true, false), (true, true), (false, false), (false, true)] {
         run("a_half_closed_stream_resumes", 1, async |world| {
-            let fleet = Fleet::start(world).await?;
+            let fleet = Resumable::start(world).await?;
             let (mut closed, mut open) = fleet.open().await?.into_writer_and_reader(is_upload);
             closed.write_all(b"last").await?;
             closed.shutdown().await?;
@@ -169,7 +169,7 @@ fn a_stream_resumes_while_its_reader_is_stalled() -> Result {
     let name = "a_stream_resumes_while_its_reader_is_stalled";
     for is_upload in [true, false] {
         run(name, 1, async |world| {
-            let fleet = Fleet::start(world).await?;
+            let fleet = Resumable::start(world).await?;
             let (mut writer, mut reader) = fleet.open().await?.into_writer_and_reader(is_upload);
             let writing = tokio::spawn(async move {
                 writer.write_all(&pattern(0, BYTES)).await?;
@@ -193,11 +193,11 @@ fn a_stream_resumes_while_its_reader_is_stalled() -> Result {
 fn a_stream_resumes_only_at_its_own_process_of_the_agent() -> Result {
     let name = "a_stream_resumes_only_at_its_own_process_of_the_agent";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world).await?;
+        let fleet = Resumable::start(world).await?;
         let mut sockets = fleet.open().await?;
         let first = world.config(fleet.agent).common().clone();
         let newer = world
-            .start_agents_with(1, |_, plan| {
+            .start_agents_with(1, &mut |_, plan| {
                 plan.config.common = first.clone();
                 plan.allow(&[fleet.target.address.to_string()])
             })
@@ -245,7 +245,7 @@ fn a_stalled_download_does_not_delay_a_drain() -> Result {
 fn a_stream_resumes_at_a_leaving_agent_that_has_a_successor() -> Result {
     let name = "a_stream_resumes_at_a_leaving_agent_that_has_a_successor";
     run(name, 1, async |world| {
-        let fleet = Fleet::start_with(world, 2, |plan| {
+        let fleet = Resumable::start_with(world, 2, &|plan| {
             plan.config.connection_count = Some(1);
             plan.config.common.drain_deadline = TIMEOUT;
             Ok(())
@@ -256,7 +256,7 @@ fn a_stream_resumes_at_a_leaving_agent_that_has_a_successor() -> Result {
         let mut sockets = fleet.open().await?;
         let first = world.config(fleet.agent).common().clone();
         let newer = world
-            .start_agents_with(1, |_, plan| {
+            .start_agents_with(1, &mut |_, plan| {
                 plan.config.common = first.clone();
                 plan.allow(&[fleet.target.address.to_string()])
             })

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::support::{Fleet, MS, TIMEOUT};
+use super::support::{MS, Resumable, TIMEOUT};
 
 /// The size of each write of [`Traffic`] and of [`transfer`].
 const CHUNK_BYTES: usize = 3000;
@@ -83,7 +83,7 @@ pub(super) struct Traffic {
 impl Traffic {
     pub(super) const STREAMS: usize = 3;
 
-    pub(super) async fn start(fleet: &Fleet) -> Result<Self> {
+    pub(super) async fn start(fleet: &Resumable) -> Result<Self> {
         let (mut directions, stop) = (JoinSet::new(), CancellationToken::new());
         for _ in 0..Self::STREAMS {
             let Sockets { user, target } = fleet.open().await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
-use mesh_harness::sim::{AgentPlan, HostId, Link, NodeId, World};
+use mesh_harness::sim::{AgentPlan, Fleet, HostId, Link, NodeId, World};
 use mesh_proto::grant::{Grant, Permission};
 use node::net::{Listener, Network as _};
 use tokio::time::timeout;
@@ -16,13 +16,13 @@ use crate::sim::users::{User, addresses};
 pub(super) const MS: Duration = Duration::from_millis(1);
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-/// How long the users of a [`Fleet`] try to resume.
+/// How long the users of a [`Resumable`] try to resume.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Within this time, both ends of an idle stream detect the death of its proxy.
 pub(super) const DETECTION: Duration = Duration::from_secs(25);
 
-pub(super) struct Fleet {
+pub(super) struct Resumable {
     /// Those that hold the agent come last. The user is connected to the first.
     pub(super) proxies: Vec<NodeId>,
     pub(super) agent: NodeId,
@@ -31,35 +31,35 @@ pub(super) struct Fleet {
     pub(super) target: Target,
 }
 
-impl Fleet {
+impl Resumable {
     /// Starts two proxies, and an agent that is connected to both.
     pub(super) async fn start(world: &mut World) -> Result<Self> {
-        Self::start_with(world, 2, |_| Ok(())).await
+        Self::start_with(world, 2, &|_| Ok(())).await
     }
 
     pub(super) async fn start_with(
         world: &mut World,
         proxy_count: usize,
-        mut change: impl FnMut(&mut AgentPlan) -> Result,
+        change: &dyn Fn(&mut AgentPlan) -> Result,
     ) -> Result<Self> {
         world.net().set_default_link(Link::latency(10 * MS));
-        let mut proxies = world
-            .start_proxies_with(proxy_count, |_, plan| {
+        let target = Target::start(world)?;
+        let Fleet {
+            mut proxies,
+            agents,
+            client: user_host,
+        } = Fleet::builder(proxy_count, 1)
+            .each_proxy(&|plan| {
                 plan.config.drain_notice = 5 * SECOND;
                 plan.config.grants = vec![grant("user:alice")?];
                 Ok(())
             })
+            .each_agent(change)
+            .allow(&target.address.to_string())
+            .settle(20 * SECOND)
+            .start(world)
             .await?;
-        let target = Target::start(world)?;
-        let agents = world
-            .start_agents_with(1, |_, plan| {
-                plan.allow(&[target.address.to_string()])?;
-                change(plan)
-            })
-            .await?;
-        world.run_for(20 * SECOND).await;
         proxies.sort_by_key(|proxy| world.agent_connections(*proxy));
-        let user_host = world.net().add_host("user");
         let user = target.start_user(world, user_host, &proxies).await?;
         Ok(Self {
             proxies,

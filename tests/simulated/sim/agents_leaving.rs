@@ -11,7 +11,7 @@ use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use mesh_harness::Result;
-use mesh_harness::sim::{HostId, Link, NodeId, Running, Service, World, echoes, run};
+use mesh_harness::sim::{Fleet, HostId, Link, NodeId, Running, Service, World, echoes, run};
 use mesh_proto::wire::{AgentFrame, FRAME_HEADER_BYTES, Frame as _, FrameHeader, Leaving};
 use node::config::{AgentConfig, DuplicateNames, IngressConfig, IngressKind};
 use node::hooks::Hooks;
@@ -31,25 +31,27 @@ const AGENT: &str = "twin";
 /// The address of the echo service on the host of each process.
 const ECHO: &str = "127.0.0.1:7";
 
-struct Fleet {
+/// Proxies, and the certificate that all processes of one agent share.
+struct AgentProcesses {
     proxies: Vec<NodeId>,
     credentials: Arc<Credentials>,
 }
 
-impl Fleet {
+impl AgentProcesses {
     async fn start(
         world: &mut World,
         proxies: usize,
         duplicate_names: DuplicateNames,
     ) -> Result<Self> {
         world.net().set_default_link(Link::latency(10 * MS));
-        let proxies = world
-            .start_proxies_with(proxies, |_, plan| {
+        let Fleet { proxies, .. } = Fleet::builder(proxies, 0)
+            .each_proxy(&|plan| {
                 plan.config.duplicate_names = duplicate_names;
                 let http = IngressKind::Http { upstream_ca: None };
                 plan.config.ingresses = vec![IngressConfig::new("0.0.0.0:8123".parse()?, http)];
                 Ok(())
             })
+            .start(world)
             .await?;
         let credentials = world.pki().issue(Kind::Agent, AGENT)?;
         Ok(Self {
@@ -69,7 +71,7 @@ impl Fleet {
         let addresses: Vec<_> = addresses.map(|address| address.to_string()).collect();
         let count = u32::try_from(proxies.len())?;
         let started = world
-            .start_agents_with(1, |_, plan| {
+            .start_agents_with(1, &mut |_, plan| {
                 let quic = plan.config.common.quic.clone();
                 plan.config = AgentConfig::new(self.credentials.clone(), addresses.clone());
                 plan.config.common.quic = quic;
@@ -82,7 +84,7 @@ impl Fleet {
         Ok((started[0], echo))
     }
 
-    /// As [`Fleet::process`], and connected.
+    /// As [`AgentProcesses::process`], and connected.
     async fn connected(&self, world: &mut World, proxies: &[NodeId]) -> Result<(NodeId, Running)> {
         let (agent, echo) = self.process(world, proxies, Hooks::default()).await?;
         world
@@ -139,7 +141,7 @@ fn an_agent_serves_until_its_earlier_streams_have_ended() -> Result {
     for count in [1, 3] {
         let name = "an_agent_serves_until_its_earlier_streams_have_ended";
         run(name, 1, async |world| {
-            let fleet = Fleet::start(world, count, DuplicateNames::Newest).await?;
+            let fleet = AgentProcesses::start(world, count, DuplicateNames::Newest).await?;
             let proxies = &fleet.proxies;
             let (agent, _) = fleet.connected(world, proxies).await?;
             let running = open_stream(world, proxies[0]).await?;
@@ -163,7 +165,7 @@ fn an_agent_serves_until_its_earlier_streams_have_ended() -> Result {
 fn requests_alone_do_not_delay_the_end_of_an_agent() -> Result {
     let name = "requests_alone_do_not_delay_the_end_of_an_agent";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world, 2, DuplicateNames::Newest).await?;
+        let fleet = AgentProcesses::start(world, 2, DuplicateNames::Newest).await?;
         let (agent, echo) = fleet.connected(world, &fleet.proxies).await?;
         let started = world.elapsed();
         let left = world.leave(agent)?;
@@ -193,7 +195,7 @@ fn requests_alone_do_not_delay_the_end_of_an_agent() -> Result {
 fn an_agent_serves_until_shortly_before_its_deadline() -> Result {
     let name = "an_agent_serves_until_shortly_before_its_deadline";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world, 2, DuplicateNames::Newest).await?;
+        let fleet = AgentProcesses::start(world, 2, DuplicateNames::Newest).await?;
         let proxies = &fleet.proxies;
         let (agent, _) = fleet.connected(world, proxies).await?;
         let mut running = open_stream(world, proxies[0]).await?;
@@ -224,7 +226,7 @@ fn an_agent_serves_until_shortly_before_its_deadline() -> Result {
 fn an_agent_that_accepts_no_more_dials_is_reported_as_draining() -> Result {
     let name = "an_agent_that_accepts_no_more_dials_is_reported_as_draining";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world, 1, DuplicateNames::Newest).await?;
+        let fleet = AgentProcesses::start(world, 1, DuplicateNames::Newest).await?;
         let proxy = fleet.proxies[0];
         let (agent, _) = fleet.connected(world, &[proxy]).await?;
         let running = open_stream(world, proxy).await?;
@@ -247,7 +249,7 @@ fn another_process_takes_the_dials_of_one_that_leaves() -> Result {
     let name = "another_process_takes_the_dials_of_one_that_leaves";
     for duplicate_names in [DuplicateNames::Newest, DuplicateNames::Refuse] {
         run(name, 1, async |world| {
-            let fleet = Fleet::start(world, 2, duplicate_names).await?;
+            let fleet = AgentProcesses::start(world, 2, duplicate_names).await?;
             let proxies = &fleet.proxies;
             let (old, old_echo) = fleet.connected(world, proxies).await?;
             let running = open_stream(world, proxies[0]).await?;
@@ -277,7 +279,7 @@ fn another_process_takes_the_dials_of_one_that_leaves() -> Result {
 fn a_refused_duplicate_takes_over_without_a_gap() -> Result {
     let name = "a_refused_duplicate_takes_over_without_a_gap";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world, 2, DuplicateNames::Refuse).await?;
+        let fleet = AgentProcesses::start(world, 2, DuplicateNames::Refuse).await?;
         let proxies = &fleet.proxies;
         let (old, _) = fleet.connected(world, proxies).await?;
         let (new, new_echo) = fleet.process(world, proxies, Hooks::default()).await?;
@@ -317,7 +319,7 @@ async fn get(world: &World, user: HostId, proxy: NodeId) -> Result<u16> {
 fn idle_http_connections_do_not_keep_an_agent() -> Result {
     let name = "idle_http_connections_do_not_keep_an_agent";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world, 2, DuplicateNames::Newest).await?;
+        let fleet = AgentProcesses::start(world, 2, DuplicateNames::Newest).await?;
         let proxies = &fleet.proxies;
         let (agent, _) = fleet.connected(world, &proxies[..1]).await?;
         let web = world.serve_loopback(agent, 80, Service::HttpEcho)?;
@@ -376,7 +378,7 @@ fn without_tag(bytes: Vec<u8>) -> Vec<u8> {
 fn an_agent_leaves_a_proxy_of_the_previous_version() -> Result {
     let name = "an_agent_leaves_a_proxy_of_the_previous_version";
     run(name, 1, async |world| {
-        let fleet = Fleet::start(world, 1, DuplicateNames::Newest).await?;
+        let fleet = AgentProcesses::start(world, 1, DuplicateNames::Newest).await?;
         let proxies = &fleet.proxies;
         let hooks = Hooks {
             on_frame: Some(Arc::new(without_tag)),

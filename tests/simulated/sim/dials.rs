@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
+use mesh_harness::fleet::service;
 use mesh_harness::probe::Metrics;
 use mesh_harness::services::pattern;
-use mesh_harness::sim::{Link, NodeId, Service, World, echoes, run};
+use mesh_harness::sim::{Fleet, Link, Service, World, echoes, run};
 use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::refusal::Reason;
 use node::agent::{Dialer, DialerError};
@@ -29,65 +30,50 @@ fn grant_dials_to_all() -> Result<Vec<Grant>> {
     }])
 }
 
-struct Fleet {
-    proxies: Vec<NodeId>,
-    agents: Vec<NodeId>,
+/// Starts proxies, the first of which is the nearest to `a-1`, and two agents that are connected to all of them.
+/// Each agent has a service `echo` on its own host.
+async fn start(world: &mut World, proxies: usize) -> Result<Fleet> {
+    world.net().set_default_link(Link::latency(20 * MS));
+    let fleet = Fleet::builder(proxies, 2)
+        .each_proxy(&|plan| {
+            plan.config.grants = grant_dials_to_all()?;
+            plan.config.common.quic.idle_timeout = IDLE_TIMEOUT;
+            Ok(())
+        })
+        .each_agent(&|plan| {
+            plan.config.common.quic.streams_max = 1024;
+            plan.config.common.quic.idle_timeout = IDLE_TIMEOUT;
+            plan.config.services = vec![service("echo", "127.0.0.1:7".parse()?)?];
+            Ok(())
+        })
+        .allow("127.0.0.1:7")
+        .connected(proxies)
+        .start(world)
+        .await?;
+    for agent in &fleet.agents {
+        world.serve_loopback(*agent, 7, Service::Echo)?;
+    }
+    for proxy in &fleet.proxies[1..] {
+        let far = Link::latency(60 * MS);
+        world.net().set_path(fleet.agents[0], *proxy, far);
+    }
+    // Until the round-trip times of the proxies differ.
+    world.run_for(Duration::from_secs(120)).await;
+    Ok(fleet)
 }
 
-impl Fleet {
-    /// Starts proxies, the first of which is the nearest to `a-1`, and two agents that are connected to all of them.
-    /// Each agent has a service `echo` on its own host.
-    async fn start(world: &mut World, proxies: usize) -> Result<Self> {
-        world.net().set_default_link(Link::latency(20 * MS));
-        let proxies = world
-            .start_proxies_with(proxies, |_, plan| {
-                plan.config.grants = grant_dials_to_all()?;
-                plan.config.common.quic.idle_timeout = IDLE_TIMEOUT;
-                Ok(())
-            })
-            .await?;
-        let agents = world
-            .start_agents_with(2, |_, plan| {
-                plan.config.common.quic.streams_max = 1024;
-                plan.config.common.quic.idle_timeout = IDLE_TIMEOUT;
-                let address = "127.0.0.1:7".parse()?;
-                plan.config
-                    .services
-                    .push(mesh_harness::fleet::service("echo", address)?);
-                plan.allow(&["127.0.0.1:7".into()])
-            })
-            .await?;
-        for agent in &agents {
-            world.serve_loopback(*agent, 7, Service::Echo)?;
-        }
-        let count = proxies.len();
-        world
-            .until("every agent is connected to every proxy", |w| {
-                w.all_hold(&agents, count)
-            })
-            .await?;
-        for proxy in &proxies[1..] {
-            let far = Link::latency(60 * MS);
-            world.net().set_path(agents[0], *proxy, far);
-        }
-        let fleet = Self { proxies, agents };
-        // Until the round-trip times of the proxies differ.
-        world.run_for(Duration::from_secs(120)).await;
-        Ok(fleet)
-    }
+fn dialer_of(world: &World, fleet: &Fleet) -> Result<Dialer> {
+    let agent = world.bound(fleet.agents[0])?.agent().context("an agent")?;
+    Ok(agent.dialer("a-2")?)
+}
 
-    fn dialer(&self, world: &World) -> Result<Dialer> {
-        let agent = world.bound(self.agents[0])?.agent().context("an agent")?;
-        Ok(agent.dialer("a-2")?)
-    }
-
-    /// The number of dials that each proxy received.
-    fn received_dials(&self, world: &World) -> Result<Vec<usize>> {
-        self.proxies
-            .iter()
-            .map(|proxy| Ok(world.metrics(*proxy)?.sum("mesh_dials_total") as usize))
-            .collect()
-    }
+/// The number of dials that each proxy received.
+fn received_dials(world: &World, fleet: &Fleet) -> Result<Vec<usize>> {
+    fleet
+        .proxies
+        .iter()
+        .map(|proxy| Ok(world.metrics(*proxy)?.sum("mesh_dials_total") as usize))
+        .collect()
 }
 
 fn reason(error: &DialerError) -> Option<Reason> {
@@ -101,15 +87,15 @@ fn reason(error: &DialerError) -> Option<Reason> {
 #[test]
 fn dials_use_the_nearest_proxy() -> Result {
     run("dials_use_the_nearest_proxy", 1, async |world| {
-        let fleet = Fleet::start(world, 3).await?;
-        let dialer = fleet.dialer(world)?;
+        let fleet = start(world, 3).await?;
+        let dialer = dialer_of(world, &fleet)?;
         for _ in 0..3 {
             echoes(dialer.dial("service:echo").await?, &pattern(1, 50_000)).await?;
         }
         ensure!(
-            fleet.received_dials(world)? == [3, 0, 0],
+            received_dials(world, &fleet)? == [3, 0, 0],
             "{:?}",
-            fleet.received_dials(world)?
+            received_dials(world, &fleet)?
         );
         let bad = Link::latency(20 * MS)
             .jittery(10 * MS)
@@ -126,8 +112,8 @@ fn dials_use_the_nearest_proxy() -> Result {
 #[test]
 fn a_silent_proxy_costs_a_second() -> Result {
     run("a_silent_proxy_costs_a_second", 1, async |world| {
-        let fleet = Fleet::start(world, 2).await?;
-        let dialer = fleet.dialer(world)?;
+        let fleet = start(world, 2).await?;
+        let dialer = dialer_of(world, &fleet)?;
         world.freeze(fleet.proxies[0]);
         let started = world.elapsed();
         echoes(dialer.dial("service:echo").await?, b"x").await?;
@@ -139,7 +125,7 @@ fn a_silent_proxy_costs_a_second() -> Result {
         let started = world.elapsed();
         echoes(dialer.dial("service:echo").await?, &pattern(1, 50_000)).await?;
         ensure!(world.elapsed() - started < Duration::from_secs(1));
-        ensure!(fleet.received_dials(world)? == [0, 2]);
+        ensure!(received_dials(world, &fleet)? == [0, 2]);
 
         // Once the proxy is back and has answered a dial, it is the nearest again.
         world.thaw(fleet.proxies[0]);
@@ -158,8 +144,8 @@ fn a_dial_lost_before_the_answer_is_retried_elsewhere() -> Result {
         "a_dial_lost_before_the_answer_is_retried_elsewhere",
         1,
         async |world| {
-            let fleet = Fleet::start(world, 2).await?;
-            let dialer = fleet.dialer(world)?.deadline(Duration::from_secs(60));
+            let fleet = start(world, 2).await?;
+            let dialer = dialer_of(world, &fleet)?.deadline(Duration::from_secs(60));
             world.kill(fleet.proxies[0]);
             // No close arrives: the connection falls silent while the dial waits for an answer.
             let stream = dialer.dial("service:echo").await?;
@@ -176,21 +162,21 @@ fn a_dial_lost_before_the_answer_is_retried_elsewhere() -> Result {
 #[test]
 fn a_full_proxy_is_skipped() -> Result {
     run("a_full_proxy_is_skipped", 1, async |world| {
-        let fleet = Fleet::start(world, 2).await?;
-        let dialer = fleet.dialer(world)?;
+        let fleet = start(world, 2).await?;
+        let dialer = dialer_of(world, &fleet)?;
         let mut held = Vec::new();
         for _ in 0..STREAMS {
             held.push(dialer.dial("service:echo").await?);
         }
         ensure!(
-            fleet.received_dials(world)? == [STREAMS, 0],
+            received_dials(world, &fleet)? == [STREAMS, 0],
             "{:?}",
-            fleet.received_dials(world)?
+            received_dials(world, &fleet)?
         );
         let started = world.elapsed();
         let passed = dialer.dial("service:echo").await?;
         ensure!(world.elapsed() - started < Duration::from_secs(2));
-        ensure!(fleet.received_dials(world)? == [STREAMS, 1]);
+        ensure!(received_dials(world, &fleet)? == [STREAMS, 1]);
         echoes(passed, &pattern(1, 50_000)).await?;
 
         world.kill(fleet.proxies[1]);
@@ -217,10 +203,10 @@ fn a_full_proxy_is_skipped() -> Result {
 #[test]
 fn a_draining_proxy_is_tried_last() -> Result {
     run("a_draining_proxy_is_tried_last", 1, async |world| {
-        let fleet = Fleet::start(world, 2).await?;
-        let dialer = fleet.dialer(world)?;
+        let fleet = start(world, 2).await?;
+        let dialer = dialer_of(world, &fleet)?;
         let mut held = dialer.dial("service:echo").await?;
-        ensure!(fleet.received_dials(world)? == [1, 0]);
+        ensure!(received_dials(world, &fleet)? == [1, 0]);
         let (agents, other) = (fleet.agents.clone(), fleet.proxies[1]);
         let drained = world.bound(fleet.proxies[0])?.registry().clone();
         let stopped = world.stop(fleet.proxies[0]);

@@ -160,15 +160,16 @@ async fn drain(world: &mut World, role: Role, client: Client, begins: Duration) 
 async fn start_fleet(world: &mut World) -> Result<(JoinSet<()>, NodeId, NodeId)> {
     world.net().set_default_link(Link::latency(5 * MS));
     let settings = settings(world, Kind::Proxy, PROXY)?;
-    let proxies = world.start_proxies_with(1, |_, plan| {
-        plan.settings = settings.clone();
-        plan.config.drain_notice = 5 * SECOND;
-        Ok(())
-    });
-    let proxy = proxies.await?[0];
+    let proxy = world
+        .start_proxies_with(1, &mut |_, plan| {
+            plan.settings = settings.clone();
+            plan.config.drain_notice = 5 * SECOND;
+            Ok(())
+        })
+        .await?[0];
     let rules = ["127.0.0.1:*".into(), "udp:127.0.0.1:7".into()];
     let agent = world
-        .start_agents_with(1, |_, plan| plan.allow(&rules))
+        .start_agents_with(1, &mut |_, plan| plan.allow(&rules))
         .await?[0];
     world.serve_loopback(agent, 7, Service::Echo)?;
     world.serve_loopback(agent, 80, Service::HttpEcho)?;

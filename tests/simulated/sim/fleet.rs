@@ -23,7 +23,7 @@ async fn eventful(world: &mut World) -> Result<Traces> {
     world.net().set_default_link(link);
     let proxies = world.start_proxies(3).await?;
     let agents = world
-        .start_agents_with(20, |_, plan| plan.allow(&["10.0.0.0/8:7".into()]))
+        .start_agents_with(20, &mut |_, plan| plan.allow(&["10.0.0.0/8:7".into()]))
         .await?;
     let mut echoing = Vec::new();
     for agent in &agents {
@@ -144,7 +144,7 @@ fn rebound_nat_keeps_the_connection() -> Result {
         let nat = world.net().add_nat(NatConfig::default());
         let proxies = world.start_proxies(1).await?;
         let agents = world
-            .start_agents_with(3, |_, plan| {
+            .start_agents_with(3, &mut |_, plan| {
                 plan.behind = Some(nat);
                 plan.allow(&["127.0.0.1:7".into()])
             })
@@ -192,7 +192,7 @@ fn balancer_behind_a_name_spreads_the_agents() -> Result {
             net.set_name("lb.example.com", Answer::Addresses(vec![address]));
             let nat = net.add_nat(NatConfig::default());
             let agents = world
-                .start_agents_with(30, |_, plan| {
+                .start_agents_with(30, &mut |_, plan| {
                     plan.behind = Some(nat);
                     plan.config.proxies = vec!["lb.example.com:7443".into()];
                     plan.config.connection_count = Some(1);
@@ -234,7 +234,7 @@ fn both_address_families_lead_to_one_proxy() -> Result {
         1,
         async |world| {
             let proxies = world
-                .start_proxies_with(1, |_, plan| {
+                .start_proxies_with(1, &mut |_, plan| {
                     plan.config.common.quic.listen = "[::]:7443".parse()?;
                     Ok(())
                 })
@@ -247,7 +247,7 @@ fn both_address_families_lead_to_one_proxy() -> Result {
                 .collect();
             assert_eq!(addresses.len(), 2);
             let agents = world
-                .start_agents_with(1, |_, plan| {
+                .start_agents_with(1, &mut |_, plan| {
                     plan.config.proxies = addresses.clone();
                     Ok(())
                 })

@@ -1,10 +1,10 @@
 //! Connections to services that an HTTP ingress reuses for several requests. It reuses one only while a new dial
 //! would be authorized in the same way and reach the same address.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::{Method, Request};
@@ -12,7 +12,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use mesh_harness::Result;
-use mesh_harness::sim::{Answer, HostId, Link, NodeId, Running, Service, World, run};
+use mesh_harness::sim::{Answer, Fleet, Link, NodeId, Running, Service, World, run};
 use node::config::{IngressConfig, IngressKind, NodeConfig, QuicConfig};
 
 const MS: Duration = Duration::from_millis(1);
@@ -26,28 +26,19 @@ const AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Two proxies with an HTTP ingress each, an agent that is connected to the first one alone, two services, and a user
 /// with an open connection to each proxy.
-struct Fleet {
-    proxies: Vec<NodeId>,
-    agent: NodeId,
+struct HttpUsers {
+    fleet: Fleet,
     services: [Running; 2],
-    user: HostId,
     users: Vec<SendRequest<Full<Bytes>>>,
 }
 
-impl Fleet {
+impl HttpUsers {
     async fn start(world: &mut World) -> Result<Self> {
         Self::with_streams_max(world, QuicConfig::default().streams_max).await
     }
 
     async fn with_streams_max(world: &mut World, streams_max: u32) -> Result<Self> {
         world.net().set_default_link(Link::latency(10 * MS));
-        let proxies = world
-            .start_proxies_with(2, |_, plan| {
-                let http = IngressKind::Http { upstream_ca: None };
-                plan.config.ingresses = vec![IngressConfig::new("0.0.0.0:8123".parse()?, http)];
-                Ok(())
-            })
-            .await?;
         let mut services = Vec::new();
         for name in ["blue", "green"] {
             let host = world.net().add_host(name);
@@ -56,39 +47,36 @@ impl Fleet {
         let Ok(services) = <[Running; 2]>::try_from(services) else {
             unreachable!()
         };
-        let first = vec![world.quic_addr(proxies[0]).to_string()];
-        let agents = world
-            .start_agents_with(1, |_, plan| {
-                plan.config.proxies = first.clone();
-                plan.config.connection_count = Some(1);
+        let fleet = Fleet::builder(2, 1)
+            .each_proxy(&|plan| {
+                let http = IngressKind::Http { upstream_ca: None };
+                plan.config.ingresses = vec![IngressConfig::new("0.0.0.0:8123".parse()?, http)];
+                Ok(())
+            })
+            .each_agent(&|plan| {
                 plan.config.common.quic.streams_max = streams_max;
                 let service = mesh_harness::fleet::service("web", services[0].address)?;
                 plan.config.services.push(service);
-                plan.allow(&[services[0].rule(), services[1].rule()])?;
-                plan.allow(&["web.test:80".into()])
+                Ok(())
             })
+            .allow(&services[0].rule())
+            .allow(&services[1].rule())
+            .allow("web.test:80")
+            .at_first_proxy()
+            .start(world)
             .await?;
-        world
-            .until("the agent is connected", |w| w.all_hold(&agents, 1))
-            .await?;
-        let holder = (0..2).find(|index| world.agent_connections(proxies[*index]) == 1);
-        let mut proxies = proxies;
-        proxies.swap(0, holder.context("no proxy is connected to the agent")?);
-        let user = world.net().add_host("user");
         let mut users = Vec::new();
-        for proxy in &proxies {
-            let ingress = SocketAddr::new(world.net().ip(*proxy), 8123);
-            let socket = world.connect(user, ingress).await?;
+        for proxy in 0..2 {
+            let ingress = fleet.address(world, proxy, 8123);
+            let socket = world.connect(fleet.client, ingress).await?;
             let (sender, connection) =
                 hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
             tokio::spawn(connection);
             users.push(sender);
         }
         Ok(Self {
-            proxies,
-            agent: agents[0],
+            fleet,
             services,
-            user,
             users,
         })
     }
@@ -113,10 +101,10 @@ impl Fleet {
 
     /// Sends so many requests at once through the first proxy to a service, and expects that all succeed.
     async fn burst(&self, world: &World, service: usize, requests: usize) -> Result {
-        let ingress = SocketAddr::new(world.net().ip(self.proxies[0]), 8123);
+        let ingress = self.fleet.address(world, 0, 8123);
         let path = format!("/client/a-1/http/{}/", self.services[service].address);
         let request = async || {
-            let socket = world.connect(self.user, ingress).await?;
+            let socket = world.connect(self.fleet.client, ingress).await?;
             let (mut sender, connection) =
                 hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
             tokio::spawn(connection);
@@ -146,24 +134,24 @@ fn agent_config(world: &mut World, agent: NodeId) -> &mut node::config::AgentCon
 #[test]
 fn requests_share_a_connection() -> Result {
     run("requests_share_a_connection", 1, async |world| {
-        let mut fleet = Fleet::start(world).await?;
-        let target = fleet.services[0].address.to_string();
+        let mut scene = HttpUsers::start(world).await?;
+        let target = scene.services[0].address.to_string();
         for _ in 0..4 {
-            assert_eq!(fleet.ask(Method::GET, &target).await?, [200, 200]);
-            assert_eq!(fleet.ask(Method::POST, &target).await?, [200, 200]);
+            assert_eq!(scene.ask(Method::GET, &target).await?, [200, 200]);
+            assert_eq!(scene.ask(Method::POST, &target).await?, [200, 200]);
             world.run_for(SECOND).await;
         }
-        assert_eq!(fleet.accepted(), [2, 0], "one for each proxy");
+        assert_eq!(scene.accepted(), [2, 0], "one for each proxy");
         // A request that cannot be repeated never uses a connection that was idle for long.
         world.run_for(SECOND).await;
-        assert_eq!(fleet.ask(Method::GET, &target).await?, [200, 200]);
-        assert_eq!(fleet.accepted(), [2, 0]);
+        assert_eq!(scene.ask(Method::GET, &target).await?, [200, 200]);
+        assert_eq!(scene.accepted(), [2, 0]);
         world.run_for(2 * SECOND).await;
-        assert_eq!(fleet.ask(Method::POST, &target).await?, [200, 200]);
-        assert_eq!(fleet.accepted(), [4, 0]);
+        assert_eq!(scene.ask(Method::POST, &target).await?, [200, 200]);
+        assert_eq!(scene.accepted(), [4, 0]);
         world.run_for(AGE_MAX + 2 * SECOND).await;
         assert_eq!(
-            fleet.services[0].stats.open(),
+            scene.services[0].stats.open(),
             0,
             "idle connections are closed"
         );
@@ -177,13 +165,13 @@ fn a_removed_rule_ends_the_use_of_connections() -> Result {
         "a_removed_rule_ends_the_use_of_connections",
         1,
         async |world| {
-            let mut fleet = Fleet::start(world).await?;
-            let target = fleet.services[0].address.to_string();
-            assert_eq!(fleet.ask(Method::GET, &target).await?, [200, 200]);
-            agent_config(world, fleet.agent).allow.0.remove(0);
-            world.reload(fleet.agent)?;
+            let mut scene = HttpUsers::start(world).await?;
+            let target = scene.services[0].address.to_string();
+            assert_eq!(scene.ask(Method::GET, &target).await?, [200, 200]);
+            agent_config(world, scene.fleet.agents[0]).allow.0.remove(0);
+            world.reload(scene.fleet.agents[0])?;
             world.run_for(NOTIFIED).await;
-            assert_eq!(fleet.ask(Method::GET, &target).await?, [403, 403]);
+            assert_eq!(scene.ask(Method::GET, &target).await?, [403, 403]);
             Ok(())
         },
     )
@@ -193,15 +181,15 @@ fn a_removed_rule_ends_the_use_of_connections() -> Result {
 fn a_service_with_another_address_is_reached_there() -> Result {
     let name = "a_service_with_another_address_is_reached_there";
     run(name, 1, async |world| {
-        let mut fleet = Fleet::start(world).await?;
-        assert_eq!(fleet.ask(Method::GET, "service:web").await?, [200, 200]);
-        assert_eq!(fleet.accepted(), [2, 0]);
-        let moved = mesh_harness::fleet::service("web", fleet.services[1].address)?;
-        agent_config(world, fleet.agent).services = vec![moved];
-        world.reload(fleet.agent)?;
+        let mut scene = HttpUsers::start(world).await?;
+        assert_eq!(scene.ask(Method::GET, "service:web").await?, [200, 200]);
+        assert_eq!(scene.accepted(), [2, 0]);
+        let moved = mesh_harness::fleet::service("web", scene.services[1].address)?;
+        agent_config(world, scene.fleet.agents[0]).services = vec![moved];
+        world.reload(scene.fleet.agents[0])?;
         world.run_for(NOTIFIED).await;
-        assert_eq!(fleet.ask(Method::GET, "service:web").await?, [200, 200]);
-        assert_eq!(fleet.accepted(), [2, 2]);
+        assert_eq!(scene.ask(Method::GET, "service:web").await?, [200, 200]);
+        assert_eq!(scene.accepted(), [2, 2]);
         Ok(())
     })
 }
@@ -212,26 +200,26 @@ fn a_name_with_another_address_is_reached_there() -> Result {
         "a_name_with_another_address_is_reached_there",
         1,
         async |world| {
-            let mut fleet = Fleet::start(world).await?;
-            let addresses = [0, 1].map(|index| fleet.services[index].address.ip());
+            let mut scene = HttpUsers::start(world).await?;
+            let addresses = [0, 1].map(|index| scene.services[index].address.ip());
             world
                 .net()
                 .set_name("web.test", Answer::Addresses(vec![addresses[0]]));
-            assert_eq!(fleet.ask(Method::GET, "web.test:80").await?, [200, 200]);
-            assert_eq!(fleet.accepted(), [2, 0]);
+            assert_eq!(scene.ask(Method::GET, "web.test:80").await?, [200, 200]);
+            assert_eq!(scene.accepted(), [2, 0]);
             world
                 .net()
                 .set_name("web.test", Answer::Addresses(vec![addresses[1]]));
             // A user that sends requests continuously.
             let changed = world.elapsed();
             while world.elapsed() - changed < AGE_MAX {
-                assert_eq!(fleet.ask(Method::GET, "web.test:80").await?, [200, 200]);
+                assert_eq!(scene.ask(Method::GET, "web.test:80").await?, [200, 200]);
                 world.run_for(SECOND).await;
             }
-            let before = fleet.accepted();
-            assert_eq!(fleet.ask(Method::GET, "web.test:80").await?, [200, 200]);
-            assert_eq!(fleet.accepted()[0], 2, "the former address is still used");
-            ensure!(before[1] > 0 || fleet.accepted()[1] > 0);
+            let before = scene.accepted();
+            assert_eq!(scene.ask(Method::GET, "web.test:80").await?, [200, 200]);
+            assert_eq!(scene.accepted()[0], 2, "the former address is still used");
+            ensure!(before[1] > 0 || scene.accepted()[1] > 0);
             Ok(())
         },
     )
@@ -243,13 +231,13 @@ fn a_dead_address_of_a_name_causes_a_short_delay() -> Result {
         "a_dead_address_of_a_name_causes_a_short_delay",
         1,
         async |world| {
-            let mut fleet = Fleet::start(world).await?;
+            let mut scene = HttpUsers::start(world).await?;
             let dead: IpAddr = "10.99.7.1".parse()?;
-            let alive = fleet.services[0].address.ip();
+            let alive = scene.services[0].address.ip();
             let addresses = Answer::Addresses(vec![dead, alive]);
             world.net().set_name("web.test", addresses);
             let started = world.elapsed();
-            assert_eq!(fleet.ask(Method::GET, "web.test:80").await?, [200, 200]);
+            assert_eq!(scene.ask(Method::GET, "web.test:80").await?, [200, 200]);
             let took = world.elapsed() - started;
             ensure!(took < SECOND, "two connections took {took:?}");
             Ok(())
@@ -262,11 +250,11 @@ fn an_agent_that_was_killed_and_is_back_serves_at_once() -> Result {
     for method in [Method::GET, Method::POST] {
         let name = "an_agent_that_was_killed_and_is_back_serves_at_once";
         run(name, 1, async |world| {
-            let mut fleet = Fleet::start(world).await?;
-            let target = fleet.services[0].address.to_string();
-            assert_eq!(fleet.ask(method.clone(), &target).await?, [200, 200]);
-            world.restart(fleet.agent).await?;
-            let (agent, holder) = (fleet.agent, fleet.proxies[0]);
+            let mut scene = HttpUsers::start(world).await?;
+            let target = scene.services[0].address.to_string();
+            assert_eq!(scene.ask(method.clone(), &target).await?, [200, 200]);
+            world.restart(scene.fleet.agents[0]).await?;
+            let (agent, holder) = (scene.fleet.agents[0], scene.fleet.proxies[0]);
             world
                 .until("the agent is connected again", |w| {
                     w.connections(agent) == 1 && w.agent_connections(holder) == 2
@@ -274,7 +262,7 @@ fn an_agent_that_was_killed_and_is_back_serves_at_once() -> Result {
                 .await?;
             world.run_for(NOTIFIED).await;
             let started = world.elapsed();
-            assert_eq!(fleet.ask(method.clone(), &target).await?, [200, 200]);
+            assert_eq!(scene.ask(method.clone(), &target).await?, [200, 200]);
             let took = world.elapsed() - started;
             ensure!(took < SECOND, "{method} took {took:?}");
             Ok(())
@@ -289,13 +277,13 @@ fn many_clients_keep_their_connections_while_they_use_them() -> Result {
         "many_clients_keep_their_connections_while_they_use_them",
         1,
         async |world| {
-            let fleet = Fleet::start(world).await?;
+            let scene = HttpUsers::start(world).await?;
             for _ in 0..20 {
-                fleet.burst(world, 0, 200).await?;
+                scene.burst(world, 0, 200).await?;
             }
-            ensure!(fleet.accepted()[0] < 600, "{:?} dials", fleet.accepted());
+            ensure!(scene.accepted()[0] < 600, "{:?} dials", scene.accepted());
             world.run_for(3 * SECOND).await;
-            assert_eq!(fleet.services[0].stats.open(), 32);
+            assert_eq!(scene.services[0].stats.open(), 32);
             Ok(())
         },
     )
@@ -307,13 +295,13 @@ fn idle_connections_are_closed_for_dials_that_wait() -> Result {
         "idle_connections_are_closed_for_dials_that_wait",
         1,
         async |world| {
-            let fleet = Fleet::with_streams_max(world, 128).await?;
+            let scene = HttpUsers::with_streams_max(world, 128).await?;
             for _ in 0..10 {
-                fleet.burst(world, 0, 100).await?;
+                scene.burst(world, 0, 100).await?;
             }
-            assert_eq!(fleet.services[0].stats.open(), 100);
+            assert_eq!(scene.services[0].stats.open(), 100);
             let started = world.elapsed();
-            fleet.burst(world, 1, 80).await?;
+            scene.burst(world, 1, 80).await?;
             ensure!(world.elapsed() - started < SECOND / 2);
             Ok(())
         },

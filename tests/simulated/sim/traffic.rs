@@ -35,7 +35,7 @@ async fn transfer_each_way(world: &mut World) -> Result<u64> {
         .duplicating(0.05);
     world.net().set_default_link(link);
     let proxies = world
-        .start_proxies_with(1, |_, plan| {
+        .start_proxies_with(1, &mut |_, plan| {
             let tcp = IngressKind::Tcp {
                 agent: "a-1".parse()?,
                 target: "service:echo".parse()?,
@@ -53,7 +53,7 @@ async fn transfer_each_way(world: &mut World) -> Result<u64> {
     let echo = world.serve(target_host, 7, Service::Echo)?;
     let web = world.serve(target_host, 80, Service::HttpEcho)?;
     let agents = world
-        .start_agents_with(1, |_, plan| {
+        .start_agents_with(1, &mut |_, plan| {
             plan.config
                 .services
                 .push(mesh_harness::fleet::service("echo", echo.address)?);
@@ -95,7 +95,7 @@ fn refusals_reach_the_caller() -> Result {
     run("refusals_reach_the_caller", 1, async |world| {
         let proxies = world.start_proxies(1).await?;
         let agents = world
-            .start_agents_with(1, |_, plan| {
+            .start_agents_with(1, &mut |_, plan| {
                 plan.allow(&["nobody.example.com:*".into(), "10.0.0.0/8:*".into()])
             })
             .await?;

@@ -119,7 +119,7 @@ pub(crate) async fn fleet_of(
     drain_notice: Duration,
 ) -> Result<(Vec<NodeId>, NodeId, Running, HostId)> {
     let proxies = world
-        .start_proxies_with(proxies, |_, plan| {
+        .start_proxies_with(proxies, &mut |_, plan| {
             plan.config.drain_notice = drain_notice;
             Ok(())
         })
@@ -127,7 +127,7 @@ pub(crate) async fn fleet_of(
     let target = world.net().add_host("services");
     let echo = world.serve(target, 7, Service::Echo)?;
     let agents = world
-        .start_agents_with(1, |_, plan| plan.allow(&[echo.rule()]))
+        .start_agents_with(1, &mut |_, plan| plan.allow(&[echo.rule()]))
         .await?;
     world
         .until("the agent is connected", |w| {
@@ -440,7 +440,7 @@ fn many_connections_at_once_are_all_served() -> Result {
         let target = world.net().add_host("services");
         let echo = world.serve(target, 7, Service::Echo)?;
         let agents = world
-            .start_agents_with(1, |_, plan| {
+            .start_agents_with(1, &mut |_, plan| {
                 plan.config.common.quic.streams_max = 4096;
                 plan.allow(&[echo.rule()])
             })

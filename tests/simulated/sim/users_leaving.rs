@@ -106,7 +106,7 @@ fn a_disconnected_users_dial_ends_at_every_hop() -> Result {
         let target = world.net().add_host("services");
         let echo = world.serve(target, 7, Service::Echo)?;
         let agents = world
-            .start_agents_with(1, |_, plan| plan.allow(&[echo.rule()]))
+            .start_agents_with(1, &mut |_, plan| plan.allow(&[echo.rule()]))
             .await?;
         let agent = agents[0];
         world

@@ -1,25 +1,27 @@
-//! The choice among agents at a `tcp` ingress, in virtual time.
+//! The choice among agents at an ingress, in virtual time.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use certs::Kind;
+use http::Request;
+use http_body_util::{BodyExt as _, Empty};
+use hyper_util::rt::TokioIo;
 use mesh_harness::Result;
 use mesh_harness::fleet::service;
-use mesh_harness::sim::{HostId, NodeId, Running, Service, World, echoes, run, settings};
+use mesh_harness::sim::{Fleet, Running, Service, World, echoes, run, settings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Two proxies with an ingress for `a-*`. The agents are connected to the first one only.
-struct Fleet {
-    proxies: Vec<NodeId>,
-    agents: Vec<NodeId>,
-    client: HostId,
+struct Balanced {
+    fleet: Fleet,
 }
 
-impl Fleet {
+impl Balanced {
     /// `ingress` and `check` are further lines of the ingress and of each agent's service.
     async fn start(world: &mut World, agents: usize, ingress: &str, check: &str) -> Result<Self> {
         let of_proxy = settings(
@@ -30,54 +32,40 @@ impl Fleet {
              listen = '0.0.0.0:80'\nopen = true\nagent = 'a-*'\ntarget = 'service:echo'\n{ingress}"
             ),
         )?;
-        let proxies = world
-            .start_proxies_with(2, |_, plan| {
-                plan.settings = of_proxy.clone();
-                Ok(())
-            })
-            .await?;
-        let home = world.quic_addr(proxies[0]).to_string();
         let of_agent = settings(
             world,
             Kind::Agent,
             &format!(
-                "role = 'agent'\n[agent]\nproxies = ['{home}']\n[[service]]\nname = 'echo'\naddress = '127.0.0.1:7'\n{check}"
+                "role = 'agent'\n[agent]\nproxies = ['proxy:7443']\n[[service]]\nname = 'echo'\naddress = '127.0.0.1:7'\n{check}"
             ),
         )?;
-        let agents = world
-            .start_agents_with(agents, |_, plan| {
-                plan.config.proxies = vec![home.clone()];
-                plan.config.connection_count = Some(1);
+        let fleet = Fleet::builder(2, agents)
+            .proxy_settings(of_proxy)
+            .each_agent(&|plan| {
                 plan.config.services = vec![service("echo", "127.0.0.1:7".parse()?)?];
                 plan.settings = of_agent.clone();
-                plan.allow(&["127.0.0.1:7".into()])
+                Ok(())
             })
+            .allow("127.0.0.1:7")
+            .at_first_proxy()
+            .settle(3 * SECOND)
+            .start(world)
             .await?;
-        world
-            .until("the agents are connected", |w| w.all_hold(&agents, 1))
-            .await?;
-        world.run_for(3 * SECOND).await;
-        assert_eq!(world.agent_connections(proxies[1]), 0);
-        let client = world.net().add_host("client");
-        Ok(Self {
-            proxies,
-            agents,
-            client,
-        })
+        Ok(Self { fleet })
     }
 
     fn serve(&self, world: &mut World, agent: usize) -> Result<Running> {
-        world.serve_loopback(self.agents[agent], 7, Service::Echo)
+        world.serve_loopback(self.fleet.agents[agent], 7, Service::Echo)
     }
 
     fn serve_all(&self, world: &mut World) -> Result<Vec<Running>> {
-        (0..self.agents.len())
+        (0..self.fleet.agents.len())
             .map(|agent| self.serve(world, agent))
             .collect()
     }
 
     fn ingress(&self, world: &World, proxy: usize) -> SocketAddr {
-        SocketAddr::new(world.net().ip(self.proxies[proxy]), 80)
+        self.fleet.address(world, proxy, 80)
     }
 
     /// Sends one byte over each of `connections`, one after the other.
@@ -85,7 +73,7 @@ impl Fleet {
         for _ in 0..connections {
             echoes(
                 world
-                    .connect(self.client, self.ingress(world, proxy))
+                    .connect(self.fleet.client, self.ingress(world, proxy))
                     .await?,
                 b"x",
             )
@@ -96,23 +84,64 @@ impl Fleet {
 
     fn failovers(&self, world: &World, proxy: usize) -> Result<f64> {
         Ok(world
-            .metrics(self.proxies[proxy])?
+            .metrics(self.fleet.proxies[proxy])?
             .sum("mesh_ingress_failovers_total"))
     }
 }
 
 #[test]
+fn requests_of_one_connection_spread_over_agents() -> Result {
+    const CONFIG: &str = "role = 'proxy'\n[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:80'\nopen = true\n\
+                          [[site]]\nname = 'shop.test'\nagent = 'a-*'\ntarget = '127.0.0.1:80'";
+    let name = "requests_of_one_connection_spread_over_agents";
+    run(name, 1, async |world| {
+        let fleet = Fleet::builder(1, 3)
+            .proxy_settings(settings(world, Kind::Proxy, CONFIG)?)
+            .allow("127.0.0.1:80")
+            .connected(1)
+            .settle(3 * SECOND)
+            .start(world)
+            .await?;
+        // The length of a response identifies its agent.
+        for (agent, bytes) in fleet.agents.iter().zip([4, 8, 12]) {
+            world.serve_loopback(*agent, 80, Service::HttpSource(bytes))?;
+        }
+        let mut served = [0; 3];
+        let socket = world
+            .connect(fleet.client, fleet.address(world, 0, 80))
+            .await?;
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
+        tokio::spawn(connection);
+        for _ in 0..1000 {
+            sender.ready().await?;
+            let request = Request::get("/").header("host", "shop.test");
+            let response = sender
+                .send_request(request.body(Empty::<Bytes>::new())?)
+                .await?;
+            assert_eq!(response.status(), 200);
+            let body = response.into_body().collect().await?.to_bytes();
+            served[body.len() / 4 - 1] += 1;
+        }
+        // A fair choice has a standard deviation of 15 requests.
+        let is_fair = |count: &u32| (265..=400).contains(count);
+        assert!(served.iter().all(is_fair), "{served:?}");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_cut_off_agent_costs_no_connection() -> Result {
     run("a_cut_off_agent_costs_no_connection", 1, async |world| {
-        let fleet = Fleet::start(world, 3, "", "").await?;
-        let services = fleet.serve_all(world)?;
+        let site = Balanced::start(world, 3, "", "").await?;
+        let services = site.serve_all(world)?;
         for proxy in [1, 0] {
             // The agent still receives the dial, so that early bytes would arrive twice.
             world
                 .net()
-                .cut_one_way(fleet.agents[proxy], fleet.proxies[0]);
-            fleet.echo(world, proxy, 30).await?;
-            assert_eq!(fleet.failovers(world, proxy)?, 1.0);
+                .cut_one_way(site.fleet.agents[proxy], site.fleet.proxies[0]);
+            site.echo(world, proxy, 30).await?;
+            assert_eq!(site.failovers(world, proxy)?, 1.0);
         }
         assert_eq!(services.iter().map(|it| it.stats.read()).sum::<u64>(), 60);
         Ok(())
@@ -122,15 +151,15 @@ fn a_cut_off_agent_costs_no_connection() -> Result {
 #[test]
 fn a_failed_agent_returns_after_its_pause() -> Result {
     run("a_failed_agent_returns_after_its_pause", 1, async |world| {
-        let fleet = Fleet::start(world, 2, "", "").await?;
-        fleet.serve(world, 0)?;
-        fleet.echo(world, 0, 20).await?;
-        assert_eq!(fleet.failovers(world, 0)?, 1.0);
-        let repaired = fleet.serve(world, 1)?;
-        fleet.echo(world, 0, 20).await?;
+        let site = Balanced::start(world, 2, "", "").await?;
+        site.serve(world, 0)?;
+        site.echo(world, 0, 20).await?;
+        assert_eq!(site.failovers(world, 0)?, 1.0);
+        let repaired = site.serve(world, 1)?;
+        site.echo(world, 0, 20).await?;
         assert_eq!(repaired.stats.read(), 0);
         world.run_for(10 * SECOND).await;
-        fleet.echo(world, 0, 20).await?;
+        site.echo(world, 0, 20).await?;
         assert!(repaired.stats.read() > 0);
         Ok(())
     })
@@ -139,24 +168,26 @@ fn a_failed_agent_returns_after_its_pause() -> Result {
 #[test]
 fn three_agents_are_tried_even_if_paused() -> Result {
     run("three_agents_are_tried_even_if_paused", 1, async |world| {
-        let fleet = Fleet::start(world, 4, "", "").await?;
+        let site = Balanced::start(world, 4, "", "").await?;
         for failovers in [2.0, 4.0, 6.0] {
-            assert!(fleet.echo(world, 0, 1).await.is_err());
-            assert_eq!(fleet.failovers(world, 0)?, failovers);
+            assert!(site.echo(world, 0, 1).await.is_err());
+            assert_eq!(site.failovers(world, 0)?, failovers);
         }
-        fleet.serve_all(world)?;
-        fleet.echo(world, 0, 1).await
+        site.serve_all(world)?;
+        site.echo(world, 0, 1).await
     })
 }
 
 #[test]
 fn the_less_loaded_agent_is_chosen() -> Result {
     run("the_less_loaded_agent_is_chosen", 1, async |world| {
-        let fleet = Fleet::start(world, 2, "", "").await?;
-        let services = fleet.serve_all(world)?;
+        let site = Balanced::start(world, 2, "", "").await?;
+        let services = site.serve_all(world)?;
         let mut open = Vec::new();
         for _ in 0..30 {
-            let mut socket = world.connect(fleet.client, fleet.ingress(world, 1)).await?;
+            let mut socket = world
+                .connect(site.fleet.client, site.ingress(world, 1))
+                .await?;
             socket.write_u8(1).await?;
             socket.read_u8().await?;
             open.push(socket);
@@ -172,8 +203,8 @@ fn sticky_clients_move_only_with_their_agent() -> Result {
         "sticky_clients_move_only_with_their_agent",
         1,
         async |world| {
-            let fleet = Fleet::start(world, 3, "sticky = true", "").await?;
-            let services = fleet.serve_all(world)?;
+            let site = Balanced::start(world, 3, "sticky = true", "").await?;
+            let services = site.serve_all(world)?;
             let clients: Vec<_> = (0..24)
                 .map(|n| world.net().add_host(&format!("c{n}")))
                 .collect();
@@ -182,7 +213,7 @@ fn sticky_clients_move_only_with_their_agent() -> Result {
                 for client in &clients {
                     let before: Vec<_> = services.iter().map(|it| it.stats.read()).collect();
                     echoes(
-                        world.connect(*client, fleet.ingress(world, proxy)).await?,
+                        world.connect(*client, site.ingress(world, proxy)).await?,
                         b"x",
                     )
                     .await?;
@@ -193,7 +224,7 @@ fn sticky_clients_move_only_with_their_agent() -> Result {
             let first = agents_at(world, 0).await?;
             assert_eq!(BTreeSet::from_iter(&first).len(), 3);
             assert_eq!(agents_at(world, 1).await?, first);
-            world.kill(fleet.agents[0]);
+            world.kill(site.fleet.agents[0]);
             for (before, after) in first.into_iter().zip(agents_at(world, 0).await?) {
                 assert_eq!(before != after, before == 0);
             }
@@ -206,13 +237,13 @@ fn sticky_clients_move_only_with_their_agent() -> Result {
 fn checks_repeat_and_reach_new_sessions() -> Result {
     run("checks_repeat_and_reach_new_sessions", 1, async |world| {
         // Both checks fail before the agents are connected.
-        let fleet = Fleet::start(world, 2, "", "check = 'tcp'").await?;
+        let site = Balanced::start(world, 2, "", "check = 'tcp'").await?;
         for agent in 0..2 {
-            let service = fleet.serve(world, agent)?;
+            let service = site.serve(world, agent)?;
             world.run_for(11 * SECOND).await;
             for proxy in 0..2 {
-                fleet.echo(world, proxy, 20).await?;
-                assert_eq!(fleet.failovers(world, proxy)?, 0.0);
+                site.echo(world, proxy, 20).await?;
+                assert_eq!(site.failovers(world, proxy)?, 0.0);
             }
             assert!(service.stats.read() > 0);
         }
@@ -223,15 +254,15 @@ fn checks_repeat_and_reach_new_sessions() -> Result {
 #[test]
 fn a_service_that_hangs_fails_its_check() -> Result {
     run("a_service_that_hangs_fails_its_check", 1, async |world| {
-        let fleet = Fleet::start(world, 2, "", "check = '/healthz'").await?;
-        world.serve_loopback(fleet.agents[0], 7, Service::Silent)?;
-        let healthy = world.serve_loopback(fleet.agents[1], 7, Service::HttpEcho)?;
+        let site = Balanced::start(world, 2, "", "check = '/healthz'").await?;
+        world.serve_loopback(site.fleet.agents[0], 7, Service::Silent)?;
+        let healthy = world.serve_loopback(site.fleet.agents[1], 7, Service::HttpEcho)?;
         world.run_for(20 * SECOND).await;
         let mut open = Vec::new();
         for proxy in [0, 1].repeat(10) {
             open.push(
                 world
-                    .connect(fleet.client, fleet.ingress(world, proxy))
+                    .connect(site.fleet.client, site.ingress(world, proxy))
                     .await?,
             );
         }

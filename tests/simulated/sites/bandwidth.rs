@@ -7,7 +7,7 @@ use certs::Kind;
 use futures_util::future::try_join_all;
 use mesh_harness::Result;
 use mesh_harness::services::{Checksum, pattern};
-use mesh_harness::sim::{HostId, NodeId, Running, Service, World, echoes, run, settings};
+use mesh_harness::sim::{Fleet, Running, Service, World, echoes, run, settings};
 use node::config::Settings;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep};
@@ -21,30 +21,18 @@ const SMALL_SOURCE: u16 = 84;
 const MIB: usize = 1 << 20;
 
 struct LimitedProxy {
-    node: NodeId,
-    client: HostId,
+    fleet: Fleet,
     _services: Vec<Running>,
 }
 
 impl LimitedProxy {
     /// Each ingress has a limit of 1 MiB a second.
     async fn start(world: &mut World) -> Result<Self> {
-        let limited = ingresses(world, "1MiB")?;
-        let proxies = world
-            .start_proxies_with(1, |_, plan| {
-                plan.settings = limited.clone();
-                Ok(())
-            })
-            .await?;
-        let home = world.quic_addr(proxies[0]).to_string();
-        let agents = world
-            .start_agents_with(1, |_, plan| {
-                plan.config.proxies = vec![home.clone()];
-                plan.allow(&["127.0.0.1:81-84".into()])
-            })
-            .await?;
-        world
-            .until("the agent is connected", |w| w.all_hold(&agents, 1))
+        let fleet = Fleet::builder(1, 1)
+            .proxy_settings(ingresses(world, "1MiB")?)
+            .allow("127.0.0.1:81-84")
+            .connected(1)
+            .start(world)
             .await?;
         let mut services = Vec::new();
         for (port, service) in [
@@ -53,18 +41,17 @@ impl LimitedProxy {
             (SOURCE, Service::Source(2 << 20)),
             (SMALL_SOURCE, Service::Source(8 << 10)),
         ] {
-            services.push(world.serve_loopback(agents[0], port, service)?);
+            services.push(world.serve_loopback(fleet.agents[0], port, service)?);
         }
         world.run_for(Duration::from_secs(3)).await;
         Ok(Self {
-            node: proxies[0],
-            client: world.net().add_host("client"),
+            fleet,
             _services: services,
         })
     }
 
     fn address(&self, world: &World, port: u16) -> SocketAddr {
-        SocketAddr::new(world.net().ip(self.node), port)
+        self.fleet.address(world, 0, port)
     }
 
     /// Checks the response, and returns the time in seconds.
@@ -77,7 +64,7 @@ impl LimitedProxy {
     ) -> Result<f64> {
         let started = Instant::now();
         let mut socket = world
-            .connect(self.client, self.address(world, port))
+            .connect(self.fleet.client, self.address(world, port))
             .await?;
         socket.write_all(request).await?;
         socket.shutdown().await?;
@@ -141,7 +128,7 @@ fn transfers_keep_the_configured_rate() -> Result {
         // The directions do not share the limit.
         let started = Instant::now();
         let socket = world
-            .connect(proxy.client, proxy.address(world, ECHO))
+            .connect(proxy.fleet.client, proxy.address(world, ECHO))
             .await?;
         echoes(socket, &pattern(0, 4 * MIB)).await?;
         assert_within_5_percent(started.elapsed().as_secs_f64(), 4.0);
@@ -164,11 +151,11 @@ fn a_reload_changes_the_rate_of_open_connections() -> Result {
         async |world| {
             let proxy = LimitedProxy::start(world).await?;
             let socket = world
-                .connect(proxy.client, proxy.address(world, ECHO))
+                .connect(proxy.fleet.client, proxy.address(world, ECHO))
                 .await?;
             world.run_for(Duration::from_secs(1)).await;
-            *world.settings(proxy.node) = ingresses(world, "64KiB")?;
-            world.reload(proxy.node)?;
+            *world.settings(proxy.fleet.proxies[0]) = ingresses(world, "64KiB")?;
+            world.reload(proxy.fleet.proxies[0])?;
             let started = Instant::now();
             echoes(socket, &pattern(0, MIB)).await?;
             assert_within_5_percent(started.elapsed().as_secs_f64(), 16.0);

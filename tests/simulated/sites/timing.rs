@@ -26,14 +26,14 @@ async fn start(
     );
     let of_proxy = settings(world, Kind::Proxy, &config)?;
     let proxies = world
-        .start_proxies_with(proxies, |_, plan| {
+        .start_proxies_with(proxies, &mut |_, plan| {
             plan.settings = of_proxy.clone();
             Ok(())
         })
         .await?;
     let home = world.quic_addr(proxies[0]).to_string();
     let agents = world
-        .start_agents_with(1, |_, plan| {
+        .start_agents_with(1, &mut |_, plan| {
             plan.config.proxies = vec![home.clone()];
             plan.config.connection_count = Some(1);
             plan.allow(&[target.into()])

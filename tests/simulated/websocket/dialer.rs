@@ -139,16 +139,17 @@ fn an_advertised_address_receives_no_plain_http() -> Result {
         run(name, 1, async |world| {
             let (for_agents, for_peers) =
                 (MockServer::new(world, "a")?, MockServer::new(world, "b")?);
-            let proxies = world.start_proxies_with(2, |index, plan| {
-                // Only the reader of config files rejects a URL here.
-                if index == 1 {
-                    let quic = &mut plan.config.common.quic;
-                    quic.advertise = vec![format!("{scheme}{}", for_agents.address)];
-                    quic.peer_advertise = Some(format!("{scheme}{}", for_peers.address));
-                }
-                Ok(())
-            });
-            let proxies = proxies.await?;
+            let proxies = world
+                .start_proxies_with(2, &mut |index, plan| {
+                    // Only the reader of config files rejects a URL here.
+                    if index == 1 {
+                        let quic = &mut plan.config.common.quic;
+                        quic.advertise = vec![format!("{scheme}{}", for_agents.address)];
+                        quic.peer_advertise = Some(format!("{scheme}{}", for_peers.address));
+                    }
+                    Ok(())
+                })
+                .await?;
             world.run_for(5 * SECOND).await;
             let check = async |server: &MockServer| -> Result {
                 let first_byte = match server.accept().await {
@@ -162,11 +163,12 @@ fn an_advertised_address_receives_no_plain_http() -> Result {
             check(&for_agents).await.context("agent")?;
             // A new proxy knows the second one only by gossip.
             let seed = world.quic_addr(proxies[0]).to_string();
-            let third = world.start_proxies_with(1, |_, plan| {
-                plan.config.peers = vec![seed.clone()];
-                Ok(())
-            });
-            let third = third.await?[0];
+            let third = world
+                .start_proxies_with(1, &mut |_, plan| {
+                    plan.config.peers = vec![seed.clone()];
+                    Ok(())
+                })
+                .await?[0];
             world.cut(proxies[1], third);
             check(&for_peers).await.context("peer")
         })?;

@@ -68,12 +68,13 @@ fn a_silent_tcp_connection_is_replaced() -> Result {
 fn a_token_that_reaches_the_wrong_proxy_is_sent_again() -> Result {
     let name = "a_token_that_reaches_the_wrong_proxy_is_sent_again";
     run(name, 1, async |world| {
-        let proxies = world.start_proxies_with(3, |_, plan| {
-            advertise_nowhere(plan);
-            plan.config.peers.clear();
-            Ok(())
-        });
-        let proxies = proxies.await?;
+        let proxies = world
+            .start_proxies_with(3, &mut |_, plan| {
+                advertise_nowhere(plan);
+                plan.config.peers.clear();
+                Ok(())
+            })
+            .await?;
         let balancer = world.net().add_balancer(443, Balancing::RoundRobin);
         for proxy in &proxies {
             world.net().add_backend(balancer, world.quic_addr(*proxy));

@@ -60,12 +60,13 @@ fn peers_return_to_udp() -> Result {
             let agent = start_agent(world, |plan| plan.config.connection_count = Some(1)).await?;
             connected_within(world, CONNECT_BOUND, agent).await?;
             let credentials = world.pki().issue(Kind::Proxy, name)?;
-            let proxies = world.start_proxies_with(1, |_, plan| {
-                plan.config.common.name = credentials.identity().name.clone();
-                plan.config.common.credentials = credentials.clone();
-                Ok(())
-            });
-            let entry = proxies.await?[0];
+            let entry = world
+                .start_proxies_with(1, &mut |_, plan| {
+                    plan.config.common.name = credentials.identity().name.clone();
+                    plan.config.common.credentials = credentials.clone();
+                    Ok(())
+                })
+                .await?[0];
             world.net().drop_udp(entry, holder);
             world.cut(agent, entry);
             has_within(world, CONNECT_BOUND, entry, WEBSOCKET).await?;
@@ -83,19 +84,20 @@ fn tunnels_return_to_udp() -> Result {
     run("tunnels_return_to_udp", 1, async |world| {
         let pki = Pki::new(A)?;
         let own = trust(world.pki(), &[])?;
-        let proxies = world.start_proxies_with(2, |index, plan| {
-            let config = &mut plan.config;
-            config.peers.clear();
-            if index == 0 {
-                config.trust = vec![trust(&pki, &[ECHO.into()])?];
-            } else {
-                config.common.credentials = pki.issue(Kind::Proxy, "proxy-2")?;
-                config.common.cluster = A.parse()?;
-                config.trust = vec![own.clone()];
-            }
-            Ok(())
-        });
-        let proxies = proxies.await?;
+        let proxies = world
+            .start_proxies_with(2, &mut |index, plan| {
+                let config = &mut plan.config;
+                config.peers.clear();
+                if index == 0 {
+                    config.trust = vec![trust(&pki, &[ECHO.into()])?];
+                } else {
+                    config.common.credentials = pki.issue(Kind::Proxy, "proxy-2")?;
+                    config.common.cluster = A.parse()?;
+                    config.trust = vec![own.clone()];
+                }
+                Ok(())
+            })
+            .await?;
         let (keeper, foreign) = (proxies[0], proxies[1]);
         world.serve_loopback(keeper, 7, Service::Echo)?;
         world.net().drop_udp(keeper, foreign);

@@ -37,21 +37,22 @@ fn an_agent_without_udp_reaches_all_proxies_in_five_seconds() -> Result {
 #[test]
 fn a_slow_proxy_keeps_its_agents_on_udp() -> Result {
     run("a_slow_proxy_keeps_its_agents_on_udp", 1, async |world| {
-        let without_retry = |_, plan: &mut ProxyPlan| {
+        let mut without_retry = |_, plan: &mut ProxyPlan| {
             plan.config.common.quic.handshakes_per_second = 10_000;
             Ok(())
         };
-        let proxies = world.start_proxies_with(2, without_retry).await?;
+        let proxies = world.start_proxies_with(2, &mut without_retry).await?;
         let (slow, crashing) = (proxies[0], proxies[1]);
         world.run_for(5 * SECOND).await;
 
         // The agents know only the slow proxy, so they have no evidence yet that UDP works.
         world.freeze(slow);
-        let agents = world.start_agents_with(depth(50, 1000), |_, plan| {
-            plan.config.proxies.truncate(1);
-            Ok(())
-        });
-        let agents = agents.await?;
+        let agents = world
+            .start_agents_with(depth(50, 1000), &mut |_, plan| {
+                plan.config.proxies.truncate(1);
+                Ok(())
+            })
+            .await?;
         world.run_for(3 * SECOND).await;
         world.thaw(slow);
         world
@@ -136,11 +137,12 @@ fn a_configured_transport_is_the_only_one() -> Result {
 fn a_refused_websocket_does_not_end_the_udp_attempt() -> Result {
     let name = "a_refused_websocket_does_not_end_the_udp_attempt";
     run(name, 1, async |world| {
-        let proxies = world.start_proxies_with(1, |_, plan| {
-            plan.settings.set_websocket_listen(WebSocketListen::Off);
-            Ok(())
-        });
-        let proxy = proxies.await?[0];
+        let proxy = world
+            .start_proxies_with(1, &mut |_, plan| {
+                plan.settings.set_websocket_listen(WebSocketListen::Off);
+                Ok(())
+            })
+            .await?[0];
         let agent = start_agent(world, |_| ()).await?;
         world.net().drop_udp(agent, proxy);
         world.run_for(3 * SECOND).await;
@@ -183,14 +185,15 @@ fn a_rejection_over_websocket_ends_the_attempt() -> Result {
         ("expired", "untrusted"),
     ] {
         run(name, 1, async |world| {
-            let proxies = world.start_proxies_with(1, |_, plan| {
-                plan.config.drain_notice = std::time::Duration::ZERO;
-                if cause == "full" {
-                    plan.config.common.quic.connections_max = 1;
-                }
-                Ok(())
-            });
-            let proxy = proxies.await?[0];
+            let proxy = world
+                .start_proxies_with(1, &mut |_, plan| {
+                    plan.config.drain_notice = std::time::Duration::ZERO;
+                    if cause == "full" {
+                        plan.config.common.quic.connections_max = 1;
+                    }
+                    Ok(())
+                })
+                .await?[0];
             let first = start_agent(world, |_| ()).await?;
             connected_within(world, CONNECT_BOUND, first).await?;
             let _stream = dial_echo(world, proxy, first).await?;

@@ -85,11 +85,12 @@ pub(crate) async fn start_agent(
     world: &mut World,
     mut change: impl FnMut(&mut AgentPlan),
 ) -> Result<NodeId> {
-    let agents = world.start_agents_with(1, |_, plan| {
-        change(plan);
-        plan.allow(&[ECHO.into()])
-    });
-    let agent = agents.await?[0];
+    let agent = world
+        .start_agents_with(1, &mut |_, plan| {
+            change(plan);
+            plan.allow(&[ECHO.into()])
+        })
+        .await?[0];
     world.serve_loopback(agent, 7, Service::Echo)?;
     Ok(agent)
 }

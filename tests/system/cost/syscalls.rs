@@ -2,16 +2,12 @@
 //! wake-ups. strace makes each call slow, so more bytes arrive per call than without it: the numbers are those of a
 //! busy machine, and therefore similar on every machine.
 
-use std::fs;
-use std::net::SocketAddr;
-use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use certs::{Authority, Credentials, Kind, Request, Validity};
+use certs::Kind;
 use mesh_harness::Result;
-use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::installation::{Site, tcp_ingress};
+use mesh_harness::binary::{Process, free_port};
+use mesh_harness::processes::{Fleet, NodeBuilder, tcp_ingress};
 use node::Agent;
 use node::config::AgentConfig;
 use tokio::runtime::Runtime;
@@ -92,24 +88,23 @@ fn add(measured: &mut Measured, what: &str, calls: &Calls, units: f64) {
 /// Measures a proxy and an agent under load.
 fn forwarding(measured: &mut Measured) -> Result {
     let service = load::service()?;
-    let site = Site::new()?;
-    let (quic, entry) = (free_port()?, free_port()?);
-    proxy_config(
-        site.dir(),
-        "proxy-1",
-        quic,
-        &format!(
-            "mtu_max = {MTU}\n[[ingress]]\nlisten = \"{entry}\"\n{}\n",
-            tcp_ingress(service)
-        ),
-    )?;
-    agent_config(
-        site.dir(),
-        &[quic],
-        &format!("allow = [\"{service}\"]\n[quic]\nmtu_max = {MTU}\n"),
-    )?;
-    let proxy = Traced::start(site.dir(), "proxy-1", "proxy started")?;
-    let agent = Traced::start(site.dir(), "a1", CONNECTED)?;
+    let (fleet, entry) = (Fleet::new(1, 1)?, free_port()?);
+    let mtu = format!("mtu_max = {MTU}");
+    let ingress = format!(
+        "[[ingress]]\nlisten = \"{entry}\"\n{}",
+        tcp_ingress(service)
+    );
+    proxy(&fleet, 0)
+        .table("quic", &mtu)
+        .text(&ingress)
+        .write()?;
+    fleet
+        .agent("a1", &fleet.addresses())
+        .table("agent", &format!("allow = [\"{service}\"]"))
+        .table("quic", &mtu)
+        .write()?;
+    let proxy = Traced::start(fleet.dir(), "proxy-1", "proxy started")?;
+    let agent = Traced::start(fleet.dir(), "a1", CONNECTED)?;
 
     let mut count = |per: &str, units: f64, load: &mut dyn FnMut() -> Result| -> Result {
         let marks = [proxy.mark()?, agent.mark()?];
@@ -138,66 +133,37 @@ fn forwarding(measured: &mut Measured) -> Result {
     count("dial", DIALS.into(), &mut || load::dials(entry, DIALS))
 }
 
-fn tls(name: &str) -> String {
-    format!(
-        "[tls]\nca = \"certs/ca.pem\"\ncert = \"certs/{name}.pem\"\nkey = \"certs/{name}.key\"\n"
-    )
-}
-
-/// `rest` continues the table `[quic]`.
-fn proxy_config(dir: &Path, name: &str, quic: SocketAddr, rest: &str) -> Result {
-    let config = format!(
-        "role = \"proxy\"\n{}[proxy]\nstate_dir = \"{name}\"\n[quic]\nlisten = \"{quic}\"\nshards = 1\n{rest}",
-        tls(name)
-    );
-    Ok(fs::write(dir.join(format!("{name}.toml")), config)?)
-}
-
-/// `rest` continues the table `[agent]`.
-fn agent_config(dir: &Path, proxies: &[SocketAddr], rest: &str) -> Result {
-    let proxies: Vec<_> = proxies.iter().map(ToString::to_string).collect();
-    let config = format!(
-        "role = \"agent\"\n{}[agent]\nproxies = {proxies:?}\n{rest}",
-        tls("a1")
-    );
-    Ok(fs::write(dir.join("a1.toml"), config)?)
+fn proxy(fleet: &Fleet, index: usize) -> NodeBuilder<'_> {
+    fleet.proxy(index).table("quic", "shards = 1").state_dir()
 }
 
 /// A traced agent and its proxies, which are not traced. The fields are dropped in this order.
 struct IdleAgent {
     agent: Traced,
     _proxies: Vec<Process>,
-    _site: Site,
+    _fleet: Fleet,
 }
 
 impl IdleAgent {
     fn start() -> Result<Self> {
-        let site = Site::new()?;
-        let dir = site.dir();
-        let addresses = (0..PROXIES)
-            .map(|_| free_port())
-            .collect::<Result<Vec<_>>>()?;
-        let peers: Vec<_> = addresses.iter().map(ToString::to_string).collect();
-        let mut proxies = Vec::new();
-        for (index, address) in addresses.iter().enumerate() {
-            let name = format!("proxy-{}", index + 1);
-            if index > 0 {
-                binary::must(dir, &["certs", "issue", "proxy", &name, "--dir", "certs"])?;
-            }
-            proxy_config(dir, &name, *address, "")?;
-            let peers = format!("proxy.peers={peers:?}");
-            let config = format!("{name}.toml");
-            let mut proxy = Process::start(dir, &["--config", &config, "--set", &peers])?;
-            proxy.wait_for_log("proxy started")?;
-            proxies.push(proxy);
-        }
-        agent_config(dir, &addresses, &format!("connection_count = {PROXIES}\n"))?;
-        let mut agent = Traced::start(dir, "a1", CONNECTED)?;
+        let fleet = Fleet::new(PROXIES, 1)?;
+        let addresses = fleet.addresses();
+        let start = |index| {
+            proxy(&fleet, index)
+                .addresses("proxy", "peers", &addresses)
+                .start()
+        };
+        let proxies = (0..PROXIES).map(start).collect::<Result<_>>()?;
+        fleet
+            .agent("a1", &addresses)
+            .table("agent", &format!("connection_count = {PROXIES}"))
+            .write()?;
+        let mut agent = Traced::start(fleet.dir(), "a1", CONNECTED)?;
         agent.wait_for_logs(CONNECTED, PROXIES)?;
         Ok(Self {
             agent,
             _proxies: proxies,
-            _site: site,
+            _fleet: fleet,
         })
     }
 }
@@ -206,16 +172,15 @@ impl IdleAgent {
 struct IdleProxy {
     proxy: Traced,
     _agents: (Vec<Agent>, Runtime),
-    _site: Site,
+    _fleet: Fleet,
 }
 
 impl IdleProxy {
     fn start() -> Result<Self> {
-        let site = Site::new()?;
-        let quic = free_port()?;
-        proxy_config(site.dir(), "proxy-1", quic, "")?;
-        let proxy = Traced::start(site.dir(), "proxy-1", "proxy started")?;
-        let authority = Authority::load(&site.dir().join("certs"))?;
+        let fleet = Fleet::new(1, 0)?;
+        let quic = fleet.proxies[0].quic;
+        proxy(&fleet, 0).write()?;
+        let proxy = Traced::start(fleet.dir(), "proxy-1", "proxy started")?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -223,15 +188,8 @@ impl IdleProxy {
         let agents = runtime.block_on(async {
             let mut agents = Vec::new();
             for number in 0..AGENTS {
-                let name = format!("idle-{number}").parse()?;
-                let issued =
-                    authority.issue(&Request::new(Kind::Agent, name, Validity::days(1)?))?;
-                let credentials = Credentials::from_pem(
-                    authority.ca_pem().as_bytes(),
-                    issued.cert_pem.as_bytes(),
-                    issued.key_pem.as_bytes(),
-                )?;
-                let config = AgentConfig::new(Arc::new(credentials), vec![quic.to_string()]);
+                let credentials = fleet.pki.issue(Kind::Agent, &format!("idle-{number}"))?;
+                let config = AgentConfig::new(credentials, vec![quic.to_string()]);
                 agents.push(Agent::start(config).await?);
             }
             for agent in &agents {
@@ -245,7 +203,7 @@ impl IdleProxy {
         Ok(Self {
             proxy,
             _agents: (agents, runtime),
-            _site: site,
+            _fleet: fleet,
         })
     }
 }

@@ -11,7 +11,7 @@ use super::support::{DEV, ROOT};
 #[test]
 fn the_only_proxy_waits_only_for_the_connections_that_a_session_uses() -> Result {
     let mut staging = Staging::start()?;
-    let config = staging.office.shared.path().join("p1.toml");
+    let config = staging.office.shared.dir().join("p1.toml");
     let with_notice = fs::read_to_string(&config)?.replace("notice = '0s'", "notice = '100ms'");
     fs::write(config.with_extension("new"), with_notice)?;
     fs::rename(config.with_extension("new"), config)?;

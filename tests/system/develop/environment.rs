@@ -52,7 +52,7 @@ fn variables_survive_every_shell() -> Result {
         .map(|index| (format!("V{index}"), value(index % 9)))
         .collect();
     for (name, value) in &expected {
-        fs::write(office.shared.path().join("variables").join(name), value)?;
+        fs::write(office.shared.dir().join("variables").join(name), value)?;
     }
     let check = |mut found: BTreeMap<String, String>, source: &str| {
         found.retain(|name, _| name.starts_with('V'));
@@ -266,7 +266,7 @@ fn eval_runs_no_value() -> Result {
         .lines()
         .chain(["MAILPATH", "PS0", "PROMPT_COMMAND", "PLAIN"])
     {
-        let path = office.shared.path().join("variables").join(name);
+        let path = office.shared.dir().join("variables").join(name);
         fs::write(path, format!("x[$(>/home/dev/ran-{name})0]"))?;
     }
     for shell in ["bash", "bash --posix", "bash --norc -i", "dash"] {
@@ -285,7 +285,7 @@ fn eval_runs_no_value() -> Result {
 #[test]
 fn inexpressible_values_are_named() -> Result {
     let office = Office::start()?;
-    let set = |name, value| fs::write(office.shared.path().join("variables").join(name), value);
+    let set = |name, value| fs::write(office.shared.dir().join("variables").join(name), value);
     set("END", "abc\\")?;
     set("LINES_", "it's \"\nINJECTED=1\n")?;
     let mut session = office.session(DEV)?;
@@ -323,7 +323,7 @@ fn settings_of_shells_are_withheld_only_from_shells() -> Result {
         ("SHELLOPTS", "noexec"),
         ("HISTFILESIZE", "0"),
     ] {
-        fs::write(office.shared.path().join("variables").join(name), value)?;
+        fs::write(office.shared.dir().join("variables").join(name), value)?;
     }
     let laptop = &office.laptop;
     let show = "echo $USER_ID,$PERIOD,$PROMPT,$FCEDIT";

@@ -41,7 +41,7 @@ intercept = ["web"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspector_shows_replays_and_exports_requests() -> Result {
     let office = Office::with(AGENT, "")?;
-    let (laptop, shared) = (&office.laptop, office.shared.path());
+    let (laptop, shared) = (&office.laptop, office.shared.dir());
     fs::write(shared.join("echo.js"), include_str!("inspector.js"))?;
     laptop.sh(ROOT, "chmod a+r /shared/echo.js; mkdir -m 777 /shared/run")?;
     let _original =
@@ -161,7 +161,7 @@ fn inspector_reports_sizes_urls_and_ends_of_streams() -> Result {
     let office = Office::with(AGENT, "")?;
     let laptop = &office.laptop;
     fs::write(
-        office.shared.path().join("echo.js"),
+        office.shared.dir().join("echo.js"),
         include_str!("inspector.js"),
     )?;
     laptop.sh(ROOT, "chmod a+r /shared/echo.js")?;
@@ -216,7 +216,7 @@ c.request('GET', '/stream/{path}'); r = c.getresponse(); r.read(9); {end}" || tr
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspector_shows_the_calls_that_intercepted_requests_cause() -> Result {
     let office = Office::with(AGENT, "")?;
-    let (laptop, remote, shared) = (&office.laptop, &office.remote, office.shared.path());
+    let (laptop, remote, shared) = (&office.laptop, &office.remote, office.shared.dir());
     fs::write(shared.join("echo.js"), include_str!("inspector.js"))?;
     fs::write(shared.join("shop.js"), include_str!("shop.js"))?;
     laptop.sh(ROOT, "chmod a+r /shared/*.js; mkdir -m 777 /shared/run")?;
@@ -287,7 +287,7 @@ async fn open_page(office: &Office, fragment: &str) -> Result<(Browser, JoinSet<
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}/{fragment}", listener.local_addr()?);
     let mut tasks = JoinSet::new();
-    tasks.spawn(bridge(listener, office.shared.path().join("run/page")));
+    tasks.spawn(bridge(listener, office.shared.dir().join("run/page")));
     Ok((Browser::open(&url, 1280, 800).await?, tasks))
 }
 

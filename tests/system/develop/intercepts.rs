@@ -104,7 +104,7 @@ fn an_offer_of_h2c_does_not_hide_later_requests() -> Result {
 fn no_grpc_call_fails_at_the_limits_of_the_original() -> Result {
     let staging = Staging::start()?;
     let _alice = staging.developer("alice", "a1/web --intercept 3001")?;
-    let script = staging.office.shared.path().join("limits.py");
+    let script = staging.office.shared.dir().join("limits.py");
     std::fs::write(script, include_str!("../sites/grpc_limits.py"))?;
     staging.original.signal("KILL")?;
     staging.sh(&format!("eventually '! curl 127.0.0.1:3000'; /usr/bin/python3 /shared/limits.py 127.0.0.1:3000 {A1} web")).map(drop)

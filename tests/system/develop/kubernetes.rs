@@ -209,7 +209,7 @@ fn start() -> Result<(Office, Process)> {
         ("token", "first-token"),
         ("events", ""),
     ] {
-        fs::write(office.shared.path().join(name), content)?;
+        fs::write(office.shared.dir().join(name), content)?;
     }
     let remote = &office.remote;
     remote.sh(ROOT, &format!(

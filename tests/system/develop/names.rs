@@ -192,7 +192,7 @@ fn replaced_proxies_fail_no_request() -> Result {
         assert!(old.wait()?.success());
         requests.wait_for_logs("\norders", requests.log().matches("\norders").count() + 3)?;
     }
-    fs::write(office.shared.path().join("stop"), "")?;
+    fs::write(office.shared.dir().join("stop"), "")?;
     assert!(
         requests.wait()?.success() && !requests.log().contains("cannot update"),
         "{}",

@@ -39,7 +39,7 @@ const DNSMASQ: &str = "dnsmasq -d -C/dev/null -R -h -z -a127.0.0.53 --local=/#/"
 fn office() -> Result<(Office, [Process; 3])> {
     let office = Office::with(AGENT, "")?;
     fs::write(
-        office.shared.path().join("peers.py"),
+        office.shared.dir().join("peers.py"),
         include_str!("peers.py"),
     )?;
     office.remote.sh(

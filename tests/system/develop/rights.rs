@@ -1,20 +1,19 @@
 //! What users, proxies and other users of the developer's host can get.
 
-use std::fs;
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use certs::Kind;
-use mesh_harness::binary::Process;
 use mesh_harness::hostile::Server;
 use mesh_harness::pki::Pki;
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, quic, rogue};
 use mesh_proto::wire::{ALPN_AGENT, Answer, Dial, Open};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
 use tokio_util::io::InspectReader;
 
-use super::support::{DEV, OTHER, Office, ROOT, write_config};
+use super::support::{DEV, OTHER, Office, ROOT};
 
 #[test]
 fn a_denied_certificate_gets_no_workload() -> Result {
@@ -126,7 +125,8 @@ fn other_local_users_are_rejected() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proxy_cannot_read_secrets_or_act_as_user() -> Result {
-    let (dir, pki) = (tempfile::tempdir()?, Pki::new("test.example.com")?);
+    let fleet = Fleet::new(0, 1)?;
+    let pki = &fleet.pki;
     let tls = certs::proxy_server_config(
         &*pki.issue(Kind::Proxy, "alice")?,
         &[ALPN_AGENT],
@@ -140,14 +140,9 @@ async fn proxy_cannot_read_secrets_or_act_as_user() -> Result {
             rogue::sends("test.example.com", "alice", Vec::new())(connection).await
         }
     })?;
-    fs::write(dir.path().join("secrets"), "KEY=opensesame")?;
-    let config = format!(
-        "[agent]\nproxies = ['{}']\n[[workload]]\nname = 'web'\nwho = ['user:*']\nsecret_files = ['secrets']\nsecrets_for = ['user:alice']",
-        proxy.addr
-    );
-    write_config(&pki, dir.path(), Kind::Agent, "a1", &config)?;
-    let mut agent = Process::start(dir.path(), &["--config", "a1.toml"])?;
-    agent.wait_for_log("connected to a proxy")?;
+    fleet.write("secrets", "KEY=opensesame")?;
+    let workload = "[[workload]]\nname = 'web'\nwho = ['user:*']\nsecret_files = ['secrets']\nsecrets_for = ['user:alice']";
+    let _agent = fleet.agent("a1", &[proxy.addr]).text(workload).connect()?;
     let connection = connections.recv().await.context("no agent")?;
 
     // The proxy claims that each dial is alice's.
@@ -173,12 +168,12 @@ async fn proxy_cannot_read_secrets_or_act_as_user() -> Result {
     plain.write_all(request("").as_bytes()).await?;
     assert!(plain.read_to_end(&mut recorded).await.is_err());
 
-    let unlisted = format!("/file?path={}/a1.key", dir.path().display());
+    let unlisted = format!("/file?path={}/a1.key", fleet.dir().display());
     let impostor = Pki::new("test.example.com")?;
     for (authority, kind, name, agent, path, expected) in [
-        (&pki, Kind::User, "alice", "a1", "", Some("opensesame")),
+        (pki, Kind::User, "alice", "a1", "", Some("opensesame")),
         (
-            &pki,
+            pki,
             Kind::User,
             "alice",
             "a1",
@@ -186,7 +181,7 @@ async fn proxy_cannot_read_secrets_or_act_as_user() -> Result {
             Some("404 Not Found"),
         ),
         (
-            &pki,
+            pki,
             Kind::User,
             "alice",
             "a1",
@@ -194,17 +189,17 @@ async fn proxy_cannot_read_secrets_or_act_as_user() -> Result {
             Some("403 Forbidden"),
         ),
         (
-            &pki,
+            pki,
             Kind::User,
             "alice",
             "a1",
             "s/resolve?name=localhost&kind=address",
             Some("404 Not Found"),
         ),
-        (&pki, Kind::User, "alice", "a2", "", None),
-        (&pki, Kind::User, "bob", "a1", "", None),
-        (&pki, Kind::Proxy, "alice", "a1", "", None),
-        (&pki, Kind::Agent, "alice", "a1", "", None),
+        (pki, Kind::User, "alice", "a2", "", None),
+        (pki, Kind::User, "bob", "a1", "", None),
+        (pki, Kind::Proxy, "alice", "a1", "", None),
+        (pki, Kind::Agent, "alice", "a1", "", None),
         (&impostor, Kind::User, "alice", "a1", "", None),
     ] {
         let mut tls = certs::user_to_agent_config(

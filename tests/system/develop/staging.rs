@@ -83,7 +83,7 @@ impl Developer {
 impl Staging {
     pub(super) fn start() -> Result<Self> {
         let office = Office::with(AGENT, PROXY)?;
-        let shared = office.shared.path();
+        let shared = office.shared.dir();
         fs::write(shared.join("service.js"), include_str!("service.js"))?;
         fs::write(shared.join("callers.py"), include_str!("callers.py"))?;
         office.remote.sh(ROOT, "chmod a+r /shared/service.js")?;

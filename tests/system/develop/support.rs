@@ -10,7 +10,7 @@ use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::binary::{self, Process};
 use mesh_harness::netns::Namespace;
-use mesh_harness::pki::Pki;
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{self, run};
 use tempfile::TempDir;
 
@@ -180,7 +180,7 @@ pub(super) struct Office {
     pub(super) proxy: Process,
     pub(super) laptop: Host,
     pub(super) remote: Host,
-    pub(super) shared: TempDir,
+    pub(super) shared: Fleet,
 }
 
 impl Office {
@@ -190,10 +190,10 @@ impl Office {
 
     /// Starts with this config of a1, and with more lines after `[proxy]` of p1.
     pub(super) fn with(agent: &str, proxy: &str) -> Result<Self> {
-        let shared = tempfile::tempdir()?;
-        let (dir, pki) = (shared.path(), Pki::new("test.example.com")?);
+        let shared = Fleet::new(0, 0)?;
+        let (dir, pki) = (shared.dir(), &shared.pki);
         for user in ["alice", "bob", "carol"] {
-            pki.write(dir, Kind::User, user)?;
+            shared.issue(Kind::User, user)?;
         }
         fs::create_dir(dir.join("renewed"))?;
         fs::create_dir(dir.join("authority"))?;
@@ -208,16 +208,15 @@ impl Office {
                     proxy
                 }
             );
-            write_config(&pki, dir, Kind::Proxy, &format!("p{number}"), &config)?;
+            shared
+                .node(Kind::Proxy, &format!("p{number}"))
+                .text(&config)
+                .write()?;
         }
-        write_config(&pki, dir, Kind::Agent, "a1", agent)?;
-        write_config(
-            &pki,
-            dir,
-            Kind::Agent,
-            "a2",
-            AGENT.split("[[workload]]").next().context("empty")?,
-        )?;
+        let without_workloads = AGENT.split("[[workload]]").next().context("empty")?;
+        for (name, config) in [("a1", agent), ("a2", without_workloads)] {
+            shared.node(Kind::Agent, name).text(config).write()?;
+        }
         let (laptop, remote) = (Host::boot("laptop", dir)?, Host::boot("remote", dir)?);
         laptop.network.join(
             "lan",
@@ -268,7 +267,7 @@ impl Office {
     /// Replaces a text in the agent's config, and waits for the reload.
     pub(super) fn reconfigure(&mut self, old: &str, new: &str) -> Result {
         let (path, reloads) = (
-            self.shared.path().join("a1.toml"),
+            self.shared.dir().join("a1.toml"),
             self.agent.log().matches("changed: ").count(),
         );
         fs::write(
@@ -286,12 +285,4 @@ pub(super) fn in_session(script: &str) -> String {
         "mesh session exec a1/web -- sh -ec 'eval \"$PRELUDE\"; {}'",
         script.replace('\'', r"'\''")
     )
-}
-
-pub(super) fn write_config(pki: &Pki, dir: &Path, kind: Kind, name: &str, rest: &str) -> Result {
-    pki.write(dir, kind, name)?;
-    let config = format!(
-        "role = '{kind}'\n[tls]\nca = 'ca.pem'\ncert = '{name}.pem'\nkey = '{name}.key'\n{rest}"
-    );
-    Ok(fs::write(dir.join(format!("{name}.toml")), config)?)
 }

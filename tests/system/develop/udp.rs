@@ -44,7 +44,7 @@ pub(super) const SEND: &str = "python3 /shared/statsd.py send";
 /// Starts dnsmasq at 10.77.0.1, and a statsd server that prints its packets.
 pub(super) fn servers(office: &Office) -> Result<[Process; 2]> {
     fs::write(
-        office.shared.path().join("statsd.py"),
+        office.shared.dir().join("statsd.py"),
         include_str!("statsd.py"),
     )?;
     let remote = &office.remote;

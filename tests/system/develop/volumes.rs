@@ -94,7 +94,7 @@ fn tools_give_the_results_of_a_disk() -> Result {
     let office = office(prepare)?;
     let laptop = &office.laptop;
     std::fs::write(
-        office.shared.path().join("tools.sh"),
+        office.shared.dir().join("tools.sh"),
         include_str!("file_tools.sh"),
     )?;
     laptop.sh(

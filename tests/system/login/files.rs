@@ -10,11 +10,11 @@ use super::support::{Account, CLUSTER, bundle, cluster, join_file, overdue};
 
 #[test]
 fn logins_are_private_and_logout_removes_them() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
+    let (fleet, account) = (cluster("")?, Account::new()?);
     fs::create_dir_all(account.stored(""))?;
     fs::set_permissions(account.stored(""), fs::Permissions::from_mode(0o755))?;
     fs::write(account.stored(".tmpAbc123"), "the key of a crashed write")?;
-    account.login(&bundle(&site, "user", "alice")?)?;
+    account.login(&bundle(&fleet, "user", "alice")?)?;
     for (name, mode) in [("", 0o700), (&format!("{CLUSTER}.join"), 0o600)] {
         let permissions = account.stored(name).metadata()?.permissions();
         assert_eq!(permissions.mode() & 0o777, mode, "{name}");
@@ -30,8 +30,8 @@ fn logins_are_private_and_logout_removes_them() -> Result {
 
 #[test]
 fn each_form_of_an_identity_is_accepted() -> Result {
-    let site = cluster("")?;
-    let file = bundle(&site, "user", "alice")?;
+    let fleet = cluster("")?;
+    let file = bundle(&fleet, "user", "alice")?;
 
     let account = Account::new()?;
     account.write("a.txt", format!("\u{feff}{}", file.replace('\n', "\r\n")))?;
@@ -48,36 +48,39 @@ fn each_form_of_an_identity_is_accepted() -> Result {
 
     let account = Account::new()?;
     binary::must(
-        site.path(),
+        fleet.dir(),
         &["certs", "issue", "user", "bob", "--dir", "."],
     )?;
-    let login = format!("login {}", site.path().join("bob.pem").display());
+    let login = format!("login {}", fleet.dir().join("bob.pem").display());
     account.mesh(&login, 2, "add --proxy")?;
-    let proxy = site.proxies[0].quic;
+    let proxy = fleet.proxies[0].quic;
     account.mesh(&format!("{login} --proxy {proxy}"), 0, "as bob")?;
-    fs::remove_file(site.path().join("bob.key"))?;
+    fs::remove_file(fleet.dir().join("bob.key"))?;
     account.mesh("agents", 0, "a1").map(drop)
 }
 
 #[test]
 fn a_bad_file_never_replaces_a_login() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
-    let file = bundle(&site, "user", "alice")?;
+    let (fleet, account) = (cluster("")?, Account::new()?);
+    let file = bundle(&fleet, "user", "alice")?;
     account.login(&file)?;
     let stored = account.login_text()?;
 
     let start = Validity::days(1)?.not_before();
     let past = Validity::between(start, start + 1)?;
     let expired =
-        Authority::load(site.path())?.issue(&Request::new(Kind::User, "alice".parse()?, past))?;
-    let namesake = mesh_harness::mesh::Site::new(1, 0)?;
+        Authority::load(fleet.dir())?.issue(&Request::new(Kind::User, "alice".parse()?, past))?;
+    let namesake = mesh_harness::processes::Fleet::new(1, 0)?;
     for (content, expected) in [
-        (bundle(&site, "agent", "a2")?, "mesh certs bundle user NAME"),
+        (
+            bundle(&fleet, "agent", "a2")?,
+            "mesh certs bundle user NAME",
+        ),
         (file[..file.len() - 30].to_owned(), "is cut off: copy it"),
-        (bundle(&site, "enrol", "web")?, "only starts agents"),
+        (bundle(&fleet, "enrol", "web")?, "only starts agents"),
         (String::new(), "is empty"),
-        (join_file(&site, expired)?, "is unchanged, and valid until"),
-        (bundle(&site, "user", "bob")?, "as alice: run `mesh logout"),
+        (join_file(&fleet, expired)?, "is unchanged, and valid until"),
+        (bundle(&fleet, "user", "bob")?, "as alice: run `mesh logout"),
         (bundle(&namesake, "user", "alice")?, "another authority"),
     ] {
         account.write("bad.join", content)?;
@@ -85,7 +88,7 @@ fn a_bad_file_never_replaces_a_login() -> Result {
         assert!(!error.contains("PRIVATE KEY"), "{error}");
         assert_eq!(account.login_text()?, stored, "{expected}");
     }
-    account.write("old.join", overdue(&site)?)?;
+    account.write("old.join", overdue(&fleet)?)?;
     account.mesh("login old.join", 0, "keeping the stored certificate")?;
     assert_eq!(account.login_text()?, stored);
     Ok(())
@@ -93,10 +96,10 @@ fn a_bad_file_never_replaces_a_login() -> Result {
 
 #[test]
 fn a_damaged_login_names_remedies_that_work() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
+    let (fleet, account) = (cluster("")?, Account::new()?);
     let (file, other) = (
-        bundle(&site, "user", "alice")?,
-        bundle(&site, "user", "bob")?,
+        bundle(&fleet, "user", "alice")?,
+        bundle(&fleet, "user", "bob")?,
     );
     let key_at = |text: &str| text.find("\nkey = ").unwrap();
     let wrong_key = file[..key_at(&file)].to_owned() + &other[key_at(&other)..];
@@ -114,10 +117,10 @@ fn a_damaged_login_names_remedies_that_work() -> Result {
 
 #[test]
 fn a_failed_write_keeps_the_login() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
-    account.login(&overdue(&site)?)?;
+    let (fleet, account) = (cluster("")?, Account::new()?);
+    account.login(&overdue(&fleet)?)?;
     let stored = account.login_text()?;
-    account.write("new.join", bundle(&site, "user", "alice")?)?;
+    account.write("new.join", bundle(&fleet, "user", "alice")?)?;
     // A limit of 512 bytes for files acts like a full disk; without the trap, it kills the process in the write.
     for (trap, code) in [("trap '' XFSZ", Some(1)), ("ulimit -c 0", None)] {
         let mut shell = programs::command("sh")?;
@@ -140,14 +143,14 @@ fn a_failed_write_keeps_the_login() -> Result {
 
 #[test]
 fn a_denied_file_is_not_stored() -> Result {
-    let mut site = mesh_harness::mesh::Site::new(1, 0)?;
-    site.start_proxy(0, 1, "")?;
-    site.proxies[0].process = None;
+    let mut fleet = mesh_harness::processes::Fleet::new(1, 0)?;
+    fleet.start_proxy(0, 1, "")?;
+    fleet.proxies[0].process = None;
     let account = Account::new()?;
-    account.write("alice.join", bundle(&site, "user", "alice")?)?;
-    fs::write(site.path().join("denied.txt"), "user:alice\n")?;
+    account.write("alice.join", bundle(&fleet, "user", "alice")?)?;
+    fs::write(fleet.dir().join("denied.txt"), "user:alice\n")?;
     let config = ["--config", "proxy-1.toml", "--set", "tls.deny=denied.txt"];
-    let mut proxy = binary::Process::start(site.path(), &config)?;
+    let mut proxy = binary::Process::start(fleet.dir(), &config)?;
     proxy.wait_for_log("proxy started")?;
     let error = account.mesh("login alice.join", 1, "is denied by proxy-1")?;
     assert!(error.contains("request a new file"), "{error}");
@@ -156,10 +159,10 @@ fn a_denied_file_is_not_stored() -> Result {
 
 #[test]
 fn an_older_file_brings_authorities_but_only_an_accepted_one_replaces_a_key() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
-    account.login(&bundle(&site, "user", "alice")?)?;
+    let (fleet, account) = (cluster("")?, Account::new()?);
+    account.login(&bundle(&fleet, "user", "alice")?)?;
     let stored = account.login_text()?;
-    account.write("new.join", bundle(&site, "user", "alice")?)?;
+    account.write("new.join", bundle(&fleet, "user", "alice")?)?;
     let dead = binary::free_port()?;
     account.mesh(
         &format!("login new.join --proxy {dead}"),
@@ -172,7 +175,7 @@ fn an_older_file_brings_authorities_but_only_an_accepted_one_replaces_a_key() ->
     let next = next.authority().ca_pem();
     account.write(
         "both.join",
-        overdue(&site)?.replace("ca = \"\"\"\n", &format!("ca = \"\"\"\n{next}")),
+        overdue(&fleet)?.replace("ca = \"\"\"\n", &format!("ca = \"\"\"\n{next}")),
     )?;
     account.mesh("login both.join", 0, "logged in")?;
     assert!(account.login_text()?.contains(next));

@@ -9,8 +9,8 @@ use anyhow::{Context as _, ensure};
 use certs::{Authority, Kind, Request, Validity};
 use mesh_harness::binary::{self, Process, free_port};
 use mesh_harness::curl::curl;
-use mesh_harness::mesh::Site;
 use mesh_harness::pki::issue_aged;
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, programs};
 use node::config::join::JoinFile;
 use serde_json::{Value, json};
@@ -19,11 +19,9 @@ use super::support::{Account, CLUSTER, bundle, cluster, overdue, start_signer};
 
 const PREFIX: &str = "/client/prod/http/service:kube";
 
-const AGENT: &str = r#"
-role = "agent"
-tls = { ca = "ca.pem", cert = "prod.pem", key = "prod.key" }
-sets.user.developers = ["alice", "bob", "brief"]
+const SETS: &str = r#"sets.user.developers = ["alice", "bob", "brief"]"#;
 
+const AGENT: &str = r#"
 [[kubernetes.access]]
 who = ["@developers"]
 groups = ["devs"]
@@ -73,7 +71,7 @@ fn kubernetes_sees_the_user_of_each_request() -> Result {
 #[test]
 fn refusals_are_status_objects_and_reach_no_api_server() -> Result {
     let kube = Kube::start()?;
-    let open = format!("http://{}{PREFIX}/api", kube.site.proxies[0].http);
+    let open = format!("http://{}{PREFIX}/api", kube.fleet.proxies[0].http);
     let anonymous = programs::run(&mut curl([open])?)?.must()?.text();
     let as_admin = ["-H", "Impersonate-User: admin"];
     for (status, reason) in [
@@ -93,7 +91,7 @@ fn refusals_are_status_objects_and_reach_no_api_server() -> Result {
     kube.write_user(&other, "alice", Validity::days(1)?)?;
     assert!(kube.get("alice", "/api", &[]).is_err());
 
-    let (account, user) = (Account::new()?, bundle(&kube.site, "user", "bob")?);
+    let (account, user) = (Account::new()?, bundle(&kube.fleet, "user", "bob")?);
     account.login(&user)?;
     let forward = account.command("forward --stdio prod/service:kube")?;
     let (mut raw, mut input) = Process::spawn_with_input(forward)?;
@@ -112,7 +110,7 @@ fn kubernetes_streams_end_with_the_right_to_them() -> Result {
     let (mut watch, _input) = kube.open("alice", None)?;
     let (mut exec, _input) = kube.open("alice", Some("SPDY/3.1"))?;
     let (mut other, mut input) = kube.open("bob", Some("websocket"))?;
-    let path = kube.site.path().join("prod.toml");
+    let path = kube.fleet.dir().join("prod.toml");
     fs::write(
         &path,
         fs::read_to_string(&path)?.replace("user:alice", "user:dora"),
@@ -123,7 +121,7 @@ fn kubernetes_streams_end_with_the_right_to_them() -> Result {
     input.write_all(b"unaffected\n")?;
     other.wait_for_log("UNAFFECTED")?;
 
-    fs::write(kube.site.path().join("denied.txt"), "user:bob\n")?;
+    fs::write(kube.fleet.dir().join("denied.txt"), "user:bob\n")?;
     kube.proxy()?.signal("HUP")?;
     other.wait()?;
     kube.api.wait_for_logs("stream ended", 4)
@@ -134,11 +132,11 @@ fn kubernetes_streams_end_at_the_expiry() -> Result {
     let mut kube = Kube::start()?;
     let day = Validity::days(1)?;
     let brief = Validity::between(day.not_before(), day.not_after() - 86_400 + 10)?;
-    kube.write_user(&Authority::load(kube.site.path())?, "brief", brief)?;
+    kube.write_user(&Authority::load(kube.fleet.dir())?, "brief", brief)?;
     let (mut exec, _input) = kube.open("brief", Some("websocket"))?;
-    let proxy = kube.site.proxies[0].quic;
+    let proxy = kube.fleet.proxies[0].quic;
     let line = format!("forward --identity brief.pem --proxy {proxy} --stdio prod/service:kube");
-    let forward = binary::command(kube.site.path(), &line.split(' ').collect::<Vec<_>>())?;
+    let forward = binary::command(kube.fleet.dir(), &line.split(' ').collect::<Vec<_>>())?;
     let (mut watch, mut input) = Process::spawn_with_input(forward)?;
     input.write_all(b"GET /pods?watch=true HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
     watch.wait_for_log("ADDED")?;
@@ -149,20 +147,20 @@ fn kubernetes_streams_end_at_the_expiry() -> Result {
 
 #[test]
 fn the_ingress_for_users_presents_the_renewed_certificate() -> Result {
-    let (mut site, ingress) = (Site::new(1, 0)?, free_port()?);
+    let (mut fleet, ingress) = (Fleet::new(1, 0)?, free_port()?);
     // Without a reload after it, only the renewal itself can replace the certificate.
-    start_proxy(&mut site, ingress, "reload_on = 'signal'")?;
-    let _signer = start_signer(&site, "signer")?;
-    let path = site.path().join("proxy-1.pem");
+    start_proxy(&mut fleet, ingress, "reload_on = 'signal'")?;
+    let _signer = start_signer(&fleet, "signer")?;
+    let path = fleet.dir().join("proxy-1.pem");
     let first = fs::read_to_string(&path)?;
-    let aged = issue_aged(&Authority::load(site.path())?, Kind::Proxy, "proxy-1", 5)?;
+    let aged = issue_aged(&Authority::load(fleet.dir())?, Kind::Proxy, "proxy-1", 5)?;
     fs::write(&path, &aged.cert_pem)?;
     fs::write(path.with_extension("key"), &aged.key_pem)?;
-    let proxy = site.proxies[0].process.as_mut().context("no proxy")?;
+    let proxy = fleet.proxies[0].process.as_mut().context("no proxy")?;
     proxy.signal("HUP")?;
     proxy.wait_for_log("renewed the certificate")?;
 
-    let (mut client, _input) = Process::spawn_with_input(tls_client(&site, ingress, "proxy-1")?)?;
+    let (mut client, _input) = Process::spawn_with_input(tls_client(&fleet, ingress, "proxy-1")?)?;
     client.wait_for_log("END CERTIFICATE")?;
     for previous in [first, aged.cert_pem] {
         let signature = previous.lines().rev().nth(2).context("no PEM")?;
@@ -174,7 +172,7 @@ fn the_ingress_for_users_presents_the_renewed_certificate() -> Result {
 #[test]
 fn kube_login_writes_a_context_whose_plugin_renews() -> Result {
     let (kube, account) = (Kube::start()?, Account::new()?);
-    account.login(&overdue(&kube.site)?)?;
+    account.login(&overdue(&kube.fleet)?)?;
     account.mesh("kube login prod --namespace shop", 0, "as mesh:alice")?;
     let text = fs::read_to_string(account.home().join(".kube/config"))?;
     let config: Value = serde_saphyr::from_str(&text)?;
@@ -195,7 +193,7 @@ fn kube_login_writes_a_context_whose_plugin_renews() -> Result {
         let output = programs::run(plugin.env_clear().args(args))?.must()?;
         Ok(serde_json::from_str::<Value>(&output.text())?["status"].take())
     };
-    let _signer = start_signer(&kube.site, "signer")?;
+    let _signer = start_signer(&kube.fleet, "signer")?;
     let before = served()?;
     // As though the wait after the attempt of `login` were over.
     fs::remove_file(account.stored(&format!("{CLUSTER}.renewal")))?;
@@ -214,7 +212,7 @@ fn kube_login_writes_a_context_whose_plugin_renews() -> Result {
 #[test]
 fn kube_login_reads_files_as_kubectl_does() -> Result {
     let (kube, account) = (Kube::start()?, Account::new()?);
-    account.login(&bundle(&kube.site, "user", "alice")?)?;
+    account.login(&bundle(&kube.fleet, "user", "alice")?)?;
     fs::create_dir(account.home().join(".kube"))?;
     let path = account.home().join(".kube/config");
     let login = |bytes: &[u8], code, message| -> Result<String> {
@@ -267,7 +265,7 @@ fn kube_login_reads_files_as_kubectl_does() -> Result {
 #[test]
 fn the_plugin_is_the_link_through_which_the_program_was_started() -> Result {
     let (kube, account) = (Kube::start()?, Account::new()?);
-    account.login(&bundle(&kube.site, "user", "alice")?)?;
+    account.login(&bundle(&kube.fleet, "user", "alice")?)?;
     let home = account.home().canonicalize()?;
     let link = home.join("mesh");
     std::os::unix::fs::symlink(binary::path()?, &link)?;
@@ -287,7 +285,7 @@ fn the_plugin_is_the_link_through_which_the_program_was_started() -> Result {
 #[test]
 fn kube_login_warns_of_a_host_that_the_ingress_refuses() -> Result {
     let (kube, account) = (Kube::start()?, Account::new()?);
-    account.login(&bundle(&kube.site, "user", "alice")?)?;
+    account.login(&bundle(&kube.fleet, "user", "alice")?)?;
     // This address leads to the loopback ingress, which does not serve it as a name.
     let line = format!(
         "kube login prod --server https://0.0.0.0:{}",
@@ -299,8 +297,8 @@ fn kube_login_warns_of_a_host_that_the_ingress_refuses() -> Result {
 #[test]
 fn kube_login_names_the_missing_config() -> Result {
     let (mut kube, account) = (Kube::start()?, Account::new()?);
-    kube.site.start_agent(1, &[0], 0)?;
-    account.login(&bundle(&kube.site, "user", "carol")?)?;
+    kube.fleet.start_agent(1, &[0], 0)?;
+    account.login(&bundle(&kube.fleet, "user", "carol")?)?;
     account.mesh("kube login prod", 1, "add the user to `who`")?;
     account.mesh("kube login a1", 1, "add [[kubernetes.access]]")?;
     assert!(!account.home().join(".kube").exists());
@@ -314,7 +312,7 @@ fn kube_login_names_the_missing_config() -> Result {
 
 /// A proxy with an ingress for users, the agent `prod` in a pod, and its API server.
 struct Kube {
-    site: Site,
+    fleet: Fleet,
     ingress: SocketAddr,
     agent: Process,
     api: Process,
@@ -322,9 +320,9 @@ struct Kube {
 
 impl Kube {
     fn start() -> Result<Self> {
-        let (mut site, ingress, port) = (Site::new(1, 1)?, free_port()?, free_port()?.port());
-        start_proxy(&mut site, ingress, "")?;
-        let dir = site.path();
+        let (mut fleet, ingress, port) = (Fleet::new(1, 1)?, free_port()?, free_port()?.port());
+        start_proxy(&mut fleet, ingress, "")?;
+        let dir = fleet.dir();
         for (kind, name) in [
             ("agent", "prod"),
             ("user", "alice"),
@@ -343,11 +341,13 @@ impl Kube {
         let mut api = Process::spawn(python)?;
         api.wait_for_log("listening")?;
 
-        let proxy = site.proxies[0].quic;
-        fs::write(
-            dir.join("prod.toml"),
-            format!("agent.proxies = ['{proxy}']{AGENT}"),
-        )?;
+        let proxies = format!("agent.proxies = ['{}']", fleet.proxies[0].quic);
+        fleet
+            .node(Kind::Agent, "prod")
+            .root(&proxies)
+            .root(SETS)
+            .text(AGENT)
+            .write()?;
         let mut pod = programs::command("unshare")?;
         pod.current_dir(dir)
             .env("KUBERNETES_SERVICE_HOST", "127.0.0.1")
@@ -358,7 +358,7 @@ impl Kube {
         let mut agent = Process::spawn(pod)?;
         agent.wait_for_log("connected to a proxy")?;
         Ok(Self {
-            site,
+            fleet,
             ingress,
             agent,
             api,
@@ -366,12 +366,12 @@ impl Kube {
     }
 
     fn proxy(&mut self) -> Result<&mut Process> {
-        self.site.proxies[0].process.as_mut().context("no proxy")
+        self.fleet.proxies[0].process.as_mut().context("no proxy")
     }
 
     fn write_user(&self, authority: &Authority, name: &str, validity: Validity) -> Result {
         let issued = authority.issue(&Request::new(Kind::User, name.parse()?, validity))?;
-        let path = self.site.path().join(name);
+        let path = self.fleet.dir().join(name);
         fs::write(path.with_extension("pem"), issued.cert_pem)?;
         Ok(fs::write(path.with_extension("key"), issued.key_pem)?)
     }
@@ -383,13 +383,13 @@ impl Kube {
             "--cacert ca.pem --cert {name}.pem --key {name}.key --resolve {host}:{port}:127.0.0.1 -H Host:localhost https://{host}:{port}{PREFIX}{path}"
         );
         let mut curl = curl(line.split(' '))?;
-        let output = programs::run(curl.args(more).current_dir(self.site.path()))?.must()?;
+        let output = programs::run(curl.args(more).current_dir(self.fleet.dir()))?.must()?;
         Ok(serde_json::from_str(&output.text())?)
     }
 
     /// Opens a watch, or a stream of the protocol `upgrade`. The process ends with its connection.
     fn open(&self, name: &str, upgrade: Option<&str>) -> Result<(Process, ChildStdin)> {
-        let mut client = tls_client(&self.site, self.ingress, name)?;
+        let mut client = tls_client(&self.fleet, self.ingress, name)?;
         client.arg("-quiet");
         let (mut client, mut input) = Process::spawn_with_input(client)?;
         let fields =
@@ -409,27 +409,24 @@ impl Kube {
 }
 
 /// `more` has further keys of the config's root.
-fn start_proxy(site: &mut Site, ingress: SocketAddr, more: &str) -> Result {
-    let (quic, http) = (site.proxies[0].quic, site.proxies[0].http);
-    let config = format!(
-        "{more}
-        role = 'proxy'
-        tls = {{ ca = 'ca.pem', cert = 'proxy-1.pem', key = 'proxy-1.key', deny = 'denied.txt' }}
-        quic.listen = '{quic}'
-        ingress = [{{ kind = 'http', listen = '{http}' }}, {{ kind = 'http', listen = '{ingress}', auth.users = true }}]"
-    );
-    fs::write(site.path().join("denied.txt"), "")?;
-    fs::write(site.path().join("proxy.toml"), config)?;
-    let mut proxy = Process::start(site.path(), &["--config", "proxy.toml"])?;
-    proxy.wait_for_log("proxy started")?;
-    site.proxies[0].process = Some(proxy);
+fn start_proxy(fleet: &mut Fleet, ingress: SocketAddr, more: &str) -> Result {
+    fleet.write("denied.txt", "")?;
+    let proxy = fleet
+        .proxy(0)
+        .root(more)
+        .tls("deny = 'denied.txt'")
+        .ingress("http", fleet.proxies[0].http)
+        .ingress("http", ingress)
+        .text("auth.users = true")
+        .start()?;
+    fleet.proxies[0].process = Some(proxy);
     Ok(())
 }
 
-fn tls_client(site: &Site, ingress: SocketAddr, name: &str) -> Result<Command> {
+fn tls_client(fleet: &Fleet, ingress: SocketAddr, name: &str) -> Result<Command> {
     let line =
         format!("s_client -connect {ingress} -CAfile ca.pem -cert {name}.pem -key {name}.key");
     let mut client = programs::command("openssl")?;
-    client.current_dir(site.path()).args(line.split(' '));
+    client.current_dir(fleet.dir()).args(line.split(' '));
     Ok(client)
 }

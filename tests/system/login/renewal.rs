@@ -12,14 +12,14 @@ const ATTEMPT: &str = "test.example.com.renewal";
 
 #[tokio::test]
 async fn concurrent_commands_renew_once() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
-    account.login(&overdue(&site)?)?;
+    let (fleet, account) = (cluster("")?, Account::new()?);
+    account.login(&overdue(&fleet)?)?;
     let before = account.login_text()?;
-    let mut signer = start_signer(&site, "signer")?;
+    let mut signer = start_signer(&fleet, "signer")?;
     // As though the wait after the attempt of `login` were over.
     fs::remove_file(account.stored(ATTEMPT))?;
 
-    let line = format!("forward --stdio a1/{}", site.proxies[0].admin);
+    let line = format!("forward --stdio a1/{}", fleet.proxies[0].admin);
     let start = |_| Process::spawn_with_input(account.command(&line)?);
     let commands: Vec<_> = (0..20).map(start).collect::<Result<_>>()?;
     probe::eventually("the login is renewed", || async {
@@ -44,10 +44,10 @@ async fn concurrent_commands_renew_once() -> Result {
 
 #[test]
 fn a_running_forward_moves_to_the_renewed_certificate() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
-    account.write("alice.join", overdue(&site)?)?;
+    let (fleet, account) = (cluster("")?, Account::new()?);
+    account.write("alice.join", overdue(&fleet)?)?;
     account.mesh("login alice.join --signer notary", 0, "logged in")?;
-    let _signer = start_signer(&site, "notary")?;
+    let _signer = start_signer(&fleet, "notary")?;
     fs::remove_file(account.stored(ATTEMPT))?;
     let mut forward = Process::spawn(account.command("forward --json 0:a1/127.0.0.1:1")?)?;
     forward.wait_for_log("new_certificate")?;
@@ -61,9 +61,9 @@ fn a_running_forward_moves_to_the_renewed_certificate() -> Result {
 
 #[test]
 fn a_silent_signer_fails_no_command_and_is_not_dialled_by_each() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
-    account.login(&overdue(&site)?)?;
-    let signer = start_signer(&site, "signer")?;
+    let (fleet, account) = (cluster("")?, Account::new()?);
+    account.login(&overdue(&fleet)?)?;
+    let signer = start_signer(&fleet, "signer")?;
     signer.signal("STOP")?;
     fs::remove_file(account.stored(ATTEMPT))?;
     let agents = || -> Result<String> {

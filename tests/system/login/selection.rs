@@ -2,22 +2,22 @@
 
 use std::fs;
 
-use mesh_harness::mesh::Site;
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, binary};
 
 use super::support::{Account, bundle, cluster};
 
 #[test]
 fn flags_and_variables_take_precedence() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
-    account.login(&bundle(&site, "user", "alice")?)?;
-    account.write("bob.join", bundle(&site, "user", "bob")?)?;
+    let (fleet, account) = (cluster("")?, Account::new()?);
+    account.login(&bundle(&fleet, "user", "alice")?)?;
+    account.write("bob.join", bundle(&fleet, "user", "bob")?)?;
     binary::must(
-        site.path(),
+        fleet.dir(),
         &["certs", "issue", "user", "eve", "--dir", "."],
     )?;
-    let eve = site.path().join("eve.pem");
-    let (proxy, agent) = (site.proxies[0].quic, site.agents[0].admin);
+    let eve = fleet.dir().join("eve.pem");
+    let (proxy, agent) = (fleet.proxies[0].quic, fleet.agents[0].admin);
     for (line, expected) in [
         ("status", "proxy proxy-1"),
         ("agents", "a1"),
@@ -41,10 +41,10 @@ fn flags_and_variables_take_precedence() -> Result {
 
 #[test]
 fn verbs_for_one_node_never_take_the_proxies_of_a_login() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
-    account.login(&bundle(&site, "user", "alice")?)?;
+    let (fleet, account) = (cluster("")?, Account::new()?);
+    account.login(&bundle(&fleet, "user", "alice")?)?;
     account.mesh("drain --identity alice.join", 2, "write --proxy")?;
-    let named = format!("drain --proxy {}", site.proxies[0].quic);
+    let named = format!("drain --proxy {}", fleet.proxies[0].quic);
     account.mesh(&named, 1, "user:alice may not")?;
     // A verb that reads the damaged login fails with 2.
     fs::write(account.stored("test.example.com.join"), "")?;
@@ -66,14 +66,14 @@ fn verbs_for_one_node_never_take_the_proxies_of_a_login() -> Result {
 
 #[test]
 fn another_authority_never_gets_the_proxies_of_a_login() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
-    account.login(&bundle(&site, "user", "alice")?)?;
-    let namesake = Site::new(0, 0)?;
+    let (fleet, account) = (cluster("")?, Account::new()?);
+    account.login(&bundle(&fleet, "user", "alice")?)?;
+    let namesake = Fleet::new(0, 0)?;
     binary::must(
-        namesake.path(),
+        namesake.dir(),
         &["certs", "issue", "user", "alice", "--dir", "."],
     )?;
-    let identity = namesake.path().join("alice.pem");
+    let identity = namesake.dir().join("alice.pem");
     for verb in ["agents", "forward 0:a1/127.0.0.1:1"] {
         let line = format!("{verb} --identity {}", identity.display());
         account.mesh(&line, 2, "no proxy is named")?;
@@ -83,8 +83,8 @@ fn another_authority_never_gets_the_proxies_of_a_login() -> Result {
 
 #[test]
 fn each_cluster_has_a_login() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
-    account.login(&bundle(&site, "user", "alice")?)?;
+    let (fleet, account) = (cluster("")?, Account::new()?);
+    account.login(&bundle(&fleet, "user", "alice")?)?;
     account.mesh("certs init --cluster other.example.com", 0, "wrote")?;
     let nowhere = binary::free_port()?;
     let bundle = format!("certs bundle user bob --proxy {nowhere} --output bob.join");

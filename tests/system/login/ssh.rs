@@ -47,11 +47,11 @@ fn config(sshd: &Sshd) -> String {
 
 /// Runs a function of `ssh_jobs.py`.
 fn job(name: &str) -> Result {
-    let (site, account, sshd) = (cluster("")?, Account::new()?, Sshd::start(None)?);
+    let (fleet, account, sshd) = (cluster("")?, Account::new()?, Sshd::start(None)?);
     // Paramiko does not expand the `%%` in the path of the account.
     let plain = tempfile::tempdir()?;
     let join = plain.path().join("alice.join");
-    let file = bundle(&site, "user", "alice")?;
+    let file = bundle(&fleet, "user", "alice")?;
     fs::write(&join, &file)?;
     set_up(&account, &file, "")?;
     account.write("config", config(&sshd))?;
@@ -86,10 +86,10 @@ fn paramiko_reads_the_lines() -> Result {
 
 #[test]
 fn one_file_and_two_commands_lead_to_ssh() -> Result {
-    let (site, account, remote) = (cluster("")?, Account::new()?, tempfile::tempdir()?);
+    let (fleet, account, remote) = (cluster("")?, Account::new()?, tempfile::tempdir()?);
     let sshd = Sshd::start(None)?;
     let (port, known_hosts) = (sshd.addr().port(), sshd.path("known_hosts"));
-    set_up(&account, &bundle(&site, "user", "alice")?, &config(&sshd))?;
+    set_up(&account, &bundle(&fleet, "user", "alice")?, &config(&sshd))?;
 
     // The lines depend on neither the environment nor the current login.
     let script = format!(
@@ -120,8 +120,8 @@ fn one_file_and_two_commands_lead_to_ssh() -> Result {
 
 #[test]
 fn host_names_stay_text_in_the_proxy_command() -> Result {
-    let (site, account) = (cluster("")?, Account::new()?);
-    set_up(&account, &bundle(&site, "user", "alice")?, "")?;
+    let (fleet, account) = (cluster("")?, Account::new()?);
+    set_up(&account, &bundle(&fleet, "user", "alice")?, "")?;
     // Recent versions of ssh reject most of these names as arguments, and none as `HostName`.
     let config = fs::read_to_string(account.home().join("config"))?;
     for (name, reaches_mesh) in [

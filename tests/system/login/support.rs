@@ -7,8 +7,8 @@ use std::process::Command;
 use anyhow::ensure;
 use certs::{Authority, Issued, Kind};
 use mesh_harness::binary::{self, Process};
-use mesh_harness::mesh::Site;
 use mesh_harness::pki::issue_aged;
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, programs};
 use node::config::join::JoinFile;
 use tempfile::TempDir;
@@ -16,41 +16,41 @@ use tempfile::TempDir;
 pub(super) const CLUSTER: &str = "test.example.com";
 
 /// Starts a proxy and the agent `a1`. `more` continues the config of the proxy.
-pub(super) fn cluster(more: &str) -> Result<Site> {
-    let mut site = Site::new(1, 1)?;
-    site.start_proxy(0, 1, more)?;
-    site.start_agent(1, &[0], 0)?;
-    Ok(site)
+pub(super) fn cluster(more: &str) -> Result<Fleet> {
+    let mut fleet = Fleet::new(1, 1)?;
+    fleet.start_proxy(0, 1, more)?;
+    fleet.start_agent(1, &[0], 0)?;
+    Ok(fleet)
 }
 
 /// Runs `mesh certs bundle`, and returns the file.
-pub(super) fn bundle(site: &Site, kind: &str, name: &str) -> Result<String> {
-    let proxy = site.proxies[0].quic.to_string();
+pub(super) fn bundle(fleet: &Fleet, kind: &str, name: &str) -> Result<String> {
+    let proxy = fleet.proxies[0].quic.to_string();
     let args = [
         "certs", "bundle", kind, name, "--dir", ".", "--proxy", &proxy,
     ];
-    binary::must(site.path(), &args)
+    binary::must(fleet.dir(), &args)
 }
 
 /// Returns a file of alice whose renewal is due.
-pub(super) fn overdue(site: &Site) -> Result<String> {
-    let authority = Authority::load(site.path())?;
-    join_file(site, issue_aged(&authority, Kind::User, "alice", 5)?)
+pub(super) fn overdue(fleet: &Fleet) -> Result<String> {
+    let authority = Authority::load(fleet.dir())?;
+    join_file(fleet, issue_aged(&authority, Kind::User, "alice", 5)?)
 }
 
-pub(super) fn join_file(site: &Site, issued: Issued) -> Result<String> {
-    let ca = fs::read_to_string(site.path().join("ca.pem"))?;
-    let proxies = vec![site.proxies[0].quic.to_string()];
+pub(super) fn join_file(fleet: &Fleet, issued: Issued) -> Result<String> {
+    let ca = fs::read_to_string(fleet.dir().join("ca.pem"))?;
+    let proxies = vec![fleet.proxies[0].quic.to_string()];
     Ok(JoinFile::new(proxies, ca, issued.cert_pem, issued.key_pem).to_text("")?)
 }
 
-pub(super) fn start_signer(site: &Site, name: &str) -> Result<Process> {
+pub(super) fn start_signer(fleet: &Fleet, name: &str) -> Result<Process> {
     fs::write(
-        site.path().join("signer.join"),
-        bundle(site, "agent", name)?,
+        fleet.dir().join("signer.join"),
+        bundle(fleet, "agent", name)?,
     )?;
     let serve = ["certs", "serve", "--dir", ".", "--join", "signer.join"];
-    let mut signer = Process::start(site.path(), &serve)?;
+    let mut signer = Process::start(fleet.dir(), &serve)?;
     signer.wait_for_log("ready: renews certificates")?;
     Ok(signer)
 }

@@ -1,49 +1,38 @@
 //! The messages that a node sends to systemd: the protocol of sd_notify(3) on a real socket.
 
-use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use certs::Kind;
 use mesh_harness::binary::{self, Process, free_port};
 use mesh_harness::probe::PATIENCE;
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, http};
-use tempfile::TempDir;
 
 /// The receiver of a node's messages to `NOTIFY_SOCKET`.
 struct Supervisor {
-    dir: TempDir,
+    fleet: Fleet,
     socket: UnixDatagram,
 }
 
 impl Supervisor {
     fn new() -> Result<Self> {
-        let dir = tempfile::tempdir()?;
-        let certs = |args: &[&str]| {
-            let args = [&["certs"], args, &["--dir", "."]].concat();
-            binary::must(dir.path(), &args).map(drop)
-        };
-        certs(&["init", "--cluster", "test.example.com"])?;
-        certs(&["issue", "proxy", "proxy-1"])?;
-        certs(&["issue", "agent", "a1"])?;
-        let socket = UnixDatagram::bind(dir.path().join("notify"))?;
+        let fleet = Fleet::new(1, 1)?;
+        let socket = UnixDatagram::bind(fleet.dir().join("notify"))?;
         socket.set_read_timeout(Some(PATIENCE))?;
-        Ok(Self { dir, socket })
+        Ok(Self { fleet, socket })
     }
 
     fn path(&self) -> &Path {
-        self.dir.path()
+        self.fleet.dir()
     }
 
     /// Starts a node as systemd does, with this watchdog timeout.
-    fn start(&self, role: &str, name: &str, config: &str, watchdog: Duration) -> Result<Process> {
-        let config = format!(
-            "role = \"{role}\"\n[tls]\nca = \"ca.pem\"\ncert = \"{name}.pem\"\nkey = \"{name}.key\"\n{config}"
-        );
-        fs::write(self.path().join("node.toml"), config)?;
-        let mut command = binary::command(self.path(), &["--config", "node.toml"])?;
+    fn start(&self, kind: Kind, name: &str, config: &str, watchdog: Duration) -> Result<Process> {
+        let mut command = self.fleet.node(kind, name).text(config).command()?;
         command
             .env("NOTIFY_SOCKET", self.path().join("notify"))
             .env("WATCHDOG_USEC", watchdog.as_micros().to_string());
@@ -84,7 +73,8 @@ async fn proxy_reports_its_state_to_systemd() -> Result {
         "[quic]\nlisten = \"{quic}\"\n[metrics]\nlisten = \"{metrics}\"\n\
          [proxy]\npeers = [\"{closed_port}\"]\njoin_deadline = \"1s\"\ndrain_notice = \"1s\"\n"
     );
-    let mut proxy = supervisor.start("proxy", "proxy-1", &config, Duration::from_millis(300))?;
+    let mut proxy =
+        supervisor.start(Kind::Proxy, "proxy-1", &config, Duration::from_millis(300))?;
     let before = supervisor.receive_until("READY=1")?;
     // While a proxy joins, it sends watchdog messages and extends the start timeout.
     ensure!(
@@ -123,7 +113,7 @@ async fn proxy_reports_its_state_to_systemd() -> Result {
 fn agent_without_a_proxy_is_ready() -> Result {
     let supervisor = Supervisor::new()?;
     let config = format!("[agent]\nproxies = [\"{}\"]\n", free_port()?);
-    let mut agent = supervisor.start("agent", "a1", &config, Duration::from_secs(1))?;
+    let mut agent = supervisor.start(Kind::Agent, "a1", &config, Duration::from_secs(1))?;
     let received = supervisor.receive_until("READY=1")?;
     ensure!(has(&received, "STATUS=not connected"), "{received:?}");
     agent.signal("TERM")?;

@@ -7,7 +7,7 @@ use mesh_harness::{Result, web};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::assert_layout_fits;
-use crate::sites::support::{Deployment, TOKEN, TOKEN_AUTH, ingress, site, tcp_port};
+use crate::sites::support::{TOKEN, TOKEN_AUTH, Websites, ingress, site, tcp_port};
 
 /// Whether the line of received bytes reaches the upper half of the chart, and stays inside it.
 const HAS_PEAK: &str =
@@ -21,7 +21,7 @@ const OPEN_STREAMS_AGREE: &str =
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn page_shows_earlier_traffic_and_ports_at_both_widths() -> Result {
-    let (mut mesh, web) = (Deployment::new()?, web::start().await?);
+    let (mut mesh, web) = (Websites::new()?, web::start().await?);
     let (admin, good, dead) = (free_port()?, free_port()?, free_port()?);
     let silent = TcpListener::bind("127.0.0.1:0").await?;
     mesh.start(&[

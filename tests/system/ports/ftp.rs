@@ -6,7 +6,7 @@ use mesh_harness::Result;
 use mesh_harness::curl::curled;
 use mesh_harness::programs::{self, Daemon};
 
-use super::support::{TwoProxies, free_ports, ingress, local, range};
+use super::support::{PortIngresses, free_ports, ingress, local, range};
 
 #[tokio::test]
 async fn passive_ftp_works_through_a_range() -> Result {
@@ -14,7 +14,7 @@ async fn passive_ftp_works_through_a_range() -> Result {
     let control = free_ports(9)?;
     let (first, last) = (control + 1, control + 8);
     let server = format!("127.0.0.2:{control}");
-    let mesh = TwoProxies::start(
+    let mesh = PortIngresses::start(
         &(ingress("tcp", &local(control).to_string(), &server)
             + &ingress(
                 "tcp",
@@ -24,8 +24,8 @@ async fn passive_ftp_works_through_a_range() -> Result {
     )
     .await?;
     let (root, config) = (
-        mesh.site.dir().join("ftp"),
-        mesh.site.dir().join("vsftpd.conf"),
+        mesh.fleet.dir().join("ftp"),
+        mesh.fleet.dir().join("vsftpd.conf"),
     );
     fs::create_dir(&root)?;
     let text = "a line of the file\n".repeat(10_000);

@@ -3,13 +3,13 @@
 use std::any::Any;
 
 use mesh_harness::binary::{self, Process};
-use mesh_harness::installation::Site;
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, probe};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UdpSocket};
 
 use super::support::{
-    Targets, TwoProxies, free_ports, ingress, local, passes, range, socket_at, write_lone_proxy,
+    PortIngresses, Targets, free_ports, ingress, local, passes, range, socket_at,
 };
 
 const KINDS: [&str; 2] = ["tcp", "udp"];
@@ -43,7 +43,7 @@ async fn tcp_and_udp_share_ranges_and_have_their_own_principals() -> Result {
     let config = ingress("tcp", &mapped, &by_name)
         + &ingress("udp", &mapped, &range(targets.first, 3))
         + &both(&merged, &local(targets.first + 1).to_string());
-    let mut mesh = TwoProxies::start(&config).await?;
+    let mut mesh = PortIngresses::start(&config).await?;
     for kind in KINDS {
         for (port, index) in (port..).zip([0, 1, 2, 1, 1, 1]) {
             targets.reach(kind, port, index).await?;
@@ -70,7 +70,7 @@ async fn tcp_and_udp_share_ranges_and_have_their_own_principals() -> Result {
 async fn a_proxy_header_does_not_choose_the_target() -> Result {
     let (targets, port) = (Targets::bind(2).await?, free_ports(2)?);
     let config = ingress("tcp", &range(port, 2), &range(targets.first, 2));
-    let _mesh = TwoProxies::start(&(config + "accept_proxy = '127.0.0.1'")).await?;
+    let _mesh = PortIngresses::start(&(config + "accept_proxy = '127.0.0.1'")).await?;
     let mut client = TcpStream::connect(local(port + 1)).await?;
     let header = format!("PROXY TCP4 127.0.0.1 127.0.0.1 1234 {port}\r\n");
     client.write_all(header.as_bytes()).await?;
@@ -82,7 +82,7 @@ async fn the_ports_of_a_range_share_one_limit() -> Result {
     let (targets, port) = (Targets::bind(2).await?, free_ports(2)?);
     let limited =
         |kind| ingress(kind, &range(port, 2), &range(targets.first, 2)) + "connections_max = 1\n";
-    let mesh = TwoProxies::start(&KINDS.map(limited).concat()).await?;
+    let mesh = PortIngresses::start(&KINDS.map(limited).concat()).await?;
 
     let first = (
         TcpStream::connect(local(port)).await?,
@@ -110,12 +110,15 @@ async fn the_ports_of_a_range_share_one_limit() -> Result {
 
 #[test]
 fn a_port_in_use_fails_the_start_and_the_doctor() -> Result {
-    let (site, port) = (Site::new()?, free_ports(3)?);
+    let (fleet, port) = (Fleet::new(1, 0)?, free_ports(3)?);
     let taken = local(port + 1);
     for kind in KINDS {
-        write_lone_proxy(&site, &ingress(kind, &range(port, 3), "service:a"))?;
+        let node = fleet
+            .proxy(0)
+            .text(&ingress(kind, &range(port, 3), "service:a"));
+        let file = node.write()?;
         let doctor = || -> Result<String> {
-            let output = binary::run(site.dir(), &["doctor", "--config", "alone.toml"])?;
+            let output = binary::run(fleet.dir(), &["doctor", "--config", &file])?;
             Ok(String::from_utf8(output.stdout)?)
         };
         let (found, protocol) = (doctor()?, kind.to_uppercase());
@@ -128,7 +131,7 @@ fn a_port_in_use_fails_the_start_and_the_doctor() -> Result {
             found.contains(&format!("has {protocol} {taken} (ingress[0].listen)")),
             "{found}"
         );
-        let mut proxy = Process::start(site.dir(), &["--role", "proxy", "--config", "alone.toml"])?;
+        let mut proxy = Process::spawn(node.command()?)?;
         assert!(!proxy.wait()?.success());
         proxy.wait_for_log(&format!(
             "cannot listen for users on {taken} (ingress[0].listen)"
@@ -141,7 +144,7 @@ fn a_port_in_use_fails_the_start_and_the_doctor() -> Result {
 async fn a_port_in_use_fails_the_whole_reload() -> Result {
     let (targets, port) = (Targets::bind(1).await?, free_ports(4)?);
     let target = local(targets.first).to_string();
-    let mut mesh = TwoProxies::start(&both(&range(port, 2), &target)).await?;
+    let mut mesh = PortIngresses::start(&both(&range(port, 2), &target)).await?;
     let last = port + 3;
     for kind in KINDS {
         // It stays in use while the proxy repeats the reload.
@@ -165,7 +168,7 @@ async fn a_changed_range_keeps_its_remaining_ports_open() -> Result {
     let section = |(start, count): (u16, u16)| {
         both(&range(port + start, count), &range(targets.first, count))
     };
-    let mut mesh = TwoProxies::start(&section((1, 2))).await?;
+    let mut mesh = PortIngresses::start(&section((1, 2))).await?;
     let kept = || KINDS.map(|kind| socket_at(kind, port + 2).unwrap().unwrap());
     let sockets = kept();
     let mut client = TcpStream::connect(local(port + 1)).await?;
@@ -204,7 +207,7 @@ async fn a_reload_moves_flows_and_frees_a_removed_port() -> Result {
     let (targets, port) = (Targets::bind(2).await?, free_ports(1)?);
     let listen = local(port).to_string();
     let to = |index| ingress("udp", &listen, &local(targets.first + index).to_string());
-    let mut mesh = TwoProxies::start(&to(0)).await?;
+    let mut mesh = PortIngresses::start(&to(0)).await?;
     let client = UdpSocket::bind(local(0)).await?;
     targets.exchange(&client, port, 0).await?;
 
@@ -231,7 +234,7 @@ async fn packets_from_outside_allow_from_are_counted_and_reach_no_target() -> Re
         &local(port).to_string(),
         &local(targets.first).to_string(),
     );
-    let mesh = TwoProxies::start(&(config + "allow_from = '127.0.0.1'")).await?;
+    let mesh = PortIngresses::start(&(config + "allow_from = '127.0.0.1'")).await?;
     let outsider = UdpSocket::bind("127.0.0.2:0").await?;
     for _ in 0..50 {
         outsider.send_to(b"refused", local(port)).await?;

@@ -1,14 +1,12 @@
 //! Two proxies and an agent, and targets that the test itself serves.
 
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::binary::{self, Process, free_port};
 use mesh_harness::curl::curled;
-use mesh_harness::installation::Site;
 use mesh_harness::probe::{self, PATIENCE};
+use mesh_harness::processes::{Fleet, NodeBuilder};
 use mesh_harness::{Result, programs};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -45,55 +43,40 @@ pub(super) fn ingress(kind: &str, listen: &str, target: &str) -> String {
     )
 }
 
-/// Returns the start of a node's config.
-fn node(role: &str, name: &str) -> String {
-    format!(
-        "role = '{role}'\nreload_on = 'signal'\ntls = {{ ca = 'certs/ca.pem', cert = 'certs/{name}.pem', key = 'certs/{name}.key' }}\n"
-    )
+/// Returns the config of a proxy that reloads only at a signal.
+fn proxy(fleet: &Fleet, index: usize) -> NodeBuilder<'_> {
+    fleet.proxy(index).root("reload_on = 'signal'")
 }
 
-fn start(dir: &Path, role: &str, file: &str, config: &str) -> Result<Process> {
-    fs::write(dir.join(file), config)?;
-    Process::start(dir, &["--role", role, "--config", file])
+/// Returns the config of `proxy-1`.
+fn entry<'a>(fleet: &'a Fleet, ingresses: &str) -> NodeBuilder<'a> {
+    proxy(fleet, 0)
+        .listen("metrics", fleet.proxies[0].metrics)
+        .addresses("proxy", "peers", &[fleet.proxies[1].quic])
+        .table("proxy", "drain_notice = '0s'\ndrain_deadline = '1h'")
+        .text(ingresses)
 }
 
 /// `proxy-1` has the ingresses, and reaches `a1` through `proxy-2`.
-pub(super) struct TwoProxies {
+pub(super) struct PortIngresses {
     pub(super) proxy: Process,
     _others: [Process; 2],
-    /// The config of `proxy-1` without its ingresses.
-    base: String,
-    metrics: SocketAddr,
-    pub(super) site: Site,
+    pub(super) fleet: Fleet,
 }
 
-impl TwoProxies {
+impl PortIngresses {
     pub(super) async fn start(ingresses: &str) -> Result<Self> {
-        let site = Site::new()?;
-        let dir = site.dir();
-        binary::must(
-            dir,
-            &["certs", "issue", "proxy", "proxy-2", "--dir", "certs"],
-        )?;
-        let (quic, peer_quic, metrics) = (free_port()?, free_port()?, free_port()?);
-        let config = node("proxy", "proxy-2") + &format!("quic.listen = '{peer_quic}'");
-        let mut peer = start(dir, "proxy", "peer.toml", &config)?;
-        peer.wait_for_log("proxy started")?;
-        let config = node("agent", "a1")
-            + &format!(
-                "[agent]\nproxies = ['{peer_quic}']\nconnection_count = 1\nrebalance = false\n\
-                 allow = ['127.0.0.0/8:*', 'udp:127.0.0.0/8:*']"
-            );
-        let agent = start(dir, "agent", "agent.toml", &config)?;
+        let fleet = Fleet::new(2, 1)?;
+        let mut peer = proxy(&fleet, 1).start()?;
+        let agent = fleet
+            .agent("a1", &[fleet.proxies[1].quic])
+            .root("reload_on = 'signal'")
+            .table("agent", "connection_count = 1\nrebalance = false")
+            .table("agent", "allow = ['127.0.0.0/8:*', 'udp:127.0.0.0/8:*']")
+            .start()?;
         peer.wait_for_log("agent connected")?;
-        let base = node("proxy", "proxy-1")
-            + &format!(
-                "quic.listen = '{quic}'\nmetrics.listen = '{metrics}'\n\
-                 proxy = {{ peers = ['{peer_quic}'], drain_notice = '0s', drain_deadline = '1h' }}\n"
-            );
-        let mut proxy = start(dir, "proxy", "proxy.toml", &format!("{base}{ingresses}"))?;
-        proxy.wait_for_log("proxy started")?;
-        let ready = format!("http://{metrics}/readyz");
+        let proxy = entry(&fleet, ingresses).start()?;
+        let ready = format!("http://{}/readyz", fleet.proxies[0].metrics);
         probe::eventually("proxy-1 knows the agent", || async {
             curled(&["--fail", &ready])
         })
@@ -101,17 +84,14 @@ impl TwoProxies {
         Ok(Self {
             proxy,
             _others: [agent, peer],
-            base,
-            metrics,
-            site,
+            fleet,
         })
     }
 
     /// Replaces the ingresses, and waits for another `logged` in the log.
     pub(super) fn reload(&mut self, ingresses: &str, logged: &str) -> Result {
         let before = self.proxy.log().matches(logged).count();
-        let config = format!("{}{ingresses}", self.base);
-        fs::write(self.site.dir().join("proxy.toml"), config)?;
+        entry(&self.fleet, ingresses).write()?;
         self.proxy.signal("HUP")?;
         self.proxy.wait_for_logs(logged, before + 1)
     }
@@ -119,19 +99,14 @@ impl TwoProxies {
     /// Waits until a series of `proxy-1` has `value`.
     pub(super) async fn wait_for(&self, series: &str, value: u32) -> Result {
         probe::eventually(series, || async {
-            let found = binary::metrics(self.metrics).await?.get(series)?;
+            let found = binary::metrics(self.fleet.proxies[0].metrics)
+                .await?
+                .get(series)?;
             ensure!(found == f64::from(value), "it is {found}");
             Ok(())
         })
         .await
     }
-}
-
-/// Writes the config of a proxy without peers to `alone.toml`.
-pub(super) fn write_lone_proxy(site: &Site, ingresses: &str) -> Result {
-    let config =
-        node("proxy", "proxy-1") + &format!("quic.listen = '{}'\n{ingresses}", free_port()?);
-    Ok(fs::write(site.dir().join("alone.toml"), config)?)
 }
 
 /// Consecutive ports, each for TCP and UDP.

@@ -7,7 +7,7 @@ use mesh_harness::Result;
 use mesh_harness::programs::{Sha256, run};
 use mesh_harness::services::pattern;
 
-use crate::real_clusters::site::{A, ADDRESSES, B, Place, Site, StoreKind};
+use crate::real_clusters::site::{A, ADDRESSES, B, Place, StoreKind, TwoClusters};
 use crate::real_clusters::support::until;
 
 /// One upsert in etcd reaches both proxies of B.
@@ -24,7 +24,7 @@ fn tunnel_upsert_is_watched_in_files() -> Result {
 }
 
 fn across(kind: StoreKind) -> Result {
-    let site = Site::start(kind)?;
+    let site = TwoClusters::start(kind)?;
     site.until_no_agent()?;
     (0..2).try_for_each(|index| site.has_counts(index, &[]))?;
 
@@ -46,7 +46,7 @@ fn across(kind: StoreKind) -> Result {
 
 #[test]
 fn tunnel_with_ttl_reaches_targets_of_proxies_and_agents() -> Result {
-    let site = Site::start(StoreKind::File)?;
+    let site = TwoClusters::start(StoreKind::File)?;
     let output = site.shell(B, &format!("mesh tunnel upsert {A} {ADDRESSES} --ttl 10m"))?;
     ensure!(
         output.trim_end() == "tunnel to a.example.com created; it has a time to live",
@@ -68,7 +68,7 @@ fn tunnel_with_ttl_reaches_targets_of_proxies_and_agents() -> Result {
 }
 
 /// Copies a file with scp to the target and back.
-fn scp_both_ways(site: &Site, place: Place, index: usize) -> Result {
+fn scp_both_ways(site: &TwoClusters, place: Place, index: usize) -> Result {
     let (sshd, ingress) = site.sshd(place, index)?;
     let bytes = pattern(3, 5 << 20);
     let sent = sshd.path("sent");
@@ -94,7 +94,7 @@ fn scp_both_ways(site: &Site, place: Place, index: usize) -> Result {
 }
 
 /// Dials that B does not allow are refused, and users of A get the reason.
-fn refusals(site: &Site) -> Result {
+fn refusals(site: &TwoClusters) -> Result {
     for (path, expected, why) in [
         (
             format!("{B}/http/127.0.0.1:8081/"),
@@ -128,7 +128,7 @@ fn refusals(site: &Site) -> Result {
 
 /// Open sessions continue while the tunnel gets other addresses. Connections to the former addresses close once no
 /// stream uses them.
-fn tunnel_gets_new_addresses(site: &Site) -> Result {
+fn tunnel_gets_new_addresses(site: &TwoClusters) -> Result {
     let mut sessions = [site.ssh(Place::Inside, 0)?, site.ssh(Place::Hidden, 1)?];
     let changed = site.tunnel(&["upsert", A, "10.0.0.5:2033"])?;
     let expected = format!(

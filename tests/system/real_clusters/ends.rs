@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use mesh_harness::Result;
 
-use crate::real_clusters::site::{A, ADDRESSES, Place, Site, StoreKind};
+use crate::real_clusters::site::{A, ADDRESSES, Place, StoreKind, TwoClusters};
 use crate::real_clusters::support::until;
 
 /// A tunnel ends with its time to live, and with `del`. An open session continues, new dials are refused, and the
@@ -21,7 +21,7 @@ fn tunnel_removed_from_etcd_stops() -> Result {
 }
 
 fn removed(kind: StoreKind) -> Result {
-    let site = Site::start(kind)?;
+    let site = TwoClusters::start(kind)?;
     for expires in [true, false] {
         let ttl = if expires { "4s" } else { "1h" };
         site.tunnel(&["upsert", A, ADDRESSES, "--ttl", "1h"])?;

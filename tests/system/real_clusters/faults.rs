@@ -3,13 +3,13 @@
 use anyhow::{Context as _, ensure};
 use mesh_harness::{Result, depth};
 
-use crate::real_clusters::site::{A, ADDRESSES, B, Place, Site, StoreKind};
+use crate::real_clusters::site::{A, ADDRESSES, B, Place, StoreKind, TwoClusters};
 use crate::real_clusters::support::until;
 
 /// Invalid tunnels are rejected or report an error, and do not affect others.
 #[test]
 fn invalid_tunnels_report_the_reason() -> Result {
-    let site = Site::start(StoreKind::File)?;
+    let site = TwoClusters::start(StoreKind::File)?;
     let own = site.node(B, 0, &["tunnel", "upsert", B, ADDRESSES])?;
     ensure!(
         own.code() == Some(1) && own.stderr.contains("this cluster itself"),
@@ -32,7 +32,7 @@ fn invalid_tunnels_report_the_reason() -> Result {
         Ok(())
     })?;
     for index in 0..2 {
-        let trust_c = "[[trust]]\ncluster = \"c.example.com\"\nca = \"../c/ca.pem\"\n";
+        let trust_c = "[[trust]]\ncluster = \"c.example.com\"\nca = \"c-ca.pem\"\n";
         site.configure_b(index, &format!("{}{trust_c}", site.trust_a()))?;
         site.b[index].signal("HUP")?;
     }
@@ -65,7 +65,7 @@ fn invalid_tunnels_report_the_reason() -> Result {
 /// A tunnel ends when its cluster is no longer trusted, even if it is still stored. It returns with the trust.
 #[test]
 fn revoked_trust_ends_the_tunnel() -> Result {
-    let site = Site::start(StoreKind::File)?;
+    let site = TwoClusters::start(StoreKind::File)?;
     site.tunnel(&["upsert", A, ADDRESSES])?;
     site.until_connected()?;
     for index in 0..2 {
@@ -89,7 +89,7 @@ fn revoked_trust_ends_the_tunnel() -> Result {
 /// When a proxy of B drains, its sessions end normally and the other proxy carries new dials, so that no request fails.
 #[test]
 fn draining_proxy_is_replaced() -> Result {
-    let mut site = Site::start(StoreKind::File)?;
+    let mut site = TwoClusters::start(StoreKind::File)?;
     site.tunnel(&["upsert", A, ADDRESSES])?;
     site.until_connected()?;
     // Dials alternate between the connections of a cluster, so that the draining proxy carries some of these sessions.
@@ -122,7 +122,7 @@ fn draining_proxy_is_replaced() -> Result {
 /// After many changes in quick succession, only the last one has an effect.
 #[test]
 fn last_of_many_changes_applies() -> Result {
-    let site = Site::start(StoreKind::File)?;
+    let site = TwoClusters::start(StoreKind::File)?;
     let mut session = None;
     for round in 0..depth(15, 30) {
         // Some addresses have no proxy, some belong to one proxy of A, and some tunnels are deleted.

@@ -3,14 +3,14 @@
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 
-use crate::real_clusters::site::{A, ADDRESSES, B, Place, Site, StoreKind};
+use crate::real_clusters::site::{A, ADDRESSES, B, Place, StoreKind, TwoClusters};
 use crate::real_clusters::support::until;
 
 /// During the outage, tunnels and sessions continue, and a proxy that starts has no tunnels. After it, the proxies
 /// follow the store again.
 #[test]
 fn store_outage_changes_nothing() -> Result {
-    let mut site = Site::start(StoreKind::Etcd)?;
+    let mut site = TwoClusters::start(StoreKind::Etcd)?;
     site.tunnel(&["upsert", A, ADDRESSES])?;
     site.until_connected()?;
     let mut session = site.ssh(Place::Hidden, 0)?;

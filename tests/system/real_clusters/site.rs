@@ -10,10 +10,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::binary::{self, Process};
 use mesh_harness::netns::Namespace;
+use mesh_harness::pki::Pki;
 use mesh_harness::probe::Metrics;
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{Daemon, Finished, run};
 use mesh_harness::sshd::Sshd;
 use tempfile::TempDir;
@@ -68,7 +71,7 @@ impl TargetHost {
 }
 
 /// Both clusters. Fields are dropped in order: processes before their hosts.
-pub(crate) struct Site {
+pub(crate) struct TwoClusters {
     pub(crate) a: Vec<Process>,
     pub(crate) b: Vec<Process>,
     db: Option<Process>,
@@ -81,7 +84,8 @@ pub(crate) struct Site {
     inside: Namespace,
     hidden: Namespace,
     kind: StoreKind,
-    dir: TempDir,
+    of_a: Fleet,
+    of_b: Fleet,
 }
 
 /// Masquerades outgoing packets, and drops incoming connections.
@@ -107,12 +111,14 @@ fn nat(gateway: &Namespace, dir: &Path) -> Result {
         .map(drop)
 }
 
-impl Site {
+impl TwoClusters {
     /// Starts both clusters, without a tunnel.
     pub(crate) fn start(kind: StoreKind) -> Result<Self> {
-        let dir = tempfile::Builder::new()
-            .prefix("mesh-clusters-")
-            .tempdir()?;
+        let (of_a, of_b) = (Fleet::of(Pki::new(A)?)?, Fleet::of(Pki::new(B)?)?);
+        of_a.write("b-ca.pem", of_b.pki.authority().ca_pem())?;
+        of_b.write("a-ca.pem", of_a.pki.authority().ca_pem())?;
+        // A third cluster has an authority, but no nodes.
+        of_b.write("c-ca.pem", Pki::new("c.example.com")?.authority().ca_pem())?;
         let (outside, gateway, inside, hidden) = (
             Namespace::new("out")?,
             Namespace::new("gw")?,
@@ -124,9 +130,8 @@ impl Site {
         gateway.join("lan", "192.168.9.1/24", &inside, ("lan", "192.168.9.2/24"))?;
         inside.ip(&["route", "add", "default", "via", "192.168.9.1"])?;
         inside.join("db", "10.20.0.1/24", &hidden, ("lan", "10.20.0.2/24"))?;
-        nat(&gateway, dir.path())?;
+        nat(&gateway, of_b.dir())?;
 
-        certificates(dir.path())?;
         let mut site = Self {
             near: TargetHost::start(&inside, "inside", NEAR_WEB)?,
             far: TargetHost::start(&hidden, "hidden", FAR_WEB)?,
@@ -140,7 +145,8 @@ impl Site {
             inside,
             hidden,
             kind,
-            dir,
+            of_a,
+            of_b,
         };
         #[cfg(feature = "etcd")]
         if kind == StoreKind::Etcd {
@@ -153,15 +159,11 @@ impl Site {
             let b = site.start_b(index)?;
             site.b.push(b);
         }
-        site.db = Some(agent(site.path(), &site.hidden)?);
+        site.db = Some(agent(&site.of_b, &site.hidden)?);
         until("each proxy of B knows the agent", || {
             (0..2).try_for_each(|index| site.must(B, index, &["routes", "db"]).map(drop))
         })?;
         Ok(site)
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        self.dir.path()
     }
 
     fn start_a(&self, index: usize) -> Result<Process> {
@@ -171,10 +173,9 @@ impl Site {
         };
         let ports = Ports(index);
         let config = format!(
-            "role = \"proxy\"\n[tls]\nca = \"ca.pem\"\ncert = \"a{n}.pem\"\nkey = \"a{n}.key\"\n\
-             [quic]\nlisten = \"{quic}\"\n[proxy]\npeers = [\"{peer}\"]\ndrain_notice = \"0s\"\n\
+            "[quic]\nlisten = \"{quic}\"\n[proxy]\npeers = [\"{peer}\"]\ndrain_notice = \"0s\"\n\
              [admin]\nlisten = \"{}\"\n\
-             [[trust]]\ncluster = \"{B}\"\nca = \"../b/ca.pem\"\n\
+             [[trust]]\ncluster = \"{B}\"\nca = \"b-ca.pem\"\n\
              [[ingress]]\nkind = \"http\"\nlisten = \"{}\"\n\
              [[ingress]]\nkind = \"tcp\"\nlisten = \"{}\"\nagent = \"{B}\"\ntarget = \"{SSH}\"\n\
              [[ingress]]\nkind = \"tcp\"\nlisten = \"{}\"\nagent = \"db.{B}\"\ntarget = \"{SSH}\"\n",
@@ -182,20 +183,18 @@ impl Site {
             ports.http(),
             ports.ssh(Place::Inside),
             ports.ssh(Place::Hidden),
-            n = index + 1,
         );
-        start(
-            &self.outside,
-            &self.path().join("a"),
-            &format!("a{}", index + 1),
-            &config,
-        )
+        self.of_a
+            .node(Kind::Proxy, &format!("a{}", index + 1))
+            .text(&config)
+            .on(&self.outside)
+            .start()
     }
 
     /// The `[[trust]]` section with which B trusts A.
     pub(crate) fn trust_a(&self) -> String {
         format!(
-            "[[trust]]\ncluster = \"{A}\"\nca = \"../a/ca.pem\"\nallow = [\"{NEAR_WEB}\", \"{SSH}\"]\n"
+            "[[trust]]\ncluster = \"{A}\"\nca = \"a-ca.pem\"\nallow = [\"{NEAR_WEB}\", \"{SSH}\"]\n"
         )
     }
 
@@ -209,20 +208,25 @@ impl Site {
             StoreKind::Etcd => "etcd://127.0.0.1:2379/mesh",
         };
         let config = format!(
-            "role = \"proxy\"\n[tls]\nca = \"ca.pem\"\ncert = \"b{n}.pem\"\nkey = \"b{n}.key\"\n\
-             [quic]\nlisten = \"10.20.0.1:{n}7443\"\n\
+            "[quic]\nlisten = \"10.20.0.1:{n}7443\"\n\
              [proxy]\npeers = [\"10.20.0.1:17443\", \"10.20.0.1:27443\"]\nstate_dir = \"state-b{n}\"\n\
              drain_notice = \"0s\"\ndrain_deadline = \"5m\"\njoin_deadline = \"1s\"\n\
              [admin]\nlisten = \"{}\"\n[store]\nurl = \"{store}\"\n\
              [[grant]]\nwho = [\"cluster:{A}\"]\nmay = [\"dial\"]\nagents = [\"db\"]\n{trust}",
             Ports(index).admin(),
         );
-        Ok(fs::write(self.path().join(format!("b/b{n}.toml")), config)?)
+        self.of_b
+            .node(Kind::Proxy, &format!("b{n}"))
+            .text(&config)
+            .write()
+            .map(drop)
     }
 
     fn start_b(&self, index: usize) -> Result<Process> {
-        let name = format!("b{}", index + 1);
-        run_node(&self.inside, &self.path().join("b"), &name)
+        let args = ["--config", &format!("b{}.toml", index + 1)];
+        let mut proxy = Process::start_in(&self.inside, self.of_b.dir(), &args)?;
+        proxy.wait_for_log("proxy started")?;
+        Ok(proxy)
     }
 
     /// Kills a proxy of B, and starts it again.
@@ -238,7 +242,7 @@ impl Site {
     pub(crate) fn start_etcd(&mut self) -> Result {
         let mut etcd = self.inside.command("etcd")?;
         etcd.args(["--name", "m1", "--data-dir"])
-            .arg(self.path().join("etcd"));
+            .arg(self.of_b.dir().join("etcd"));
         let peer = "http://127.0.0.1:2380";
         for flag in ["--listen-client-urls", "--advertise-client-urls"] {
             etcd.args([flag, "http://127.0.0.1:2379"]);
@@ -261,17 +265,18 @@ impl Site {
 
     /// Runs `node ARGS` on the host of cluster A or B, for the proxy with that index there.
     pub(crate) fn node(&self, cluster: &str, index: usize, args: &[&str]) -> Result<Finished> {
-        let (host, dir) = (self.host(cluster), &cluster[..1]);
+        let host = self.host(cluster);
+        let fleet = if cluster == A { &self.of_a } else { &self.of_b };
         let node = binary::path()?;
         let mut command = host.command(node.to_str().context("the path is not UTF-8")?)?;
         command
             .args(args)
-            .current_dir(self.path().join(dir))
+            .current_dir(fleet.dir())
             .env("MESH_ADMIN", format!("http://{}", Ports(index).admin()));
         run(&mut command)
     }
 
-    /// Like [`Site::node`]; returns the output of a command that must succeed.
+    /// Like [`TwoClusters::node`]; returns the output of a command that must succeed.
     pub(crate) fn must(&self, cluster: &str, index: usize, args: &[&str]) -> Result<String> {
         Ok(self.node(cluster, index, args)?.must()?.text())
     }
@@ -370,44 +375,17 @@ impl Ports {
     }
 }
 
-/// Creates an authority and identities for each cluster with `mesh certs`. A third cluster, C, has an authority, but no
-/// nodes.
-fn certificates(dir: &Path) -> Result {
-    for (place, cluster, identities) in [
-        ("a", A, &[("proxy", "a1"), ("proxy", "a2")][..]),
-        ("b", B, &[("proxy", "b1"), ("proxy", "b2"), ("agent", "db")]),
-        ("c", "c.example.com", &[]),
-    ] {
-        binary::must(
-            dir,
-            &["certs", "init", "--cluster", cluster, "--dir", place],
-        )?;
-        for (kind, name) in identities {
-            binary::must(dir, &["certs", "issue", kind, name, "--dir", place])?;
-        }
-    }
-    Ok(())
-}
-
 /// Starts the agent of B. It has one connection, so that dials through one of B's proxies take a hop between proxies.
-fn agent(dir: &Path, host: &Namespace) -> Result<Process> {
-    let config = format!(
-        "role = \"agent\"\n[tls]\nca = \"ca.pem\"\ncert = \"db.pem\"\nkey = \"db.key\"\n\
-         [agent]\nproxies = [\"10.20.0.1:17443\", \"10.20.0.1:27443\"]\nconnection_count = 1\n\
-         allow = [\"{FAR_WEB}\", \"{SSH}\"]\n"
-    );
-    start(host, &dir.join("b"), "db", &config)
-}
-
-/// Writes a node's config and starts the node.
-fn start(host: &Namespace, dir: &Path, name: &str, config: &str) -> Result<Process> {
-    fs::write(dir.join(format!("{name}.toml")), config)?;
-    run_node(host, dir, name)
-}
-
-/// Starts a node that has a config file.
-fn run_node(host: &Namespace, dir: &Path, name: &str) -> Result<Process> {
-    let mut process = Process::start_in(host, dir, &["--config", &format!("{name}.toml")])?;
-    process.wait_for_log(" started")?;
-    Ok(process)
+fn agent(fleet: &Fleet, host: &Namespace) -> Result<Process> {
+    fleet
+        .agent(
+            "db",
+            &["10.20.0.1:17443".parse()?, "10.20.0.1:27443".parse()?],
+        )
+        .table(
+            "agent",
+            &format!("connection_count = 1\nallow = {:?}", [FAR_WEB, SSH]),
+        )
+        .on(host)
+        .start()
 }

@@ -9,7 +9,7 @@ use mesh_harness::Result;
 use mesh_harness::probe::{PATIENCE, pause_after};
 use node::admin_api::{Route, Status, TunnelReport, Tunnels};
 
-use crate::real_clusters::site::{A, B, FAR_WEB, NEAR_WEB, Place, Site};
+use crate::real_clusters::site::{A, B, FAR_WEB, NEAR_WEB, Place, TwoClusters};
 
 /// Waits until `check` succeeds; returns the time that it took.
 pub(crate) fn until(what: &str, mut check: impl FnMut() -> Result) -> Result<Duration> {
@@ -26,7 +26,7 @@ pub(crate) fn until(what: &str, mut check: impl FnMut() -> Result) -> Result<Dur
     }
 }
 
-impl Site {
+impl TwoClusters {
     /// The tunnels that a proxy of B lists.
     pub(crate) fn list(&self, index: usize) -> Result<Tunnels> {
         let text = self.must(B, index, &["tunnel", "ls", "--json"])?;

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::Context as _;
 use mesh_harness::curl::{curl, curled, upload};
-use mesh_harness::installation::{Installation, Site};
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{RUN_PATIENCE, run};
 use mesh_harness::{Result, binary, web};
 use serde_json::Value;
@@ -22,7 +22,7 @@ fn status_and_error(args: &[&str]) -> Result<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_urls_share_a_connection() -> Result {
     let web = web::start().await?;
-    let mesh = Installation::http(&[web.rule()])?;
+    let mesh = Fleet::http(&[web.rule()])?;
     let (first, second) = (
         mesh.url(web.addr, "/first")?,
         mesh.url(web.addr, "/second")?,
@@ -65,7 +65,7 @@ async fn two_urls_share_a_connection() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expect_100_continue() -> Result {
     let web = web::start().await?;
-    let mesh = Installation::http(&[web.rule()])?;
+    let mesh = Fleet::http(&[web.rule()])?;
     let size = 3 * MIB;
     // Without the interim response, curl would wait longer than the test allows it to run.
     let patience = (2 * RUN_PATIENCE.as_secs()).to_string();
@@ -99,7 +99,7 @@ async fn expect_100_continue() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_method() -> Result {
     let web = web::start().await?;
-    let mesh = Installation::http(&[web.rule()])?;
+    let mesh = Fleet::http(&[web.rule()])?;
     let url = mesh.url(web.addr, "/echo/some%20path/../x?q=%2f&r")?;
     for method in [
         "GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "PURGE",
@@ -130,7 +130,7 @@ async fn every_method() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn websocket_upgrade() -> Result {
     let web = web::start().await?;
-    let mesh = Installation::http(&[web.rule()])?;
+    let mesh = Fleet::http(&[web.rule()])?;
     // The example of RFC 6455, section 1.3.
     let finished = run(&mut curl([
         "-i",
@@ -173,7 +173,7 @@ async fn websocket_upgrade() -> Result {
 async fn refusals_have_a_reason() -> Result {
     let web = web::start().await?;
     let closed_port = binary::free_port()?;
-    let mesh = Installation::http(&[web.rule(), closed_port.to_string()])?;
+    let mesh = Fleet::http(&[web.rule(), closed_port.to_string()])?;
     let base = format!("http://{}", mesh.ingress(0)?);
     let target = web.addr;
     for (path, expected) in [
@@ -232,12 +232,12 @@ async fn refusals_have_a_reason() -> Result {
 async fn ingress_with_tokens() -> Result {
     const TOKEN: &str = "0123456789abcdef0123456789abcdef";
     let web = web::start().await?;
-    let site = Site::new()?;
-    let tokens = site.dir().join("tokens.txt");
+    let fleet = Fleet::pair()?;
+    let tokens = fleet.dir().join("tokens.txt");
     fs::write(&tokens, format!("# who may\nci:{TOKEN}\n"))?;
     fs::set_permissions(&tokens, fs::Permissions::from_mode(0o600))?;
     let ingress = "kind = \"http\"\nauth = { tokens_file = \"tokens.txt\" }";
-    let mesh = site.start(&[ingress.into()], &[web.rule()])?;
+    let mesh = fleet.start_pair(&[ingress.into()], &[web.rule()])?;
     let url = mesh.url(web.addr, "/echo")?;
 
     assert_eq!(status_and_error(&[&url])?, "401 not_allowed");

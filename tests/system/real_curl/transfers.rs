@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use anyhow::Context as _;
 use mesh_harness::curl::{curl, curled, download, upload};
-use mesh_harness::installation::{Installation, Site, tcp_ingress};
+use mesh_harness::processes::{Fleet, tcp_ingress};
 use mesh_harness::programs::{Sha256, run};
 use mesh_harness::{Result, binary, probe, web};
 
@@ -16,7 +16,7 @@ const GIB: u64 = 1 << 30;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_gibibyte_down() -> Result {
     let web = web::start().await?;
-    let mesh = Installation::http(&[web.rule()])?;
+    let mesh = Fleet::http(&[web.rule()])?;
     let (bytes, digest) = download(&[&mesh.url(web.addr, &format!("/source/{GIB}"))?])?;
     assert_eq!((bytes, digest), (GIB, web::digest(GIB)));
     mesh.little_memory()?;
@@ -26,7 +26,7 @@ async fn one_gibibyte_down() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_gibibyte_up() -> Result {
     let web = web::start().await?;
-    let mesh = Installation::http(&[web.rule()])?;
+    let mesh = Fleet::http(&[web.rule()])?;
     let url = mesh.url(web.addr, "/sink")?;
     let (answer, digest) = upload(&["-T", "-", &url], GIB)?;
     assert_eq!(answer.text(), format!("{GIB} {digest}\n"));
@@ -37,7 +37,7 @@ async fn one_gibibyte_up() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_clients_get_the_whole_body() -> Result {
     let web = web::start().await?;
-    let mesh = Installation::http(&[web.rule()])?;
+    let mesh = Fleet::http(&[web.rule()])?;
     let size = 6 * MIB;
     let source = mesh.url(web.addr, &format!("/source/{size}"))?;
     let (bytes, digest) = download(&["--limit-rate", "3M", &source])?;
@@ -51,7 +51,7 @@ async fn slow_clients_get_the_whole_body() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upload_encodings() -> Result {
     let web = web::start().await?;
-    let mesh = Installation::http(&[web.rule()])?;
+    let mesh = Fleet::http(&[web.rule()])?;
     let sink = mesh.url(web.addr, "/sink")?;
     let size = 5 * MIB + 4321;
     let digest = web::digest(size);
@@ -93,7 +93,7 @@ async fn http2_over_tls() -> Result {
     let web = web::start().await?;
     let tls = "kind = \"http\"\n\
                tls = { cert = \"certs/proxy-1.pem\", key = \"certs/proxy-1.key\" }";
-    let mesh = Site::new()?.start(&[tls.into()], &[web.rule()])?;
+    let mesh = Fleet::pair()?.start_pair(&[tls.into()], &[web.rule()])?;
     let ca = mesh.dir().join("certs/ca.pem");
     let ca = ["--cacert", ca.to_str().context("the path is not UTF-8")?];
     let url = |path: &str| {
@@ -162,7 +162,7 @@ async fn transfers_through_a_tcp_ingress() -> Result {
     let closed_port = binary::free_port()?;
     let allow = [web.rule(), closed_port.to_string()];
     let ingresses = [tcp_ingress(web.addr), tcp_ingress(closed_port)];
-    let mesh = Site::new()?.start(&ingresses, &allow)?;
+    let mesh = Fleet::pair()?.start_pair(&ingresses, &allow)?;
     let base = format!("http://{}", mesh.ingress(0)?);
     let size = 128 * MIB;
     let (bytes, digest) = download(&[&format!("{base}/source/{size}")])?;
@@ -199,7 +199,7 @@ async fn transfers_through_a_tcp_ingress() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn aborted_transfers_leave_no_streams() -> Result {
     let web = web::start().await?;
-    let mesh = Installation::http(&[web.rule()])?;
+    let mesh = Fleet::http(&[web.rule()])?;
     let endless = mesh.url(web.addr, "/endless")?;
     let gave_up = run(&mut curl(["--max-time", "1", "-o", "/dev/null", &endless])?)?;
     assert_eq!(gave_up.code(), Some(28), "{}", gave_up.stderr);

@@ -8,12 +8,12 @@ use mesh_harness::{Result, probe};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::support::Mesh;
+use super::support::Forwarding;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn first_signal_drains_open_connections() -> Result {
     let echo = Service::echo().await?;
-    let mesh = Mesh::start(1, &[echo.rule()])?;
+    let mesh = Forwarding::start(1, &[echo.rule()])?;
     let mut forward = mesh.forward(&[&format!("0:a1/{}", echo.addr)])?;
     let local = forward.local(0)?;
     let mut open = TcpStream::connect(local).await?;
@@ -41,7 +41,7 @@ async fn first_signal_drains_open_connections() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_signal_stops_at_once() -> Result {
     let echo = Service::echo().await?;
-    let mesh = Mesh::start(1, &[echo.rule()])?;
+    let mesh = Forwarding::start(1, &[echo.rule()])?;
     let mut forward = mesh.forward(&[&format!("0:a1/{}", echo.addr)])?;
     let mut open = TcpStream::connect(forward.local(0)?).await?;
     open.write_all(b"x").await?;
@@ -59,7 +59,7 @@ async fn second_signal_stops_at_once() -> Result {
 async fn an_end_at_once_leaves_no_connection_at_the_target() -> Result {
     let target = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let address = target.local_addr()?;
-    let mesh = Mesh::start(1, &[address.to_string()])?;
+    let mesh = Forwarding::start(1, &[address.to_string()])?;
     for signals in [&["HUP"][..], &["TERM", "INT"]] {
         let mut forward = mesh.forward_with(&["--resume", "10m"], &[&format!("0:a1/{address}")])?;
         let mut open = TcpStream::connect(forward.local(0)?).await?;
@@ -84,7 +84,7 @@ async fn an_end_at_once_leaves_no_connection_at_the_target() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn output_lines_and_closed_pipe() -> Result {
     let echo = Service::echo().await?;
-    let mesh = Mesh::start(1, &[echo.rule()])?;
+    let mesh = Forwarding::start(1, &[echo.rule()])?;
     let mut command = Command::new(path()?);
     command
         .args(["forward", &format!("0:a1/{}", echo.addr)])

@@ -5,12 +5,12 @@ use mesh_harness::{Result, probe};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::support::Mesh;
+use super::support::Forwarding;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_proxy_is_replaced() -> Result {
     let echo = Service::echo().await?;
-    let mut mesh = Mesh::start(2, &[echo.rule()])?;
+    let mut mesh = Forwarding::start(2, &[echo.rule()])?;
     let mut forward = mesh.forward_with(&["--resume", "0"], &[&format!("0:a1/{}", echo.addr)])?;
     let local = forward.local(0)?;
     assert_eq!(forward.wait_for("connected")?["proxy"], "proxy-1");
@@ -43,7 +43,7 @@ async fn killed_proxy_is_replaced() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn draining_proxy_keeps_open_streams_and_gets_no_new_ones() -> Result {
     let echo = Service::echo().await?;
-    let mut mesh = Mesh::start_with(2, &[echo.rule()], "50s")?;
+    let mut mesh = Forwarding::start_with(2, &[echo.rule()], "50s")?;
     let mut forward = mesh.forward(&[&format!("0:a1/{}", echo.addr)])?;
     let local = forward.local(0)?;
     let mut open = TcpStream::connect(local).await?;

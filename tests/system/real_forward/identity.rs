@@ -7,12 +7,12 @@ use mesh_harness::services::{Service, echoes};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::support::{Mesh, certs};
+use super::support::{Forwarding, certs};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_certificate_is_used_while_open_streams_continue() -> Result {
     let echo = Service::echo().await?;
-    let mesh = Mesh::start(1, &[echo.rule()])?;
+    let mesh = Forwarding::start(1, &[echo.rule()])?;
     let mut forward = mesh.forward(&[&format!("0:a1/{}", echo.addr)])?;
     let local = forward.local(0)?;
     let mut open = TcpStream::connect(local).await?;

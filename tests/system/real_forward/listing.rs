@@ -6,10 +6,10 @@ use mesh_harness::{Result, binary, probe};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::support::{Mesh, Setup};
+use super::support::{Forwarding, Setup};
 
 /// Waits until the oldest stream of a proxy has `expected` in a column.
-async fn wait_for_column(mesh: &Mesh, proxy: usize, expected: &str) -> Result {
+async fn wait_for_column(mesh: &Forwarding, proxy: usize, expected: &str) -> Result {
     let proxy = mesh.quic(proxy).to_string();
     let line = format!("streams --sort oldest --identity certs/alice.pem --proxy {proxy}");
     let args: Vec<&str> = line.split(' ').collect();
@@ -32,7 +32,7 @@ async fn streams_are_listed_as_resumable_and_then_as_resumed() -> Result {
         proxy: "[[grant]]\nwho = ['user:alice']\nmay = ['read']\n",
         ..Setup::default()
     };
-    let mut mesh = Mesh::start_as(2, &[echo.rule()], setup)?;
+    let mut mesh = Forwarding::start_as(2, &[echo.rule()], setup)?;
     let forward = mesh.forward(&[&format!("0:a1/{}", echo.addr)])?;
     let mut open = TcpStream::connect(forward.local(0)?).await?;
     open.write_all(b"x").await?;
@@ -46,7 +46,7 @@ async fn streams_are_listed_as_resumable_and_then_as_resumed() -> Result {
 
 /// Waits until the first row of `mesh streams --by` has `name`, and `payload` bytes with their framing in each direction.
 async fn wait_for_total(
-    mesh: &Mesh,
+    mesh: &Forwarding,
     proxy: usize,
     by: &str,
     name: &str,
@@ -81,7 +81,7 @@ async fn an_open_stream_is_counted_and_logged_across_a_peer_and_a_resumption() -
         is_agent_far: true,
         ..Setup::default()
     };
-    let mut mesh = Mesh::start_as(2, &[echo.rule()], setup)?;
+    let mut mesh = Forwarding::start_as(2, &[echo.rule()], setup)?;
     let forward = mesh.forward(&[&format!("0:a1/{}", echo.addr)])?;
     let mut open = TcpStream::connect(forward.local(0)?).await?;
     let mut transfer = async || -> Result {

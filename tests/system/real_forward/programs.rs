@@ -5,13 +5,13 @@ use mesh_harness::programs::{run, run_fed};
 use mesh_harness::sshd::Sshd;
 use mesh_harness::{Result, web};
 
-use super::support::Mesh;
+use super::support::Forwarding;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn curl_in_both_directions() -> Result {
     const SIZE: u64 = 32 << 20;
     let web = web::start().await?;
-    let mesh = Mesh::start(1, &[web.addr.to_string()])?;
+    let mesh = Forwarding::start(1, &[web.addr.to_string()])?;
     let forward = mesh.forward(&[&format!("0:a1/{}", web.addr)])?;
     let local = forward.local(0)?;
     let source = format!("http://{local}/source/{SIZE}");
@@ -36,7 +36,7 @@ async fn curl_in_both_directions() -> Result {
 async fn ssh_with_a_command_and_a_pipe() -> Result {
     const SIZE: u64 = 16 << 20;
     let sshd = Sshd::start(None)?;
-    let mesh = Mesh::start(1, &[sshd.addr().to_string()])?;
+    let mesh = Forwarding::start(1, &[sshd.addr().to_string()])?;
     let forward = mesh.forward(&[&format!("0:a1/{}", sshd.addr())])?;
     let local = forward.local(0)?;
     let output = run(sshd.ssh(local)?.arg("echo out; exit 7"))?;

@@ -11,7 +11,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::support::{Mesh, certificates, count, free_range};
+use super::support::{Forwarding, certificates, count, free_range};
 
 fn local(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
@@ -22,7 +22,7 @@ async fn each_port_of_a_range_reaches_its_target() -> Result {
     let echo = Service::echo().await?;
     let (first, target) = (free_range(7)?, free_range(3)?);
     let targets = format!("127.0.0.1:{target}-{}", target + 2);
-    let mesh = Mesh::start(1, &[targets.clone(), echo.rule()])?;
+    let mesh = Forwarding::start(1, &[targets.clone(), echo.rule()])?;
     let mut forward = mesh.forward(&[
         &format!("{first}-{}:a1/{targets}", first + 2),
         &format!("{}-{}:a1/{}", first + 3, first + 4, echo.addr),
@@ -58,7 +58,7 @@ async fn each_port_of_a_range_reaches_its_target() -> Result {
 async fn each_line_of_a_file_is_a_forward() -> Result {
     const LINES: usize = 100;
     let echo = Service::echo().await?;
-    let mesh = Mesh::start(1, &[echo.rule()])?;
+    let mesh = Forwarding::start(1, &[echo.rule()])?;
     let lines = format!("0:a1/{} # echo\r\n", echo.addr).repeat(LINES);
     fs::write(mesh.dir().join("forwards"), format!("\u{feff}{lines}"))?;
     let mut forward = mesh.forward_with(&["--file", "forwards"], &[])?;
@@ -70,7 +70,7 @@ async fn each_line_of_a_file_is_a_forward() -> Result {
 
 #[test]
 fn a_range_opens_whole_or_not_at_all() -> Result {
-    let dir = certificates()?;
+    let fleet = certificates(0)?;
     let (first, proxy) = (free_range(40)?, free_port()?.to_string());
     let taken = local(first + 39);
     let _tcp = std::net::TcpListener::bind(taken)?;
@@ -83,7 +83,7 @@ fn a_range_opens_whole_or_not_at_all() -> Result {
     ] {
         let mut command = programs::command("sh")?;
         command
-            .current_dir(dir.path())
+            .current_dir(fleet.dir())
             .args(["-c", &format!("ulimit {limit} 32 && exec \"$@\""), "sh"])
             .arg(binary::path()?)
             .args([

@@ -9,7 +9,7 @@ use mesh_harness::{Result, probe};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::support::{Forward, Mesh, Setup, count};
+use super::support::{Forward, Forwarding, Setup, count};
 
 async fn assert_reset(forward: &Forward, index: usize) -> Result {
     let local = forward.local(index)?;
@@ -26,7 +26,7 @@ async fn assert_reset(forward: &Forward, index: usize) -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_absent_agent_is_reported_without_a_dial() -> Result {
     let echo = Service::echo().await?;
-    let mesh = Mesh::start(1, &[echo.rule()])?;
+    let mesh = Forwarding::start(1, &[echo.rule()])?;
     let mut forward = mesh.forward(&[&format!("0:a1/{}", echo.addr), "0:a2/service:web"])?;
     let warning = forward.wait_for("warning")?.to_string();
     assert!(warning.contains("the agent a2 is offline"), "{warning}");
@@ -41,7 +41,7 @@ fn a_refused_user_gets_the_same_warning_for_an_absent_agent() -> Result {
         proxy: "[[grant]]\nwho = ['user:bob']\nmay = ['dial']\n",
         ..Setup::default()
     };
-    let mesh = Mesh::start_as(1, &[], setup)?;
+    let mesh = Forwarding::start_as(1, &[], setup)?;
     let mut forward = mesh.forward(&["0:a1/service:web", "0:a2/service:web"])?;
     forward.until(|events| count(events, "warning") == 2)?;
     let warnings = forward.events_of("warning")?;
@@ -57,7 +57,7 @@ fn each_forward_to_an_agent_is_checked() -> Result {
         proxy: "[[grant]]\nwho = ['user:alice']\nmay = ['dial']\ntargets = ['service:web']\n",
         ..Setup::default()
     };
-    let mesh = Mesh::start_as(1, &[], setup)?;
+    let mesh = Forwarding::start_as(1, &[], setup)?;
     let mut forward = mesh.forward(&["0:a1/service:web", "0:a1/service:db"])?;
     let warning = forward.wait_for("warning")?.to_string();
     assert!(warning.contains("may not dial service:db"), "{warning}");
@@ -70,7 +70,7 @@ fn the_suggested_grant_can_be_pasted() -> Result {
         proxy: "[[grant]]\nwho = ['user:bob']\nmay = ['dial']\n",
         ..Setup::default()
     };
-    let mesh = Mesh::start_as(1, &[], setup)?;
+    let mesh = Forwarding::start_as(1, &[], setup)?;
     let proxy = mesh.quic(0).to_string();
     let config = fs::read_to_string(mesh.dir().join("proxy-1.toml"))?;
     for command in [
@@ -101,7 +101,7 @@ fn the_suggested_grant_can_be_pasted() -> Result {
 async fn each_refusal_reason_is_reported_once() -> Result {
     let echo = Service::echo().await?;
     let closed = mesh_harness::binary::free_port()?;
-    let mesh = Mesh::start(1, &[echo.rule(), closed.to_string()])?;
+    let mesh = Forwarding::start(1, &[echo.rule(), closed.to_string()])?;
     let mut forward = mesh.forward(&[
         "0:nobody/127.0.0.1:22",
         "0:a1/127.0.0.1:1",
@@ -140,7 +140,7 @@ async fn each_refusal_reason_is_reported_once() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connections_are_bounded() -> Result {
     let echo = Service::echo().await?;
-    let mesh = Mesh::start(1, &[echo.rule()])?;
+    let mesh = Forwarding::start(1, &[echo.rule()])?;
     let spec = format!("0:a1/{}", echo.addr);
     let mut forward = mesh.forward_with(&["--connections-max", "3"], &[&spec])?;
     let local = forward.local(0)?;
@@ -171,7 +171,7 @@ async fn connections_are_bounded() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_without_a_proxy_is_reset_with_a_reason() -> Result {
     let echo = Service::echo().await?;
-    let mut mesh = Mesh::start(1, &[echo.rule()])?;
+    let mut mesh = Forwarding::start(1, &[echo.rule()])?;
     let mut forward = mesh.forward(&[&format!("0:a1/{}", echo.addr)])?;
     let local = forward.local(0)?;
     echoes(local, b"before").await?;

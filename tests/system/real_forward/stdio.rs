@@ -16,10 +16,10 @@ use mesh_harness::{Result, binary, web};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use super::support::{Mesh, Setup, certs};
+use super::support::{Forwarding, Setup, certs};
 
 /// The command that connects to `remote`.
-fn stdio(mesh: &Mesh, remote: &str) -> Result<Command> {
+fn stdio(mesh: &Forwarding, remote: &str) -> Result<Command> {
     let mut command = binary::program()?;
     command
         .args(["forward", "--identity", "certs/alice.pem", "--proxy"])
@@ -30,7 +30,7 @@ fn stdio(mesh: &Mesh, remote: &str) -> Result<Command> {
 }
 
 /// `ssh` to `sshd` through the agent, without a local port.
-fn ssh(mesh: &Mesh, sshd: &Sshd) -> Result<Command> {
+fn ssh(mesh: &Forwarding, sshd: &Sshd) -> Result<Command> {
     let mut ssh = sshd.client("ssh", sshd.addr())?;
     let binary = binary::path()?;
     let certificate = mesh.dir().join("certs/alice.pem");
@@ -49,7 +49,7 @@ fn ssh(mesh: &Mesh, sshd: &Sshd) -> Result<Command> {
 async fn ssh_proxy_command() -> Result {
     const SIZE: u64 = 16 << 20;
     let sshd = Sshd::start(None)?;
-    let mesh = Mesh::start(1, &[sshd.addr().to_string()])?;
+    let mesh = Forwarding::start(1, &[sshd.addr().to_string()])?;
     let finished = run(ssh(&mesh, &sshd)?.arg("echo out; echo err >&2; exit 7"))?;
     assert_eq!(
         (finished.code(), finished.text().as_str()),
@@ -69,7 +69,7 @@ async fn ssh_proxy_command() -> Result {
 async fn transfers_in_both_directions() -> Result {
     const SIZE: u64 = 32 << 20;
     let echo = Service::echo().await?;
-    let mesh = Mesh::start(1, &[echo.rule()])?;
+    let mesh = Forwarding::start(1, &[echo.rule()])?;
     let mut received = 0;
     let finished: Finished = run_piped(
         &mut stdio(&mesh, &format!("a1/{}", echo.addr))?,
@@ -99,7 +99,7 @@ fn spawn(mut command: Command) -> Result<Child> {
 async fn each_direction_closes_separately() -> Result {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    let mesh = Mesh::start(1, &[address.to_string()])?;
+    let mesh = Forwarding::start(1, &[address.to_string()])?;
     // The target closes its direction first, and still reads.
     let mut child = spawn(stdio(&mesh, &format!("a1/{address}"))?)?;
     let (mut target, _) = listener.accept().await?;
@@ -142,7 +142,7 @@ async fn each_direction_closes_separately() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreachable_target_is_reported() -> Result {
-    let mesh = Mesh::start(1, &["127.0.0.1:9".into()])?;
+    let mesh = Forwarding::start(1, &["127.0.0.1:9".into()])?;
     let finished = run(&mut stdio(&mesh, "a1/127.0.0.1:22")?)?;
     ensure!(
         finished.code() == Some(1) && finished.stdout.is_empty(),
@@ -173,7 +173,7 @@ async fn unreachable_target_is_reported() -> Result {
 async fn a_closed_output_ends_a_download_while_the_input_is_open() -> Result {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    let mesh = Mesh::start(1, &[address.to_string()])?;
+    let mesh = Forwarding::start(1, &[address.to_string()])?;
     let mut child = spawn(stdio(&mesh, &format!("a1/{address}"))?)?;
     let _input = child.stdin.take();
     drop(child.stdout.take());
@@ -192,7 +192,7 @@ fn ssh_shows_the_limit_of_connections() -> Result {
         quic: "connections_per_identity = 1",
         ..Setup::default()
     };
-    let mesh = Mesh::start_as(1, &[sshd.addr().to_string()], setup)?;
+    let mesh = Forwarding::start_as(1, &[sshd.addr().to_string()], setup)?;
     let _first = mesh.forward(&[&format!("0:a1/{}", sshd.addr())])?;
     let shared = format!("-S{}", mesh.dir().join("shared").display());
     let as_ansible = ["-oConnectTimeout=10", "-oControlPersist=60", &shared];
@@ -212,7 +212,7 @@ async fn a_stream_moves_to_a_new_certificate() -> Result {
         proxy: "[log]\nlevel = 'info,node::proxy::users=debug'",
         ..Setup::default()
     };
-    let mut mesh = Mesh::start_as(1, &[echo.rule()], setup)?;
+    let mut mesh = Forwarding::start_as(1, &[echo.rule()], setup)?;
     let mut child = spawn(stdio(&mesh, &format!("a1/{}", echo.addr))?)?;
     let echoes = |child: &mut Child| -> Result {
         child.stdin.as_mut().context("no input")?.write_all(b"x")?;

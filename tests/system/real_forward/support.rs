@@ -5,32 +5,21 @@
     reason = "waits for a process in real time"
 )]
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
+use certs::Kind;
 use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, probe};
 use serde_json::Value;
-use tempfile::TempDir;
 
-/// The cluster's name.
-const CLUSTER: &str = "test.example.com";
-
-/// Creates certificates in a temporary directory: two proxies, the agent `a1` and the user `alice`.
-pub(super) fn certificates() -> Result<TempDir> {
-    let dir = tempfile::Builder::new().prefix("mesh-forward-").tempdir()?;
-    certs(dir.path(), &["init", "--cluster", CLUSTER])?;
-    for (kind, name) in [
-        ("proxy", "proxy-1"),
-        ("proxy", "proxy-2"),
-        ("agent", "a1"),
-        ("user", "alice"),
-    ] {
-        certs(dir.path(), &["issue", kind, name])?;
-    }
-    Ok(dir)
+/// Creates the certificates of this number of proxies, the agent `a1` and the user `alice`.
+pub(super) fn certificates(proxies: usize) -> Result<Fleet> {
+    let fleet = Fleet::installed(proxies, 1)?;
+    fleet.issue(Kind::User, "alice")?;
+    Ok(fleet)
 }
 
 pub(super) fn certs(dir: &Path, args: &[&str]) -> Result {
@@ -63,18 +52,15 @@ impl Default for Setup {
     }
 }
 
-/// Running proxies and their agent.
-pub(super) struct Mesh {
-    // Fields are dropped in this order: the agent before the proxies, the files last.
+/// Running proxies and their agent, for the forwards of alice.
+pub(super) struct Forwarding {
+    // Dropped before the proxies.
     agent: Process,
-    proxies: Vec<Option<Process>>,
-    quic: Vec<SocketAddr>,
-    metrics: Vec<SocketAddr>,
+    fleet: Fleet,
     setup: Setup,
-    dir: TempDir,
 }
 
-impl Mesh {
+impl Forwarding {
     /// Starts `count` proxies, and an agent that connects to all of them and may dial `allow`.
     pub(super) fn start(count: usize, allow: &[String]) -> Result<Self> {
         Self::start_as(count, allow, Setup::default())
@@ -93,52 +79,36 @@ impl Mesh {
     }
 
     pub(super) fn start_as(count: usize, allow: &[String], setup: Setup) -> Result<Self> {
-        let dir = certificates()?;
-        let (mut proxies, mut quic, mut metrics) = (Vec::new(), Vec::new(), Vec::new());
-        for _ in 0..count {
-            quic.push(free_port()?);
-            metrics.push(free_port()?);
-        }
+        let mut fleet = certificates(count)?;
         for index in 0..count {
-            proxies.push(Some(start_proxy(
-                dir.path(),
-                index,
-                &quic,
-                &metrics,
-                &setup,
-            )?));
+            start_proxy(&mut fleet, index, &setup)?;
         }
         let (skipped, limit) = if setup.is_agent_far {
-            (count - 1, "connection_count = 1\nrebalance = false\n")
+            (count - 1, "connection_count = 1\nrebalance = false")
         } else {
             (0, "")
         };
-        let listed: Vec<String> = quic[skipped..].iter().map(ToString::to_string).collect();
-        let agent = format!(
-            "role = \"agent\"\n\n\
-             [tls]\nca = \"certs/ca.pem\"\ncert = \"certs/a1.pem\"\nkey = \"certs/a1.key\"\n\n\
-             [agent]\nproxies = {listed:?}\nallow = {allow:?}\ndrain_deadline = \"10s\"\n{limit}{}",
-            setup.agent
-        );
-        fs::write(dir.path().join("agent.toml"), agent)?;
-        let agent = Process::start(dir.path(), &["--role", "agent", "--config", "agent.toml"])?;
-        let mut mesh = Self {
-            agent,
-            proxies,
-            quic,
-            metrics,
-            setup,
-            dir,
-        };
-        for proxy in mesh.proxies.iter_mut().flatten().skip(skipped) {
-            proxy.wait_for_log("agent connected")?;
+        let agent = fleet
+            .agent("a1", &fleet.addresses()[skipped..])
+            .table(
+                "agent",
+                &format!("allow = {allow:?}\ndrain_deadline = \"10s\"\n{limit}"),
+            )
+            .text(&setup.agent)
+            .start()?;
+        for proxy in &mut fleet.proxies[skipped..] {
+            proxy.running()?.wait_for_log("agent connected")?;
         }
-        Ok(mesh)
+        Ok(Self {
+            agent,
+            fleet,
+            setup,
+        })
     }
 
     /// The directory that has the certificates in `certs`.
     pub(super) fn dir(&self) -> &Path {
-        self.dir.path()
+        self.fleet.dir()
     }
 
     /// The agent's log.
@@ -147,41 +117,28 @@ impl Mesh {
     }
 
     pub(super) fn quic(&self, proxy: usize) -> SocketAddr {
-        self.quic[proxy]
+        self.fleet.proxies[proxy].quic
     }
 
     pub(super) fn proxy(&mut self, proxy: usize) -> Result<&mut Process> {
-        self.proxies[proxy]
-            .as_mut()
-            .context("the process is not running")
+        self.fleet.proxies[proxy].running()
     }
 
     /// Kills a proxy.
     pub(super) fn kill_proxy(&mut self, proxy: usize) -> Result {
-        let mut process = self.proxies[proxy]
-            .take()
-            .context("the process is not running")?;
-        process.signal("KILL")?;
-        process.wait().map(drop)
+        let process = self.fleet.proxies[proxy].process.take();
+        process.map(drop).context("the proxy is not running")
     }
 
     /// Restarts a killed proxy, and waits until the agent is connected.
     pub(super) fn restart_proxy(&mut self, proxy: usize) -> Result {
-        let mut process = start_proxy(
-            self.dir.path(),
-            proxy,
-            &self.quic,
-            &self.metrics,
-            &self.setup,
-        )?;
-        process.wait_for_log("agent connected")?;
-        self.proxies[proxy] = Some(process);
-        Ok(())
+        start_proxy(&mut self.fleet, proxy, &self.setup)?;
+        self.proxy(proxy)?.wait_for_log("agent connected")
     }
 
     /// The number of open streams at a proxy.
     pub(super) async fn streams(&self, proxy: usize) -> Result<f64> {
-        binary::metrics(self.metrics[proxy])
+        binary::metrics(self.fleet.proxies[proxy].metrics)
             .await?
             .get("mesh_streams_open")
     }
@@ -201,13 +158,18 @@ impl Mesh {
         self.forward_with(&[], forwards)
     }
 
-    /// Like [`Mesh::forward`], with more options.
+    /// Like [`Forwarding::forward`], with more options.
     pub(super) fn forward_with(&self, options: &[&str], forwards: &[&str]) -> Result<Forward> {
-        let listed: Vec<String> = self.quic.iter().map(ToString::to_string).collect();
+        let listed: Vec<String> = self
+            .fleet
+            .addresses()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         self.forward_through(&listed.join(","), options, forwards)
     }
 
-    /// Like [`Mesh::forward_with`], with this value of `--proxy`.
+    /// Like [`Forwarding::forward_with`], with this value of `--proxy`.
     pub(super) fn forward_through(
         &self,
         proxies: &str,
@@ -227,33 +189,26 @@ impl Mesh {
     }
 }
 
-fn start_proxy(
-    dir: &Path,
-    index: usize,
-    quic: &[SocketAddr],
-    metrics: &[SocketAddr],
-    setup: &Setup,
-) -> Result<Process> {
-    let name = format!("proxy-{}", index + 1);
-    let peers: Vec<String> = quic[..index].iter().map(ToString::to_string).collect();
-    let config = format!(
-        "role = \"proxy\"\n\n\
-         [tls]\nca = \"certs/ca.pem\"\ncert = \"certs/{name}.pem\"\nkey = \"certs/{name}.key\"\n\n\
-         [quic]\nlisten = \"{listen}\"\nadvertise = \"{listen}\"\n{quic_keys}\n\
-         [proxy]\ngroup = \"test\"\nstate_dir = \"state-{name}\"\npeers = {peers:?}\n\
-         drain_notice = \"0s\"\ndrain_deadline = \"{drain_deadline}\"\n\n\
-         [metrics]\nlisten = \"{metrics}\"\n{end}",
-        drain_deadline = setup.drain_deadline,
-        quic_keys = setup.quic,
-        end = setup.proxy,
-        listen = quic[index],
-        metrics = metrics[index],
-    );
-    let file = format!("{name}.toml");
-    fs::write(dir.join(&file), config)?;
-    let mut proxy = Process::start(dir, &["--role", "proxy", "--config", &file])?;
-    proxy.wait_for_log("proxy started")?;
-    Ok(proxy)
+fn start_proxy(fleet: &mut Fleet, index: usize, setup: &Setup) -> Result {
+    let proxy = &fleet.proxies[index];
+    let process = fleet
+        .proxy(index)
+        .table(
+            "quic",
+            &format!("advertise = \"{}\"\n{}", proxy.quic, setup.quic),
+        )
+        .state_dir()
+        .addresses("proxy", "peers", &fleet.addresses()[..index])
+        .table("proxy", "group = \"test\"\ndrain_notice = \"0s\"")
+        .table(
+            "proxy",
+            &format!("drain_deadline = \"{}\"", setup.drain_deadline),
+        )
+        .listen("metrics", proxy.metrics)
+        .text(setup.proxy)
+        .start()?;
+    fleet.proxies[index].process = Some(process);
+    Ok(())
 }
 
 /// Returns the first of `count` consecutive free ports.

@@ -6,7 +6,7 @@ use mesh_harness::services::{Checksum, Service, echoes, pattern};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 
-use super::support::Mesh;
+use super::support::Forwarding;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_and_half_close_in_both_directions() -> Result {
@@ -16,7 +16,7 @@ async fn data_and_half_close_in_both_directions() -> Result {
         Service::source(SIZE).await?,
         Service::sink().await?,
     );
-    let mesh = Mesh::start(1, &[echo.rule(), source.rule(), sink.rule()])?;
+    let mesh = Forwarding::start(1, &[echo.rule(), source.rule(), sink.rule()])?;
     let forward = mesh.forward(&[
         &format!("0:a1/{}", echo.addr),
         &format!("127.0.0.1:0:a1.test.example.com/{}", source.addr),
@@ -63,7 +63,7 @@ async fn resets_reach_the_other_end() -> Result {
         Ok(())
     })
     .await?;
-    let mesh = Mesh::start(1, &[silent.rule(), resetting.rule()])?;
+    let mesh = Forwarding::start(1, &[silent.rule(), resetting.rule()])?;
     let forward = mesh.forward(&[
         &format!("0:a1/{}", silent.addr),
         &format!("0:a1/{}", resetting.addr),
@@ -100,7 +100,7 @@ async fn unix_sockets_on_both_ends() -> Result {
         std::io::Result::Ok(())
     });
     let target = target.display().to_string();
-    let mesh = Mesh::start(1, &[format!("unix:{target}")])?;
+    let mesh = Forwarding::start(1, &[format!("unix:{target}")])?;
     let local = mesh_dir.path().join("local.sock");
     let written = format!("unix:{}:a1/unix:{target}", local.display());
     // A killed process may leave a socket file behind, which the forward replaces.

@@ -12,7 +12,7 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::support::{Forward, Mesh, Setup, free_range};
+use super::support::{Forward, Forwarding, Setup, free_range};
 
 const ANY_PORT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
 
@@ -96,7 +96,7 @@ async fn crosses_two_proxies(transport: &str, scheme: &str) -> Result {
         is_agent_far: true,
         ..Setup::default()
     };
-    let mesh = Mesh::start_as(
+    let mesh = Forwarding::start_as(
         2,
         &[echo.target(), format!("udp:{dns}"), dns.to_string()],
         setup,
@@ -142,7 +142,7 @@ async fn packets_and_dns_cross_two_proxies_over_websocket() -> Result {
 async fn each_port_of_a_range_reaches_its_target() -> Result {
     let (first, target) = (free_range(3)?, free_range(3)?);
     let targets = format!("udp:127.0.0.1:{target}-{}", target + 2);
-    let mesh = Mesh::start(1, std::slice::from_ref(&targets))?;
+    let mesh = Forwarding::start(1, std::slice::from_ref(&targets))?;
     let mut forward = mesh.forward(&[&format!("{first}-{}:a1/{targets}", first + 2)])?;
     let client = UdpSocket::bind(ANY_PORT).await?;
     for offset in 0..2 {
@@ -173,7 +173,7 @@ async fn a_grant_without_udp_refuses_flows() -> Result {
         proxy: "[[grant]]\nwho = [\"user:alice\"]\nmay = [\"dial\"]\ntargets = [\"127.0.0.0/8:*\"]\n",
         ..Setup::default()
     };
-    let mesh = Mesh::start_as(1, &[echo.target()], setup)?;
+    let mesh = Forwarding::start_as(1, &[echo.target()], setup)?;
     let mut forward = mesh.forward(&[&format!("0:a1/{}", echo.target())])?;
     client(forward.local(0)?).await?.send(b"x").await?;
     let message = refusal(&mut forward, "not_allowed")?;
@@ -185,7 +185,7 @@ async fn a_grant_without_udp_refuses_flows() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flows_are_limited_and_end_when_idle() -> Result {
     let echo = Echo::start().await?;
-    let mesh = Mesh::start(1, &[echo.target()])?;
+    let mesh = Forwarding::start(1, &[echo.target()])?;
     let options = ["--connections-max", "1", "--udp-idle-timeout", "1s"];
     let mut forward = mesh.forward_with(&options, &[&format!("0:a1/{}", echo.target())])?;
     let (first, second) = (
@@ -212,7 +212,7 @@ async fn flows_are_limited_and_end_when_idle() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flow_continues_after_the_restart_of_its_proxy() -> Result {
     let echo = Echo::start().await?;
-    let mut mesh = Mesh::start(1, &[echo.target()])?;
+    let mut mesh = Forwarding::start(1, &[echo.target()])?;
     let forward = mesh.forward(&[&format!("0:a1/{}", echo.target())])?;
     let client = client(forward.local(0)?).await?;
     returns(&client, b"before").await?;

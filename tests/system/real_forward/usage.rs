@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use mesh_harness::Result;
 use mesh_harness::binary::{free_port, run};
 
-use super::support::{Mesh, certificates, certs};
+use super::support::{Forwarding, certificates, certs};
 
 fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -16,10 +16,10 @@ fn text(output: &Output) -> String {
 
 #[test]
 fn usage_errors_name_the_part_and_the_remedy() -> Result {
-    let dir = certificates()?;
-    fs::write(dir.path().join("certs/empty.pem"), "")?;
-    certs(dir.path(), &["issue", "user", "bob"])?;
-    fs::remove_file(dir.path().join("certs/bob.key"))?;
+    let fleet = certificates(0)?;
+    fs::write(fleet.dir().join("certs/empty.pem"), "")?;
+    certs(fleet.dir(), &["issue", "user", "bob"])?;
+    fs::remove_file(fleet.dir().join("certs/bob.key"))?;
     let good = ["--proxy", "127.0.0.1:7443", "--identity", "certs/alice.pem"];
     let with = |args: &[&'static str]| [&good[..], args].concat();
     for (args, words) in [
@@ -97,7 +97,7 @@ fn usage_errors_name_the_part_and_the_remedy() -> Result {
         ),
     ] {
         let args = [&["forward"], &args[..]].concat();
-        let output = run(dir.path(), &args)?;
+        let output = run(fleet.dir(), &args)?;
         let error = text(&output);
         assert_eq!(output.status.code(), Some(2), "{args:?}: {error}");
         for words in words {
@@ -110,11 +110,11 @@ fn usage_errors_name_the_part_and_the_remedy() -> Result {
 
 #[test]
 fn setup_errors_end_the_command() -> Result {
-    let mesh = Mesh::start(1, &[])?;
+    let mesh = Forwarding::start(1, &[])?;
     let proxy = mesh.quic(0).to_string();
     // Another authority for a cluster with the same name.
-    let other = certificates()?;
-    let foreign = other.path().join("certs/alice.pem").display().to_string();
+    let other = certificates(0)?;
+    let foreign = other.dir().join("certs/alice.pem").display().to_string();
     let output = run(
         mesh.dir(),
         &[
@@ -161,7 +161,7 @@ fn setup_errors_end_the_command() -> Result {
 
 #[test]
 fn expired_identity_is_a_usage_error() -> Result {
-    let dir = certificates()?;
+    let fleet = certificates(0)?;
     let pki = mesh_harness::pki::Pki::new("test.example.com")?;
     let now = ::certs::system_time().current_time().context("no clock")?;
     let now = i64::try_from(now.as_secs())?;
@@ -169,11 +169,11 @@ fn expired_identity_is_a_usage_error() -> Result {
     let request = Request::new(Kind::User, "late".parse()?, validity);
     pki.authority()
         .issue(&request)?
-        .save(&dir.path().join("certs"))?;
-    fs::write(dir.path().join("certs/ca.pem"), pki.authority().ca_pem())?;
+        .save(&fleet.dir().join("certs"))?;
+    fs::write(fleet.dir().join("certs/ca.pem"), pki.authority().ca_pem())?;
     let unused = free_port()?.to_string();
     let output = run(
-        dir.path(),
+        fleet.dir(),
         &[
             "forward",
             "--proxy",

@@ -5,12 +5,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
+use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::binary::Process;
 use mesh_harness::netns::Namespace;
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{self, Daemon};
 
-use crate::real_network::support::{Site, metrics, until};
+use crate::real_network::support::{metrics, until};
 
 const PROXIES: [&str; 3] = ["proxy-1", "proxy-2", "proxy-3"];
 
@@ -52,30 +54,22 @@ fn reload(host: &Namespace, (dir, nginx): &mut (tempfile::TempDir, Daemon), file
 }
 
 /// A proxy behind the balancer, which advertises `advertise` to agents.
-fn proxy(site: &Site, host: &Namespace, index: usize, advertise: &str) -> Result<Process> {
+fn proxy(fleet: &Fleet, host: &Namespace, index: usize, advertise: &str) -> Result<Process> {
     let name = PROXIES[index];
     let last = 11 + index;
-    site.start(
-        host,
-        "proxy",
-        name,
-        &format!(
-            "[quic]\nlisten = \"10.0.0.{last}:7443\"\nadvertise = [\"{advertise}\"]\n\
+    let config = format!(
+        "[quic]\nlisten = \"10.0.0.{last}:7443\"\nadvertise = [\"{advertise}\"]\n\
              peer_advertise = \"10.0.0.{last}:7443\"\nkeepalive = \"1s\"\nidle_timeout = \"4s\"\n\
              [proxy]\npeers = [\"10.0.0.11:7443\", \"10.0.0.12:7443\"]\nstate_dir = \"state-{name}\"\n\
              reconnects_per_second = 1000\n"
-        ),
-    )
+    );
+    fleet.node(Kind::Proxy, name).text(&config).on(host).start()
 }
 
-fn agent(site: &Site, host: &Namespace) -> Result<Process> {
-    site.start(
-        host,
-        "agent",
-        "a1",
-        "[quic]\nkeepalive = \"1s\"\nidle_timeout = \"4s\"\n[agent]\nproxies = [\"10.0.0.10:7443\"]\n\
-         [metrics]\nlisten = \"127.0.0.1:7481\"\n",
-    )
+fn agent(fleet: &Fleet, host: &Namespace) -> Result<Process> {
+    let config = "[quic]\nkeepalive = \"1s\"\nidle_timeout = \"4s\"\n[agent]\nproxies = [\"10.0.0.10:7443\"]\n\
+         [metrics]\nlisten = \"127.0.0.1:7481\"\n";
+    fleet.node(Kind::Agent, "a1").text(config).on(host).start()
 }
 
 fn holds(host: &Namespace, count: f64) -> Result<bool> {
@@ -86,18 +80,18 @@ fn holds(host: &Namespace, count: f64) -> Result<bool> {
 
 /// The agent dials once through the balancer, then the addresses that the proxies advertise.
 fn reaches_all_directly(file: &str) -> Result {
-    let (host, site) = (host()?, Site::new(&PROXIES)?);
+    let (host, fleet) = (host()?, Fleet::new(0, 0)?);
     let _nginx = nginx(&host, file)?;
     let mut proxies = Vec::new();
     for index in 0..3 {
         proxies.push(proxy(
-            &site,
+            &fleet,
             &host,
             index,
             &format!("10.0.0.{}:7443", 11 + index),
         )?);
     }
-    let _agent = agent(&site, &host)?;
+    let _agent = agent(&fleet, &host)?;
     until("the agent holds all three", || holds(&host, 3.0))?;
     let dials = metrics(&host, "127.0.0.1:7481")?.sum("mesh_agent_connects_total");
     ensure!(dials <= 4.0, "{dials} dials for three proxies");
@@ -105,20 +99,20 @@ fn reaches_all_directly(file: &str) -> Result {
     proxies[1].signal("KILL")?;
     proxies[1].wait()?;
     until("the agent holds two", || holds(&host, 2.0))?;
-    proxies[1] = proxy(&site, &host, 1, "10.0.0.12:7443")?;
+    proxies[1] = proxy(&fleet, &host, 1, "10.0.0.12:7443")?;
     until("the agent holds all three again", || holds(&host, 3.0))?;
     Ok(())
 }
 
 /// No proxy listens at the advertised address, so the agent dials only through the balancer, each time from a new port.
 fn reaches_all_through(file: &str) -> Result {
-    let (host, site) = (host()?, Site::new(&PROXIES)?);
+    let (host, fleet) = (host()?, Fleet::new(0, 0)?);
     let _nginx = nginx(&host, file)?;
     let mut proxies = Vec::new();
     for index in 0..3 {
-        proxies.push(proxy(&site, &host, index, "127.9.9.9:9")?);
+        proxies.push(proxy(&fleet, &host, index, "127.9.9.9:9")?);
     }
-    let _agent = agent(&site, &host)?;
+    let _agent = agent(&fleet, &host)?;
     // The balancer selects proxies at random, and the agent pauses after it has reached a known one. In one of 800
     // runs, the usual time is too short.
     let all = || until("the agent holds all three", || holds(&host, 3.0));
@@ -135,11 +129,11 @@ fn connects(host: &Namespace) -> Result<f64> {
 
 #[test]
 fn hash_keeps_connections_across_a_reload() -> Result {
-    let (host, site) = (host()?, Site::new(&PROXIES)?);
+    let (host, fleet) = (host()?, Fleet::new(0, 0)?);
     let mut nginx = nginx(&host, "hash.conf")?;
-    let proxies = (0..3).map(|index| proxy(&site, &host, index, "127.9.9.9:9"));
+    let proxies = (0..3).map(|index| proxy(&fleet, &host, index, "127.9.9.9:9"));
     let _proxies = proxies.collect::<Result<Vec<_>>>()?;
-    let _agent = agent(&site, &host)?;
+    let _agent = agent(&fleet, &host)?;
     let all = || until("the agent holds all three", || holds(&host, 3.0));
     all().or_else(|_| all())?;
     let before = connects(&host)?;
@@ -156,17 +150,21 @@ fn hash_keeps_connections_across_a_reload() -> Result {
 /// The reason why the documents recommend `hash.conf`.
 #[test]
 fn round_robin_loses_connections_in_a_reload() -> Result {
-    let (host, site) = (host()?, Site::new(&PROXIES)?);
+    let (host, fleet) = (host()?, Fleet::new(0, 0)?);
     let mut nginx = nginx(&host, "round-robin.conf")?;
     // The proxies have no peers, so that the agent wants one connection.
     let alone = |index: usize| {
         let (name, last) = (PROXIES[index], 11 + index);
         let config =
             format!("[quic]\nlisten = \"10.0.0.{last}:7443\"\nadvertise = [\"127.9.9.9:9\"]\n");
-        site.start(&host, "proxy", name, &config)
+        fleet
+            .node(Kind::Proxy, name)
+            .text(&config)
+            .on(&host)
+            .start()
     };
     let _second = alone(1)?;
-    let _agent = agent(&site, &host)?;
+    let _agent = agent(&fleet, &host)?;
     until("the agent holds the second proxy", || holds(&host, 1.0))?;
     // The new worker begins with the first server.
     let _first = alone(0)?;

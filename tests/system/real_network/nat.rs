@@ -4,12 +4,14 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
+use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::netns::Namespace;
+use mesh_harness::processes::Fleet;
 use mesh_harness::sshd::Sshd;
 use node::admin_api::Route;
 
-use crate::real_network::support::{Site, metrics, until};
+use crate::real_network::support::{metrics, until};
 
 /// Masquerades UDP packets of the local network with these source ports.
 fn masquerade(gateway: &Namespace, ports: &str) -> Result {
@@ -45,26 +47,26 @@ fn ssh_session_survives_a_nat_flush() -> Result {
     masquerade(&gateway, "20000-29999")?;
 
     let sshd = Sshd::start_in(&inside)?;
-    let site = Site::new(&["proxy-1"])?;
+    let fleet = Fleet::new(0, 0)?;
     let ingress = "127.0.0.1:2222".parse()?;
-    let _proxy = site.start(
-        &outside,
-        "proxy",
-        "proxy-1",
-        &format!(
-            "[quic]\nlisten = \"10.1.0.1:7443\"\nkeepalive = \"1s\"\nshards = 4\n\
+    let config = format!(
+        "[quic]\nlisten = \"10.1.0.1:7443\"\nkeepalive = \"1s\"\nshards = 4\n\
              [admin]\nlisten = \"127.0.0.1:7480\"\n\
              [[ingress]]\nkind = \"tcp\"\nlisten = \"{ingress}\"\nagent = \"a1\"\ntarget = \"{}\"\n",
-            sshd.addr()
-        ),
-    )?;
-    let mut agent = site.start(
-        &inside,
-        "agent",
-        "a1",
-        "[quic]\nkeepalive = \"1s\"\n[agent]\nproxies = [\"10.1.0.1:7443\"]\nallow = [\"127.0.0.1:*\"]\n\
-         [metrics]\nlisten = \"127.0.0.1:7481\"\n",
-    )?;
+        sshd.addr()
+    );
+    let _proxy = fleet
+        .node(Kind::Proxy, "proxy-1")
+        .text(&config)
+        .on(&outside)
+        .start()?;
+    let config = "[quic]\nkeepalive = \"1s\"\n[agent]\nproxies = [\"10.1.0.1:7443\"]\nallow = [\"127.0.0.1:*\"]\n\
+         [metrics]\nlisten = \"127.0.0.1:7481\"\n";
+    let mut agent = fleet
+        .node(Kind::Agent, "a1")
+        .text(config)
+        .on(&inside)
+        .start()?;
     agent.wait_for_log("connected to a proxy")?;
     let node = mesh_harness::binary::path()?;
     let node = node.to_str().context("the path is not UTF-8")?;

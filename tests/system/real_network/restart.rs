@@ -3,34 +3,44 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
+use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::netns::Namespace;
+use mesh_harness::processes::Fleet;
 
-use crate::real_network::support::{Site, metrics, until};
+use crate::real_network::support::{metrics, until};
 
 /// An idle agent notices the restart by the stateless reset that answers its next keepalive, long before the idle
 /// timeout. With a keepalive of 2 s, this takes at most 3 s.
 #[test]
 fn restarted_proxy_is_noticed_by_an_idle_agent() -> Result {
     let host = Namespace::new("one")?;
-    let site = Site::new(&["proxy-1"])?;
+    let fleet = Fleet::new(0, 0)?;
     let proxy_config = "[quic]\nlisten = \"127.0.0.1:7443\"\nkeepalive = \"2s\"\nidle_timeout = \"600s\"\n\
                         [proxy]\nstate_dir = \"state\"\n";
-    let mut proxy = site.start(&host, "proxy", "proxy-1", proxy_config)?;
-    let mut agent = site.start(
-        &host,
-        "agent",
-        "a1",
-        "[quic]\nkeepalive = \"2s\"\nidle_timeout = \"600s\"\n[agent]\nproxies = [\"127.0.0.1:7443\"]\n\
-         [metrics]\nlisten = \"127.0.0.1:7481\"\n",
-    )?;
+    let mut proxy = fleet
+        .node(Kind::Proxy, "proxy-1")
+        .text(proxy_config)
+        .on(&host)
+        .start()?;
+    let config = "[quic]\nkeepalive = \"2s\"\nidle_timeout = \"600s\"\n[agent]\nproxies = [\"127.0.0.1:7443\"]\n\
+         [metrics]\nlisten = \"127.0.0.1:7481\"\n";
+    let mut agent = fleet
+        .node(Kind::Agent, "a1")
+        .text(config)
+        .on(&host)
+        .start()?;
     agent.wait_for_log("connected to a proxy")?;
     for round in 1..=3 {
         // The agent is idle, and its last packets are acknowledged.
         std::thread::sleep(Duration::from_millis(2500));
         proxy.signal("KILL")?;
         proxy.wait()?;
-        proxy = site.start(&host, "proxy", "proxy-1", proxy_config)?;
+        proxy = fleet
+            .node(Kind::Proxy, "proxy-1")
+            .text(proxy_config)
+            .on(&host)
+            .start()?;
         let took = until("the agent is connected again", || {
             let metrics = metrics(&host, "127.0.0.1:7481")?;
             Ok(metrics.get("mesh_agent_connects_total{result=\"ok\"}")? == f64::from(1 + round))

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use certs::{Authority, Kind};
 use mesh_harness::binary::free_port;
-use mesh_harness::mesh::Site;
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, http, pki, probe, web};
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -57,13 +57,13 @@ async fn traffic(ingress: SocketAddr, [tcp, sites, closed]: [SocketAddr; 3], tar
 /// Each query and each variable of the dashboard returns data. All alerts are evaluated, and the expected one fires.
 #[tokio::test]
 async fn every_query_of_the_dashboard_returns_data() -> Result {
-    let mut site = Site::new(2, 2)?;
+    let mut fleet = Fleet::new(2, 2)?;
     let target = web::start().await?;
     let ports = [
         [free_port()?, free_port()?, free_port()?],
         [free_port()?, free_port()?, free_port()?],
     ];
-    std::fs::write(site.path().join("expected"), "a1\n")?;
+    std::fs::write(fleet.dir().join("expected"), "a1\n")?;
     for (index, [port, sites, closed]) in ports.iter().enumerate() {
         let more = format!(
             "expected_agents_file = \"expected\"\n[store]\nurl = \"redb:store.redb\"\n\
@@ -71,25 +71,25 @@ async fn every_query_of_the_dashboard_returns_data() -> Result {
             target.addr
         );
         let failing = site_config(*sites)? + &tcp_port(*closed, "a1", free_port()?);
-        site.start_proxy(index, 1, &(more + &failing))?;
+        fleet.start_proxy(index, 1, &(more + &failing))?;
     }
-    site.start_agent(1, &[0, 1], 0)?;
-    site.start_agent(2, &[0], 1)?;
-    site.until_ok(0)?;
-    site.until_ok(1)?;
-    std::fs::write(site.path().join("expected"), "a1\naway\n")?;
+    fleet.start_agent(1, &[0, 1], 0)?;
+    fleet.start_agent(2, &[0], 1)?;
+    fleet.until_ok(0)?;
+    fleet.until_ok(1)?;
+    std::fs::write(fleet.dir().join("expected"), "a1\naway\n")?;
     // The certificate of this agent expires soon.
-    let authority = Authority::load(site.path())?;
-    pki::issue_aged(&authority, Kind::Agent, "a3", 10)?.save(site.path())?;
-    site.start_agent(3, &[0, 1], 0)?;
+    let authority = Authority::load(fleet.dir())?;
+    pki::issue_aged(&authority, Kind::Agent, "a3", 10)?.save(fleet.dir())?;
+    fleet.start_agent(3, &[0, 1], 0)?;
     let mut users = JoinSet::new();
-    for (proxy, ports) in site.proxies.iter().zip(ports) {
+    for (proxy, ports) in fleet.proxies.iter().zip(ports) {
         users.spawn(traffic(proxy.http, ports, target.addr));
     }
 
-    let proxies: Vec<_> = site.proxies.iter().map(|proxy| proxy.admin).collect();
-    let agents: Vec<_> = site.agents.iter().map(|agent| agent.admin).collect();
-    let prometheus = Prometheus::start(site.path(), &proxies, &agents)?;
+    let proxies: Vec<_> = fleet.proxies.iter().map(|proxy| proxy.admin).collect();
+    let agents: Vec<_> = fleet.agents.iter().map(|agent| agent.admin).collect();
+    let prometheus = Prometheus::start(fleet.dir(), &proxies, &agents)?;
     probe::eventually("all nodes are scraped", || async {
         let up = prometheus.query("up == 1").await?;
         ensure!(up.len() == proxies.len() + agents.len(), "{up:?}");
@@ -125,7 +125,7 @@ async fn every_query_of_the_dashboard_returns_data() -> Result {
         ensure!(unknown.is_empty(), "`{title}` asks for {unknown:?}");
     }
     variables_have_values(&prometheus, &dashboard).await?;
-    alerts_are_evaluated(&prometheus, site.agents[2].admin).await
+    alerts_are_evaluated(&prometheus, fleet.agents[2].admin).await
 }
 
 /// For each variable `label_values(SELECTOR, LABEL)`, there is a series with that label.

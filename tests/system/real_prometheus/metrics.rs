@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::binary::free_port;
-use mesh_harness::mesh::Site;
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, http, probe, programs};
 
 use crate::real_prometheus::support::{site_config, text};
@@ -71,16 +71,16 @@ fn rows(page: &str) -> Vec<Row<'_>> {
 /// promtool reports no problem, and docs/reference/metrics.md documents exactly the existing metrics.
 #[tokio::test]
 async fn metrics_are_valid_and_documented() -> Result {
-    let mut site = Site::new(1, 1)?;
+    let mut fleet = Fleet::new(1, 1)?;
     let port = tcp_port(free_port()?, "a1", free_port()?);
-    site.start_proxy(
+    fleet.start_proxy(
         0,
         1,
         &(site_config(free_port()?)? + &port + "[store]\nurl = \"redb:store.redb\"\n"),
     )?;
-    site.start_agent(1, &[0], 0)?;
+    fleet.start_agent(1, &[0], 0)?;
     probe::eventually("the sites and ports are sampled", || async {
-        let metrics = http::get(site.proxies[0].admin, "/metrics").await?;
+        let metrics = http::get(fleet.proxies[0].admin, "/metrics").await?;
         ensure!(metrics.text().contains("mesh_site_agents"));
         ensure!(metrics.text().contains("mesh_port_agents"));
         Ok(())
@@ -89,8 +89,8 @@ async fn metrics_are_valid_and_documented() -> Result {
     let page = text("docs/reference/metrics.md")?;
     let rows = rows(&page);
     for (role, listener) in [
-        ("proxy", site.proxies[0].admin),
-        ("agent", site.agents[0].admin),
+        ("proxy", fleet.proxies[0].admin),
+        ("agent", fleet.agents[0].admin),
     ] {
         let exposition = http::get(listener, "/metrics").await?.text();
         let mut promtool = programs::command("promtool")?;

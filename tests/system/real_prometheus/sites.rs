@@ -7,7 +7,7 @@ use mesh_harness::binary::free_port;
 use mesh_harness::{Result, http, probe, web};
 
 use crate::real_prometheus::support::{Prometheus, text};
-use crate::sites::support::{Deployment, ingress, site, tcp_port};
+use crate::sites::support::{Websites, ingress, site, tcp_port};
 
 /// Returns the shipped alerts, with seconds in place of the minutes for which a condition must last.
 fn quick_alerts() -> Result<String> {
@@ -21,7 +21,7 @@ fn quick_alerts() -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alerts_name_dead_sites_and_missing_agents() -> Result {
-    let (mut mesh, web, closed) = (Deployment::new()?, web::start().await?, free_port()?);
+    let (mut mesh, web, closed) = (Websites::new()?, web::start().await?, free_port()?);
     mesh.write("expected", "a1\naway\n")?;
     let tables = [
         "expected_agents_file = 'expected'\n".to_owned(),
@@ -60,7 +60,7 @@ async fn alerts_name_dead_sites_and_missing_agents() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alerts_name_dead_ports() -> Result {
-    let (mut mesh, web, closed) = (Deployment::new()?, web::start().await?, free_port()?);
+    let (mut mesh, web, closed) = (Websites::new()?, web::start().await?, free_port()?);
     let (good, failing) = (free_port()?, free_port()?);
     let (without_agent, unmonitored) = (free_port()?, free_port()?);
     mesh.start(&[

@@ -4,10 +4,11 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::ensure;
+use mesh_harness::processes::SHORT_TIMERS;
 use mesh_harness::{Result, depth};
 use serde_json::Value;
 
-use super::site::{SHORT_TIMERS, Site};
+use super::site::Restartable;
 use super::workload::{Servers, Workload};
 use crate::websocket::support::Hosts;
 
@@ -15,7 +16,7 @@ use crate::websocket::support::Hosts;
 fn proxies_restart_in_turn_without_a_pause() -> Result {
     let hosts = Hosts::new()?;
     let servers = Servers::start(&hosts.private)?;
-    let mut site = Site::start(Some(&hosts), 3, "")?;
+    let mut site = Restartable::start(Some(&hosts), 3, "")?;
     let mut workload = Workload::start(&site, &servers, "")?;
     for proxy in 0..3 {
         workload.send()?;
@@ -32,7 +33,7 @@ fn proxies_restart_in_turn_without_a_pause() -> Result {
 fn all_proxies_are_killed_and_return() -> Result {
     let hosts = Hosts::new()?;
     let servers = Servers::start(&hosts.private)?;
-    let mut site = Site::start(Some(&hosts), 3, SHORT_TIMERS)?;
+    let mut site = Restartable::start(Some(&hosts), 3, SHORT_TIMERS)?;
     let mut workload = Workload::start(&site, &servers, "--resume 2m")?;
     site.kill_proxies()?;
     workload.send()?;
@@ -51,7 +52,7 @@ fn all_proxies_are_killed_and_return() -> Result {
 fn udp_is_blocked() -> Result {
     let hosts = Hosts::new()?;
     let servers = Servers::start(&hosts.private)?;
-    let site = Site::start(Some(&hosts), 3, SHORT_TIMERS)?;
+    let site = Restartable::start(Some(&hosts), 3, SHORT_TIMERS)?;
     let mut workload = Workload::start(&site, &servers, "")?;
     workload.forward.until(|events| uses(events, "udp"))?;
     hosts.firewall("meta l4proto udp drop")?;

@@ -1,48 +1,37 @@
 //! Proxies that can be restarted, the agent `a1`, and the users alice and bob.
 
-use std::fs;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
 use certs::Kind;
 use mesh_harness::Result;
-use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::installation::CLUSTER;
-use mesh_harness::pki::Pki;
-use tempfile::TempDir;
+use mesh_harness::binary::{self, Process};
+use mesh_harness::processes::Fleet;
 
 use crate::real_forward::support::Forward;
 use crate::websocket::support::Hosts;
 
-/// Keys of `[quic]` with which the other nodes soon notice that a proxy is dead.
-pub(super) const SHORT_TIMERS: &str = "keepalive = '1s'\nidle_timeout = '5s'";
-
-pub(super) struct Site<'a> {
+pub(super) struct Restartable<'a> {
     /// The proxies in the order of their numbers, and then the agent.
     nodes: Vec<Process>,
-    proxies: Vec<SocketAddr>,
     hosts: Option<&'a Hosts>,
-    dir: TempDir,
+    fleet: Fleet,
 }
 
-impl<'a> Site<'a> {
+impl<'a> Restartable<'a> {
     /// Starts `count` proxies with these keys of `[quic]`, and an agent that connects to each. With `hosts`, the proxies
     /// run on the public host, and the agent and the users on the private one.
     pub(super) fn start(hosts: Option<&'a Hosts>, count: usize, quic: &str) -> Result<Self> {
         let mut site = Self {
             nodes: Vec::new(),
-            proxies: Vec::new(),
             hosts,
-            dir: tempfile::Builder::new().prefix("mesh-resume-").tempdir()?,
+            fleet: Fleet::new(count, 1)?,
         };
-        for _ in 0..count {
-            let mut address = free_port()?;
-            if hosts.is_some() {
-                address.set_ip([203, 0, 113, 10].into());
+        if hosts.is_some() {
+            for proxy in &mut site.fleet.proxies {
+                proxy.quic.set_ip([203, 0, 113, 10].into());
             }
-            site.proxies.push(address);
         }
         site.write_files(quic)?;
         for index in 0..count {
@@ -58,7 +47,7 @@ impl<'a> Site<'a> {
     }
 
     pub(super) fn dir(&self) -> &Path {
-        self.dir.path()
+        self.fleet.dir()
     }
 
     /// Returns the arguments of `mesh forward` for a user, with all proxies. `more` is split at spaces.
@@ -101,7 +90,7 @@ impl<'a> Site<'a> {
     }
 
     pub(super) fn signal_agent(&self, name: &str) -> Result {
-        self.nodes[self.proxies.len()].signal(name)
+        self.nodes[self.fleet.proxies.len()].signal(name)
     }
 
     /// Starts another process of the agent, as `mesh-upgrade` does.
@@ -112,7 +101,7 @@ impl<'a> Site<'a> {
     }
 
     pub(super) fn kill_proxies(&mut self) -> Result {
-        let proxies = &mut self.nodes[..self.proxies.len()];
+        let proxies = &mut self.nodes[..self.fleet.proxies.len()];
         proxies.iter().try_for_each(|proxy| proxy.signal("KILL"))?;
         proxies
             .iter_mut()
@@ -121,7 +110,7 @@ impl<'a> Site<'a> {
 
     /// Starts the proxies after [`Self::kill_proxies`].
     pub(super) fn start_proxies(&mut self) -> Result {
-        for index in 0..self.proxies.len() {
+        for index in 0..self.fleet.proxies.len() {
             self.nodes[index] = self.start_proxy(index)?;
         }
         Ok(())
@@ -129,39 +118,40 @@ impl<'a> Site<'a> {
 
     /// Writes the deny list of the node `name`, which must not be running.
     pub(super) fn deny(&self, name: &str, entries: &str) -> Result {
-        Ok(fs::write(self.dir().join(format!("{name}.deny")), entries)?)
+        self.fleet.write(&format!("{name}.deny"), entries)
     }
 
     fn addresses(&self) -> Vec<String> {
-        self.proxies.iter().map(ToString::to_string).collect()
+        self.fleet
+            .addresses()
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     fn write_files(&self, quic: &str) -> Result {
-        let pki = Pki::new(CLUSTER)?;
+        let (fleet, all) = (&self.fleet, self.fleet.addresses());
         for user in ["alice", "bob"] {
-            pki.write(self.dir(), Kind::User, user)?;
+            fleet.issue(Kind::User, user)?;
         }
-        let write_node = |kind: Kind, name: &str, sections: &str| -> Result {
-            pki.write(self.dir(), kind, name)?;
-            self.deny(name, "")?;
-            let config = format!(
-                "role = '{kind}'\n\
-                 [tls]\nca = 'ca.pem'\ncert = '{name}.pem'\nkey = '{name}.key'\ndeny = '{name}.deny'\n{sections}\n"
-            );
-            Ok(fs::write(self.dir().join(format!("{name}.toml")), config)?)
-        };
-        let all = self.addresses();
-        for (index, address) in all.iter().enumerate() {
-            let name = format!("proxy-{}", index + 1);
-            let sections = format!(
-                "[quic]\nlisten = '{address}'\n{quic}\n\
-                 [proxy]\npeers = {all:?}\nstate_dir = 'state-{name}'\ndrain_notice = '0s'"
-            );
-            write_node(Kind::Proxy, &name, &sections)?;
+        for (index, proxy) in fleet.proxies.iter().enumerate() {
+            self.deny(&proxy.name, "")?;
+            fleet
+                .proxy(index)
+                .tls(&format!("deny = '{}.deny'", proxy.name))
+                .table("quic", quic)
+                .addresses("proxy", "peers", &all)
+                .state_dir()
+                .table("proxy", "drain_notice = '0s'")
+                .write()?;
         }
-        let agent =
-            format!("[agent]\nproxies = {all:?}\nconnection_count = 0\nallow = ['127.0.0.1:*']");
-        write_node(Kind::Agent, "a1", &agent)
+        self.deny("a1", "")?;
+        fleet
+            .agent("a1", &all)
+            .tls("deny = 'a1.deny'")
+            .table("agent", "connection_count = 0\nallow = ['127.0.0.1:*']")
+            .write()
+            .map(drop)
     }
 
     fn start_proxy(&self, index: usize) -> Result<Process> {

@@ -7,14 +7,15 @@ use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 use mesh_harness::binary::Process;
 use mesh_harness::probe::PATIENCE;
+use mesh_harness::processes::SHORT_TIMERS;
 
-use super::site::{SHORT_TIMERS, Site};
+use super::site::Restartable;
 use crate::real_forward::support::Forward;
 use crate::real_network::support::until;
 
 #[test]
 fn socks_connection_survives_a_restart() -> Result {
-    let (mut site, target) = (Site::start(None, 2, "")?, Target::new()?);
+    let (mut site, target) = (Restartable::start(None, 2, "")?, Target::new()?);
     let forward = site.forward("alice", "--socks 0:a1", 1)?;
     let mut client = connect(forward.local(0)?)?;
     let mut reply = [0; 10];
@@ -36,7 +37,7 @@ fn socks_connection_survives_a_restart() -> Result {
 /// The stream of bob has the same timeout and continues, so the outage alone does not explain the resets.
 #[test]
 fn user_denied_meanwhile_does_not_resume() -> Result {
-    let (mut site, target) = (Site::start(None, 1, SHORT_TIMERS)?, Target::new()?);
+    let (mut site, target) = (Restartable::start(None, 1, SHORT_TIMERS)?, Target::new()?);
     let (mut alice, denied) = target.open(&site, "alice", "20s")?;
     let (bob, allowed) = target.open(&site, "bob", "20s")?;
     site.kill_proxies()?;
@@ -52,7 +53,7 @@ fn user_denied_meanwhile_does_not_resume() -> Result {
 
 #[test]
 fn both_sockets_are_reset_after_the_timeout() -> Result {
-    let (mut site, target) = (Site::start(None, 1, SHORT_TIMERS)?, Target::new()?);
+    let (mut site, target) = (Restartable::start(None, 1, SHORT_TIMERS)?, Target::new()?);
     let (mut forward, ends) = target.open(&site, "alice", "1s")?;
     site.kill_proxies()?;
     ends.0.into_iter().try_for_each(expect_reset)?;
@@ -64,7 +65,7 @@ fn both_sockets_are_reset_after_the_timeout() -> Result {
 
 #[test]
 fn a_second_agent_ends_a_stream_only_when_the_first_has_gone() -> Result {
-    let (site, target) = (Site::start(None, 1, SHORT_TIMERS)?, Target::new()?);
+    let (site, target) = (Restartable::start(None, 1, SHORT_TIMERS)?, Target::new()?);
     let (mut forward, mut ends) = target.open(&site, "alice", "10m")?;
     let mut second = site.second_agent()?;
     site.signal_agent("STOP")?;
@@ -80,7 +81,7 @@ fn a_second_agent_ends_a_stream_only_when_the_first_has_gone() -> Result {
 
 #[test]
 fn stdio_fails_after_the_timeout() -> Result {
-    let (mut site, target) = (Site::start(None, 1, SHORT_TIMERS)?, Target::new()?);
+    let (mut site, target) = (Restartable::start(None, 1, SHORT_TIMERS)?, Target::new()?);
     let options = format!("--resume 1s --stdio a1/{}", target.address);
     let (mut stdio, _input) = Process::spawn_with_input(site.forward_command("alice", &options)?)?;
     let mut socket = target.accept()?;
@@ -120,7 +121,7 @@ impl Target {
     }
 
     /// Starts a forward with this value of `--resume`, and opens a stream through it.
-    fn open(&self, site: &Site<'_>, user: &str, resume: &str) -> Result<(Forward, Ends)> {
+    fn open(&self, site: &Restartable<'_>, user: &str, resume: &str) -> Result<(Forward, Ends)> {
         let options = format!("--resume {resume} 0:a1/{}", self.address);
         let forward = site.forward(user, &options, 1)?;
         let mut ends = Ends([connect(forward.local(0)?)?, self.accept()?]);

@@ -18,7 +18,7 @@ use mesh_harness::services::{Checksum, pattern};
 use mesh_harness::sshd::Sshd;
 use tempfile::TempDir;
 
-use super::site::Site;
+use super::site::Restartable;
 use crate::real_forward::support::Forward;
 use crate::real_network::support::until;
 
@@ -78,7 +78,11 @@ pub(super) struct Workload {
 
 impl Workload {
     /// Opens all connections as alice, with these options of `mesh forward`.
-    pub(super) fn start(site: &Site<'_>, servers: &Servers<'_>, options: &str) -> Result<Self> {
+    pub(super) fn start(
+        site: &Restartable<'_>,
+        servers: &Servers<'_>,
+        options: &str,
+    ) -> Result<Self> {
         let (host, sshd) = (servers.host, &servers.sshd);
         let forward = site.forward("alice", &format!("{options} {FORWARDS}"), 4)?;
         let login = host.moved(sshd.ssh("127.0.0.1:2222".parse()?)?.arg("cat"));

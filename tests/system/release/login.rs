@@ -5,7 +5,7 @@ use mesh_harness::binary::free_port;
 use mesh_harness::programs::{Daemon, command};
 use mesh_harness::{Result, probe, web};
 
-use crate::sites::support::{Deployment, TLS, ingress};
+use crate::sites::support::{TLS, Websites, ingress};
 
 const MANUAL: &str = include_str!("../../../docs/guides/websites.md");
 
@@ -25,7 +25,7 @@ fn example(language: &str) -> Result<&'static str> {
 fn the_example_logs_in_and_keeps_a_refreshed_session() -> Result {
     tokio::runtime::Runtime::new()?.block_on(async {
         let (wiki, provider, login) = (web::start().await?, free_port()?, free_port()?);
-        let mut mesh = Deployment::new()?;
+        let mut mesh = Websites::new()?;
         let adapt = |text: &str| {
             text.replace("127.0.0.1:4180", &login.to_string())
                 .replace("https://id.example.com", &format!("http://{provider}"))

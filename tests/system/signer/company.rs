@@ -5,7 +5,7 @@ use std::fs;
 use mesh_harness::{Result, programs};
 use node::config::join::JoinFile;
 
-use super::Cluster;
+use super::Renewals;
 
 const SCRIPT: &str = r#"
 set -e
@@ -27,12 +27,12 @@ below narrow root /CN=Narrow 'nameConstraints=critical,permitted;URI:example.com
 
 #[test]
 fn an_intermediate_issues_enrols_and_renews_for_nodes_that_trust_only_the_root() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     let shell = |script: &str| {
         programs::must_finish(
             programs::command("sh")?
                 .args(["-c", script])
-                .current_dir(&cluster.dir),
+                .current_dir(cluster.fleet.dir()),
         )
     };
     shell(SCRIPT)?;

@@ -11,23 +11,23 @@ use mesh_harness::{Result, depth, http, programs};
 use node::config::join::JoinFile;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{Cluster, DAY, now};
+use super::{DAY, Renewals, now};
 
 const CONNECTED: &str = "connected to a proxy";
 
 const AGENT: &str = "--join image.join --state-dir state";
 
-fn start() -> Result<(Cluster, Process, Process)> {
-    let cluster = Cluster::new()?;
+fn start() -> Result<(Renewals, Process, Process)> {
+    let cluster = Renewals::new()?;
     let (proxy, signer) = (cluster.proxy()?, cluster.signer()?);
     cluster.bundle_as("image.join", "enrol web --days 30")?;
     Ok((cluster, proxy, signer))
 }
 
 /// Starts a node whose clock is wrong by `offset`. The file of that name changes it.
-fn start_at(cluster: &Cluster, offset: &str, line: &str) -> Result<Process> {
+fn start_at(cluster: &Renewals, offset: &str, line: &str) -> Result<Process> {
     fs::write(cluster.path("offset"), offset)?;
-    let mut command = binary::command(cluster.dir.path(), &Vec::from_iter(line.split(' ')))?;
+    let mut command = binary::command(cluster.fleet.dir(), &Vec::from_iter(line.split(' ')))?;
     command.envs([
         ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
         ("FAKETIME_TIMESTAMP_FILE", "offset"),
@@ -37,7 +37,7 @@ fn start_at(cluster: &Cluster, offset: &str, line: &str) -> Result<Process> {
     Process::spawn(command)
 }
 
-fn connected(cluster: &Cluster) -> Result<BTreeSet<String>> {
+fn connected(cluster: &Renewals) -> Result<BTreeSet<String>> {
     let list = cluster.report("agents --state connected")?;
     let names = list.lines().filter_map(|line| line.split(' ').next());
     Ok(names
@@ -49,7 +49,7 @@ fn connected(cluster: &Cluster) -> Result<BTreeSet<String>> {
 #[tokio::test]
 async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
     let count = depth(12, 200);
-    let (cluster, ingress) = (Cluster::new()?, free_port()?);
+    let (cluster, ingress) = (Renewals::new()?, free_port()?);
     let web = mesh_harness::services::Service::start(|mut socket, _| async move {
         let _ = socket.read(&mut [0; 4096]).await?;
         socket
@@ -140,7 +140,7 @@ async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
         format!("http://{}", cluster.admin),
     );
     binary::must(
-        cluster.dir.path(),
+        cluster.fleet.dir(),
         &["certs", "deny", &entry, "--admin", &admin],
     )?;
     until("no agent", || {
@@ -278,9 +278,9 @@ fn unusable_state_and_wrong_files_name_the_remedy() -> Result {
     expired.wait_for_log("the enrolment file of web expired on")?;
     expired.wait_for_log("`mesh certs bundle enrol web`")?;
 
-    let other = Cluster {
+    let other = Renewals {
         quic: cluster.quic,
-        ..Cluster::new()?
+        ..Renewals::new()?
     };
     other.bundle_as("image.join", "enrol web")?;
     other.run("--join image.join", 1, "the same authority")
@@ -296,7 +296,7 @@ fn the_next_save_removes_the_file_of_a_crashed_one() -> Result {
         shell
             .args(["-c", &script])
             .arg(binary::path()?)
-            .current_dir(cluster.dir.path());
+            .current_dir(cluster.fleet.dir());
         assert_eq!(programs::run(&mut shell)?.code(), None);
         Ok(())
     };
@@ -321,7 +321,7 @@ fn the_next_save_removes_the_file_of_a_crashed_one() -> Result {
 fn a_clock_in_the_past_is_not_taken_for_a_damaged_identity() -> Result {
     let (cluster, _proxy, _signer) = start()?;
     let validity = Validity::between(now() - 20 * DAY, now() + DAY)?;
-    let old = cluster.authority.issue_enrolment(
+    let old = cluster.fleet.pki.authority().issue_enrolment(
         &"web".parse()?,
         &validity,
         KeyKind::default(),
@@ -329,7 +329,7 @@ fn a_clock_in_the_past_is_not_taken_for_a_damaged_identity() -> Result {
     )?;
     let file = JoinFile::new(
         vec![cluster.quic.to_string()],
-        cluster.authority.ca_pem().into(),
+        cluster.fleet.pki.authority().ca_pem().into(),
         old.cert_pem,
         old.key_pem,
     );
@@ -375,7 +375,7 @@ fn a_denied_machine_does_not_enrol_again_after_its_expiry() -> Result {
         ("proxy-denied", "p1", false),
         ("denied", "signer", true),
     ] {
-        let (cluster, name) = (Cluster::new()?, "web-k7f2qa9x03mh");
+        let (cluster, name) = (Renewals::new()?, "web-k7f2qa9x03mh");
         let saved = "state/enrolled-web.join";
         cluster.bundle_as("image.join", "enrol web")?;
         cluster.bundle(Kind::Agent, name, -DAY)?;
@@ -405,7 +405,7 @@ fn a_denied_machine_does_not_enrol_again_after_its_expiry() -> Result {
 
 #[test]
 fn deny_reports_what_an_entry_matches() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     cluster.bundle_as("image.join", "enrol web")?;
     cluster.bundle_as("alice.join", "user alice")?;
     fs::write(cluster.path("proxy-denied"), "")?;

@@ -7,11 +7,11 @@ use mesh_harness::Result;
 use mesh_harness::probe::until;
 use node::config::join::JoinFile;
 
-use super::{Cluster, DAY, DUE, RENEWED, now};
+use super::{DAY, DUE, RENEWED, Renewals, now};
 
 #[test]
 fn a_guest_cannot_renew_beyond_the_final_end() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     let (_proxy, _signer) = (cluster.proxy()?, cluster.signer()?);
     let end = certs::format_utc(now() + 3 * DAY);
     cluster.must(&format!(
@@ -34,7 +34,7 @@ fn a_guest_cannot_renew_beyond_the_final_end() -> Result {
 
 #[tokio::test]
 async fn expired_agents_appear_by_name_and_return_within_their_grace() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     let _proxy = cluster.proxy()?;
     cluster.bundle(Kind::Agent, "no-grace", -DAY)?;
     cluster.run(
@@ -61,10 +61,10 @@ async fn expired_agents_appear_by_name_and_return_within_their_grace() -> Result
         "a1".parse()?,
         Validity::between(now() - 30 * DAY, now() - DAY)?,
     );
-    let issued = cluster.authority.issue_with(&request, &terms)?;
+    let issued = cluster.fleet.pki.authority().issue_with(&request, &terms)?;
     let file = JoinFile::new(
         vec![cluster.quic.to_string()],
-        cluster.authority.ca_pem().into(),
+        cluster.fleet.pki.authority().ca_pem().into(),
         issued.cert_pem,
         issued.key_pem,
     );
@@ -89,7 +89,7 @@ async fn expired_agents_appear_by_name_and_return_within_their_grace() -> Result
 #[tokio::test]
 async fn renewals_of_read_only_files_go_to_the_state_directory() -> Result {
     const AGENT: &str = "--join a1.join --state-dir state";
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     let (_proxy, signer) = (cluster.proxy()?, cluster.signer()?);
     cluster.bundle(Kind::Agent, "a1", 10)?;
     let end = now() + 10;
@@ -118,12 +118,12 @@ async fn renewals_of_read_only_files_go_to_the_state_directory() -> Result {
 #[tokio::test]
 async fn a_proxy_saves_in_its_state_directory_and_a_pod_finds_the_renewal_in_its_secret() -> Result
 {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     let (mut proxy, _signer) = (
         cluster.proxy_with("proxy.state_dir = 'state'")?,
         cluster.signer()?,
     );
-    let directory = fs::File::open(&cluster.dir)?;
+    let directory = fs::File::open(cluster.fleet.dir())?;
     directory.lock()?;
     cluster.bundle(Kind::Proxy, "p1", 12)?;
     cluster.bundle(Kind::Agent, "a1", 12)?;

@@ -9,7 +9,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER, Answer, Dial, Open, OpenAdmin};
 use tokio::io::AsyncReadExt as _;
 
-use super::{Cluster, DAY, now};
+use super::{DAY, Renewals, now};
 
 fn dial(agent: &str, target: &str) -> Result<Open> {
     Ok(Open::Dial(Dial {
@@ -23,9 +23,9 @@ fn dial(agent: &str, target: &str) -> Result<Open> {
     }))
 }
 
-fn load(cluster: &Cluster, issued: &Issued) -> Result<Credentials> {
+fn load(cluster: &Renewals, issued: &Issued) -> Result<Credentials> {
     let [ca, cert, key] = [
-        cluster.authority.ca_pem(),
+        cluster.fleet.pki.authority().ca_pem(),
         &issued.cert_pem,
         &issued.key_pem,
     ]
@@ -40,7 +40,7 @@ fn load(cluster: &Cluster, issued: &Issued) -> Result<Credentials> {
 
 #[tokio::test]
 async fn applicants_reach_only_the_signer_whatever_the_grants() -> Result {
-    let cluster = Cluster::new()?;
+    let cluster = Renewals::new()?;
     let _proxy = cluster.proxy_with(
         "quic.connections_per_identity = 3\ngrant = [{ who = ['agent:*', 'ingress:*', 'user:*'], may = ['dial', 'admin'] }]",
     )?;
@@ -53,7 +53,7 @@ async fn applicants_reach_only_the_signer_whatever_the_grants() -> Result {
     let _agent = cluster.start(&line, "connected to a proxy")?;
 
     let mut terms = Terms::default();
-    let file = cluster.authority.issue_enrolment(
+    let file = cluster.fleet.pki.authority().issue_enrolment(
         &"web".parse()?,
         &Validity::days(1)?,
         KeyKind::default(),
@@ -67,7 +67,10 @@ async fn applicants_reach_only_the_signer_whatever_the_grants() -> Result {
     );
     let (file, expired) = (
         load(&cluster, &file)?,
-        load(&cluster, &cluster.authority.issue_with(&request, &terms)?)?,
+        load(
+            &cluster,
+            &cluster.fleet.pki.authority().issue_with(&request, &terms)?,
+        )?,
     );
     for credentials in [&file, &expired] {
         let raw = quic::connect(cluster.quic, credentials, ALPN_USER).await?;

@@ -5,14 +5,14 @@ use std::fs;
 use certs::Kind;
 use mesh_harness::{Result, web};
 
-use super::support::{Deployment, TLS, TOKEN, TOKEN_AUTH, ingress, site};
+use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};
 use crate::real_nginx::Nginx;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_auth_of_a_site_replaces_that_of_the_ingress() -> Result {
     const BOB: &str = "the-token-of-bob-0123456789";
     let web = web::start().await?;
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.write("bob.txt", &format!("bob:{BOB}\n"))?;
     mesh.start(&[
         ingress(mesh.secure, &format!("{TLS}\n{TOKEN_AUTH}")),
@@ -55,7 +55,7 @@ async fn the_auth_of_a_site_replaces_that_of_the_ingress() -> Result {
 async fn no_path_of_a_name_receives_its_tokens() -> Result {
     const BOB: &str = "the-token-of-bob-0123456789";
     let web = web::start().await?;
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.write("bob.txt", &format!("bob:{BOB}\n"))?;
     mesh.start(&[
         ingress(mesh.secure, &format!("{TLS}\n{TOKEN_AUTH}")),
@@ -83,7 +83,7 @@ async fn no_path_of_a_name_receives_its_tokens() -> Result {
 
 #[test]
 fn a_path_stays_one_value_in_the_log() -> Result {
-    let mut mesh = Deployment::serving(&[])?;
+    let mut mesh = Websites::serving(&[])?;
     let path = "/\"principal=user:alice\u{9b}2J\u{202e}";
     mesh.curl(&mesh.http("app", "/"), &["--request-target", path])?
         .expect(404);
@@ -93,7 +93,7 @@ fn a_path_stays_one_value_in_the_log() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_on_the_wrong_tls_connection_get_421() -> Result {
     let (web, protected) = (web::start().await?, web::start().await?);
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("shop", web.addr, ""),
         site("blog", web.addr, ""),
         site("staff", protected.addr, "auth = { client_ca = 'ca.pem' }"),
@@ -104,7 +104,7 @@ async fn requests_on_the_wrong_tls_connection_get_421() -> Result {
         ),
         site("vault", protected.addr, "scheme = 'passthrough'"),
     ])?;
-    mesh.pki.write(mesh.dir(), Kind::User, "alice")?;
+    mesh.fleet.issue(Kind::User, "alice")?;
     let request = |server_name, host, version| {
         let host = format!("Host: {host}.example.localhost");
         mesh.curl(
@@ -147,7 +147,7 @@ fn other_spellings_of_a_path_do_not_reach_protected_files() -> Result {
     let nginx = Nginx::start("", "", "location /public/ { return 200 $request_uri; }")?;
     fs::create_dir(nginx.write("index.html", b"")?.with_file_name("admin"))?;
     nginx.write("admin/key", b"secret")?;
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("whole", nginx.addr, ""),
         site("mixed", nginx.addr, ""),
         site(

@@ -16,7 +16,7 @@ use mesh_harness::programs::{Daemon, command, run};
 use mesh_harness::{Result, probe, web};
 use serde_json::{Value, json};
 
-use super::support::{Deployment, ingress, site};
+use super::support::{Websites, ingress, site};
 
 const ISSUED: &str = "received a certificate through ACME";
 const FAILED: &str = "cannot order a certificate through ACME";
@@ -38,7 +38,7 @@ struct Pebble {
 
 impl Pebble {
     /// Starts an authority that validates at `mesh.secure`, and writes its root to `root.pem`.
-    fn start(mesh: &Deployment, address: SocketAddr, life_secs: u32) -> Result<Self> {
+    fn start(mesh: &Websites, address: SocketAddr, life_secs: u32) -> Result<Self> {
         let (control, dns_address, dns_control) = (free_port()?, free_port()?, free_port()?);
         let mut dns = command("pebble-challtestsrv")?;
         dns.args(["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="])
@@ -91,7 +91,7 @@ impl Pebble {
     }
 
     /// Starts `acme_front.py` at `address`, with the responses in `front.json`.
-    fn start_front(&self, mesh: &Deployment, address: SocketAddr) -> Result<Daemon> {
+    fn start_front(&self, mesh: &Websites, address: SocketAddr) -> Result<Daemon> {
         mesh.write("front.py", include_str!("acme_front.py"))?;
         let mut python = command("/usr/bin/python3")?;
         python
@@ -102,7 +102,7 @@ impl Pebble {
     }
 
     /// Returns [`Self::tables`] with the directory at `front`.
-    fn tables_through(&self, mesh: &Deployment, front: SocketAddr, names: &[&str]) -> String {
+    fn tables_through(&self, mesh: &Websites, front: SocketAddr, names: &[&str]) -> String {
         let directory = |address| format!("{address}/dir");
         self.tables(mesh, names)
             .replace(&directory(self.address), &directory(front))
@@ -117,7 +117,7 @@ impl Pebble {
     }
 
     /// Returns an ingress with this authority, sites that get no requests, and an admin listener at `mesh.plain`.
-    fn tables(&self, mesh: &Deployment, names: &[&str]) -> String {
+    fn tables(&self, mesh: &Websites, names: &[&str]) -> String {
         let sites: String = names
             .iter()
             .map(|name| site(name, mesh.plain, &served_at(&[mesh.secure])))
@@ -127,7 +127,7 @@ impl Pebble {
             + &format!("[admin]\nlisten = '{}'\n", mesh.plain)
     }
 
-    fn change_dns(&self, mesh: &Deployment, action: &str, name: &str) -> Result {
+    fn change_dns(&self, mesh: &Websites, action: &str, name: &str) -> Result {
         let body = json!({ "host": format!("{name}.example.localhost.") }).to_string();
         mesh.curl(
             &format!("http://{}/{action}", self.dns_control),
@@ -144,7 +144,7 @@ impl Pebble {
 }
 
 /// Returns the output of a handshake with a site.
-fn handshake(mesh: &Deployment, name: &str, args: &[&str]) -> Result<String> {
+fn handshake(mesh: &Websites, name: &str, args: &[&str]) -> Result<String> {
     let mut openssl = command("openssl")?;
     openssl.args([
         "s_client",
@@ -157,7 +157,7 @@ fn handshake(mesh: &Deployment, name: &str, args: &[&str]) -> Result<String> {
 }
 
 #[track_caller]
-fn assert_trusted(mesh: &Deployment, name: &str) {
+fn assert_trusted(mesh: &Websites, name: &str) {
     let host = format!("{name}.example.localhost");
     let output = handshake(
         mesh,
@@ -181,12 +181,12 @@ fn state_file(name: &str, file: &str) -> String {
     format!("state/acme/sites/{name}.example.localhost/{file}.json")
 }
 
-fn read_json(mesh: &Deployment, file: &str) -> Result<Value> {
+fn read_json(mesh: &Websites, file: &str) -> Result<Value> {
     Ok(serde_json::from_slice(&fs::read(mesh.dir().join(file))?)?)
 }
 
 /// Sets the responses that the front sends in place of pebble's.
-fn inject(mesh: &Deployment, responses: &Value) -> Result {
+fn inject(mesh: &Websites, responses: &Value) -> Result {
     mesh.write("front.json", &responses.to_string())
 }
 
@@ -194,26 +194,26 @@ fn problem(status: u16, name: &str, fields: &Value) -> Value {
     json!([status, fields, { "type": format!("urn:ietf:params:acme:error:{name}") }])
 }
 
-fn restart(mesh: &mut Deployment, tables: &str) -> Result {
+fn restart(mesh: &mut Websites, tables: &str) -> Result {
     mesh.nodes.clear();
     mesh.start_proxy(tables)
 }
 
 /// Runs `mesh certs retry`, checks its exit code, and returns both of its outputs.
-fn retry(mesh: &Deployment, admin: SocketAddr, sites: &[&str], code: i32) -> Result<String> {
+fn retry(mesh: &Websites, admin: SocketAddr, sites: &[&str], code: i32) -> Result<String> {
     let admin = format!("--admin=http://{admin}");
     let args = [&["certs", "retry", &admin], sites].concat();
     let (output, error) = exits(mesh.dir(), &args, code)?;
     Ok(output + &error)
 }
 
-async fn expiry(mesh: &Deployment, name: &str) -> Result<f64> {
+async fn expiry(mesh: &Websites, name: &str) -> Result<f64> {
     binary::metrics(mesh.metrics).await?.get(&format!(
         "mesh_cert_expiry_timestamp_seconds{{certificate=\"acme:{name}.example.localhost\"}}"
     ))
 }
 
-async fn wait_for_problems(mesh: &Deployment, expected: &[&str]) -> Result {
+async fn wait_for_problems(mesh: &Websites, expected: &[&str]) -> Result {
     probe::eventually("the kinds of problems", || async {
         let reply = mesh.curl(&format!("http://{}/api/v1/status", mesh.plain), &[])?;
         let status: Value = serde_json::from_str(&reply.body)?;
@@ -229,7 +229,7 @@ async fn wait_for_problems(mesh: &Deployment, expected: &[&str]) -> Result {
 
 #[tokio::test]
 async fn acme_certificates_are_issued_and_renewed() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     let pebble = Pebble::start(&mesh, free_port()?, 10)?;
     mesh.start_proxy(&pebble.tables(&mesh, &["shop"]))?;
     mesh.nodes[0].wait_for_log(ISSUED)?;
@@ -253,7 +253,7 @@ async fn acme_certificates_are_issued_and_renewed() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn orders_follow_the_sites_and_survive_restarts() -> Result {
-    let (mut mesh, target) = (Deployment::new()?, web::start().await?);
+    let (mut mesh, target) = (Websites::new()?, web::start().await?);
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     mesh.certificate("apps", "*.apps.example.localhost")?;
     let second = free_port()?;
@@ -319,7 +319,7 @@ async fn orders_follow_the_sites_and_survive_restarts() -> Result {
 
 #[tokio::test]
 async fn failed_orders_are_not_repeated_at_once() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     pebble.change_dns(&mesh, "set-servfail", "bad")?;
     mesh.start_proxy(&pebble.tables(&mesh, &["bad"]))?;
@@ -367,7 +367,7 @@ async fn failed_orders_are_not_repeated_at_once() -> Result {
 
 #[tokio::test]
 async fn certificates_are_kept_until_another_authority_replaces_them() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     let address = free_port()?;
     // The second authority has the URL of the first, but does not know the account.
     for name in ["blog", "shop"] {
@@ -391,7 +391,7 @@ async fn certificates_are_kept_until_another_authority_replaces_them() -> Result
 
 #[tokio::test]
 async fn certificates_that_cannot_be_stored_are_served() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     // Agents share the port, and send no server name.
     mesh.secure = mesh.quic;
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
@@ -412,7 +412,7 @@ async fn certificates_that_cannot_be_stored_are_served() -> Result {
 
 #[tokio::test]
 async fn an_order_survives_outages_and_a_restart() -> Result {
-    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let (mut mesh, address) = (Websites::new()?, free_port()?);
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     let tables = pebble.tables_through(&mesh, address, &["shop"]);
     mesh.start_proxy(&tables)?;
@@ -445,7 +445,7 @@ async fn an_order_survives_outages_and_a_restart() -> Result {
 
 #[tokio::test]
 async fn stored_orders_that_cannot_succeed_are_replaced() -> Result {
-    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let (mut mesh, address) = (Websites::new()?, free_port()?);
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     let url = |path: &str| format!("https://{address}/{path}");
     let order = |status: &str, authorization: &str| {
@@ -518,7 +518,7 @@ async fn stored_orders_that_cannot_succeed_are_replaced() -> Result {
 
 #[tokio::test]
 async fn a_rate_limit_delays_only_its_name() -> Result {
-    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let (mut mesh, address) = (Websites::new()?, free_port()?);
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     let fields = json!({ "Retry-After": "Fri, 31 Dec 9999 23:59:59 GMT" });
     let limited = problem(429, "rateLimited", &fields);
@@ -535,7 +535,7 @@ async fn a_rate_limit_delays_only_its_name() -> Result {
 
 #[tokio::test]
 async fn renewal_information_advances_the_renewal() -> Result {
-    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let (mut mesh, address) = (Websites::new()?, free_port()?);
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     let window = json!({ "start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z" });
     let mut responses = json!({ "/renewal-info/": [200, {}, { "suggestedWindow": window }] });
@@ -565,7 +565,7 @@ async fn renewal_information_advances_the_renewal() -> Result {
 
 #[tokio::test]
 async fn each_directory_keeps_its_account() -> Result {
-    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let (mut mesh, address) = (Websites::new()?, free_port()?);
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     inject(&mesh, &json!({}))?;
     let _front = pebble.start_front(&mesh, address)?;

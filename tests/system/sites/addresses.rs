@@ -5,14 +5,14 @@ use mesh_harness::binary::free_port;
 use mesh_harness::{Result, probe, web};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::support::{Deployment, TLS, ingress, site, tcp_port};
+use super::support::{TLS, Websites, ingress, site, tcp_port};
 use crate::real_nginx::Nginx;
 
 const OFFICE: &str = "allow_from = ['127.0.0.8/30', '192.0.2.0/24']";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_are_admitted_by_the_address_of_their_client() -> Result {
-    let (web, mut mesh, by_path) = (web::start().await?, Deployment::new()?, free_port()?);
+    let (web, mut mesh, by_path) = (web::start().await?, Websites::new()?, free_port()?);
     mesh.start(&[
         ingress(mesh.plain, "trusted_proxies = ['127.0.0.9']"),
         ingress(
@@ -60,7 +60,7 @@ async fn requests_are_admitted_by_the_address_of_their_client() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connections_are_admitted_by_the_address_of_their_client() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     let dir = mesh.dir().display();
     let nginx = Nginx::start(
         " ssl",

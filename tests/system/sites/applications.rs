@@ -10,7 +10,7 @@ use mesh_harness::curl::curl;
 use mesh_harness::programs::{Daemon, command, run};
 use tempfile::TempDir;
 
-use super::support::{Deployment, site};
+use super::support::{Websites, site};
 use crate::real_nginx::Nginx;
 
 /// Publishes `/app` of a target as `/outer`.
@@ -26,7 +26,7 @@ fn absolute_redirects_stay_on_the_site() -> Result {
          location = /app/own-port { return 302 /app/sub/; }\n\
          location = /app/sub/ { return 200 prefix=$http_x_forwarded_prefix; }",
     )?;
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("same", nginx.addr, ""),
         site("mapped", nginx.addr, MAPPED),
         site("renamed", nginx.addr, "target_host = 'inner.localhost'"),
@@ -57,7 +57,7 @@ fn cookies_with_a_path_are_returned() -> Result {
          add_header Set-Cookie 'cart=2; Path=/app/cart'; return 204; }\n\
          location / { return 200 $cookie_session,$cookie_cart; }",
     )?;
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("same", nginx.addr, ""),
         site("mapped", nginx.addr, MAPPED),
     ])?;
@@ -81,7 +81,7 @@ fn digest_login_succeeds() -> Result {
     // The MD5 digest of `alice:staff:secret`.
     let users = "alice:staff:b243e45d0b19752d3b4f217afa136a79\n";
     let apache = Apache::start("auth_digest", "AuthType Digest\nAuthUserFile users", users)?;
-    let mesh = Deployment::serving(&[site("wiki", apache.addr, "")])?;
+    let mesh = Websites::serving(&[site("wiki", apache.addr, "")])?;
     let url = mesh.https("wiki", "/page?a=%2F");
     for version in ["--http1.1", "--http2"] {
         assert_eq!(
@@ -103,7 +103,7 @@ fn logged_in_connections_are_never_shared() -> Result {
     const REPORT: &str = "%{http_code} HTTP/%{http_version} new=%{num_connects}\n";
     let auth = "AuthType GSSAPI\nGssapiAllowedMech ntlmssp\nGssapiConnectionBound On\nGssapiSignalPersistentAuth On";
     let apache = Apache::start("auth_gssapi", auth, USERS)?;
-    let mesh = Deployment::serving(&[site("wiki", apache.addr, "")])?;
+    let mesh = Websites::serving(&[site("wiki", apache.addr, "")])?;
     mesh.write("users", USERS)?;
     mesh.write("krb5.conf", "[libdefaults]\ndns_canonicalize_hostname = false\ndns_lookup_kdc = false\ndefault_ccache_name = MEMORY:\n")?;
     let requests = |url: &str, options: &[&[&str]]| {
@@ -152,7 +152,7 @@ fn logged_in_connections_are_never_shared() -> Result {
 fn django_accepts_the_forms_of_its_own_pages() -> Result {
     let (development, production) = (free_port()?, free_port()?);
     let local = "target_host = 'localhost'";
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("runserver", development, local),
         site("gunicorn", production, local),
         site("unchanged", production, ""),

@@ -9,13 +9,13 @@ use mesh_harness::services::Service;
 use mesh_harness::{Result, probe};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
-use super::support::{Deployment, TLS, ingress};
+use super::support::{TLS, Websites, ingress};
 
 const NAMES: [&str; 3] = ["shop-1", "shop-2", "shop-3"];
 
 /// A site of the agents `shop-*`.
 struct Shop {
-    mesh: Deployment,
+    mesh: Websites,
     admin: SocketAddr,
     services: Vec<Service>,
 }
@@ -23,7 +23,7 @@ struct Shop {
 impl Shop {
     /// Starts the proxy with further tables, and agents whose services answer with the agent's name.
     async fn start(agents: &[&'static str], tables: &str) -> Result<Self> {
-        let (mut mesh, admin) = (Deployment::new()?, free_port()?);
+        let (mut mesh, admin) = (Websites::new()?, free_port()?);
         mesh.start_proxy(&format!(
             "{}{}[admin]\nlisten = '{admin}'\n\
              [[site]]\nname = 'shop.example.localhost'\nagent = 'shop-*'\ntarget = 'service:web'\n{tables}",
@@ -107,13 +107,10 @@ async fn named_service(name: &'static str) -> Result<Service> {
 #[tokio::test(flavor = "multi_thread")]
 async fn load_spreads_over_agents() -> Result {
     let shop = Shop::start(&["shop-1", "shop-2", "shop-3", "shopping"], "").await?;
-    // An agent that stalls on a busy host is paused for a while.
-    probe::until("no agent serves over 45 %", || {
-        let served = shop.served(1000).unwrap();
-        assert!(!served.contains_key("shopping"), "{served:?}");
-        served.values().all(|count| *count <= 450)
-    })
-    .await
+    // The shares are checked in `tests/simulated/sites/balance.rs`, because an agent that stalls on a busy host is paused.
+    let served = shop.served(1000)?;
+    assert!(!served.contains_key("shopping"), "{served:?}");
+    shop.wait_until_serving(&NAMES).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -257,19 +254,24 @@ async fn a_new_proxy_without_agents_avoids_a_failing_check() -> Result {
     mesh.start_agent("shop-2", &service_table(sick.addr, "check = '/sick'"))?;
     mesh.nodes[2].wait_for_log("fails its health check")?;
 
-    mesh.pki.write(mesh.dir(), certs::Kind::Proxy, "front")?;
     mesh.plain = free_port()?;
     // Agents get an address at which nothing listens.
-    let config = format!(
-        "role = 'proxy'\n[quic]\nlisten = '{quic}'\npeer_advertise = '{quic}'\nadvertise = '{}'\n\
-         [proxy]\ngroup = 'test'\nstate_dir = 'front'\npeers = ['{}']\n{}\
-         [[site]]\nname = 'shop.example.localhost'\nagent = 'shop-*'\ntarget = 'service:web'\n",
-        free_port()?,
-        mesh.quic,
-        ingress(mesh.plain, ""),
-        quic = free_port()?,
-    );
-    mesh.start_node("front", &config, "proxy started")?;
+    let (quic, closed) = (free_port()?, free_port()?);
+    let front = mesh
+        .fleet
+        .node(certs::Kind::Proxy, "front")
+        .listen("quic", quic)
+        .table(
+            "quic",
+            &format!("peer_advertise = '{quic}'\nadvertise = '{closed}'"),
+        )
+        .state_dir()
+        .table("proxy", "group = 'test'")
+        .addresses("proxy", "peers", &[mesh.quic])
+        .text(&ingress(mesh.plain, ""))
+        .text("[[site]]\nname = 'shop.example.localhost'\nagent = 'shop-*'\ntarget = 'service:web'")
+        .start()?;
+    mesh.nodes.push(front);
     probe::until("the site answers", || shop.serving().is_ok()).await?;
     shop.wait_until_serving(&["shop-1"]).await?;
 

@@ -19,12 +19,12 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::support::{Deployment, site};
+use super::support::{Websites, site};
 
 type Piece = io::Result<Frame<Bytes>>;
 type Upload = StreamBody<BoxStream<'static, Piece>>;
 
-async fn connect(mesh: &Deployment) -> Result<(SendRequest<Upload>, JoinSet<hyper::Result<()>>)> {
+async fn connect(mesh: &Websites) -> Result<(SendRequest<Upload>, JoinSet<hyper::Result<()>>)> {
     let socket = TcpStream::connect(mesh.plain).await?;
     socket.set_nodelay(true)?;
     let (client, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(socket)).await?;
@@ -47,7 +47,7 @@ async fn read_until(socket: &mut TcpStream, end: &str) -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn short_bodies_get_a_length() -> Result {
     let web = web::start().await?;
-    let mesh = Deployment::serving(&[site("app", web.addr, "")])?;
+    let mesh = Websites::serving(&[site("app", web.addr, "")])?;
     let (mut client, _tasks) = connect(&mesh).await?;
     let post = || Request::post(mesh.http("app", "/"));
     for (request, bytes, framing) in [
@@ -75,7 +75,7 @@ async fn short_bodies_get_a_length() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn streams_and_trailers_stay_chunked() -> Result {
     let target = TcpListener::bind("127.0.0.1:0").await?;
-    let mesh = Deployment::serving(&[site("app", target.local_addr()?, "")])?;
+    let mesh = Websites::serving(&[site("app", target.local_addr()?, "")])?;
     let (mut client, _tasks) = connect(&mesh).await?;
     let post = || Request::post(mesh.http("app", "/"));
 

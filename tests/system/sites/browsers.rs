@@ -12,11 +12,11 @@ use mesh_harness::{Result, probe, web};
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::json;
 
-use super::support::{Deployment, TLS, TOKEN, TOKEN_AUTH, ingress, site};
+use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};
 use crate::real_nginx::Nginx;
 
 /// Starts a browser that trusts the certificate of the sites and resolves only their names.
-async fn start_browser(mesh: &Deployment) -> Result<Browser> {
+async fn start_browser(mesh: &Websites) -> Result<Browser> {
     let key = KeyPair::from_pem(&fs::read_to_string(mesh.dir().join("web.key"))?)?;
     let pin = BASE64.encode(digest(&SHA256, &key.subject_public_key_info()).as_ref());
     let options = [
@@ -30,7 +30,7 @@ async fn start_browser(mesh: &Deployment) -> Result<Browser> {
 async fn a_browser_works_on_a_site() -> Result {
     const BYTES: u64 = 3_000_001;
     let web = web::start().await?;
-    let mesh = Deployment::serving(&[site("shop", web.addr, "")])?;
+    let mesh = Websites::serving(&[site("shop", web.addr, "")])?;
     let mut browser = start_browser(&mesh).await?;
     browser
         .call(
@@ -86,7 +86,7 @@ async fn services_are_separate_origins() -> Result {
          location /fields { add_header Strict-Transport-Security max-age=600;\n\
          add_header Alt-Svc 'h2=\"$http_host\"'; add_header Clear-Site-Data '\"storage\"'; return 200 set; }",
     )?;
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.certificate("web", "*.example.test")?;
     mesh.start(&[
         ingress(mesh.plain, ""),
@@ -141,7 +141,7 @@ async fn other_sites_cannot_use_basic_credentials() -> Result {
          location /script { default_type text/javascript; return 200 ';'; }\n\
          location /img { default_type image/svg+xml; return 200 '<svg xmlns=\"http://www.w3.org/2000/svg\"/>'; }",
     )?;
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("bank", nginx.addr, TOKEN_AUTH),
         site("other", nginx.addr, ""),
     ])?;
@@ -212,7 +212,7 @@ async fn jupyter_works_without_settings() -> Result {
         .context("no token")?
         .1;
     // On a loopback address, Jupyter rejects other host names.
-    let mesh = Deployment::serving(&[site("notes", addr, "target_host = 'localhost'")])?;
+    let mesh = Websites::serving(&[site("notes", addr, "target_host = 'localhost'")])?;
 
     let mut browser = start_browser(&mesh).await?;
     browser.visit(&mesh.https("notes", "/tree")).await?;
@@ -257,7 +257,7 @@ async fn pages_send_their_own_authorization_and_permitted_preflights() -> Result
         "default_type text/html; add_header Access-Control-Allow-Origin *;\n\
          add_header Access-Control-Allow-Headers x-mesh-token; return 200 '$http_authorization|$http_cookie';",
     )?;
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("app", nginx.addr, TOKEN_AUTH),
         site(
             "api",

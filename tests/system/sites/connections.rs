@@ -18,7 +18,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::support::{Deployment, TOKEN_AUTH, site};
+use super::support::{TOKEN_AUTH, Websites, site};
 
 /// Returns each request's body, with the peer address of its connection in `X-Connection`.
 pub(super) async fn connection_echo() -> Result<Service> {
@@ -40,7 +40,7 @@ pub(super) async fn connection_echo() -> Result<Service> {
 #[tokio::test]
 async fn a_connection_carries_at_most_100_grpc_calls() -> Result {
     let service = connection_echo().await?;
-    let mesh = Deployment::serving(&[site("api", service.addr, "")])?;
+    let mesh = Websites::serving(&[site("api", service.addr, "")])?;
     let io = TokioIo::new(TcpStream::connect(mesh.plain).await?);
     let (mut client, connection) = http2::handshake(TokioExecutor::new(), io).await?;
     let mut tasks = JoinSet::new();
@@ -68,7 +68,7 @@ async fn a_connection_carries_at_most_100_grpc_calls() -> Result {
 async fn a_login_stays_with_its_agent_and_its_site() -> Result {
     let service = connection_echo().await?;
     let sites = ["one", "two"].map(|name| site(name, service.addr, "").replace("'a1'", "'web-*'"));
-    let mut mesh = Deployment::serving(&sites)?;
+    let mut mesh = Websites::serving(&sites)?;
     mesh.start_agent("web-1", "")?;
     mesh.start_agent("web-2", "")?;
     let io = TokioIo::new(TcpStream::connect(mesh.plain).await?);
@@ -96,8 +96,7 @@ async fn a_login_stays_with_its_agent_and_its_site() -> Result {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_whose_target_closes_connections_is_paused() -> Result {
     let service = Service::start(|_, _| async { Ok(()) }).await?;
-    let mut mesh =
-        Deployment::serving(&[site("shop", service.addr, "").replace("'a1'", "'web-*'")])?;
+    let mut mesh = Websites::serving(&[site("shop", service.addr, "").replace("'a1'", "'web-*'")])?;
     mesh.start_agent("web-1", "")?;
     mesh.curl(&mesh.http("shop", "/"), &[])?.expect(502);
     mesh.nodes[0].wait_for_logs("pausing an agent that failed", 1)
@@ -106,7 +105,7 @@ async fn an_agent_whose_target_closes_connections_is_paused() -> Result {
 #[tokio::test]
 async fn a_connection_survives_ambiguous_urls_but_not_the_wrong_client_ca() -> Result {
     let service = connection_echo().await?;
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("shop", service.addr, ""),
         site(
             "shop",
@@ -139,7 +138,7 @@ async fn a_connection_survives_ambiguous_urls_but_not_the_wrong_client_ca() -> R
 #[tokio::test(flavor = "multi_thread")]
 async fn a_misplaced_http_url_gets_a_remedy() -> Result {
     let service = connection_echo().await?;
-    let mut mesh = Deployment::serving(&[site("shop", service.addr, "")])?;
+    let mut mesh = Websites::serving(&[site("shop", service.addr, "")])?;
     let url = mesh.https("shop", "/").replace("https:", "http:");
     assert_eq!(
         mesh.curl(&url, &[])?.expect(400).body,

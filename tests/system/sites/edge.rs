@@ -13,7 +13,7 @@ use mesh_harness::probe::{self, PATIENCE};
 use mesh_harness::programs::{command, run};
 use mesh_harness::{Result, binary, web};
 
-use super::support::{Deployment, TLS, TOKEN, TOKEN_AUTH, ingress, site};
+use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};
 
 const PASSTHROUGH: &str = "scheme = 'passthrough'\nopen = true";
 
@@ -39,7 +39,7 @@ fn assert_reset(server: SocketAddr, bytes: &[u8]) {
 }
 
 /// Checks that `openssl s_client` receives the certificate in `FILE.pem`.
-fn presents(mesh: &Deployment, server: SocketAddr, args: &[&str], file: &str) -> Result {
+fn presents(mesh: &Websites, server: SocketAddr, args: &[&str], file: &str) -> Result {
     let mut openssl = command("openssl")?;
     let output = run(openssl
         .args(["s_client", "-connect", &server.to_string()])
@@ -53,7 +53,7 @@ fn presents(mesh: &Deployment, server: SocketAddr, args: &[&str], file: &str) ->
     Ok(())
 }
 
-async fn wait_for_metric(mesh: &Deployment, series: &str, expected: Option<f64>) -> Result {
+async fn wait_for_metric(mesh: &Websites, series: &str, expected: Option<f64>) -> Result {
     probe::eventually(series, || async {
         let value = binary::metrics(mesh.metrics).await?.get(series).ok();
         ensure!(value == expected, "{value:?}, not {expected:?}");
@@ -64,7 +64,7 @@ async fn wait_for_metric(mesh: &Deployment, series: &str, expected: Option<f64>)
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_agents_share_one_port() -> Result {
-    let (mut mesh, target) = (Deployment::new()?, web::start().await?);
+    let (mut mesh, target) = (Websites::new()?, web::start().await?);
     mesh.secure = mesh.quic;
     // Agents send no token, are more than `connections_max`, and must not reach the site `*`.
     mesh.start_proxy(
@@ -110,7 +110,7 @@ async fn users_and_agents_share_one_port() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn series_are_removed_with_their_site() -> Result {
-    let (mut mesh, target) = (Deployment::new()?, web::start().await?);
+    let (mut mesh, target) = (Websites::new()?, web::start().await?);
     mesh.write("conf.d/old.toml", &site("old", target.addr, ""))?;
     mesh.start(&[ingress(mesh.plain, ""), site("kept", target.addr, "")])?;
     let series = |name| {

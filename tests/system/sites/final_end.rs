@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::support::{Deployment, TLS, ingress, site, tcp_port};
+use super::support::{TLS, Websites, ingress, site, tcp_port};
 
 const CLIENT_CA: &str = "auth = { client_ca = 'ca.pem' }";
 const HOST: &str = "app.example.localhost";
@@ -52,7 +52,7 @@ async fn connect(
 }
 
 /// Runs `mesh forward` with the certificate in `FILE.pem`, and returns it with its local address.
-fn forward(mesh: &Deployment, file: &str, target: &str) -> Result<(Process, SocketAddr)> {
+fn forward(mesh: &Websites, file: &str, target: &str) -> Result<(Process, SocketAddr)> {
     let (local, quic) = (free_port()?, mesh.quic);
     let args = format!("forward --identity {file}.pem --proxy {quic} {local}:a1/{target}");
     let mut process = Process::start(mesh.dir(), &args.split(' ').collect::<Vec<_>>())?;
@@ -71,15 +71,15 @@ struct Guest {
 impl Guest {
     /// `workloads` leads to the agent's workload API with another certificate of the same user.
     async fn connect(
-        mesh: &Deployment,
+        mesh: &Websites,
         [target, tcp, workloads]: [SocketAddr; 3],
         life_secs: u64,
     ) -> Result<Self> {
         let until = i64::try_from(WallClock::system().unix_seconds() + life_secs)?;
-        let issued = mesh.pki.issue_until(Kind::User, "alice", until)?;
+        let issued = mesh.fleet.pki.issue_until(Kind::User, "alice", until)?;
         mesh.write("guest.pem", &issued.cert_pem)?;
         mesh.write("guest.key", &issued.key_pem)?;
-        let user = mesh.pki.credentials(&issued)?;
+        let user = mesh.fleet.pki.credentials(&issued)?;
 
         let mut streams: Vec<Box<dyn AsyncRead + Unpin>> = Vec::new();
         let upgrade = "GET /upgrade HTTP/1.1\r\nConnection: upgrade\r\nUpgrade: echo";
@@ -122,8 +122,8 @@ impl Guest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_final_end_cuts_users_of_ingresses_forwards_and_workloads() -> Result {
     let (target, tcp) = (endless_target().await?, free_port()?);
-    let mut mesh = Deployment::new()?;
-    mesh.pki.write(mesh.dir(), Kind::User, "alice")?;
+    let mut mesh = Websites::new()?;
+    mesh.fleet.issue(Kind::User, "alice")?;
     let secured = format!("{TLS}\n{CLIENT_CA}\n");
     let port = tcp_port(tcp, "a1", target.addr) + &secured;
     let sites = ingress(mesh.secure, &secured) + &site("app", target.addr, "");

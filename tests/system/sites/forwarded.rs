@@ -3,7 +3,7 @@
 use mesh_harness::{Result, web};
 use serde_json::json;
 
-use super::support::{Deployment, ingress, site};
+use super::support::{Websites, ingress, site};
 use crate::real_nginx::Nginx;
 
 const TRUSTED: &str = "trusted_proxies = ['127.0.0.2/32']";
@@ -16,7 +16,7 @@ fn https_survives_a_tls_proxy_in_front() -> Result {
         "if ($http_x_forwarded_proto != https) { return 301 https://$http_host$request_uri; }\n\
          return 200 $http_x_forwarded_for;",
     )?;
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.start(&[ingress(mesh.plain, TRUSTED), site("shop", target.addr, "")])?;
     let (dir, plain) = (mesh.dir().display(), mesh.plain);
     let front = Nginx::start(
@@ -44,7 +44,7 @@ fn https_survives_a_tls_proxy_in_front() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn untrusted_peers_cannot_set_forwarded_fields() -> Result {
     let web = web::start().await?;
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     let (with_list, without_list) = (mesh.plain, mesh.secure);
     mesh.start(&[
         ingress(with_list, TRUSTED),

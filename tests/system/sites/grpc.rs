@@ -21,14 +21,14 @@ use node::net::{Listener, Network as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::support::{Deployment, TLS, TOKEN, TOKEN_AUTH, ingress, site};
+use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};
 use crate::real_nginx::Nginx;
 
 #[test]
 fn grpc_works_for_all_four_call_types() -> Result {
     let (target, tls_target, closed) = (free_port()?, free_port()?, free_port()?);
     let nginx = Nginx::start("", "", "")?;
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.certificate("target", "127.0.0.1")?;
     mesh.start(&[
         ingress(mesh.plain, ""),
@@ -56,7 +56,7 @@ fn grpc_works_for_all_four_call_types() -> Result {
 #[test]
 fn no_call_fails_at_the_limits_of_a_target() -> Result {
     let target = free_port()?;
-    let mesh = Deployment::serving(&[site("api", target, "")])?;
+    let mesh = Websites::serving(&[site("api", target, "")])?;
     mesh.write("limits.py", include_str!("grpc_limits.py"))?;
     let mut python = command("/usr/bin/python3")?;
     python.args([
@@ -128,18 +128,12 @@ pub(super) async fn one_site(
          [[site]]\nname = 'api.test'\nagent = 'a-1'\ntarget = '{target}'\n"
     );
     let settings = sim::settings(world, Kind::Proxy, &config)?;
-    let proxy = world
-        .start_proxies_with(1, |_, plan| {
-            plan.settings = settings.clone();
-            Ok(())
-        })
-        .await?[0];
-    let agents = world
-        .start_agents_with(1, |_, plan| plan.allow(&[target.into()]))
+    let fleet = sim::Fleet::builder(1, 1)
+        .proxy_settings(settings)
+        .allow(target)
+        .connected(1)
+        .start(world)
         .await?;
-    world
-        .until("the agent is connected", |world| world.all_hold(&agents, 1))
-        .await?;
-    let network = world.net().network(agents[0].into());
-    Ok((proxy, network.listen(target.parse()?)?))
+    let network = world.net().network(fleet.agents[0].into());
+    Ok((fleet.proxies[0], network.listen(target.parse()?)?))
 }

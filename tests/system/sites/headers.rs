@@ -4,7 +4,7 @@ use mesh_harness::binary::{self, free_port};
 use mesh_harness::{Result, web};
 use serde_json::json;
 
-use super::support::{Deployment, site};
+use super::support::{Websites, site};
 use crate::real_nginx::Nginx;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -17,7 +17,7 @@ async fn fields_are_set_and_removed() -> Result {
     )?;
     let request = "request_headers = { X-Env = 'prod {client}', X-Real-IP = '{client}', X-Debug = '', Forwarded = '' }";
     let response = "response_headers = { X-Frame-Options = 'DENY', Server = '', Cache-Control = 'max-age=60' }";
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("shop", web.addr, request),
         site("blog", nginx.addr, response),
         site("down", free_port()?, response),
@@ -58,7 +58,7 @@ async fn fields_are_set_and_removed() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_django_gets_no_origin_and_the_scheme_stays_true() -> Result {
     let web = web::start().await?;
-    let mesh = Deployment::serving(&[site("shop", web.addr, "target_host = 'localhost'")])?;
+    let mesh = Websites::serving(&[site("shop", web.addr, "target_host = 'localhost'")])?;
     let origin = format!("-HOrigin: {}", mesh.https("shop", ""));
     for (cookie, expected) in [
         ("a=1", json!([["http://localhost"], null])),
@@ -77,7 +77,7 @@ async fn only_django_gets_no_origin_and_the_scheme_stays_true() -> Result {
 fn nginx_compresses_behind_a_site() -> Result {
     let nginx = Nginx::start("", "", "gzip on;")?;
     nginx.write("page.html", "<p>row</p>".repeat(1000).as_bytes())?;
-    let mesh = Deployment::serving(&[site("shop", nginx.addr, "")])?;
+    let mesh = Websites::serving(&[site("shop", nginx.addr, "")])?;
     let reply = mesh.curl(&mesh.https("shop", "/page.html"), &["--compressed"])?;
     assert_eq!(reply.expect(200).header("content-encoding"), "gzip");
     Ok(())

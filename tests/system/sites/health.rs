@@ -3,12 +3,12 @@
 use mesh_harness::Result;
 use mesh_harness::binary::free_port;
 
-use super::support::Deployment;
+use super::support::Websites;
 use crate::real_nginx::Nginx;
 
 #[test]
 fn a_check_sends_its_host_and_accepts_its_statuses() -> Result {
-    let (mut mesh, secure) = (Deployment::new()?, free_port()?);
+    let (mut mesh, secure) = (Websites::new()?, free_port()?);
     let dir = mesh.dir().display();
     let server = format!(
         "listen {secure} ssl; ssl_certificate {dir}/web.pem; ssl_certificate_key {dir}/web.key;\n\

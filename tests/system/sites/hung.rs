@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use certs::Kind;
 use mesh_harness::Result;
-use mesh_harness::sim::{HostId, NodeId, Running, Service, World, run, settings};
+use mesh_harness::sim::{Fleet, Running, Service, World, run, settings};
 use node::config::Settings;
 use node::net::Socket;
 use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use super::support::{Deployment, site};
+use super::support::{Websites, site};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -48,10 +48,8 @@ const HTTP_PROXY: WayIn = WayIn {
 };
 
 /// Two proxies, and an agent that is connected to the first one only.
-struct Fleet {
-    proxies: Vec<NodeId>,
-    agent: NodeId,
-    client: HostId,
+struct HungSite {
+    fleet: Fleet,
     /// The ingress that clients use.
     address: SocketAddr,
     hung: Running,
@@ -79,38 +77,29 @@ fn config(world: &World, way: &WayIn, ingress: &str, sites: &str) -> Result<Sett
     settings(world, Kind::Proxy, &text)
 }
 
-impl Fleet {
+impl HungSite {
     async fn start(world: &mut World, config: Settings, streams_max: u32) -> Result<Self> {
-        let proxies = world.start_proxies_with(2, |_, plan| {
-            plan.settings = config.clone();
-            Ok(())
-        });
-        let proxies = proxies.await?;
-        let home = world.quic_addr(proxies[0]).to_string();
-        let agents = world.start_agents_with(1, |_, plan| {
-            plan.config.proxies = vec![home.clone()];
-            plan.config.connection_count = Some(1);
-            plan.config.common.quic.streams_max = streams_max;
-            plan.allow(&["127.0.0.1:1-2".into()])
-        });
-        let agent = agents.await?[0];
-        world
-            .until("the agent", |world| world.connections(agent) == 1)
+        let fleet = Fleet::builder(2, 1)
+            .proxy_settings(config)
+            .each_agent(&|plan| {
+                plan.config.common.quic.streams_max = streams_max;
+                Ok(())
+            })
+            .allow("127.0.0.1:1-2")
+            .at_first_proxy()
+            .settle(3 * SECOND)
+            .start(world)
             .await?;
-        world.run_for(3 * SECOND).await;
-        assert_eq!(world.agent_connections(proxies[1]), 0);
         Ok(Self {
-            hung: world.serve_loopback(agent, 1, Service::Silent)?,
-            _healthy: world.serve_loopback(agent, 2, Service::HttpEcho)?,
-            client: world.net().add_host("client"),
-            address: SocketAddr::new(world.net().ip(proxies[0]), 80),
-            proxies,
-            agent,
+            hung: world.serve_loopback(fleet.agents[0], 1, Service::Silent)?,
+            _healthy: world.serve_loopback(fleet.agents[0], 2, Service::HttpEcho)?,
+            address: fleet.address(world, 0, 80),
+            fleet,
         })
     }
 
     async fn send(&self, world: &World, request: &str) -> Result<Box<dyn Socket>> {
-        let mut socket = world.connect(self.client, self.address).await?;
+        let mut socket = world.connect(self.fleet.client, self.address).await?;
         socket.write_all(request.as_bytes()).await?;
         Ok(socket)
     }
@@ -135,7 +124,9 @@ impl Fleet {
     }
 
     fn streams(&self, world: &World) -> Result<f64> {
-        Ok(world.metrics(self.agent)?.sum("mesh_streams_open"))
+        Ok(world
+            .metrics(self.fleet.agents[0])?
+            .sum("mesh_streams_open"))
     }
 }
 
@@ -157,15 +148,15 @@ fn abandoned_requests_are_bounded() -> Result {
         (HTTP_PROXY, 0.0, "ended"),
     ] {
         run("abandoned_requests_are_bounded", 1, async |world| {
-            let fleet = Fleet::start(world, config(world, &way, "", "")?, 4096).await?;
-            let mut patient = fleet.send(world, way.hung).await?;
-            let mut clients = fleet.crowd(world, way.hung, 270).await?;
+            let scene = HungSite::start(world, config(world, &way, "", "")?, 4096).await?;
+            let mut patient = scene.send(world, way.hung).await?;
+            let mut clients = scene.crowd(world, way.hung, 270).await?;
             for client in &mut clients {
                 client.shutdown().await?;
                 sleep(SECOND / 100).await;
             }
             sleep(9 * SECOND).await;
-            assert_eq!(fleet.streams(world)?, kept + 1.0, "{}", way.keys);
+            assert_eq!(scene.streams(world)?, kept + 1.0, "{}", way.keys);
             assert_eq!(status(&mut clients[0]).await, "ended");
             assert_eq!(status(&mut clients[269]).await, newest);
             assert_eq!(status(&mut patient).await, "waits");
@@ -183,11 +174,11 @@ fn patient_clients_leave_room_in_an_ingress() -> Result {
             1,
             async |world| {
                 let config = config(world, &way, "connections_max = 40", "")?;
-                let fleet = Fleet::start(world, config, 4096).await?;
-                let mut clients = fleet.crowd(world, way.hung, 60).await?;
-                assert_eq!(fleet.hung.stats.accepted(), 36, "{}", way.keys);
+                let scene = HungSite::start(world, config, 4096).await?;
+                let mut clients = scene.crowd(world, way.hung, 60).await?;
+                assert_eq!(scene.hung.stats.accepted(), 36, "{}", way.keys);
                 assert_eq!(status(&mut clients[59]).await, "503");
-                assert_eq!(fleet.ask(world, way.healthy).await?, "200");
+                assert_eq!(scene.ask(world, way.healthy).await?, "200");
                 sleep(600 * SECOND).await;
                 assert_eq!(status(&mut clients[0]).await, "waits");
                 Ok(())
@@ -206,15 +197,17 @@ fn the_paths_of_a_target_have_one_share() -> Result {
     ] {
         run("the_paths_of_a_target_have_one_share", 1, async |world| {
             let config = config(world, &SITES, ingress, "")?;
-            let mut fleet = Fleet::start(world, config, streams_max).await?;
-            fleet.address.set_ip(world.net().ip(fleet.proxies[proxy]));
+            let mut scene = HungSite::start(world, config, streams_max).await?;
+            scene
+                .address
+                .set_ip(world.net().ip(scene.fleet.proxies[proxy]));
             let mut clients = Vec::new();
             for path in 0..HUNG_PATHS {
                 let request = format!("GET /{path}/ HTTP/1.1\r\nHost: hung\r\n\r\n");
-                clients.extend(fleet.crowd(world, &request, 20).await?);
+                clients.extend(scene.crowd(world, &request, 20).await?);
             }
-            assert_eq!(fleet.hung.stats.accepted(), share, "{proxy}, {ingress}");
-            assert_eq!(fleet.ask(world, SITES.healthy).await?, "200");
+            assert_eq!(scene.hung.stats.accepted(), share, "{proxy}, {ingress}");
+            assert_eq!(scene.ask(world, SITES.healthy).await?, "200");
             Ok(())
         })?;
     }
@@ -225,16 +218,16 @@ fn the_paths_of_a_target_have_one_share() -> Result {
 fn idle_connections_give_way_to_new_ones() -> Result {
     run("idle_connections_give_way_to_new_ones", 1, async |world| {
         let config = config(world, &SITES, "connections_max = 40", "")?;
-        let fleet = Fleet::start(world, config, 4096).await?;
-        let _idle = fleet.crowd(world, SITES.healthy, 20).await?;
+        let scene = HungSite::start(world, config, 4096).await?;
+        let _idle = scene.crowd(world, SITES.healthy, 20).await?;
         assert_eq!(
             world
-                .metrics(fleet.proxies[0])?
+                .metrics(scene.fleet.proxies[0])?
                 .sum("mesh_ingress_connections"),
             20.0
         );
-        let _waiting = fleet.crowd(world, SITES.hung, 30).await?;
-        assert_eq!(fleet.ask(world, SITES.healthy).await?, "200");
+        let _waiting = scene.crowd(world, SITES.hung, 30).await?;
+        assert_eq!(scene.ask(world, SITES.healthy).await?, "200");
         Ok(())
     })
 }
@@ -253,18 +246,18 @@ fn patient_clients_leave_streams_of_an_agent() -> Result {
             "patient_clients_leave_streams_of_an_agent",
             1,
             async |world| {
-                let mut fleet = Fleet::start(world, config(world, &SITES, "", "")?, 80).await?;
-                fleet.address = SocketAddr::new(world.net().ip(fleet.proxies[proxy]), port);
-                let mut clients = fleet.crowd(world, request, 90).await?;
-                assert_eq!(fleet.streams(world)?, 63.0);
+                let mut scene = HungSite::start(world, config(world, &SITES, "", "")?, 80).await?;
+                scene.address = SocketAddr::new(world.net().ip(scene.fleet.proxies[proxy]), port);
+                let mut clients = scene.crowd(world, request, 90).await?;
+                assert_eq!(scene.streams(world)?, 63.0);
                 assert_eq!(status(&mut clients[89]).await, "waits");
                 sleep(15 * SECOND).await;
                 let refusal = if port == 80 { "503" } else { "ended" };
                 assert_eq!(status(&mut clients[89]).await, refusal);
-                fleet.address.set_port(80);
+                scene.address.set_port(80);
                 // Each needs a new stream, so the agent must allow further ones.
                 for _ in 0..30 {
-                    assert_eq!(fleet.ask(world, SITES.healthy).await?, "200");
+                    assert_eq!(scene.ask(world, SITES.healthy).await?, "200");
                     sleep(12 * SECOND).await;
                 }
                 Ok(())
@@ -281,17 +274,17 @@ fn response_timeout_limits_only_the_target() -> Result {
         1,
         async |world| {
             let config = config(world, &SITES, "", "response_timeout = '5s'")?;
-            let fleet = Fleet::start(world, config, 4096).await?;
+            let scene = HungSite::start(world, config, 4096).await?;
             let post =
                 |site| format!("POST / HTTP/1.1\r\nHost: {site}\r\nContent-Length: 2\r\n\r\na");
-            let mut get = fleet.send(world, SITES.hung).await?;
-            let mut hung = fleet.send(world, &post("hung")).await?;
+            let mut get = scene.send(world, SITES.hung).await?;
+            let mut hung = scene.send(world, &post("hung")).await?;
             sleep(4 * SECOND).await;
             assert_eq!(status(&mut get).await, "waits");
             sleep(SECOND).await;
             assert_eq!(status(&mut get).await, "504");
 
-            let mut healthy = fleet.send(world, &post("healthy")).await?;
+            let mut healthy = scene.send(world, &post("healthy")).await?;
             sleep(20 * SECOND).await;
             healthy.write_all(b"b").await?;
             hung.write_all(b"b").await?;
@@ -308,17 +301,17 @@ fn response_timeout_limits_only_the_target() -> Result {
 fn requests_max_has_a_bounded_queue() -> Result {
     run("requests_max_has_a_bounded_queue", 1, async |world| {
         let config = config(world, &SITES, "", "requests_max = 2")?;
-        let fleet = Fleet::start(world, config, 4096).await?;
-        let mut clients = fleet.crowd(world, SITES.hung, 2 + 256).await?;
-        assert_eq!(fleet.ask(world, SITES.hung).await?, "503");
-        assert_eq!(fleet.hung.stats.accepted(), 2);
-        for mut client in fleet.crowd(world, SITES.healthy, 20).await? {
+        let scene = HungSite::start(world, config, 4096).await?;
+        let mut clients = scene.crowd(world, SITES.hung, 2 + 256).await?;
+        assert_eq!(scene.ask(world, SITES.hung).await?, "503");
+        assert_eq!(scene.hung.stats.accepted(), 2);
+        for mut client in scene.crowd(world, SITES.healthy, 20).await? {
             assert_eq!(status(&mut client).await, "200");
         }
         clients.remove(0).set_reset_on_close(true);
         assert_eq!(status(&mut clients[256]).await, "waits");
         sleep(30 * SECOND).await;
-        assert_eq!(fleet.hung.stats.accepted(), 3);
+        assert_eq!(scene.hung.stats.accepted(), 3);
         assert_eq!(status(&mut clients[1]).await, "waits");
         assert_eq!(status(&mut clients[256]).await, "503");
         Ok(())
@@ -337,12 +330,12 @@ async fn write_until_blocked(socket: &mut (impl AsyncWrite + Unpin)) -> Result {
 fn a_timeout_ends_a_blocked_upload() -> Result {
     run("a_timeout_ends_a_blocked_upload", 1, async |world| {
         let keys = "requests_max = 1\nresponse_timeout = '5s'";
-        let fleet = Fleet::start(world, config(world, &SITES, "", keys)?, 4096).await?;
-        let mut upload = fleet.send(world, &format!("{LARGE_PUT}\r\n\r\n")).await?;
+        let scene = HungSite::start(world, config(world, &SITES, "", keys)?, 4096).await?;
+        let mut upload = scene.send(world, &format!("{LARGE_PUT}\r\n\r\n")).await?;
         write_until_blocked(&mut upload).await?;
         sleep(6 * SECOND).await;
-        assert_eq!(fleet.ask(world, SITES.hung).await?, "waits");
-        assert_eq!(fleet.hung.stats.accepted(), 2);
+        assert_eq!(scene.ask(world, SITES.hung).await?, "waits");
+        assert_eq!(scene.hung.stats.accepted(), 2);
         Ok(())
     })
 }
@@ -351,7 +344,7 @@ fn a_timeout_ends_a_blocked_upload() -> Result {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reset_ends_a_blocked_upload() -> Result {
     let target = TcpListener::bind("127.0.0.1:0").await?;
-    let mut mesh = Deployment::serving(&[site("hung", target.local_addr()?, "")])?;
+    let mut mesh = Websites::serving(&[site("hung", target.local_addr()?, "")])?;
     let mut upload = TcpStream::connect(mesh.plain).await?;
     let head = format!("{LARGE_PUT}.example.localhost\r\n\r\n");
     upload.write_all(head.as_bytes()).await?;
@@ -367,10 +360,10 @@ async fn a_reset_ends_a_blocked_upload() -> Result {
 fn a_half_closed_post_waits_in_the_queue() -> Result {
     run("a_half_closed_post_waits_in_the_queue", 1, async |world| {
         let config = config(world, &SITES, "", "requests_max = 1")?;
-        let fleet = Fleet::start(world, config, 4096).await?;
+        let scene = HungSite::start(world, config, 4096).await?;
         let head = "POST / HTTP/1.1\r\nHost: healthy\r\nContent-Length: 1\r\n\r\n";
-        let mut first = fleet.send(world, head).await?;
-        let mut second = fleet.send(world, &format!("{head}b")).await?;
+        let mut first = scene.send(world, head).await?;
+        let mut second = scene.send(world, &format!("{head}b")).await?;
         second.shutdown().await?;
         sleep(5 * SECOND).await;
         assert_eq!(status(&mut second).await, "waits");
@@ -385,15 +378,18 @@ fn connections_max_follows_a_reload() -> Result {
     run("connections_max_follows_a_reload", 1, async |world| {
         let limited =
             |world: &World, max| config(world, &SITES, &format!("connections_max = {max}"), "");
-        let fleet = Fleet::start(world, limited(world, 2)?, 4096).await?;
-        let (proxy, mut clients) = (fleet.proxies[0], fleet.crowd(world, SITES.hung, 3).await?);
-        assert_eq!(fleet.hung.stats.accepted(), 2);
+        let scene = HungSite::start(world, limited(world, 2)?, 4096).await?;
+        let (proxy, mut clients) = (
+            scene.fleet.proxies[0],
+            scene.crowd(world, SITES.hung, 3).await?,
+        );
+        assert_eq!(scene.hung.stats.accepted(), 2);
         for (max, answer) in [(5, "200"), (1, "waits")] {
             *world.settings(proxy) = limited(world, max)?;
             world.reload(proxy)?;
-            assert_eq!(fleet.ask(world, SITES.healthy).await?, answer);
+            assert_eq!(scene.ask(world, SITES.healthy).await?, answer);
             assert_eq!(status(&mut clients[2]).await, "waits");
-            assert_eq!(fleet.hung.stats.accepted(), 3);
+            assert_eq!(scene.hung.stats.accepted(), 3);
             let limits = world.metrics(proxy)?.sum("mesh_ingress_connections_max");
             assert_eq!(limits, f64::from(max + 4096));
         }

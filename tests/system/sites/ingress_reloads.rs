@@ -10,8 +10,8 @@ use http::Request;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use mesh_harness::installation::CLUSTER;
 use mesh_harness::pki::Pki;
+use mesh_harness::processes::CLUSTER;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe, web};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::support::{Deployment, TLS, TOKEN, TOKEN_AUTH, site};
+use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, site};
 
 pub(super) const CLIENT_CA: &str = "auth = { client_ca = 'clients.pem' }";
 pub(super) const INGRESS_FILE: &str = "conf.d/ingress.toml";
@@ -39,29 +39,29 @@ pub(super) fn ingress(kind: &str, listen: SocketAddr, more: &str) -> String {
 }
 
 /// Starts a deployment whose `clients.pem` has the authority of the user `alice`.
-fn start(ingress: impl FnOnce(&Deployment) -> String) -> Result<Deployment> {
-    let mut mesh = Deployment::new()?;
-    mesh.pki.write(mesh.dir(), Kind::User, "alice")?;
-    mesh.write("clients.pem", mesh.pki.authority().ca_pem())?;
+fn start(ingress: impl FnOnce(&Websites) -> String) -> Result<Websites> {
+    let mut mesh = Websites::new()?;
+    mesh.fleet.issue(Kind::User, "alice")?;
+    mesh.write("clients.pem", mesh.fleet.pki.authority().ca_pem())?;
     mesh.write(INGRESS_FILE, &ingress(&mesh))?;
     mesh.start(&[])?;
     Ok(mesh)
 }
 
 /// Replaces a file, and waits until the proxy has applied it.
-pub(super) fn reload(mesh: &mut Deployment, file: &str, text: &str) -> Result {
+pub(super) fn reload(mesh: &mut Websites, file: &str, text: &str) -> Result {
     const RELOADED: &str = "reloaded the config: changed";
     let count = mesh.nodes[0].log().matches(RELOADED).count();
     mesh.write(file, text)?;
     mesh.nodes[0].wait_for_logs(RELOADED, count + 1)
 }
 
-pub(super) async fn connect_tls(mesh: &Deployment, as_alice: bool) -> Result<TlsStream<TcpStream>> {
+pub(super) async fn connect_tls(mesh: &Websites, as_alice: bool) -> Result<TlsStream<TcpStream>> {
     handshake(mesh, TcpStream::connect(mesh.secure).await?, as_alice).await
 }
 
 async fn handshake(
-    mesh: &Deployment,
+    mesh: &Websites,
     socket: TcpStream,
     as_alice: bool,
 ) -> Result<TlsStream<TcpStream>> {
@@ -166,7 +166,7 @@ async fn kept_connections_need_a_certificate_of_the_current_authorities() -> Res
     let target = web::start().await?;
     let other = Pki::new(CLUSTER)?.authority().ca_pem().to_owned();
     for kind in ["http", "sites"] {
-        let config = |mesh: &Deployment, auth: &str| {
+        let config = |mesh: &Websites, auth: &str| {
             ingress(kind, mesh.secure, &format!("{TLS}\n{auth}"))
                 + &site("shop", target.addr, "").replace("shop.example.", "")
         };
@@ -178,7 +178,7 @@ async fn kept_connections_need_a_certificate_of_the_current_authorities() -> Res
         reload(&mut mesh, INGRESS_FILE, &protected)?;
         assert_eq!(anonymous.status(None).await?, 421, "{kind}");
 
-        let both = format!("{}{other}", mesh.pki.authority().ca_pem());
+        let both = format!("{}{other}", mesh.fleet.pki.authority().ca_pem());
         for (authorities, status) in [(&both, 200), (&other, 421)] {
             let mut alice =
                 KeptConnection::new(connect_tls(&mesh, true).await?, target.addr).await?;
@@ -194,7 +194,7 @@ async fn kept_connections_need_a_certificate_of_the_current_authorities() -> Res
 async fn added_auth_ends_anonymous_connections_of_a_tcp_ingress() -> Result {
     let target = Service::echo().await?;
     let backend = format!("agent = 'a1'\ntarget = '{}'", target.addr);
-    let config = |mesh: &Deployment, of_plain: &str, of_secure: &str| {
+    let config = |mesh: &Websites, of_plain: &str, of_secure: &str| {
         ingress("tcp", mesh.plain, &format!("{backend}\n{of_plain}"))
             + &ingress(
                 "tcp",

@@ -7,7 +7,7 @@ use mesh_harness::services::Service;
 use mesh_harness::{Result, web};
 use serde_json::json;
 
-use super::support::{Deployment, TLS, TOKEN, ingress, site};
+use super::support::{TLS, TOKEN, Websites, ingress, site};
 use crate::real_nginx::Nginx;
 
 const ALICE: &str = "-ualice:secret";
@@ -37,7 +37,7 @@ fn auth(service: SocketAddr, path: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_passes_without_login() -> Result {
     let (web, nginx) = (web::start().await?, login_service()?);
-    let (mut mesh, by_path, basic) = (Deployment::new()?, free_port()?, auth(nginx.addr, "/basic"));
+    let (mut mesh, by_path, basic) = (Websites::new()?, free_port()?, auth(nginx.addr, "/basic"));
     mesh.start(&[
         ingress(mesh.secure, &format!("{TLS}\n{basic}")),
         ingress(mesh.plain, ""),
@@ -110,7 +110,7 @@ async fn no_request_passes_without_login() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_login_service_receives_the_routed_request() -> Result {
     let (web, nginx) = (web::start().await?, login_service()?);
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.start(&[
         ingress(mesh.secure, TLS),
         ingress(mesh.plain, "trusted_proxies = ['127.0.0.1']"),
@@ -153,7 +153,7 @@ async fn the_login_service_receives_the_routed_request() -> Result {
 async fn renewed_cookies_reach_the_client() -> Result {
     let (web, nginx) = (web::start().await?, login_service()?);
     let renew = auth(nginx.addr, "/renew");
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("up", web.addr, &renew),
         site("down", free_port()?, &renew),
     ])?;
@@ -177,7 +177,7 @@ async fn renewed_cookies_reach_the_client() -> Result {
 async fn a_failing_login_service_grants_nothing() -> Result {
     let (web, large) = (web::start().await?, web::start().await?);
     let (silent, echo) = (Service::silent().await?, Service::echo().await?);
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.certificate("login", "localhost")?;
     let dir = mesh.dir().display().to_string();
     let nginx = Nginx::start(

@@ -3,7 +3,7 @@
 use mesh_harness::binary::{self, Process};
 use mesh_harness::{Result, programs};
 
-use super::support::{Deployment, TLS};
+use super::support::{TLS, Websites};
 
 const COUNT: usize = 300;
 
@@ -13,7 +13,7 @@ fn ingresses() -> String {
 
 #[tokio::test]
 async fn reports_do_not_repeat_themselves_for_each_ingress() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     let admin = binary::free_port()?.to_string();
     mesh.start_proxy(&format!("[admin]\nlisten = '{admin}'\n{}", ingresses()))?;
     let page = mesh_harness::http::get(mesh.metrics, "/metrics")
@@ -31,13 +31,8 @@ async fn reports_do_not_repeat_themselves_for_each_ingress() -> Result {
 
 #[test]
 fn a_low_limit_of_open_files_is_named() -> Result {
-    let mesh = Deployment::new()?;
-    let config = format!(
-        "role = 'proxy'\n[quic]\nlisten = '{}'\n[tls]\nca = 'ca.pem'\ncert = 'proxy-1.pem'\nkey = 'proxy-1.key'\n{}",
-        mesh.quic,
-        ingresses()
-    );
-    mesh.write("proxy-1.toml", &config)?;
+    let mesh = Websites::new()?;
+    mesh.fleet.proxy(0).text(&ingresses()).write()?;
     let mut limited = programs::command("prlimit")?;
     limited
         .arg("--nofile=256")

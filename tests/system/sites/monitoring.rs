@@ -12,7 +12,7 @@ use mesh_harness::{Result, http, probe, web};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 
-use super::support::{Deployment, ingress, site};
+use super::support::{Websites, ingress, site};
 
 /// Returns the exit code and the output of a verb.
 pub(super) fn verb(admin: SocketAddr, args: &[&str]) -> Result<(Option<i32>, String)> {
@@ -50,7 +50,7 @@ pub(super) async fn wait_for_series(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failing_check_shows_at_the_agent_and_the_proxy() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     let (proxy, agent, service) = (free_port()?, free_port()?, free_port()?);
     let shop = "[[site]]\nname = 'shop.example.localhost'\nagent = 'a1'\ntarget = 'service:web'\n";
     let sites = ingress(mesh.plain, "") + shop;
@@ -100,7 +100,7 @@ async fn a_failing_check_shows_at_the_agent_and_the_proxy() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn series_follow_the_sites_and_the_expected_agents() -> Result {
-    let (mut mesh, web) = (Deployment::new()?, web::start().await?);
+    let (mut mesh, web) = (Websites::new()?, web::start().await?);
     let expected: String = (0..150).map(|number| format!("b{number:03}\n")).collect();
     mesh.write("expected", &expected)?;
     mesh.write("conf.d/sites.toml", &site("shop", web.addr, ""))?;
@@ -142,7 +142,7 @@ async fn series_follow_the_sites_and_the_expected_agents() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hanging_and_absent_applications_are_problems_unless_they_are_personal() -> Result {
-    let (mut mesh, admin) = (Deployment::new()?, free_port()?);
+    let (mut mesh, admin) = (Websites::new()?, free_port()?);
     let hanging = mesh_harness::services::Service::silent().await?;
     let absent = |name: &str, target: &str, more: &str| {
         format!(
@@ -183,19 +183,14 @@ fn requests_that_wait_for_a_minute_are_failures() -> Result {
             let config = "role = 'proxy'\n[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:80'\nopen = true\n\
                       [[site]]\nname = 'hangs'\nagent = 'a-1'\ntarget = '127.0.0.1:7'";
             let config = settings(world, certs::Kind::Proxy, config)?;
-            let proxies = world.start_proxies_with(1, |_, plan| {
-                plan.settings = config.clone();
-                Ok(())
-            });
-            let proxy = proxies.await?[0];
-            let agent = world
-                .start_agents_with(1, |_, plan| plan.allow(&["127.0.0.1:7".into()]))
-                .await?[0];
-            let _target = world.serve_loopback(agent, 7, Service::Sink)?;
-            world
-                .until("the agent", |world| world.connections(agent) == 1)
+            let fleet = sim::Fleet::builder(1, 1)
+                .proxy_settings(config)
+                .allow("127.0.0.1:7")
+                .connected(1)
+                .start(world)
                 .await?;
-            let (client, mut waiting) = (world.net().add_host("client"), Vec::new());
+            let _target = world.serve_loopback(fleet.agents[0], 7, Service::Sink)?;
+            let (proxy, client, mut waiting) = (fleet.proxies[0], fleet.client, Vec::new());
             let failing_seconds = |world: &sim::World| {
                 anyhow::Ok(world.metrics(proxy)?.sum("mesh_site_failing_seconds"))
             };

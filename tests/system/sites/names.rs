@@ -5,12 +5,12 @@ use std::fs;
 use anyhow::ensure;
 use mesh_harness::{Result, binary, http, probe, web};
 
-use super::support::{Deployment, TLS, ingress, site};
+use super::support::{TLS, Websites, ingress, site};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_names_share_one_port() -> Result {
     let web = web::start().await?;
-    let mut mesh = Deployment::serving(&[
+    let mut mesh = Websites::serving(&[
         site("shop", web.addr, "target_host = 'shop'"),
         site("shop", web.addr, "target_host = 'api'\npath = '/api'"),
         site("blog", web.addr, "target_host = 'blog'"),
@@ -56,7 +56,7 @@ async fn many_names_share_one_port() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sites_change_without_a_restart() -> Result {
     let web = web::start().await?;
-    let mesh = Deployment::serving(&[site("first", web.addr, "")])?;
+    let mesh = Websites::serving(&[site("first", web.addr, "")])?;
     let mut connection = http::Client::connect(mesh.plain).await?;
     let mut get = async |name: &str| {
         let request = ::http::Request::get("/").header("host", format!("{name}.example.localhost"));
@@ -101,7 +101,7 @@ async fn sites_change_without_a_restart() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_sites_are_served() -> Result {
     let (web, unpublished) = (web::start().await?, web::start().await?);
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("shop", web.addr, ""),
         site("docs", web.addr, "path = '/manual'"),
     ])?;
@@ -131,7 +131,7 @@ async fn only_sites_are_served() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plain_requests_are_redirected_to_https() -> Result {
     let web = web::start().await?;
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.start(&[
         ingress(mesh.plain, "redirect = true"),
         ingress(mesh.secure, TLS),

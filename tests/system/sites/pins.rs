@@ -13,14 +13,14 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
-use super::support::{Deployment, ingress, site};
+use super::support::{Websites, ingress, site};
 use crate::real_nginx::Nginx;
 
 const OTHER_PIN: &str = "sha256//47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=";
 const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 
 /// Writes a certificate that expires at once and has no host name. Before OpenSSL 3.2, it has version 1. Returns its pin.
-fn certificate(mesh: &Deployment, file: &str, key: &str) -> Result<String> {
+fn certificate(mesh: &Websites, file: &str, key: &str) -> Result<String> {
     let script = format!(
         "openssl req -new -newkey {key} -nodes -subj /O=Vendor -keyout {file}.key -out {file}.csr
          openssl x509 -req -in {file}.csr -signkey {file}.key -days 0 -out {file}.pem >&2
@@ -33,7 +33,7 @@ fn certificate(mesh: &Deployment, file: &str, key: &str) -> Result<String> {
     Ok(format!("sha256//{}", digest.text().trim()))
 }
 
-fn appliance(mesh: &Deployment, file: &str, version: &str, ciphers: &str) -> Result<Nginx> {
+fn appliance(mesh: &Websites, file: &str, version: &str, ciphers: &str) -> Result<Nginx> {
     let dir = mesh.dir().display();
     let server = format!(
         "ssl_certificate {dir}/{file}.pem; ssl_certificate_key {dir}/{file}.key;
@@ -57,7 +57,7 @@ async fn a_pin_admits_only_its_key_at_its_site() -> Result {
         ("TLSv1.2", P256),
         ("TLSv1.3", P256),
     ] {
-        let (mut mesh, admin) = (Deployment::new()?, free_port()?);
+        let (mut mesh, admin) = (Websites::new()?, free_port()?);
         let pin = certificate(&mesh, "box", key)?;
         let target = appliance(&mesh, "box", version, "HIGH")?;
         mesh.write(
@@ -103,7 +103,7 @@ async fn a_pin_admits_only_its_key_at_its_site() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pinned_certificate_needs_its_private_key() -> Result {
     for version in rustls::ALL_VERSIONS {
-        let mut mesh = Deployment::new()?;
+        let mut mesh = Websites::new()?;
         let pin = certificate(&mesh, "box", P256)?;
         let chain = vec![CertificateDer::from_pem_file(mesh.dir().join("box.pem"))?];
         let key = PrivateKeyDer::from_pem_file(mesh.dir().join("web.key"))?;
@@ -134,7 +134,7 @@ fn obsolete_tls_is_named() -> Result {
         (P256, "TLSv1", "HIGH", "has only obsolete"),
         ("rsa:1024", "TLSv1.2", "HIGH", "fewer than 2048 bits"),
     ] {
-        let mut mesh = Deployment::new()?;
+        let mut mesh = Websites::new()?;
         let pin = certificate(&mesh, "box", key)?;
         let target = appliance(&mesh, "box", version, ciphers)?;
         mesh.start(&[ingress(mesh.plain, ""), pinned("box", target.addr, &[&pin])])?;
@@ -149,7 +149,7 @@ fn obsolete_tls_is_named() -> Result {
 
 #[test]
 fn pins_that_check_nothing_are_rejected() -> Result {
-    let (mesh, target) = (Deployment::serving(&[])?, free_port()?);
+    let (mesh, target) = (Websites::serving(&[])?, free_port()?);
     let valid = pinned("box", target, &[OTHER_PIN]);
     for table in [
         pinned("box", target, &[]),

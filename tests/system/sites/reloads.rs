@@ -8,13 +8,13 @@ use http::Request;
 use http_body_util::{BodyExt as _, Empty};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use mesh_harness::installation::CLUSTER;
+use mesh_harness::processes::CLUSTER;
 use mesh_harness::{Result, probe};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::connections::connection_echo;
-use super::support::{Deployment, ingress, site};
+use super::support::{Websites, ingress, site};
 
 /// The index of a node in the deployment, and its config file.
 type Node = (usize, &'static str);
@@ -22,7 +22,7 @@ const PROXY: Node = (0, "proxy-1.toml");
 const AGENT: Node = (1, "a1.toml");
 
 /// Replaces a text in a config, and waits for the reload.
-fn edit(mesh: &mut Deployment, (index, file): Node, old: &str, new: &str) -> Result {
+fn edit(mesh: &mut Websites, (index, file): Node, old: &str, new: &str) -> Result {
     const RELOADED: &str = "reloaded the config: changed";
     let count = mesh.nodes[index].log().matches(RELOADED).count();
     let config = fs::read_to_string(mesh.dir().join(file))?;
@@ -39,7 +39,7 @@ async fn login_ends_only_with(
     status: u16,
 ) -> Result {
     let service = connection_echo().await?;
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.start(&[
         "allow = ['127.0.0.1:1-65535']\n".into(),
         ingress(mesh.plain, ""),

@@ -16,15 +16,15 @@ use mesh_harness::{Result, probe, web};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ingress_reloads::{CLIENT_CA, INGRESS_FILE, connect_tls, echoes, ingress, reload};
-use super::support::{Deployment, TLS, TOKEN_AUTH};
+use super::support::{TLS, TOKEN_AUTH, Websites};
 
 const AGENTS: usize = 4;
 
 /// Starts a proxy with eight shards and an empty deny list, and the agents `a0` to `a3`.
-fn start(ingress: impl FnOnce(&Deployment) -> String) -> Result<Deployment> {
-    let mut mesh = Deployment::new()?;
-    mesh.pki.write(mesh.dir(), Kind::User, "alice")?;
-    mesh.write("clients.pem", mesh.pki.authority().ca_pem())?;
+fn start(ingress: impl FnOnce(&Websites) -> String) -> Result<Websites> {
+    let mut mesh = Websites::new()?;
+    mesh.fleet.issue(Kind::User, "alice")?;
+    mesh.write("clients.pem", mesh.fleet.pki.authority().ca_pem())?;
     mesh.write("denied.txt", "")?;
     mesh.write(
         "conf.d/shards.toml",
@@ -44,7 +44,7 @@ fn get(agent: usize, target: &Service, path: &str) -> Result<Request<Full<bytes:
 }
 
 /// Returns one client for each agent, after two requests.
-async fn clients(mesh: &Deployment, target: &Service) -> Result<Vec<Client>> {
+async fn clients(mesh: &Websites, target: &Service) -> Result<Vec<Client>> {
     let mut clients = Vec::new();
     for agent in 0..AGENTS {
         let mut client = Client::connect(mesh.plain).await?;
@@ -197,7 +197,7 @@ fn a_second_proxy_cannot_share_the_udp_port() -> Result {
 
 #[test]
 fn a_proxy_uses_its_cores_by_default_and_an_agent_one() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.start(&[])?;
     let cores = std::thread::available_parallelism()?.get().min(64);
     let shown = |config: &str| -> Result<String> {

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use certs::Credentials;
 use mesh_harness::binary::{self, Process, free_port};
 use mesh_harness::curl::{curled, download};
-use mesh_harness::installation::{Installation, Site};
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{self, Daemon};
 use mesh_harness::{Result, quic, web};
 use mesh_proto::wire::{ALPN_AGENT, AgentFrame, AgentHello, Answer, Open, OpenControl};
@@ -14,10 +14,10 @@ use mesh_proto::wire::{ALPN_AGENT, AgentFrame, AgentHello, Answer, Open, OpenCon
 const SITE: &str = "[[site]]\nname = \"*.localhost\"\nagent = \"{}\"\ntarget = \"service:share\"\n";
 
 /// Starts a proxy with an `http` and a `sites` ingress, and the agent `a1`. Writes `a1.join` and `laptop.join`.
-fn start(sites: &str, allow: &[String]) -> Result<Installation> {
+fn start(sites: &str, allow: &[String]) -> Result<Fleet> {
     let ingresses = ["kind = 'http'".into(), format!("kind = 'sites'\n{sites}")];
-    let mesh = Site::new()?.start(&ingresses, allow)?;
-    let proxy = mesh.quic().to_string();
+    let mesh = Fleet::pair()?.start_pair(&ingresses, allow)?;
+    let proxy = mesh.proxies[0].quic.to_string();
     for name in ["a1", "laptop"] {
         let file = format!("{name}.join");
         binary::must(
@@ -31,7 +31,7 @@ fn start(sites: &str, allow: &[String]) -> Result<Installation> {
 }
 
 /// Shares `port` as `laptop`, and returns the first URL that it prints.
-fn share(mesh: &Installation, port: &str) -> Result<(Process, String)> {
+fn share(mesh: &Fleet, port: &str) -> Result<(Process, String)> {
     let mut share = Process::start(mesh.dir(), &["share", port, "--join", "laptop.join"])?;
     share.wait_for_log("until Ctrl-C")?;
     let log = share.log();
@@ -138,7 +138,7 @@ async fn share_prints_the_missing_site_and_then_its_url() -> Result {
     let hint = "shared as laptop/service:share; no proxy has a site for it, add this one:";
     let (_, site) = log.split_once(hint).with_context(|| log.clone())?;
 
-    let (config, new) = (mesh.dir().join("proxy.toml"), mesh.dir().join("new"));
+    let (config, new) = (mesh.dir().join("proxy-1.toml"), mesh.dir().join("new"));
     fs::write(&new, fs::read_to_string(&config)? + site)?;
     fs::rename(new, config)?;
     let ingress = mesh.ingress(1)?;
@@ -230,21 +230,21 @@ fn share_rejects_invalid_arguments() -> Result {
 #[tokio::test]
 async fn simultaneous_shares_never_both_get_a_name() -> Result {
     const ROUNDS: usize = 8;
-    let mut site = mesh_harness::mesh::Site::new(2, ROUNDS)?;
+    let mut fleet = Fleet::new(2, ROUNDS)?;
     for index in 0..2 {
-        site.start_proxy(index, 1, "")?;
+        fleet.start_proxy(index, 1, "")?;
     }
     for index in 0..2 {
-        site.until_status(index, |status| {
+        fleet.until_status(index, &|status| {
             status.contains("is serving") && status.contains("peers 1 of 1")
         })?;
     }
     for round in 1..=ROUNDS {
         let [ca, cert, key] = ["ca.pem", &format!("a{round}.pem"), &format!("a{round}.key")]
-            .map(|file| site.path().join(file));
+            .map(|file| fleet.dir().join(file));
         let credentials = Credentials::load(&ca, &cert, &key)?;
         let mut shares = Vec::new();
-        for proxy in &site.proxies {
+        for proxy in &fleet.proxies {
             let client = quic::connect(proxy.quic, &credentials, ALPN_AGENT).await?;
             let (mut send, recv) = client.connection.open_bi().await?;
             quic::write(&mut send, &Open::Control(OpenControl::default())).await?;

@@ -7,15 +7,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::Context as _;
-use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::binary::{self, Process, free_port};
 use mesh_harness::curl::curl;
-use mesh_harness::installation::CLUSTER;
-use mesh_harness::pki::Pki;
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::run;
 use serde_json::Value;
-use tempfile::TempDir;
 
 /// The line of an ingress for the certificate of `*.example.localhost`.
 pub(crate) const TLS: &str = "tls = { cert = 'web.pem', key = 'web.key' }";
@@ -45,8 +42,8 @@ pub(crate) fn tcp_port(listen: SocketAddr, agent: &str, target: SocketAddr) -> S
     )
 }
 
-/// A directory with certificates and configs, and the nodes that run in it.
-pub(crate) struct Deployment {
+/// A fleet with the ports, the web certificate and the tokens of sites.
+pub(crate) struct Websites {
     /// The processes, in the order of their starts.
     pub(crate) nodes: Vec<Process>,
     /// Free ports for an ingress without TLS, and for one with it.
@@ -54,23 +51,21 @@ pub(crate) struct Deployment {
     pub(crate) secure: SocketAddr,
     pub(crate) quic: SocketAddr,
     pub(crate) metrics: SocketAddr,
-    pub(crate) pki: Pki,
-    dir: TempDir,
+    pub(crate) fleet: Fleet,
 }
 
-impl Deployment {
+impl Websites {
     /// Creates the files for [`TLS`] and [`TOKEN_AUTH`], `ca.pem`, and the proxy's empty `conf.d`. Starts no node.
     pub(crate) fn new() -> Result<Self> {
+        let fleet = Fleet::new(1, 0)?;
         let mesh = Self {
             nodes: Vec::new(),
             plain: free_port()?,
             secure: free_port()?,
-            quic: free_port()?,
-            metrics: free_port()?,
-            pki: Pki::new(CLUSTER)?,
-            dir: tempfile::Builder::new().prefix("mesh-sites-").tempdir()?,
+            quic: fleet.proxies[0].quic,
+            metrics: fleet.proxies[0].metrics,
+            fleet,
         };
-        mesh.pki.write(mesh.dir(), Kind::Proxy, "proxy-1")?;
         mesh.certificate("web", "*.example.localhost")?;
         mesh.write("tokens.txt", &format!("alice:{TOKEN}\n"))?;
         fs::create_dir(mesh.dir().join("conf.d"))?;
@@ -96,60 +91,40 @@ impl Deployment {
 
     /// Starts `proxy-1` with further tables.
     pub(crate) fn start_proxy(&mut self, tables: &str) -> Result {
-        let config = format!(
-            "role = 'proxy'\ninclude = 'conf.d'\n[quic]\nlisten = '{}'\n[metrics]\nlisten = '{}'\n\
-             [proxy]\ngroup = 'test'\nstate_dir = 'state'\ndrain_notice = '0s'\n{tables}",
-            self.quic, self.metrics
-        );
-        self.start_node("proxy-1", &config, "proxy started")
+        let proxy = self
+            .fleet
+            .proxy(0)
+            .root("include = 'conf.d'")
+            .listen("metrics", self.metrics)
+            .table(
+                "proxy",
+                "group = 'test'\nstate_dir = 'state'\ndrain_notice = '0s'",
+            )
+            .text(tables)
+            .start()?;
+        self.nodes.push(proxy);
+        Ok(())
     }
 
     /// Starts an agent with further tables, which allows all ports of 127.0.0.1, and waits until it is connected.
     pub(crate) fn start_agent(&mut self, name: &str, tables: &str) -> Result {
-        // Rewriting `ca.pem` would make the running nodes reload, which ends their reusable connections.
-        let issued = tempfile::tempdir()?;
-        self.pki.write(issued.path(), Kind::Agent, name)?;
-        for file in [format!("{name}.pem"), format!("{name}.key")] {
-            fs::copy(issued.path().join(&file), self.dir().join(&file))?;
-        }
-        let config = format!(
-            "role = 'agent'\n[agent]\nproxies = ['{}']\nallow = ['127.0.0.1:1-65535']\n{tables}",
-            self.quic
-        );
         let connected = self.nodes[0].log().matches("agent connected").count();
-        self.start_node(name, &config, "connected to a proxy")?;
+        let agent = self
+            .fleet
+            .agent(name, &[self.quic])
+            .table("agent", "allow = ['127.0.0.1:1-65535']")
+            .text(tables)
+            .connect()?;
+        self.nodes.push(agent);
         self.nodes[0].wait_for_logs("agent connected", connected + 1)
     }
 
-    /// Starts a node whose certificate exists, and waits until it logs `ready`.
-    pub(crate) fn start_node(&mut self, name: &str, config: &str, ready: &str) -> Result {
-        let file = format!("{name}.toml");
-        self.write(
-            &file,
-            &format!("{config}\n[tls]\nca = 'ca.pem'\ncert = '{name}.pem'\nkey = '{name}.key'\n"),
-        )?;
-        // A node also reloads files that were written less than 20 ms before its start.
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the timestamps of files are real"
-        )]
-        std::thread::sleep(std::time::Duration::from_millis(30));
-        let mut node = Process::start(self.dir(), &["--config", &file])?;
-        node.wait_for_log(ready)?;
-        self.nodes.push(node);
-        Ok(())
-    }
-
     pub(crate) fn dir(&self) -> &Path {
-        self.dir.path()
+        self.fleet.dir()
     }
 
-    /// Replaces a file atomically, because the nodes watch their files.
-    pub(crate) fn write(&self, name: &str, text: &str) -> Result {
-        let file = tempfile::NamedTempFile::new_in(self.dir())?;
-        fs::write(&file, text)?;
-        file.persist(self.dir().join(name))?;
-        Ok(())
+    pub(crate) fn write(&self, file: &str, text: &str) -> Result {
+        self.fleet.write(file, text)
     }
 
     /// Writes a self-signed certificate for `host` to `FILE.pem`, and its key to `FILE.key`.

@@ -2,12 +2,12 @@
 
 use mesh_harness::{Result, web};
 
-use super::support::{Deployment, TLS, ingress, site};
+use super::support::{TLS, Websites, ingress, site};
 use crate::real_nginx::Nginx;
 
 #[test]
 fn a_target_may_have_a_certificate_for_another_name() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.certificate("address", "127.0.0.1")?;
     mesh.certificate("inner", "inner.test")?;
     let dir = mesh.dir().to_owned();
@@ -61,7 +61,7 @@ fn a_target_may_have_a_certificate_for_another_name() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn target_http2_serves_clients_of_both_versions() -> Result {
     const HTTP2: &str = "target_http2 = true";
-    let (web, mut mesh) = (web::start().await?, Deployment::new()?);
+    let (web, mut mesh) = (web::start().await?, Websites::new()?);
     let dir = mesh.dir().display();
     let locations = format!(
         "keepalive_requests 3; client_max_body_size 0; proxy_http_version 1.1; location = /version {{ return 200 '$server_protocol $args'; }}

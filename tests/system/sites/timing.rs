@@ -4,11 +4,11 @@ use mesh_harness::binary::free_port;
 use mesh_harness::{Result, web};
 
 use super::monitoring::verb;
-use super::support::{Deployment, ingress, site};
+use super::support::{Websites, ingress, site};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn explain_shows_real_requests_and_the_link() -> Result {
-    let (mut mesh, admin, target) = (Deployment::new()?, free_port()?, web::start().await?);
+    let (mut mesh, admin, target) = (Websites::new()?, free_port()?, web::start().await?);
     let listener = format!("[admin]\nlisten = '{admin}'\n");
     mesh.start(&[
         listener,

@@ -3,13 +3,13 @@
 use mesh_harness::programs::{command, run};
 use mesh_harness::{Result, web};
 
-use super::support::{Deployment, TOKEN, TOKEN_AUTH, site};
+use super::support::{TOKEN, TOKEN_AUTH, Websites, site};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn skopeo_logs_in_with_a_token() -> Result {
     let web = web::start().await?;
     let mesh =
-        Deployment::serving(&[site("registry", web.addr, TOKEN_AUTH)
+        Websites::serving(&[site("registry", web.addr, TOKEN_AUTH)
             .replace("registry.example.localhost", "localhost")])?;
     for password in [TOKEN, "wrong"] {
         let mut skopeo = command("skopeo")?;
@@ -37,7 +37,7 @@ async fn skopeo_logs_in_with_a_token() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cookie_of_a_token_holds_only_for_the_pages_of_its_name() -> Result {
     let web = web::start().await?;
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("app", web.addr, TOKEN_AUTH),
         site("app", web.addr, "path = '/public'\nopen = true"),
         site("other", web.addr, TOKEN_AUTH),
@@ -65,7 +65,7 @@ async fn the_cookie_of_a_token_holds_only_for_the_pages_of_its_name() -> Result 
 async fn an_open_preflight_reveals_no_content() -> Result {
     // This target ignores the method.
     let web = web::start().await?;
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site(
             "api",
             web.addr,

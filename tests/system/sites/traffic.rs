@@ -12,26 +12,26 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use super::monitoring::{verb, wait_for_series, wait_for_status};
-use super::support::{Deployment, ingress, site, tcp_port};
+use super::support::{Websites, ingress, site, tcp_port};
 use crate::udp::chain::ingress as udp_port;
 
-async fn start(mesh: &mut Deployment, tables: &[String]) -> Result<SocketAddr> {
+async fn start(mesh: &mut Websites, tables: &[String]) -> Result<SocketAddr> {
     let admin = free_port()?;
-    mesh.pki.write(mesh.dir(), certs::Kind::Agent, "a1")?;
     mesh.start_proxy(&format!("[admin]\nlisten = '{admin}'\n{}", tables.concat()))?;
-    let allow = "['127.0.0.1:1-65535', 'udp:127.0.0.1:1-65535']";
-    let config = format!(
-        "role = 'agent'\n[agent]\nproxies = ['{}']\nallow = {allow}",
-        mesh.quic
-    );
-    mesh.start_node("a1", &config, "connected to a proxy")?;
+    let allow = "allow = ['127.0.0.1:1-65535', 'udp:127.0.0.1:1-65535']";
+    let agent = mesh
+        .fleet
+        .agent("a1", &[mesh.quic])
+        .table("agent", allow)
+        .connect()?;
+    mesh.nodes.push(agent);
     wait_for_series(admin, "mesh_dials_open ", &["0"]).await?;
     Ok(admin)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_way_in_logs_its_client_while_open_and_at_the_end() -> Result {
-    let (mut mesh, silent) = (Deployment::new()?, Service::silent().await?);
+    let (mut mesh, silent) = (Websites::new()?, Service::silent().await?);
     let (tcp, udp, socks, connect) = (free_port()?, free_port()?, free_port()?, free_port()?);
     let sink = UdpSocket::bind("127.0.0.1:0").await?;
     let gateway =
@@ -86,7 +86,7 @@ async fn each_way_in_logs_its_client_while_open_and_at_the_end() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counted_bytes_equal_the_transfers() -> Result {
     let (mut mesh, echo, web) = (
-        Deployment::new()?,
+        Websites::new()?,
         Service::echo().await?,
         web::start().await?,
     );
@@ -146,7 +146,7 @@ async fn counted_bytes_equal_the_transfers() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_ports_are_problems_until_one_connection_succeeds() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     let (tcp, udp, quiet) = (free_port()?, free_port()?, free_port()?);
     let (orphan, target) = (free_port()?, free_port()?);
     let tables = [

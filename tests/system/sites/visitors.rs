@@ -8,11 +8,11 @@ use mesh_harness::{Result, sim, web};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::hung::OPEN;
-use super::support::{Deployment, TLS, TOKEN, TOKEN_AUTH, ingress, site};
+use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_site_is_served_only_by_its_ingresses() -> Result {
-    let (mut mesh, target) = (Deployment::new()?, web::start().await?);
+    let (mut mesh, target) = (Websites::new()?, web::start().await?);
     let private = format!("ingresses = ['{}']", mesh.plain);
     mesh.start(&[
         ingress(mesh.plain, ""),
@@ -39,7 +39,7 @@ async fn a_site_is_served_only_by_its_ingresses() -> Result {
 #[test]
 fn the_cause_of_an_error_is_for_known_clients_and_the_log() -> Result {
     let dead = free_port()?;
-    let mut mesh = Deployment::serving(&[site("open", dead, ""), site("staff", dead, TOKEN_AUTH)])?;
+    let mut mesh = Websites::serving(&[site("open", dead, ""), site("staff", dead, TOKEN_AUTH)])?;
     let (remote, token) = (
         "-HX-Forwarded-For: 192.0.2.1",
         format!("-HX-Mesh-Token: {TOKEN}"),
@@ -78,11 +78,12 @@ fn errors_for_other_hosts_name_no_node() -> Result {
                  [[site]]\nname = 'web'\nagent = 'hidden'\ntarget = 'hidden:80'"
             );
             let config = sim::settings(world, Kind::Proxy, &config)?;
-            let proxies = world.start_proxies_with(1, |_, plan| {
-                plan.settings = config.clone();
-                Ok(())
-            });
-            let proxy = proxies.await?[0];
+            let proxy = world
+                .start_proxies_with(1, &mut |_, plan| {
+                    plan.settings = config.clone();
+                    Ok(())
+                })
+                .await?[0];
             let address = SocketAddr::new(world.net().ip(proxy), 80);
             let mut socket = world
                 .connect(world.net().add_host("visitor"), address)

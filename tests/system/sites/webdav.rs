@@ -4,7 +4,7 @@ use mesh_harness::Result;
 use mesh_harness::binary::free_port;
 
 use super::applications::Apache;
-use super::support::{Deployment, TLS, TOKEN, TOKEN_AUTH, ingress, site};
+use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};
 
 #[test]
 fn files_are_moved_within_their_site() -> Result {
@@ -13,7 +13,7 @@ fn files_are_moved_within_their_site() -> Result {
         "DavLockDB files/locks\n<Location />\nDav On\n</Location>",
         "",
     )?;
-    let (mut mesh, by_path) = (Deployment::new()?, free_port()?);
+    let (mut mesh, by_path) = (Websites::new()?, free_port()?);
     mesh.start(&[
         ingress(mesh.secure, TLS),
         format!("[[ingress]]\nkind = 'http'\nlisten = '{by_path}'\n"),
@@ -89,7 +89,7 @@ fn a_parent_gives_no_access_to_a_protected_folder() -> Result {
         "",
     )?;
     let private = format!("path = '/files/team/private'\n{TOKEN_AUTH}");
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("dav", apache.addr, ""),
         site("dav", apache.addr, &private),
     ])?;

@@ -8,11 +8,11 @@ use mesh_harness::curl::curl;
 use mesh_harness::probe;
 use mesh_harness::services::Service;
 
-use super::support::{TLS, TOKEN, TOKEN_AUTH, TwoProxies, assert_reset, exchange, tunnels};
+use super::support::{Gateways, TLS, TOKEN, TOKEN_AUTH, assert_reset, exchange, tunnels};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_password_is_a_token_that_reaches_no_target_and_no_log() -> Result {
-    let mut mesh = TwoProxies::start(TOKEN_AUTH, TOKEN_AUTH).await?;
+    let mut mesh = Gateways::start(TOKEN_AUTH, TOKEN_AUTH).await?;
     let (socks, connect) = (mesh.socks, mesh.connect);
     let url = format!("http://{}/", mesh.web.addr);
     assert_eq!(exchange(socks, &[5, 1, 0])?, [5, 0xff]);
@@ -62,7 +62,7 @@ async fn the_password_is_a_token_that_reaches_no_target_and_no_log() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removing_a_token_ends_its_tunnels() -> Result {
     let (mut mesh, echo) = (
-        TwoProxies::start(TOKEN_AUTH, TOKEN_AUTH).await?,
+        Gateways::start(TOKEN_AUTH, TOKEN_AUTH).await?,
         Service::echo().await?,
     );
     let open = tunnels(&mesh, TOKEN, echo.addr)?;
@@ -77,7 +77,7 @@ async fn removing_a_token_ends_its_tunnels() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removing_a_token_ends_its_tunnels_at_an_ingress_that_has_moved() -> Result {
-    let mut mesh = TwoProxies::start(TOKEN_AUTH, TOKEN_AUTH).await?;
+    let mut mesh = Gateways::start(TOKEN_AUTH, TOKEN_AUTH).await?;
     let echo = Service::echo().await?;
     let open = tunnels(&mesh, TOKEN, echo.addr)?;
     let mut config = std::fs::read_to_string(mesh.dir().join("proxy-1.toml"))?;
@@ -104,10 +104,7 @@ async fn removing_a_token_ends_its_tunnels_at_an_ingress_that_has_moved() -> Res
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connect_requires_a_certificate_until_it_is_denied() -> Result {
     let keys = format!("agent = 'a1'\n{TLS}\nauth = {{ client_ca = 'ca.pem' }}");
-    let (mut mesh, silent) = (
-        TwoProxies::start("", &keys).await?,
-        Service::silent().await?,
-    );
+    let (mut mesh, silent) = (Gateways::start("", &keys).await?, Service::silent().await?);
     let (proxy, url) = (
         format!("https://{}", mesh.connect),
         format!("http://{}/", silent.addr),
@@ -128,7 +125,7 @@ async fn connect_requires_a_certificate_until_it_is_denied() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_keys_of_an_ingress_restrict_its_clients() -> Result {
-    let mut mesh = TwoProxies::start("agent = 'a2'", "allow_from = ['192.0.2.0/24']").await?;
+    let mut mesh = Gateways::start("agent = 'a2'", "allow_from = ['192.0.2.0/24']").await?;
     let (proxy, url) = (
         format!("socks5h://a1@{}", mesh.socks),
         format!("http://{}/", mesh.web.addr),
@@ -150,8 +147,8 @@ async fn the_keys_of_an_ingress_restrict_its_clients() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_host_name_leads_to_the_kubernetes_api() -> Result {
-    let mesh = TwoProxies::start("", "").await?;
-    let url = format!("http://kube.a1.{}/api", mesh_harness::installation::CLUSTER);
+    let mesh = Gateways::start("", "").await?;
+    let url = format!("http://kube.a1.{}/api", mesh_harness::processes::CLUSTER);
     let answer = mesh
         .curl(&format!("http://{}", mesh.connect), &[&url])?
         .text();

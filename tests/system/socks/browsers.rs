@@ -3,11 +3,11 @@
 use mesh_harness::Result;
 use mesh_harness::browser::Browser;
 
-use super::support::TwoProxies;
+use super::support::Gateways;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn chromium_reaches_services_by_their_host_names() -> Result {
-    let mesh = TwoProxies::start("", "").await?;
+    let mesh = Gateways::start("", "").await?;
     for proxy in [
         format!("socks5://{}", mesh.socks),
         format!("http://{}", mesh.connect),

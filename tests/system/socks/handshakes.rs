@@ -8,13 +8,12 @@ use mesh_harness::{Result, web};
 use tokio::io::AsyncReadExt as _;
 
 use super::support::{
-    SOCKS_SUCCESS, TwoProxies, assert_reset, connect_request, exchange, send, socks_request,
-    tunnels,
+    Gateways, SOCKS_SUCCESS, assert_reset, connect_request, exchange, send, socks_request, tunnels,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn early_bytes_half_closes_and_resets_pass() -> Result {
-    let (mesh, echo) = (TwoProxies::start("", "").await?, Service::echo().await?);
+    let (mesh, echo) = (Gateways::start("", "").await?, Service::echo().await?);
     let early = pattern(0, 20_000);
     let request = socks_request("", 1, "127.0.0.1", echo.addr.port());
     let received = exchange(mesh.socks, &[&request[..], &early].concat())?;
@@ -38,7 +37,7 @@ async fn early_bytes_half_closes_and_resets_pass() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connect_with_a_length_loses_no_bytes() -> Result {
-    let (mesh, echo) = (TwoProxies::start("", "").await?, Service::echo().await?);
+    let (mesh, echo) = (Gateways::start("", "").await?, Service::echo().await?);
     let plain = String::from_utf8(connect_request("", echo.addr))?;
     let get = format!(
         "GET http://a1.test.example.com:{}/ HTTP/1.1\r\n\r\n",
@@ -60,7 +59,7 @@ async fn a_connect_with_a_length_loses_no_bytes() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_keeps_tunnels_open() -> Result {
-    let (mut mesh, echo) = (TwoProxies::start("", "").await?, Service::echo().await?);
+    let (mut mesh, echo) = (Gateways::start("", "").await?, Service::echo().await?);
     let mut idle = send(mesh.connect, b"")?;
     let tunnels = tunnels(&mesh, "", echo.addr)?;
     mesh.proxy.signal("TERM")?;
@@ -77,7 +76,7 @@ async fn a_drain_keeps_tunnels_open() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_handshakes_are_refused_with_few_log_lines() -> Result {
-    let mut mesh = TwoProxies::start("", "").await?;
+    let mut mesh = Gateways::start("", "").await?;
     let port = mesh.web.addr.port();
     for (request, reply) in [
         (socks_request("", 2, "127.0.0.1", port), 7),
@@ -135,7 +134,7 @@ async fn malformed_handshakes_are_refused_with_few_log_lines() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unfinished_handshakes_release_their_connections() -> Result {
     let limit = "agent = 'a1'\nconnections_max = 2";
-    let mesh = TwoProxies::start(limit, limit).await?;
+    let mesh = Gateways::start(limit, limit).await?;
     let idle = [
         send(mesh.socks, b"")?,
         send(mesh.socks, &[5, 2, 0])?,
@@ -157,7 +156,7 @@ async fn unfinished_handshakes_release_their_connections() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plain_requests_of_one_connection_reach_their_own_hosts() -> Result {
     let (mesh, other) = (
-        TwoProxies::start("", "agent = 'a*'").await?,
+        Gateways::start("", "agent = 'a*'").await?,
         web::start().await?,
     );
     let (first, second) = (mesh.web.addr, other.addr);

@@ -9,16 +9,17 @@ use anyhow::Context as _;
 use mesh_harness::Result;
 use mesh_harness::binary::{Process, free_port};
 use mesh_harness::curl::curl;
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{command, run};
 
-use super::support::{TOKEN, TOKEN_AUTH, exchange, identities, socks_request, start_node};
+use super::support::{TOKEN, TOKEN_AUTH, exchange, fleet, proxy, socks_request};
 
 const MANUAL: &str = include_str!("../../../docs/reference/logs.md");
 
 const GUESS: &str = "a-guess-of-a-client-0123456789";
 
 /// Starts a proxy with each kind of listener. Also returns the addresses of `socks5`, `connect`, `http`, `sites` and `admin`.
-fn start(dir: &Path, format: &str) -> Result<(Process, [SocketAddr; 5])> {
+fn start(fleet: &Fleet, format: &str) -> Result<(Process, [SocketAddr; 5])> {
     let ports = [
         free_port()?,
         free_port()?,
@@ -26,12 +27,11 @@ fn start(dir: &Path, format: &str) -> Result<(Process, [SocketAddr; 5])> {
         free_port()?,
         free_port()?,
     ];
-    let ([socks, connect, http, sites, admin], quic) = (ports, free_port()?);
+    let [socks, connect, http, sites, admin] = ports;
     let backend = "agent = 'a1'\ntarget = '127.0.0.1:9'";
     // The admin listener serves as the login service, because it answers 401.
     let config = format!(
-        "role = 'proxy'\n[quic]\nlisten = '{quic}'\n[proxy]\nstate_dir = 'state'\ndrain_notice = '0s'\n\
-         [log]\nformat = '{format}'\nlevel = 'debug'\n[admin]\nlisten = '{admin}'\n{TOKEN_AUTH}\n\
+        "[log]\nformat = '{format}'\nlevel = 'debug'\n[admin]\nlisten = '{admin}'\n{TOKEN_AUTH}\n\
          [[ingress]]\nkind = 'socks5'\nlisten = '{socks}'\n{TOKEN_AUTH}\n\
          [[ingress]]\nkind = 'connect'\nlisten = '{connect}'\n{TOKEN_AUTH}\n\
          [[ingress]]\nkind = 'http'\nlisten = '{http}'\n{TOKEN_AUTH}\n\
@@ -41,8 +41,7 @@ fn start(dir: &Path, format: &str) -> Result<(Process, [SocketAddr; 5])> {
          [[site]]\nname = 'dav.test'\npath = '/private'\n{backend}\n{TOKEN_AUTH}\n\
          [[site]]\nname = 'sso.test'\n{backend}\nauth = {{ forward_auth = 'http://{admin}/healthz' }}"
     );
-    let proxy = start_node(dir, "proxy-1", &config, "proxy started", Process::start)?;
-    Ok((proxy, ports))
+    Ok((proxy(fleet, 0).text(&config).start()?, ports))
 }
 
 /// Returns how often the manual's filter finds each address in `log`.
@@ -78,8 +77,8 @@ fn as_journal(log: &str, keeps_time: bool) -> String {
 #[test]
 fn fail2ban_finds_each_wrong_secret_and_nothing_else() -> Result {
     for format in ["text", "json"] {
-        let dir = identities()?;
-        let (mut proxy, [socks, connect, http, sites, admin]) = start(dir.path(), format)?;
+        let fleet = fleet()?;
+        let (mut proxy, [socks, connect, http, sites, admin]) = start(&fleet, format)?;
         let (app, sso) = (
             format!("-H Host:app.test {sites}"),
             format!("-H Host:sso.test {sites}"),
@@ -185,7 +184,7 @@ fn fail2ban_finds_each_wrong_secret_and_nothing_else() -> Result {
         let log = proxy.log();
         assert!(log.contains("192.0.2.66") && !log.contains(GUESS), "{log}");
         for form in [&log, &as_journal(&log, false), &as_journal(&log, true)] {
-            assert_eq!(found_by_fail2ban(dir.path(), form)?, expected, "{form}");
+            assert_eq!(found_by_fail2ban(fleet.dir(), form)?, expected, "{form}");
         }
         let plain = log.replace('"', "").replace(':', "=").replace(',', " ");
         for (index, (secret, words)) in requests.iter().enumerate() {

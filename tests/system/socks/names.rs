@@ -1,19 +1,19 @@
 //! The choice of agent and target, the replies to refusals, and where names are resolved.
 
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 
 use mesh_harness::Result;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::free_port;
 use mesh_harness::netns::Namespace;
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::run;
 use socket2::{Domain, Socket, Type};
 
-use super::support::{TwoProxies, identities, start_node};
+use super::support::Gateways;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_user_name_or_the_host_selects_the_agent() -> Result {
-    let mesh = TwoProxies::start("", "").await?;
+    let mesh = Gateways::start("", "").await?;
     let (local, port) = (free_port()?, mesh.web.addr.port());
     let _forward = mesh.forward(&["--socks", &local.to_string()])?;
     for (scheme, address) in [
@@ -43,7 +43,7 @@ async fn the_user_name_or_the_host_selects_the_agent() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn curl_shows_the_reason_of_each_refusal() -> Result {
-    let mut mesh = TwoProxies::start("", "").await?;
+    let mut mesh = Gateways::start("", "").await?;
     let (local, closed) = (free_port()?, free_port()?.to_string());
     let mut forward = mesh.forward(&[
         "--socks",
@@ -113,10 +113,10 @@ async fn curl_shows_the_reason_of_each_refusal() -> Result {
 /// Needs root.
 #[test]
 fn no_dns_packet_leaves_the_proxy() -> Result {
-    let (outside, inside, dir) = (
+    let (outside, inside, fleet) = (
         Namespace::new("proxy")?,
         Namespace::new("agent")?,
-        identities()?,
+        Fleet::new(1, 1)?,
     );
     outside.join("out", "10.9.0.1/24", &inside, ("in", "10.9.0.2/24"))?;
     // Without a route, a query would fail before it is counted.
@@ -131,15 +131,20 @@ fn no_dns_packet_leaves_the_proxy() -> Result {
     };
 
     let [socks, connect]: [SocketAddr; 2] = ["127.0.0.1:1080".parse()?, "127.0.0.1:3128".parse()?];
-    let config = format!(
-        "role = 'proxy'\n[quic]\nlisten = '10.9.0.1:7443'\n[proxy]\nstate_dir = 'state'\n\
-         [[ingress]]\nkind = 'socks5'\nlisten = '{socks}'\n[[ingress]]\nkind = 'connect'\nlisten = '{connect}'"
-    );
-    let start = |dir: &Path, args: &[&str]| Process::start_in(&outside, dir, args);
-    let mut proxy = start_node(dir.path(), "proxy-1", &config, "proxy started", start)?;
-    let config = "role = 'agent'\n[agent]\nproxies = ['10.9.0.1:7443']\nallow = ['db.invalid:80']";
-    let start = |dir: &Path, args: &[&str]| Process::start_in(&inside, dir, args);
-    let _agent = start_node(dir.path(), "a1", config, "connected to a proxy", start)?;
+    let quic = "10.9.0.1:7443".parse()?;
+    let mut proxy = fleet
+        .node(certs::Kind::Proxy, "proxy-1")
+        .listen("quic", quic)
+        .state_dir()
+        .ingress("socks5", socks)
+        .ingress("connect", connect)
+        .on(&outside)
+        .start()?;
+    let _agent = fleet
+        .agent("a1", &[quic])
+        .table("agent", "allow = ['db.invalid:80']")
+        .on(&inside)
+        .connect()?;
     proxy.wait_for_log("agent connected")?;
 
     for (proxy, option, expected) in [

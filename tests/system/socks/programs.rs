@@ -9,10 +9,10 @@ use mesh_harness::programs::{Daemon, Sha256, run};
 use mesh_harness::services::pattern;
 use mesh_harness::sshd::Sshd;
 
-use super::support::{TLS, TOKEN, TOKEN_AUTH, TwoProxies};
+use super::support::{Gateways, TLS, TOKEN, TOKEN_AUTH};
 
 /// Serves the directory `www`, with TLS if `certificate` has its two files.
-fn serve_files(mesh: &TwoProxies, certificate: &[&str]) -> Result<(Daemon, SocketAddr)> {
+fn serve_files(mesh: &Gateways, certificate: &[&str]) -> Result<(Daemon, SocketAddr)> {
     let (address, mut python) = (free_port()?, mesh.command("python3")?);
     python.args(["-c", include_str!("files.py"), &address.port().to_string()]);
     python.args(certificate);
@@ -21,7 +21,7 @@ fn serve_files(mesh: &TwoProxies, certificate: &[&str]) -> Result<(Daemon, Socke
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn git_clones_with_a_token() -> Result {
-    let mesh = TwoProxies::start(TOKEN_AUTH, &format!("{TOKEN_AUTH}\n{TLS}")).await?;
+    let mesh = Gateways::start(TOKEN_AUTH, &format!("{TOKEN_AUTH}\n{TLS}")).await?;
     let git = |args: &str| -> Result<String> {
         let mut git = mesh.command("git")?;
         git.env("GIT_CONFIG_GLOBAL", "/dev/null")
@@ -46,7 +46,7 @@ async fn git_clones_with_a_token() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn apt_downloads_a_package() -> Result {
-    let mesh = TwoProxies::start("", TOKEN_AUTH).await?;
+    let mesh = Gateways::start("", TOKEN_AUTH).await?;
     let (dir, package) = (mesh.dir(), pattern(0, 1 << 20));
     for name in [
         "www",
@@ -90,7 +90,7 @@ async fn apt_downloads_a_package() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ssh_connects_with_ncat() -> Result {
     let (mut mesh, sshd, local) = (
-        TwoProxies::start("", "").await?,
+        Gateways::start("", "").await?,
         Sshd::start(None)?,
         free_port()?,
     );
@@ -112,7 +112,7 @@ async fn ssh_connects_with_ncat() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proxychains_redirects_a_program() -> Result {
-    let mesh = TwoProxies::start("", "").await?;
+    let mesh = Gateways::start("", "").await?;
     let config = format!(
         "strict_chain\nproxy_dns\n[ProxyList]\nsocks5 127.0.0.1 {}\n",
         mesh.socks.port()
@@ -129,7 +129,7 @@ async fn proxychains_redirects_a_program() -> Result {
 /// proxychains writes the address without brackets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proxychains_reaches_an_ipv6_address_with_connect() -> Result {
-    let mesh = TwoProxies::start("", "").await?;
+    let mesh = Gateways::start("", "").await?;
     let target = std::net::TcpListener::bind("[::1]:0")?;
     let config = format!(
         "strict_chain\n[ProxyList]\nhttp 127.0.0.1 {} a1 x\n",
@@ -144,7 +144,7 @@ async fn proxychains_reaches_an_ipv6_address_with_connect() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_exposed_socks_port_causes_a_warning() -> Result {
-    let mesh = TwoProxies::start("", "").await?;
+    let mesh = Gateways::start("", "").await?;
     for (bind, is_exposed) in [("0:a2", false), ("0.0.0.0:0:a2", true)] {
         let log = mesh.forward(&["--socks", bind])?.log();
         assert_eq!(

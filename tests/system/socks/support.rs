@@ -1,6 +1,5 @@
 //! Two proxies and an agent. The ingresses are at `proxy-1` and the agent is at `proxy-2`, so each dial passes all three.
 
-use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::path::Path;
@@ -10,14 +9,12 @@ use anyhow::Context as _;
 use certs::Kind;
 use mesh_harness::binary::{Process, free_port};
 use mesh_harness::curl::curl;
-use mesh_harness::installation::CLUSTER;
-use mesh_harness::pki::Pki;
 use mesh_harness::probe::PATIENCE;
+use mesh_harness::processes::{Fleet, NodeBuilder};
 use mesh_harness::programs::{Finished, command, run};
 use mesh_harness::services::Service;
 use mesh_harness::{Result, web};
 use serde_json::Value;
-use tempfile::TempDir;
 
 /// The line of an ingress that requires [`TOKEN`].
 pub(super) const TOKEN_AUTH: &str = "auth = { tokens_file = 'tokens.txt' }";
@@ -25,9 +22,12 @@ pub(super) const TOKEN_AUTH: &str = "auth = { tokens_file = 'tokens.txt' }";
 /// The line of an ingress for the certificate of 127.0.0.1.
 pub(super) const TLS: &str = "tls = { cert = 'web.pem', key = 'web.key' }";
 
+/// The line of `[tls]` for the deny list.
+const DENY: &str = "deny = 'denied.txt'";
+
 pub(super) const TOKEN: &str = "the-token-of-alice-0123456789";
 
-pub(super) struct TwoProxies {
+pub(super) struct Gateways {
     /// `proxy-1`, which logs at the level `debug`.
     pub(super) proxy: Process,
     _others: [Process; 2],
@@ -36,43 +36,36 @@ pub(super) struct TwoProxies {
     pub(super) metrics: SocketAddr,
     /// The agent's `service:web`.
     pub(super) web: Service,
-    quic: SocketAddr,
-    dir: TempDir,
+    fleet: Fleet,
 }
 
-impl TwoProxies {
+impl Gateways {
     /// Starts the nodes, with further lines for each ingress. The agent `a1` allows 127.0.0.1, `::1` and `localhost`.
     pub(super) async fn start(socks_keys: &str, connect_keys: &str) -> Result<Self> {
-        let (dir, web) = (identities()?, web::start().await?);
-        let (socks, connect, metrics) = (free_port()?, free_port()?, free_port()?);
-        let (quic, second) = (free_port()?, free_port()?);
-        let proxy = |name: &str, listen, more: &str| {
-            let config = format!(
-                "role = 'proxy'\n[quic]\nlisten = '{listen}'\nadvertise = '{listen}'\n\
-                 [proxy]\ngroup = 'test'\nstate_dir = 'state-{name}'\ndrain_notice = '0s'\n{more}"
-            );
-            start_node(dir.path(), name, &config, "proxy started", Process::start)
-        };
-        let mut holder = proxy("proxy-2", second, "")?;
-        let agent = format!(
-            "role = 'agent'\n[agent]\nproxies = ['{second}']\nconnection_count = 1\nrebalance = false\n\
-             allow = ['127.0.0.1:*', '[::1]:*', 'localhost:*']\n[[service]]\nname = 'web'\naddress = '{}'",
-            web.addr
-        );
-        let agent = start_node(
-            dir.path(),
-            "a1",
-            &agent,
-            "connected to a proxy",
-            Process::start,
-        )?;
+        let (fleet, web) = (fleet()?, web::start().await?);
+        let (socks, connect) = (free_port()?, free_port()?);
+        let (metrics, second) = (fleet.proxies[0].metrics, fleet.proxies[1].quic);
+        let mut holder = proxy(&fleet, 1).start()?;
+        let agent = fleet
+            .agent("a1", &[second])
+            .tls(DENY)
+            .table("agent", "connection_count = 1\nrebalance = false")
+            .table("agent", "allow = ['127.0.0.1:*', '[::1]:*', 'localhost:*']")
+            .text(&format!(
+                "[[service]]\nname = 'web'\naddress = '{}'",
+                web.addr
+            ))
+            .connect()?;
         holder.wait_for_log("agent connected")?;
-        let tables = format!(
-            "peers = ['{second}']\n[metrics]\nlisten = '{metrics}'\n[log]\nlevel = 'debug'\n\
-             [[ingress]]\nkind = 'socks5'\nlisten = '{socks}'\n{socks_keys}\n\
-             [[ingress]]\nkind = 'connect'\nlisten = '{connect}'\n{connect_keys}"
-        );
-        let proxy = proxy("proxy-1", quic, &tables)?;
+        let proxy = proxy(&fleet, 0)
+            .addresses("proxy", "peers", &[second])
+            .listen("metrics", metrics)
+            .table("log", "level = 'debug'")
+            .ingress("socks5", socks)
+            .text(socks_keys)
+            .ingress("connect", connect)
+            .text(connect_keys)
+            .start()?;
         mesh_harness::probe::eventually("proxy-1 is ready", || async {
             let status = mesh_harness::http::get(metrics, "/readyz").await?.status;
             anyhow::ensure!(status == 200, "{status}");
@@ -86,26 +79,23 @@ impl TwoProxies {
             connect,
             metrics,
             web,
-            quic,
-            dir,
+            fleet,
         })
     }
 
     pub(super) fn dir(&self) -> &Path {
-        self.dir.path()
+        self.fleet.dir()
     }
 
     /// Replaces a file atomically, and waits until `proxy-1` has reloaded `key`.
     pub(super) fn reload(&mut self, name: &str, text: &str, key: &str) -> Result {
-        let file = tempfile::NamedTempFile::new_in(self.dir())?;
-        fs::write(&file, text)?;
-        file.persist(self.dir().join(name))?;
+        self.fleet.write(name, text)?;
         self.proxy.wait_for_log(&format!("changed: {key}"))
     }
 
     /// Runs `mesh forward --json` as alice, and waits until it is ready.
     pub(super) fn forward(&self, options: &[&str]) -> Result<Process> {
-        let proxy = self.quic.to_string();
+        let proxy = self.fleet.proxies[0].quic.to_string();
         let args = [
             "forward",
             "--json",
@@ -139,42 +129,33 @@ impl TwoProxies {
     }
 }
 
-/// Returns a directory with the files of the nodes and of alice, and those of [`TOKEN_AUTH`] and [`TLS`].
-pub(super) fn identities() -> Result<TempDir> {
-    let dir = tempfile::Builder::new().prefix("mesh-socks-").tempdir()?;
-    let pki = Pki::new(CLUSTER)?;
-    for (kind, name) in [
-        (Kind::Proxy, "proxy-1"),
-        (Kind::Proxy, "proxy-2"),
-        (Kind::Agent, "a1"),
-        (Kind::User, "alice"),
-    ] {
-        pki.write(dir.path(), kind, name)?;
-    }
-    fs::write(dir.path().join("tokens.txt"), format!("alice:{TOKEN}\n"))?;
-    fs::write(dir.path().join("denied.txt"), "# none\n")?;
+/// Returns a fleet with the files of alice, and those of [`TOKEN_AUTH`], [`TLS`] and [`DENY`]. Starts no node.
+pub(super) fn fleet() -> Result<Fleet> {
+    let fleet = Fleet::new(2, 1)?;
+    fleet.issue(Kind::User, "alice")?;
+    fleet.write("tokens.txt", &format!("alice:{TOKEN}\n"))?;
+    fleet.write("denied.txt", "# none\n")?;
     let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=web \
                    -addext subjectAltName=IP:127.0.0.1,DNS:localhost -keyout web.key -out web.pem";
     let mut openssl = command("openssl")?;
-    run(openssl.args(request.split_whitespace()).current_dir(&dir))?.must()?;
-    Ok(dir)
+    run(openssl
+        .args(request.split_whitespace())
+        .current_dir(fleet.dir()))?
+    .must()?;
+    Ok(fleet)
 }
 
-/// Starts a node through `start`, and waits for `ready` in its log.
-pub(super) fn start_node(
-    dir: &Path,
-    name: &str,
-    config: &str,
-    ready: &str,
-    start: impl FnOnce(&Path, &[&str]) -> Result<Process>,
-) -> Result<Process> {
-    let file = format!("{name}.toml");
-    let tls =
-        format!("ca = 'ca.pem'\ncert = '{name}.pem'\nkey = '{name}.key'\ndeny = 'denied.txt'");
-    fs::write(dir.join(&file), format!("{config}\n[tls]\n{tls}\n"))?;
-    let mut node = start(dir, &["--config", &file])?;
-    node.wait_for_log(ready)?;
-    Ok(node)
+/// Begins the config of a proxy of a [`fleet`].
+pub(super) fn proxy(fleet: &Fleet, index: usize) -> NodeBuilder<'_> {
+    fleet
+        .proxy(index)
+        .tls(DENY)
+        .table(
+            "quic",
+            &format!("advertise = '{}'", fleet.proxies[index].quic),
+        )
+        .state_dir()
+        .table("proxy", "group = 'test'\ndrain_notice = '0s'")
 }
 
 /// Connects, and sends `bytes` without waiting for any reply.
@@ -218,7 +199,7 @@ pub(super) fn connect_request(password: &str, target: SocketAddr) -> Vec<u8> {
 
 /// Opens a tunnel through each ingress, and reads the replies.
 pub(super) fn tunnels(
-    mesh: &TwoProxies,
+    mesh: &Gateways,
     password: &str,
     target: SocketAddr,
 ) -> Result<[TcpStream; 2]> {

@@ -145,20 +145,20 @@ async fn a_view_lists_again_after_compaction<E: Engine>() -> Result {
     Ok(())
 }
 
-struct Site {
+struct WatchedStore {
     store: Arc<dyn Store>,
     cut: Arc<Outages>,
     view: WatchedPrefix,
     _dir: TempDir,
 }
 
-async fn site(limits: RedbLimits) -> Result<Site> {
+async fn site(limits: RedbLimits) -> Result<WatchedStore> {
     let dir = tempfile::tempdir()?;
     let path = dir.path().join("store.redb");
     let store: Arc<dyn Store> =
         Arc::new(RedbStore::open_with(&path, virtual_clock(), limits).await?);
     let cut = Outages::new(store.clone());
-    Ok(Site {
+    Ok(WatchedStore {
         view: WatchedPrefix::new(cut.clone(), "t/", generator(5)),
         store,
         cut,
@@ -178,7 +178,7 @@ async fn idle(view: &mut WatchedPrefix, time: Duration) -> Vec<Update> {
 
 #[tokio::test(start_paused = true)]
 async fn store_outage_changes_nothing() -> Result {
-    let Site {
+    let WatchedStore {
         store,
         cut,
         mut view,
@@ -238,7 +238,7 @@ async fn store_outage_changes_nothing() -> Result {
 /// If the store is unreachable from the start, the view is stale until the store answers.
 #[tokio::test(start_paused = true)]
 async fn a_view_may_begin_in_an_outage() -> Result {
-    let Site {
+    let WatchedStore {
         store,
         cut,
         mut view,
@@ -267,7 +267,7 @@ async fn a_store_without_history_gets_a_bounded_number_of_requests() -> Result {
         history_events_max: 1,
         ..RedbLimits::default()
     };
-    let Site {
+    let WatchedStore {
         store,
         cut,
         mut view,

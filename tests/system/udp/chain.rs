@@ -8,15 +8,18 @@ use anyhow::{bail, ensure};
 use mesh_harness::Result;
 use mesh_harness::binary::{self, Process, free_port};
 use mesh_harness::probe::{self, PATIENCE};
-use tempfile::TempDir;
+use mesh_harness::processes::Fleet;
 
 pub(crate) const NAMES: [&str; 3] = ["proxy-1", "proxy-2", "a1"];
 
-pub(crate) struct Chain {
+/// Starts the node of a name in a directory, with these arguments.
+type Spawn<'a> = &'a dyn Fn(&str, &Path, &[&str]) -> Result<Process>;
+
+pub(crate) struct UdpChain {
     /// In the order of [`NAMES`].
     pub(crate) nodes: Vec<Process>,
     metrics: [SocketAddr; 3],
-    dir: TempDir,
+    fleet: Fleet,
 }
 
 /// Returns a `udp` ingress to `target` of `a1`.
@@ -26,70 +29,63 @@ pub(crate) fn ingress(listen: impl std::fmt::Display, target: impl std::fmt::Dis
     )
 }
 
-impl Chain {
+impl UdpChain {
     /// Each text of `configs` follows the section of its node's role, and may add keys to it.
     pub(crate) fn start(configs: [&str; 3]) -> Result<Self> {
-        Self::start_with(configs, "", |_, dir, args| Process::start(dir, args))
+        Self::start_with(configs, "", &|_, dir, args| Process::start(dir, args))
     }
 
-    /// `quic` has further keys of the agent. `spawn` starts the node of a name.
-    pub(crate) fn start_with(
-        configs: [&str; 3],
-        quic: &str,
-        spawn: impl Fn(&str, &Path, &[&str]) -> Result<Process>,
-    ) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("mesh-udp-").tempdir()?;
-        let certs =
-            |args: &[&str]| binary::must(dir.path(), &[&["certs"], args, &["--dir", "."]].concat());
-        certs(&["init", "--cluster", "test.example.com"])?;
-        let (first, second) = (free_port()?, free_port()?);
-        let metrics = [free_port()?, free_port()?, free_port()?];
-        let proxy = |listen| {
-            format!(
-                "listen = \"{listen}\"\n[proxy]\npeers = [\"{first}\", \"{second}\"]\ndrain_notice = \"0s\""
-            )
-        };
-        let agent = format!("{quic}\n[agent]\nproxies = [\"{second}\"]\nconnection_count = 1");
-        let roles = [
-            ("proxy", proxy(first)),
-            ("proxy", proxy(second)),
-            ("agent", agent),
+    /// `quic` has further keys of the agent.
+    pub(crate) fn start_with(configs: [&str; 3], quic: &str, spawn: Spawn<'_>) -> Result<Self> {
+        let fleet = Fleet::new(2, 1)?;
+        let metrics = [
+            fleet.proxies[0].metrics,
+            fleet.proxies[1].metrics,
+            fleet.agent_metrics[0],
         ];
-        let mut nodes: Vec<Process> = Vec::new();
-        for (index, (role, keys)) in roles.into_iter().enumerate() {
-            let (name, metrics, more) = (NAMES[index], metrics[index], configs[index]);
-            certs(&["issue", role, name])?;
-            let config = format!(
-                "role = \"{role}\"\n[tls]\nca = \"ca.pem\"\ncert = \"{name}.pem\"\nkey = \"{name}.key\"\n\
-                 [metrics]\nlisten = \"{metrics}\"\n[quic]\nmtu_max = 1452\n{keys}\ndrain_deadline = \"10m\"\n{more}"
-            );
-            let file = format!("{name}.toml");
-            std::fs::write(dir.path().join(&file), config)?;
-            let mut node = spawn(name, dir.path(), &["--config", &file])?;
-            node.wait_for_log(
-                [
-                    "proxy started",
-                    "connected to a peer",
-                    "connected to a proxy",
-                ][index],
-            )?;
-            nodes.push(node);
+        let proxy = |index| {
+            fleet
+                .proxy(index)
+                .addresses("proxy", "peers", &fleet.addresses())
+                .table("proxy", "drain_notice = \"0s\"")
+        };
+        let agent = fleet
+            .agent("a1", &[fleet.proxies[1].quic])
+            .table("agent", "connection_count = 1")
+            .table("quic", quic);
+        let mut nodes = Vec::new();
+        for (node, role, ready) in [
+            (proxy(0), "proxy", "proxy started"),
+            (proxy(1), "proxy", "connected to a peer"),
+            (agent, "agent", "connected to a proxy"),
+        ] {
+            let index = nodes.len();
+            let file = node
+                .listen("metrics", metrics[index])
+                .table("quic", "mtu_max = 1452")
+                .table(role, "drain_deadline = \"10m\"")
+                .text(configs[index])
+                .write()?;
+            let mut process = spawn(NAMES[index], fleet.dir(), &["--config", &file])?;
+            process.wait_for_log(ready)?;
+            nodes.push(process);
         }
         Ok(Self {
             nodes,
             metrics,
-            dir,
+            fleet,
         })
     }
 
     /// Starts the agent `a2` with the config of `a1`, in which `change` replaces a text.
     pub(crate) fn add_agent(&mut self, change: (&str, &str)) -> Result {
-        let dir = self.dir.path();
-        binary::must(dir, &["certs", "issue", "agent", "a2", "--dir", "."])?;
-        let config = std::fs::read_to_string(dir.join("a1.toml"))?.replace("a1.", "a2.");
+        self.fleet.issue(certs::Kind::Agent, "a2")?;
+        let config =
+            std::fs::read_to_string(self.fleet.dir().join("a1.toml"))?.replace("a1.", "a2.");
         let config = config.replace(&self.metrics[2].to_string(), &free_port()?.to_string());
-        std::fs::write(dir.join("a2.toml"), config.replace(change.0, change.1))?;
-        let mut agent = Process::start(dir, &["--config", "a2.toml"])?;
+        let mut agent = self
+            .fleet
+            .spawn("a2", &config.replace(change.0, change.1))?;
         agent.wait_for_log("connected to a proxy")?;
         self.nodes.push(agent);
         Ok(())
@@ -97,11 +93,10 @@ impl Chain {
 
     /// Replaces a text in the config of a node, and requests a reload.
     pub(crate) fn edit(&self, node: usize, from: &str, to: &str) -> Result {
-        let path = self.dir.path().join(format!("{}.toml", NAMES[node]));
-        let (config, new) = (std::fs::read_to_string(&path)?, path.with_extension("new"));
+        let file = format!("{}.toml", NAMES[node]);
+        let config = std::fs::read_to_string(self.fleet.dir().join(&file))?;
         ensure!(config.contains(from), "{config}");
-        std::fs::write(&new, config.replace(from, to))?;
-        std::fs::rename(new, path)?;
+        self.fleet.write(&file, &config.replace(from, to))?;
         self.nodes[node].signal("HUP")
     }
 

@@ -4,11 +4,11 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
 use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::installation::tcp_ingress;
 use mesh_harness::probe::{PATIENCE, eventually};
+use mesh_harness::processes::tcp_ingress;
 use mesh_harness::{Result, programs};
 
-use super::chain::{Chain, Peer, ingress};
+use super::chain::{Peer, UdpChain, ingress};
 
 const ALLOW: &str = "rebalance = false\nallow = [\"udp:127.0.0.1:*\", \"127.0.0.1:*\"]";
 
@@ -19,7 +19,7 @@ async fn packets_of_every_size_arrive_whole() -> Result {
         let (target, ports) = (Peer::new()?, [free_port()?, free_port()?]);
         let [far, near] = ports.map(|port| ingress(port, target.address()));
         let quic = format!("transport = \"{transport}\"");
-        let chain = Chain::start_with([&far, &near, ALLOW], &quic, |_, dir, args| {
+        let chain = UdpChain::start_with([&far, &near, ALLOW], &quic, &|_, dir, args| {
             Process::start(dir, args)
         })?;
         for port in ports {
@@ -51,7 +51,7 @@ async fn packets_of_every_size_arrive_whole() -> Result {
 async fn an_idle_flow_ends_at_all_nodes_and_begins_again() -> Result {
     let (client, target, port) = (Peer::new()?, Peer::new()?, free_port()?);
     let first = ingress(port, target.address()) + "idle_timeout = \"1s\"";
-    let mut chain = Chain::start([&first, "", ALLOW])?;
+    let mut chain = UdpChain::start([&first, "", ALLOW])?;
     for round in 1..=2 {
         client.exchange(b"ping", port, &target)?;
         chain.nodes[2].wait_for_logs(&format!("udp:{}", target.address()), round)?;
@@ -69,7 +69,7 @@ async fn an_idle_flow_ends_at_all_nodes_and_begins_again() -> Result {
 #[tokio::test]
 async fn a_closed_port_refuses_the_flow_until_the_service_runs() -> Result {
     let (client, port, closed) = (Peer::new()?, free_port()?, free_port()?);
-    let mut chain = Chain::start([&ingress(port, closed), "", ALLOW])?;
+    let mut chain = UdpChain::start([&ingress(port, closed), "", ALLOW])?;
     client.send(b"ping", port)?;
     chain.nodes[0].wait_for_log("reported the port as unreachable")?;
     chain.until("mesh_udp_flows", [0.0; 3]).await?;
@@ -79,7 +79,7 @@ async fn a_closed_port_refuses_the_flow_until_the_service_runs() -> Result {
 #[test]
 fn only_the_target_can_answer() -> Result {
     let (client, target, port) = (Peer::new()?, Peer::new()?, free_port()?);
-    let _chain = Chain::start([&ingress(port, target.address()), "", ALLOW])?;
+    let _chain = UdpChain::start([&ingress(port, target.address()), "", ALLOW])?;
     let agent = client.exchange(b"ping", port, &target)?;
     Peer::new()?.send(b"forged", agent)?;
     target.send(b"real", agent)?;
@@ -117,7 +117,7 @@ fn flood(streams_max: u32, files_max: u32, refusal: &str) -> Result {
         Process::spawn(command)
     };
     let quic = format!("streams_max = {streams_max}");
-    let mut chain = Chain::start_with(["", &second, ALLOW], &quic, spawn)?;
+    let mut chain = UdpChain::start_with(["", &second, ALLOW], &quic, &spawn)?;
     let established = Peer::new()?;
     established.exchange(b"hello", small, &target)?;
     // A flow is established if it continues 1 s after its first answer.
@@ -145,7 +145,7 @@ fn flood(streams_max: u32, files_max: u32, refusal: &str) -> Result {
 fn new_flows_replace_finished_exchanges() -> Result {
     let (target, port) = (Peer::new()?, free_port()?);
     let first = ingress(port, target.address()) + "connections_max = 1\nidle_timeout = \"1h\"";
-    let _chain = Chain::start([&first, "", ALLOW])?;
+    let _chain = UdpChain::start([&first, "", ALLOW])?;
     let earlier = Peer::new()?;
     earlier.exchange(b"query", port, &target)?;
     Peer::new()?.until_delivered(port, &target)
@@ -156,7 +156,7 @@ fn an_idle_flow_delays_no_drain() -> Result {
     for node in 0..3 {
         let (client, target, port) = (Peer::new()?, Peer::new()?, free_port()?);
         let first = ingress(port, target.address()) + "idle_timeout = \"1h\"";
-        let mut chain = Chain::start([&first, "", ALLOW])?;
+        let mut chain = UdpChain::start([&first, "", ALLOW])?;
         client.exchange(b"ping", port, &target)?;
         chain.nodes[node].signal("TERM")?;
         assert!(chain.nodes[node].wait()?.success());
@@ -171,7 +171,7 @@ fn finished_exchanges_make_room_at_a_lower_limit_of_the_agent() -> Result {
         + &ingress(port, target.address())
         + "connections_max = 100000\nidle_timeout = \"1h\"";
     let spawn = |_: &str, dir: &_, args: &[&str]| Process::start(dir, args);
-    let _chain = Chain::start_with(["", &second, ALLOW], "streams_max = 200", spawn)?;
+    let _chain = UdpChain::start_with(["", &second, ALLOW], "streams_max = 200", &spawn)?;
     let clients = (0..150).map(|_| Peer::new()).collect::<Result<Vec<_>>>()?;
     for client in &clients {
         client.exchange(b"query", port, &target)?;
@@ -182,7 +182,7 @@ fn finished_exchanges_make_room_at_a_lower_limit_of_the_agent() -> Result {
 #[tokio::test]
 async fn a_burst_waits_for_its_dial() -> Result {
     let (client, target, port) = (Peer::new()?, Peer::new()?, free_port()?);
-    let chain = Chain::start([&ingress(port, target.address()), "", ALLOW])?;
+    let chain = UdpChain::start([&ingress(port, target.address()), "", ALLOW])?;
     chain.nodes[2].signal("STOP")?;
     for _ in 0..5 {
         client.send(&[0; 35_000], port)?;
@@ -206,7 +206,7 @@ fn a_closed_port_pauses_its_agent_among_those_of_a_pattern() -> Result {
     let first = ingress(port, "service:dns").replace("\"a1\"", "\"a*\"");
     let service =
         format!("[[service]]\nname = \"dns\"\nprotocol = \"udp\"\naddress = \"{closed}\"");
-    let mut chain = Chain::start([&first, "", &service])?;
+    let mut chain = UdpChain::start([&first, "", &service])?;
     Peer::new()?.send(b"lost", port)?;
     chain.nodes[0].wait_for_log("pausing an agent that failed")?;
     chain.add_agent((&closed, &target.address().to_string()))?;

@@ -9,12 +9,12 @@ use mesh_harness::netns::Namespace;
 use mesh_harness::probe::until;
 use mesh_harness::programs::{self, Daemon, Sha256};
 
-use super::chain::{Chain, Peer, ingress};
+use super::chain::{Peer, UdpChain, ingress};
 
 const ALLOW: &str = "allow = [\"udp:127.0.0.1:*\"]";
 
 /// Returns a client's namespace at 10.1.0.2, and that of the nodes at 10.1.0.1 and 10.1.0.3, with a chain in it.
-fn start_apart(ingresses: &[String]) -> Result<(Chain, Namespace, Namespace)> {
+fn start_apart(ingresses: &[String]) -> Result<(UdpChain, Namespace, Namespace)> {
     let (client, nodes) = (Namespace::new("client")?, Namespace::new("nodes")?);
     client.join("eth0", "10.1.0.2/24", &nodes, ("eth0", "10.1.0.1/24"))?;
     nodes.ip(&["addr", "add", "10.1.0.3/24", "dev", "eth0"])?;
@@ -22,7 +22,7 @@ fn start_apart(ingresses: &[String]) -> Result<(Chain, Namespace, Namespace)> {
         .iter()
         .map(|it| it.clone() + "open = true\n")
         .collect();
-    let chain = Chain::start_with([&first, "", ALLOW], "", |_, dir, args| {
+    let chain = UdpChain::start_with([&first, "", ALLOW], "", &|_, dir, args| {
         Process::start_in(&nodes, dir, args)
     })?;
     Ok((chain, client, nodes))
@@ -103,7 +103,7 @@ async fn rsyslog_receives_a_burst_of_a_new_client() -> Result {
         control.send(b"directly", target).is_ok() && logged().contains("directly")
     })
     .await?;
-    let chain = Chain::start([&ingress(port, target), "", ALLOW])?;
+    let chain = UdpChain::start([&ingress(port, target), "", ALLOW])?;
 
     chain.nodes[2].signal("STOP")?;
     let mut lines = tempfile::NamedTempFile::new()?;

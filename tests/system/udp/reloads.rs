@@ -4,7 +4,7 @@ use anyhow::Context as _;
 use mesh_harness::Result;
 use mesh_harness::binary::free_port;
 
-use super::chain::{Chain, Peer, ingress};
+use super::chain::{Peer, UdpChain, ingress};
 
 /// No flow of the test ends because it is idle.
 const IDLE: &str = "idle_timeout = '1h'\n";
@@ -39,7 +39,7 @@ async fn a_reload_ends_only_the_flows_that_it_affects() -> Result {
         format!("[[service]]\nname = '{name}'\naddress = '{address}'\nprotocol = 'udp'\n")
     };
     let removed = format!("'udp:{}',", forbidden.address());
-    let chain = Chain::start([
+    let chain = UdpChain::start([
         &format!(
             "allow = ['udp:{address}']\n{}{IDLE}{grant}",
             ingresses.join(IDLE)
@@ -83,7 +83,7 @@ async fn a_reload_ends_only_the_flows_that_it_affects() -> Result {
 fn connections_max_applies_on_a_reload() -> Result {
     let (client, target, port) = (Peer::new()?, Peer::new()?, free_port()?);
     let first = ingress(port, target.address()) + IDLE + "connections_max = 100";
-    let mut chain = Chain::start([&first, "", "allow = ['udp:127.0.0.1:*']"])?;
+    let mut chain = UdpChain::start([&first, "", "allow = ['udp:127.0.0.1:*']"])?;
     let source = client.exchange(b"first", port, &target)?;
     // A flow that continues 1 s after its first answer is never replaced.
     std::thread::sleep(std::time::Duration::from_secs(1));

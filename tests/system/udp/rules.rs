@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use mesh_harness::Result;
 use mesh_harness::binary::free_port;
 
-use super::chain::{Chain, Peer, ingress};
+use super::chain::{Peer, UdpChain, ingress};
 
 #[test]
 fn a_rule_without_udp_permits_no_udp_and_the_reverse() -> Result {
@@ -53,7 +53,7 @@ fn a_rule_without_udp_permits_no_udp_and_the_reverse() -> Result {
          [[service]]\nname = \"dns\"\naddress = \"{for_udp}\"\nprotocol = \"udp\""
     );
     let first = format!("allow = [\"{for_tcp}\", \"udp:{for_udp}\"]\n{first}");
-    let mut chain = Chain::start([&first, "", &services])?;
+    let mut chain = UdpChain::start([&first, "", &services])?;
     let (client, target) = (Peer::new()?, Peer::at(for_udp)?);
     for (port, refusal) in refused {
         client.send(b"ping", port)?;
@@ -75,7 +75,8 @@ fn each_proxy_needs_a_grant_for_udp() -> Result {
     let (tcp, udp) = ("127.0.0.1:*", "udp:127.0.0.1:*");
     for rules in [[tcp, udp], [udp, tcp], [udp, udp]] {
         let first = ingress(port, target.address()) + &grant(rules[0]);
-        let mut chain = Chain::start([&first, &grant(rules[1]), &format!("allow = [\"{udp}\"]")])?;
+        let mut chain =
+            UdpChain::start([&first, &grant(rules[1]), &format!("allow = [\"{udp}\"]")])?;
         if rules == [udp, udp] {
             client.exchange(b"permitted", port, &target)?;
         } else {
@@ -88,7 +89,7 @@ fn each_proxy_needs_a_grant_for_udp() -> Result {
 
 #[test]
 fn misleading_rules_cause_warnings() -> Result {
-    let chain = Chain::start([
+    let chain = UdpChain::start([
         "",
         "",
         "allow = [\"udp:*\", \"udp:0.0.0.0/0:53\", \"udp:0.0.0.0:53\"]",

@@ -14,7 +14,7 @@ use mesh_harness::sshd::Sshd;
 use mesh_harness::{Result, depth, probe, web};
 
 use super::support::{
-    Cluster, Hosts, Ports, SshSession, connect, file_server, metric, metrics, reaches, start,
+    Hosts, Ports, SshSession, WebCluster, connect, file_server, metric, metrics, reaches, start,
     wait_for_metric,
 };
 use crate::real_nginx::Nginx;
@@ -60,7 +60,7 @@ fn haproxy(host: &Namespace, dir: &Path) -> Result<Process> {
 }
 
 /// Starts the proxies at the addresses of the balancers' configs. The first one has the ingresses.
-fn proxies(host: &Namespace, cluster: &Cluster, sshd: &Sshd) -> Result<Vec<Process>> {
+fn proxies(host: &Namespace, cluster: &WebCluster, sshd: &Sshd) -> Result<Vec<Process>> {
     let mut proxies = Vec::new();
     for number in 1..=3 {
         let ip = format!("10.0.0.1{number}");
@@ -85,13 +85,13 @@ struct BalancedMesh {
     proxies: Vec<Process>,
     sshd: Sshd,
     _web: Daemon,
-    cluster: Cluster,
+    cluster: WebCluster,
     hosts: Hosts,
 }
 
 impl BalancedMesh {
     fn start() -> Result<Self> {
-        let (hosts, cluster) = (Hosts::new()?, Cluster::new()?);
+        let (hosts, cluster) = (Hosts::new()?, WebCluster::new()?);
         hosts
             .public
             .ip(&["addr", "add", "10.0.0.10", "dev", "lo"])?;
@@ -237,7 +237,7 @@ async fn one_url_leads_to_all_proxies() -> Result {
 
 #[test]
 fn an_agent_names_the_mistake_of_its_load_balancer() -> Result {
-    let (cluster, ports) = (Cluster::new()?, Ports::new()?);
+    let (cluster, ports) = (WebCluster::new()?, Ports::new()?);
     let _proxy = start(
         cluster.proxy("proxy-1", &ports.config(""))?,
         "proxy started",

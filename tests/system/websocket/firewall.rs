@@ -12,8 +12,8 @@ use mesh_harness::sshd::Sshd;
 use tempfile::TempDir;
 
 use super::support::{
-    Cluster, Hosts, OVER_UDP, OVER_WEBSOCKET, SshSession, UDP_ONLY, connect, file_server, filter,
-    metric, reaches, start, wait_for_metric,
+    Hosts, OVER_UDP, OVER_WEBSOCKET, SshSession, UDP_ONLY, WebCluster, connect, file_server,
+    filter, metric, reaches, start, wait_for_metric,
 };
 
 const TRIAL: &str = include_str!("../../../docs/start/trial.md");
@@ -170,7 +170,7 @@ async fn streams_survive_the_return_to_udp() -> Result {
 
 #[tokio::test]
 async fn forward_uses_websocket_and_returns_to_udp() -> Result {
-    let (hosts, cluster) = (Hosts::new()?, Cluster::new()?);
+    let (hosts, cluster) = (Hosts::new()?, WebCluster::new()?);
     let Hosts { public, private } = &hosts;
     hosts.firewall(DROP_UDP)?;
     let sshd = Sshd::start_in(public)?;
@@ -192,7 +192,7 @@ async fn forward_uses_websocket_and_returns_to_udp() -> Result {
 
 #[tokio::test]
 async fn proxies_connect_where_udp_is_dropped() -> Result {
-    let (hosts, cluster) = (Hosts::new()?, Cluster::new()?);
+    let (hosts, cluster) = (Hosts::new()?, WebCluster::new()?);
     let Hosts { public, private } = &hosts;
     hosts.firewall(DROP_UDP)?;
     let _web = file_server(public, cluster.dir())?;

@@ -10,7 +10,9 @@ use mesh_harness::netns::Namespace;
 use mesh_harness::programs::Daemon;
 use tempfile::TempDir;
 
-use super::support::{Cluster, Hosts, WEBSOCKET_ONLY, connect, file_server, get, reaches, start};
+use super::support::{
+    Hosts, WEBSOCKET_ONLY, WebCluster, connect, file_server, get, reaches, start,
+};
 
 const PASSWORD: &str = "s3cret@squid";
 const SQUID: &str = "http://mesh:s3cret%40squid@203.0.113.10:3128";
@@ -62,7 +64,7 @@ fn squid(host: &Namespace) -> Result<(Daemon, TempDir)> {
 
 #[tokio::test]
 async fn agents_connect_through_an_http_proxy() -> Result {
-    let (hosts, cluster) = (Hosts::new()?, Cluster::new()?);
+    let (hosts, cluster) = (Hosts::new()?, WebCluster::new()?);
     let Hosts { public, private } = &hosts;
     hosts.firewall("oifname lo accept\ntcp dport 3128 accept\ndrop")?;
     let _squid = squid(public)?;

@@ -16,7 +16,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-use super::support::{Cluster, Ports, WEBSOCKET_ONLY, connect, start};
+use super::support::{Ports, WEBSOCKET_ONLY, WebCluster, connect, start};
 
 const BYTES: u64 = 2 << 20;
 
@@ -109,7 +109,7 @@ async fn intercept(
 async fn tls_inspection_cannot_read_or_change_data() -> Result {
     const DEBUG: &str = "[log]\nlevel = \"debug\"";
     const SECRET: &str = "/a-confidential-path";
-    let (cluster, ports, target) = (Cluster::new()?, Ports::new()?, web::start().await?);
+    let (cluster, ports, target) = (WebCluster::new()?, Ports::new()?, web::start().await?);
     let proxy = start(
         cluster.proxy("proxy-1", &ports.config(DEBUG))?,
         "proxy started",

@@ -4,15 +4,15 @@ use anyhow::ensure;
 use mesh_harness::binary::free_port;
 use mesh_harness::curl::curled;
 use mesh_harness::http::{self, Answer};
-use mesh_harness::installation::tcp_ingress;
+use mesh_harness::processes::tcp_ingress;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe, web};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::support::{
-    Cluster, OVER_UDP, OVER_WEBSOCKET, Ports, UDP_ONLY, WEBSOCKET_ONLY, connect, requests, start,
-    upgrade,
+    OVER_UDP, OVER_WEBSOCKET, Ports, UDP_ONLY, WEBSOCKET_ONLY, WebCluster, connect, requests,
+    start, upgrade,
 };
 
 const PATH: &str = "/mesh-transport";
@@ -35,7 +35,7 @@ async fn is_unavailable(ports: &Ports) -> Result {
 
 #[tokio::test]
 async fn requests_get_the_documented_status() -> Result {
-    let (cluster, ports) = (Cluster::new()?, Ports::new()?);
+    let (cluster, ports) = (WebCluster::new()?, Ports::new()?);
     let _proxy = start(
         cluster.proxy("proxy-1", &ports.config(""))?,
         "proxy started",
@@ -108,7 +108,7 @@ async fn requests_get_the_documented_status() -> Result {
 
 #[tokio::test]
 async fn request_heads_are_bounded() -> Result {
-    let (cluster, ports) = (Cluster::new()?, Ports::new()?);
+    let (cluster, ports) = (WebCluster::new()?, Ports::new()?);
     let _proxy = start(
         cluster.proxy("proxy-1", &ports.config(""))?,
         "proxy started",
@@ -126,7 +126,7 @@ async fn request_heads_are_bounded() -> Result {
 
 #[tokio::test]
 async fn a_full_proxy_accepts_no_new_connections() -> Result {
-    let (cluster, ports) = (Cluster::new()?, Ports::new()?);
+    let (cluster, ports) = (WebCluster::new()?, Ports::new()?);
     let config = ports.config("connections_max = 2");
     let _proxy = start(cluster.proxy("proxy-1", &config)?, "proxy started")?;
     let address = ports.quic.to_string();
@@ -139,7 +139,7 @@ async fn a_full_proxy_accepts_no_new_connections() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_draining_proxy_serves_only_open_streams() -> Result {
-    let (cluster, ports) = (Cluster::new()?, Ports::new()?);
+    let (cluster, ports) = (WebCluster::new()?, Ports::new()?);
     let (echo, ingress) = (Service::echo().await?, free_port()?);
     let config = ports.config(&format!(
         "[proxy]\ndrain_notice = \"0s\"\n[[ingress]]\nlisten = \"{ingress}\"\n{}",
@@ -165,7 +165,7 @@ async fn a_draining_proxy_serves_only_open_streams() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn several_shards_serve_both_transports() -> Result {
-    let (cluster, ports, target) = (Cluster::new()?, Ports::new()?, web::start().await?);
+    let (cluster, ports, target) = (WebCluster::new()?, Ports::new()?, web::start().await?);
     let config = ports.config("shards = 3\n[proxy]\ndrain_notice = \"0s\"");
     let mut proxy = start(cluster.proxy("proxy-1", &config)?, "proxy started")?;
     let mut agents = Vec::new();

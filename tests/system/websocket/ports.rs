@@ -10,7 +10,7 @@ use mesh_harness::programs::run;
 use mesh_harness::{Result, probe, web};
 
 use super::support::{
-    Cluster, OVER_WEBSOCKET, Ports, UPGRADE, WEBSOCKET_ONLY, connect, start, upgrade,
+    OVER_WEBSOCKET, Ports, UPGRADE, WEBSOCKET_ONLY, WebCluster, connect, start, upgrade,
 };
 
 const TLS: &str = "tls = { cert = \"web.pem\", key = \"web.key\" }";
@@ -19,7 +19,7 @@ const NO_LISTENER: &str = "no WebSocket listener";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_agents_share_one_port() -> Result {
     const TOKEN: &str = "0123456789abcdef0123456789abcdef";
-    let (cluster, ports, target) = (Cluster::new()?, Ports::new()?, web::start().await?);
+    let (cluster, ports, target) = (WebCluster::new()?, Ports::new()?, web::start().await?);
     let shared = ports.quic.to_string();
     fs::write(cluster.dir().join("tokens"), format!("alice:{TOKEN}\n"))?;
     let config = ports.config(&format!(
@@ -95,7 +95,7 @@ async fn users_and_agents_share_one_port() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_ingress_without_tls_accepts_nodes_over_plain_http() -> Result {
-    let (cluster, ports, target) = (Cluster::new()?, Ports::new()?, web::start().await?);
+    let (cluster, ports, target) = (WebCluster::new()?, Ports::new()?, web::start().await?);
     let config = ports.config(&format!(
         "websocket_listen = \"{}\"\nshards = 2",
         ports.http
@@ -115,7 +115,7 @@ async fn an_ingress_without_tls_accepts_nodes_over_plain_http() -> Result {
 async fn only_the_configured_port_accepts_nodes() -> Result {
     let other = free_port()?;
     for value in ["off".to_owned(), other.to_string()] {
-        let (cluster, ports) = (Cluster::new()?, Ports::new()?);
+        let (cluster, ports) = (WebCluster::new()?, Ports::new()?);
         let config = ports.config(&format!("websocket_listen = \"{value}\""));
         let proxy = start(cluster.proxy("proxy-1", &config)?, "proxy started")?;
         ensure!(!proxy.log().contains(NO_LISTENER), "{}", proxy.log());
@@ -134,7 +134,7 @@ async fn only_the_configured_port_accepts_nodes() -> Result {
 
 /// Starts a proxy whose default WebSocket address is in use. It must warn, and serve UDP.
 fn starts_with_a_warning(
-    cluster: &Cluster,
+    cluster: &WebCluster,
     address: SocketAddr,
     sections: &str,
 ) -> Result<Process> {
@@ -146,7 +146,7 @@ fn starts_with_a_warning(
 }
 
 /// Returns the error of a proxy whose written WebSocket address is in use.
-fn fails_to_start(cluster: &Cluster, address: SocketAddr, sections: &str) -> Result<String> {
+fn fails_to_start(cluster: &WebCluster, address: SocketAddr, sections: &str) -> Result<String> {
     let config =
         format!("[quic]\nlisten = \"{address}\"\nwebsocket_listen = \"{address}\"\n{sections}");
     let mut proxy = Process::spawn(cluster.proxy("written", &config)?)?;
@@ -165,7 +165,7 @@ fn other_listeners_of_the_proxy_keep_their_port() -> Result {
         ("[metrics]", true),
         ("[admin]", true),
     ] {
-        let (cluster, address) = (Cluster::new()?, free_port()?);
+        let (cluster, address) = (WebCluster::new()?, free_port()?);
         let section = format!("{section}\nlisten = \"{address}\"\n");
         let error = fails_to_start(&cluster, address, &section)?;
         ensure!(error.contains("quic.websocket_listen"), "{error}");
@@ -185,7 +185,7 @@ fn other_listeners_of_the_proxy_keep_their_port() -> Result {
 
 #[test]
 fn another_program_has_the_port() -> Result {
-    let (cluster, address) = (Cluster::new()?, free_port()?);
+    let (cluster, address) = (WebCluster::new()?, free_port()?);
     let _program = TcpListener::bind(address)?;
     let error = fails_to_start(&cluster, address, "")?;
     let expected =
@@ -201,7 +201,7 @@ fn another_program_has_the_port() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reload_gives_the_port_to_an_ingress_and_takes_it_back() -> Result {
-    let (cluster, ports, target) = (Cluster::new()?, Ports::new()?, web::start().await?);
+    let (cluster, ports, target) = (WebCluster::new()?, Ports::new()?, web::start().await?);
     let mut proxy = start(
         cluster.proxy("proxy-1", &ports.config(""))?,
         "proxy started",

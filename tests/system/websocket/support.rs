@@ -14,14 +14,12 @@ use http_body_util::Full;
 use mesh_harness::binary::{self, Process, free_port};
 use mesh_harness::curl::{curl, download};
 use mesh_harness::http::{Answer, Client};
-use mesh_harness::installation::CLUSTER;
 use mesh_harness::netns::Namespace;
-use mesh_harness::pki::Pki;
 use mesh_harness::probe::{self, Metrics};
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{Daemon, run};
 use mesh_harness::sshd::Sshd;
 use mesh_harness::{Result, web};
-use tempfile::TempDir;
 
 pub(super) const OVER_UDP: &str = "mesh_transport_connections{transport=\"udp\"}";
 pub(super) const OVER_WEBSOCKET: &str = "mesh_transport_connections{transport=\"websocket\"}";
@@ -41,43 +39,39 @@ pub(super) const UPGRADE: [(&str, &str); 5] = [
     ("sec-websocket-protocol", "mesh-transport.1"),
 ];
 
-/// A directory for the files of a cluster. `web.pem` and `web.key` are a self-signed certificate for 127.0.0.1.
-pub(super) struct Cluster {
-    pub(super) pki: Pki,
-    dir: TempDir,
+/// A fleet whose `web.pem` and `web.key` are a self-signed certificate for 127.0.0.1.
+pub(super) struct WebCluster {
+    pub(super) fleet: Fleet,
 }
 
-impl Cluster {
+impl WebCluster {
     pub(super) fn new() -> Result<Self> {
-        let (pki, dir) = (Pki::new(CLUSTER)?, tempfile::tempdir()?);
+        let fleet = Fleet::new(0, 0)?;
         let web = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
-        fs::write(dir.path().join("web.pem"), web.cert.pem())?;
-        // A temporary file is readable only by its owner, as a key must be.
-        let mut key = tempfile::NamedTempFile::new_in(&dir)?;
-        key.write_all(web.signing_key.serialize_pem().as_bytes())?;
-        key.persist(dir.path().join("web.key"))?;
-        Ok(Self { pki, dir })
+        fleet.write("web.pem", &web.cert.pem())?;
+        fleet.write("web.key", &web.signing_key.serialize_pem())?;
+        Ok(Self { fleet })
     }
 
     pub(super) fn dir(&self) -> &Path {
-        self.dir.path()
+        self.fleet.dir()
     }
 
     /// Returns the command of a proxy with these config sections.
     pub(super) fn proxy(&self, name: &str, config: &str) -> Result<Command> {
-        self.node(Kind::Proxy, name, config)
+        self.fleet.node(Kind::Proxy, name).text(config).command()
     }
 
     /// Returns the command of an agent that dials `proxy`. `config` continues the section `[agent]`.
     pub(super) fn agent(&self, name: &str, proxy: &str, config: &str) -> Result<Command> {
         let config =
             format!("[agent]\nproxies = [\"{proxy}\"]\nallow = [\"127.0.0.1:*\"]\n{config}");
-        self.node(Kind::Agent, name, &config)
+        self.fleet.node(Kind::Agent, name).text(&config).command()
     }
 
     /// Returns the command `mesh forward` of a user.
     pub(super) fn forward(&self, proxy: &str, forward: &str) -> Result<Command> {
-        self.pki.write(self.dir(), Kind::User, "alice")?;
+        self.fleet.issue(Kind::User, "alice")?;
         let args = [
             "forward",
             "--identity",
@@ -87,17 +81,6 @@ impl Cluster {
             forward,
         ];
         binary::command(self.dir(), &args)
-    }
-
-    fn node(&self, kind: Kind, name: &str, config: &str) -> Result<Command> {
-        self.pki.write(self.dir(), kind, name)?;
-        let file = format!("{name}.toml");
-        let tls = format!("[tls]\nca = \"ca.pem\"\ncert = \"{name}.pem\"\nkey = \"{name}.key\"");
-        fs::write(
-            self.dir().join(&file),
-            format!("role = \"{kind}\"\n{tls}\n{config}"),
-        )?;
-        binary::command(self.dir(), &["--config", &file])
     }
 }
 

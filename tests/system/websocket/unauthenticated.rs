@@ -14,7 +14,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::support::{Cluster, Ports, UPGRADE, WEBSOCKET_ONLY, connect, requests, start};
+use super::support::{Ports, UPGRADE, WEBSOCKET_ONLY, WebCluster, connect, requests, start};
 
 /// The source address of the clients. Agents have 127.0.0.1.
 const SOURCE: &str = "127.67.0.1";
@@ -104,7 +104,7 @@ impl Clients {
 async fn unauthenticated_tcp_clients_are_bounded() -> Result {
     const FILES_MAX: usize = 512;
     const PENDING_MAX: usize = FILES_MAX / 4;
-    let (cluster, ports, target) = (Cluster::new()?, Ports::new()?, web::start().await?);
+    let (cluster, ports, target) = (WebCluster::new()?, Ports::new()?, web::start().await?);
     let node = cluster.proxy("proxy-1", &ports.config("handshake_timeout = \"60s\""))?;
     let mut limited = programs::command("prlimit")?;
     limited
@@ -136,7 +136,7 @@ async fn unauthenticated_tcp_clients_are_bounded() -> Result {
     let growth = peak_resident_bytes(proxy.id())?.saturating_sub(resident_bytes);
     ensure!(growth < 24 << 20, "the proxy grew by {growth} bytes");
 
-    let alice = cluster.pki.issue(Kind::User, "alice")?;
+    let alice = cluster.fleet.pki.issue(Kind::User, "alice")?;
     Flood::new(ports.quic, &alice, 500)?.send(500)?;
     let _new = connect(cluster.agent("new", &address, WEBSOCKET_ONLY)?, "websocket")?;
     for agent in ["old", "new"] {
@@ -161,7 +161,7 @@ async fn unauthenticated_tcp_clients_are_bounded() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_clients_are_closed_after_the_handshake_timeout() -> Result {
-    let (cluster, ports) = (Cluster::new()?, Ports::new()?);
+    let (cluster, ports) = (WebCluster::new()?, Ports::new()?);
     let config = ports.config("handshake_timeout = \"2s\"");
     let _proxy = start(cluster.proxy("proxy-1", &config)?, "proxy started")?;
     let mut clients = Clients::default();

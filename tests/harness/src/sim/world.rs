@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use certs::Kind;
+use futures_util::future::LocalBoxFuture;
 use node::app::{self, Bound, Parts, Runtimes};
 use node::clock::WallClock;
 use node::config::{AgentConfig, NodeConfig, ProxyConfig, Settings};
@@ -158,23 +159,32 @@ impl World {
     }
 
     // ---- nodes
+    // The futures are boxed, because each test executable would compile those of an `async fn` again.
 
     /// Starts `count` proxies, `proxy-1` and so on, each on a new host.
     ///
     /// # Errors
     /// If a proxy cannot start.
     pub async fn start_proxies(&mut self, count: usize) -> Result<Vec<NodeId>> {
-        self.start_proxies_with(count, |_, _| Ok(())).await
+        self.start_proxies_with(count, &mut |_, _| Ok(())).await
     }
 
     /// As [`World::start_proxies`], but calls `change` with the index and the plan of each proxy before it starts.
     ///
     /// # Errors
     /// If a proxy cannot start, or `change` fails.
-    pub async fn start_proxies_with(
+    pub fn start_proxies_with<'a>(
+        &'a mut self,
+        count: usize,
+        change: &'a mut dyn FnMut(usize, &mut ProxyPlan) -> Result,
+    ) -> LocalBoxFuture<'a, Result<Vec<NodeId>>> {
+        Box::pin(self.add_proxies(count, change))
+    }
+
+    async fn add_proxies(
         &mut self,
         count: usize,
-        mut change: impl FnMut(usize, &mut ProxyPlan) -> Result,
+        change: &mut dyn FnMut(usize, &mut ProxyPlan) -> Result,
     ) -> Result<Vec<NodeId>> {
         let mut started = Vec::new();
         for index in 0..count {
@@ -225,17 +235,25 @@ impl World {
     /// # Errors
     /// If an agent cannot start.
     pub async fn start_agents(&mut self, count: usize) -> Result<Vec<NodeId>> {
-        self.start_agents_with(count, |_, _| Ok(())).await
+        self.start_agents_with(count, &mut |_, _| Ok(())).await
     }
 
     /// As [`World::start_agents`], but calls `change` with the index and the plan of each agent before it starts.
     ///
     /// # Errors
     /// If an agent cannot start, or `change` fails.
-    pub async fn start_agents_with(
+    pub fn start_agents_with<'a>(
+        &'a mut self,
+        count: usize,
+        change: &'a mut dyn FnMut(usize, &mut AgentPlan) -> Result,
+    ) -> LocalBoxFuture<'a, Result<Vec<NodeId>>> {
+        Box::pin(self.add_agents(count, change))
+    }
+
+    async fn add_agents(
         &mut self,
         count: usize,
-        mut change: impl FnMut(usize, &mut AgentPlan) -> Result,
+        change: &mut dyn FnMut(usize, &mut AgentPlan) -> Result,
     ) -> Result<Vec<NodeId>> {
         let proxies: Vec<String> = self
             .proxies

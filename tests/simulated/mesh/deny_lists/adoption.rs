@@ -13,13 +13,13 @@ use crate::mesh::support::{SECOND, is_meshed};
 use crate::sim::users::{User, addresses, fleet};
 
 /// Proxies that adopt denials, an agent at all of them, and the host of the user alice.
-struct Fleet {
+struct Adopters {
     proxies: Vec<NodeId>,
     host: HostId,
     forward: String,
 }
 
-impl Fleet {
+impl Adopters {
     /// Runs `scenario` with `count` proxies. The first one has no `proxy.peers`.
     fn run(
         name: &str,
@@ -74,7 +74,7 @@ const ALICE: &str = "user:alice issued-before 2999-01-01T00:00:00Z";
 fn a_proxy_that_missed_an_entry_never_admits_the_user() -> Result {
     let name = "a_proxy_that_missed_an_entry_never_admits_the_user";
     for (stale, current) in [(0, 1), (1, 0)] {
-        Fleet::run(name, 2, async |world, fleet| {
+        Adopters::run(name, 2, async |world, fleet| {
             let [stale_proxy, current] = [stale, current].map(|index| fleet.proxies[index]);
             ensure!(fleet.admits(world, stale).await?);
             world.stop(stale_proxy).await?;
@@ -120,7 +120,7 @@ fn a_proxy_that_missed_an_entry_never_admits_the_user() -> Result {
 #[test]
 fn a_first_proxy_without_peers_is_dialled_before_its_deadline() -> Result {
     let name = "a_first_proxy_without_peers_is_dialled_before_its_deadline";
-    Fleet::run(name, 3, async |world, fleet| {
+    Adopters::run(name, 3, async |world, fleet| {
         let first = fleet.proxies[0];
         deny(world, fleet.proxies[2], &[ALICE])?;
         for down in [0, 3, 20, 100] {
@@ -140,7 +140,7 @@ fn a_first_proxy_without_peers_is_dialled_before_its_deadline() -> Result {
 #[test]
 fn a_proxy_that_missed_an_entry_never_admits_the_agent() -> Result {
     let name = "a_proxy_that_missed_an_entry_never_admits_the_agent";
-    Fleet::run(name, 2, async |world, fleet| {
+    Adopters::run(name, 2, async |world, fleet| {
         let [current, stale] = [fleet.proxies[0], fleet.proxies[1]];
         world.stop(stale).await?;
         deny(
@@ -169,7 +169,7 @@ fn a_proxy_that_missed_an_entry_never_admits_the_agent() -> Result {
 #[test]
 fn a_restored_proxy_with_an_old_epoch_admits_no_user_meanwhile() -> Result {
     let name = "a_restored_proxy_with_an_old_epoch_admits_no_user_meanwhile";
-    Fleet::run(name, 2, async |world, fleet| {
+    Adopters::run(name, 2, async |world, fleet| {
         let [current, stale] = [fleet.proxies[0], fleet.proxies[1]];
         let NodeConfig::Proxy(config) = world.config(stale) else {
             bail!("not a proxy")
@@ -206,7 +206,7 @@ fn a_restored_proxy_with_an_old_epoch_admits_no_user_meanwhile() -> Result {
 #[test]
 fn adopted_entries_follow_their_peer_and_are_not_passed_on() -> Result {
     let name = "adopted_entries_follow_their_peer_and_are_not_passed_on";
-    Fleet::run(name, 3, async |world, fleet| {
+    Adopters::run(name, 3, async |world, fleet| {
         let proxies = &fleet.proxies;
         world.until("a mesh", |w| is_meshed(w, proxies)).await?;
         let user = fleet.user(world, 1)?;
@@ -244,11 +244,12 @@ fn entries_that_match_a_proxy_are_not_adopted() -> Result {
         "entries_that_match_a_proxy_are_not_adopted",
         1,
         async |world| {
-            let proxies = world.start_proxies_with(3, |_, plan| {
-                plan.settings.set_adopt_denials(true);
-                Ok(())
-            });
-            let proxies = proxies.await?;
+            let proxies = world
+                .start_proxies_with(3, &mut |_, plan| {
+                    plan.settings.set_adopt_denials(true);
+                    Ok(())
+                })
+                .await?;
             world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
             let credentials = world.config(proxies[2]).common().credentials.clone();
             let serial = format!(
@@ -275,16 +276,17 @@ fn entries_that_match_a_proxy_are_not_adopted() -> Result {
 fn a_peer_that_sends_no_entries_does_not_delay_readiness() -> Result {
     let name = "a_peer_that_sends_no_entries_does_not_delay_readiness";
     run(name, 1, async |world| {
-        let proxies = world.start_proxies_with(2, |index, plan| {
-            if index == 0 {
-                plan.settings.deny(ALICE)?;
-                plan.hooks.on_frame = Some(Arc::new(without_entries));
-            } else {
-                plan.settings.set_adopt_denials(true);
-            }
-            Ok(())
-        });
-        let proxies = proxies.await?;
+        let proxies = world
+            .start_proxies_with(2, &mut |index, plan| {
+                if index == 0 {
+                    plan.settings.deny(ALICE)?;
+                    plan.hooks.on_frame = Some(Arc::new(without_entries));
+                } else {
+                    plan.settings.set_adopt_denials(true);
+                }
+                Ok(())
+            })
+            .await?;
         world
             .within(5 * SECOND, "readiness", |w| is_ready(w, proxies[1]))
             .await?;

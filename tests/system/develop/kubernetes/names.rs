@@ -30,7 +30,7 @@ const ANSWERS: &str = "127.0.1.1:80\n127.0.1.2:80\n127.0.1.2:80\n127.0.1.1:80\n1
 /// Adds the namespaces `data`, as the default, and `closed`. `edit` changes the rules of the Role.
 fn with_namespaces(edit: impl FnOnce(&mut Vec<Value>)) -> Result<(Office, Process)> {
     let (mut office, server) = start()?;
-    let path = |name: &str| office.shared.path().join(name);
+    let path = |name: &str| office.shared.dir().join(name);
     let read = |name| -> Result<Value> { Ok(serde_json::from_slice(&fs::read(path(name))?)?) };
     let (mut objects, role) = (read("objects.json")?, read("role.json")?);
     for (key, object) in serde_json::from_str::<serde_json::Map<_, _>>(RECORDED)? {

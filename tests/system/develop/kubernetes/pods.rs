@@ -303,7 +303,7 @@ fn in_db(script: &str) -> String {
 /// Starts an agent that may read all workloads of `shop`, and runs in another namespace.
 fn start() -> Result<(Office, Process)> {
     let (mut office, server) = super::start()?;
-    let path = |name: &str| office.shared.path().join(name);
+    let path = |name: &str| office.shared.dir().join(name);
     let mut objects: Value = serde_json::from_slice(&fs::read(path("objects.json"))?)?;
     let added: serde_json::Map<_, _> = serde_saphyr::from_str(include_str!("pods.yaml"))?;
     for (name, object) in added {

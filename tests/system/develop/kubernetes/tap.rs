@@ -112,7 +112,7 @@ impl Cluster {
     fn with(port_name: &str) -> Result<Self> {
         let (mut office, server) = super::start()?;
         let edit = |name: &str, change: &dyn Fn(&mut Value)| -> Result {
-            let path = office.shared.path().join(name);
+            let path = office.shared.dir().join(name);
             let mut document = serde_json::from_slice(&fs::read(&path)?)?;
             change(&mut document);
             fs::write(path.with_extension("new"), document.to_string())?;
@@ -134,8 +134,8 @@ impl Cluster {
         let spec = json!({"clusterIP": "127.0.0.1", "selector": {"app": "web"}, "ports": [{"name": port_name, "protocol": "TCP", "port": 80, "targetPort": "main"}]});
         let added =
             json!({"type": "ADDED", "object": {"metadata": {"name": "shop"}, "spec": spec}});
-        fs::write(office.shared.path().join("nginx.conf"), NGINX)?;
-        fs::write(office.shared.path().join("client.py"), CLIENT)?;
+        fs::write(office.shared.dir().join("nginx.conf"), NGINX)?;
+        fs::write(office.shared.dir().join("client.py"), CLIENT)?;
         office.remote.sh(ROOT, &format!(
             r"echo '{added}' >>/shared/events
             echo mesh >/var/run/secrets/kubernetes.io/serviceaccount/namespace
@@ -409,7 +409,7 @@ fn protocols_that_do_not_fit_an_intercept_are_named() -> Result {
 fn a_refused_tap_names_the_cause_and_the_fallback() -> Result {
     let mut cluster = Cluster::start()?;
     let refusal = r#"pods "web-1" is forbidden: violates PodSecurity "baseline:latest": non-default capabilities (container "mesh-tap-1" must not include "NET_ADMIN" in securityContext.capabilities.add)"#;
-    fs::write(cluster.office.shared.path().join("refusal"), refusal)?;
+    fs::write(cluster.office.shared.dir().join("refusal"), refusal)?;
     let intercept = "mesh session exec a1/web --intercept shop=3000 -- true";
     cluster.office.laptop.exits(DEV, intercept, 125,
         "Pod Security of the namespace shop forbids the tap, which needs root and NET_ADMIN: enforce the level privileged there, or put the agent in front of the Service, with service.listen")?;

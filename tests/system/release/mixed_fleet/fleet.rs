@@ -44,7 +44,7 @@ pub(super) struct Node {
     pub(super) process: Process,
 }
 
-pub(super) struct Fleet {
+pub(super) struct MixedVersions {
     pub(super) proxies: [Proxy; 3],
     /// The proxy of the other cluster, to which each proxy keeps a tunnel.
     pub(super) far: Proxy,
@@ -55,7 +55,7 @@ pub(super) struct Fleet {
     dir: TempDir,
 }
 
-impl Fleet {
+impl MixedVersions {
     /// Writes certificates and config files, and starts nothing.
     pub(super) fn install(target: SocketAddr) -> Result<Self> {
         let fleet = Self {

@@ -8,7 +8,7 @@ use mesh_harness::Result;
 use serde_json::Value;
 
 use super::Version::{Current, Released};
-use super::fleet::Fleet;
+use super::fleet::MixedVersions;
 use super::{Names, Version, items, lost, members, path_in};
 
 #[cfg_attr(feature = "release", test)]
@@ -101,7 +101,7 @@ fn keys(path: &str, schema: &Value) -> Names {
 /// Covers the defaults too, because `config show` prints every key.
 #[cfg_attr(feature = "release", test)]
 fn released_config_files_yield_the_same_values() -> Result {
-    let fleet = Fleet::install(mesh_harness::binary::free_port()?)?;
+    let fleet = MixedVersions::install(mesh_harness::binary::free_port()?)?;
     let dir = fleet.dir();
     let mut configs = vec!["p1.toml".to_owned(), "a2.toml".to_owned()];
     for (role, flags) in [

@@ -14,7 +14,7 @@ use mesh_harness::{Result, web};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::fleet::{Fleet, Proxy, TOKEN};
+use super::fleet::{MixedVersions, Proxy, TOKEN};
 
 const BODY_BYTES: usize = 8000;
 const PAUSE: Duration = Duration::from_millis(200);
@@ -29,7 +29,7 @@ struct Route {
 }
 
 impl Route {
-    fn all(fleet: &Fleet) -> Vec<Self> {
+    fn all(fleet: &MixedVersions) -> Vec<Self> {
         let target = fleet.target;
         let mut routes = vec![Self {
             name: "the tunnel".into(),
@@ -94,7 +94,7 @@ pub(super) struct Load {
 
 impl Load {
     /// Starts a client for each route, once all routes work.
-    pub(super) async fn start(fleet: &Fleet) -> Result<Self> {
+    pub(super) async fn start(fleet: &MixedVersions) -> Result<Self> {
         let routes = Route::all(fleet);
         for route in &routes {
             eventually(&route.name, || route.upload()).await?;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::fleet::{Fleet, api};
+use super::fleet::{MixedVersions, api};
 use super::{Names, Version, fields, items, lost, members};
 
 /// Names by their source, such as a command line.
@@ -22,7 +22,7 @@ pub(super) struct Baseline(Sample);
 
 impl Baseline {
     /// Keeps only the names that two samples have, because some fields exist only for a moment.
-    pub(super) async fn record(fleet: &Fleet) -> Result<Self> {
+    pub(super) async fn record(fleet: &MixedVersions) -> Result<Self> {
         let mut first = sample(fleet, Version::Released).await?;
         let second = sample(fleet, Version::Released).await?;
         for (source, names) in &mut first {
@@ -35,7 +35,7 @@ impl Baseline {
     }
 
     /// Checks that the fleet reports all of the baseline to a client of this version.
-    pub(super) async fn check(&self, fleet: &Fleet, client: Version) -> Result {
+    pub(super) async fn check(&self, fleet: &MixedVersions, client: Version) -> Result {
         eventually("the fleet reports all that the release does", || async {
             let sample = sample(fleet, client).await?;
             let missing: Vec<_> = (self.0.iter())
@@ -49,7 +49,7 @@ impl Baseline {
 }
 
 /// Queries p1 and a1.
-async fn sample(fleet: &Fleet, client: Version) -> Result<Sample> {
+async fn sample(fleet: &MixedVersions, client: Version) -> Result<Sample> {
     let (proxy, agent) = (fleet.proxies[0], fleet.nodes["a1"].admin);
     // An open stream, so that the list of streams has an entry.
     let mut stream = TcpStream::connect(proxy.tcp).await?;
@@ -138,7 +138,7 @@ fn command_lines() -> Vec<String> {
 }
 
 /// Returns the exit code of a command, and the fields of its JSON.
-fn output(fleet: &Fleet, client: Version, line: &str) -> Result<Names> {
+fn output(fleet: &MixedVersions, client: Version, line: &str) -> Result<Names> {
     let finished = client.run(fleet.dir(), line)?;
     ensure!(
         !finished.stderr.contains("Usage:"),

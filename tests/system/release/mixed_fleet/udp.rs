@@ -4,7 +4,7 @@ use mesh_harness::Result;
 use mesh_harness::binary::{Process, free_port};
 
 use super::Version;
-use crate::udp::chain::{Chain, Peer, ingress};
+use crate::udp::chain::{Peer, UdpChain, ingress};
 
 #[cfg_attr(feature = "release", test)]
 fn a_released_node_passes_flows_or_refuses_them_with_the_remedy() -> Result {
@@ -23,7 +23,7 @@ fn a_released_node_passes_flows_or_refuses_them_with_the_remedy() -> Result {
                 "allow = ['127.0.0.1:*']"
             },
         ];
-        let mut chain = Chain::start_with(configs, "", |name, dir, args| {
+        let mut chain = UdpChain::start_with(configs, "", &|name, dir, args| {
             let version = if name == released {
                 Version::Released
             } else {

@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use mesh_harness::{Result, web};
 
 use super::Version::{Current, Released};
-use super::fleet::Fleet;
+use super::fleet::MixedVersions;
 use super::load::Load;
 use super::reports::{Baseline, log_fields};
 use super::{Names, Version, lost};
@@ -17,7 +17,7 @@ use super::{Names, Version, lost};
 )]
 async fn upgrade_and_roll_back_lose_no_request_and_no_report() -> Result {
     let target = web::start().await?;
-    let mut fleet = Fleet::install(target.addr)?;
+    let mut fleet = MixedVersions::install(target.addr)?;
     fleet.start().await?;
     let load = Load::start(&fleet).await?;
 
@@ -40,7 +40,7 @@ async fn upgrade_and_roll_back_lose_no_request_and_no_report() -> Result {
     replace_all(&mut fleet, &load, Released).await
 }
 
-async fn replace_all(fleet: &mut Fleet, load: &Load, version: Version) -> Result {
+async fn replace_all(fleet: &mut MixedVersions, load: &Load, version: Version) -> Result {
     for proxy in fleet.proxies {
         let step = || format!("{} to {version:?}", proxy.name);
         load.exclude(proxy).await.with_context(step)?;
@@ -62,7 +62,7 @@ async fn replace_all(fleet: &mut Fleet, load: &Load, version: Version) -> Result
     Ok(())
 }
 
-fn logs(fleet: &Fleet, forward: Version) -> [(&'static str, Names); 3] {
+fn logs(fleet: &MixedVersions, forward: Version) -> [(&'static str, Names); 3] {
     [
         ("p1", log_fields(&fleet.nodes["p1"].process)),
         ("a1", log_fields(&fleet.nodes["a1"].process)),

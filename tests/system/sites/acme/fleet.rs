@@ -15,7 +15,7 @@ use mesh_proto::wire::{ALPN_AGENT, ALPN_USER, AgentFrame, AgentHello, Answer, Op
 use serde_json::json;
 
 use super::{
-    Deployment, FAILED, ISSUED, NINETY_DAYS, Pebble, ingress, read_json, retry, served_at, site,
+    FAILED, ISSUED, NINETY_DAYS, Pebble, Websites, ingress, read_json, retry, served_at, site,
 };
 
 const FETCHED: &str = "received an ACME certificate from a peer";
@@ -28,7 +28,7 @@ fn wait_file(index: usize) -> String {
 struct BalancedProxies {
     pebble: Pebble,
     _balancer: Daemon,
-    mesh: Deployment,
+    mesh: Websites,
     quic: [SocketAddr; 3],
     secure: [SocketAddr; 3],
     admin: [SocketAddr; 3],
@@ -37,7 +37,7 @@ struct BalancedProxies {
 impl BalancedProxies {
     /// The first `sharing` proxies share their keys, and are behind the balancer. The others have no ingress.
     fn start(life_secs: u32, sharing: usize) -> Result<Self> {
-        let mesh = Deployment::new()?;
+        let mesh = Websites::new()?;
         let quic = [free_port()?, free_port()?, free_port()?];
         let secure = [free_port()?, free_port()?, free_port()?];
         let mut config = format!(
@@ -45,8 +45,7 @@ impl BalancedProxies {
             mesh.secure
         );
         for (index, address) in secure.iter().enumerate() {
-            mesh.pki
-                .write(mesh.dir(), Kind::Proxy, &format!("p{index}"))?;
+            mesh.fleet.issue(Kind::Proxy, &format!("p{index}"))?;
             fs::create_dir(mesh.dir().join(format!("p{index}.d")))?;
             if index < sharing {
                 config += &format!(" server p{index} {address}\n");
@@ -75,21 +74,22 @@ impl BalancedProxies {
     }
 
     fn start_proxy(&mut self, index: usize, is_sharing: bool) -> Result {
-        let mut config = format!(
-            "role = 'proxy'\ninclude = 'p{index}.d'\n[quic]\nlisten = '{}'\n\
-             [proxy]\nstate_dir = 'p{index}'\npeers = ['{}']\nshare_acme_keys = {is_sharing}\n",
-            self.quic[index],
-            self.quic[usize::from(index == 0)]
-        );
-        config += &format!("[admin]\nlisten = '{}'\n", self.admin[index]);
+        let keys = format!("state_dir = 'p{index}'\nshare_acme_keys = {is_sharing}");
+        let mut proxy = self
+            .mesh
+            .fleet
+            .node(Kind::Proxy, &format!("p{index}"))
+            .root(&format!("include = 'p{index}.d'"))
+            .listen("quic", self.quic[index])
+            .addresses("proxy", "peers", &[self.quic[usize::from(index == 0)]])
+            .table("proxy", &keys)
+            .listen("admin", self.admin[index]);
         if is_sharing {
-            config += &ingress(
-                self.secure[index],
-                &format!("tls = {}", self.pebble.entry()),
-            );
+            let tls = format!("tls = {}", self.pebble.entry());
+            proxy = proxy.text(&ingress(self.secure[index], &tls));
         }
-        self.mesh
-            .start_node(&format!("p{index}"), &config, "proxy started")
+        self.mesh.nodes.push(proxy.start()?);
+        Ok(())
     }
 
     fn set_sites(&self, index: usize, names: &[&str]) -> Result {
@@ -201,14 +201,19 @@ async fn three_proxies_share_one_certificate_and_renew_it_without_the_ordering_o
 
 #[tokio::test]
 async fn users_agents_and_other_clusters_cannot_request_keys() -> Result {
-    let (mut mesh, other) = (Deployment::new()?, Pki::new("other.example.org")?);
+    let (mut mesh, other) = (Websites::new()?, Pki::new("other.example.org")?);
     mesh.write("other.pem", other.authority().ca_pem())?;
     mesh.start_proxy(
         "share_acme_keys = true\n[[trust]]\ncluster = 'other.example.org'\nca = 'other.pem'\n",
     )?;
-    let user = quic::connect(mesh.quic, &*mesh.pki.issue(Kind::User, "alice")?, ALPN_USER).await?;
-    let agent = quic::agent(mesh.quic, &*mesh.pki.issue(Kind::Agent, "a1")?).await?;
-    let own = clusters::trust(&mesh.pki, &[])?;
+    let user = quic::connect(
+        mesh.quic,
+        &*mesh.fleet.pki.issue(Kind::User, "alice")?,
+        ALPN_USER,
+    )
+    .await?;
+    let agent = quic::agent(mesh.quic, &*mesh.fleet.pki.issue(Kind::Agent, "a1")?).await?;
+    let own = clusters::trust(&mesh.fleet.pki, &[])?;
     let foreign = other.issue(Kind::Proxy, "x1")?;
     let tls = certs::foreign_client_config(
         &foreign,

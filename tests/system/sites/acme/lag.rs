@@ -3,7 +3,7 @@
 use super::*;
 
 /// Restarts the proxy as though its wait were over. Returns the length of that wait in seconds.
-fn skip_wait(mesh: &mut Deployment, tables: &str) -> Result<i64> {
+fn skip_wait(mesh: &mut Websites, tables: &str) -> Result<i64> {
     mesh.nodes.clear();
     let file = state_file("shop", "wait");
     let mut wait = read_json(mesh, &file)?;
@@ -16,7 +16,7 @@ fn skip_wait(mesh: &mut Deployment, tables: &str) -> Result<i64> {
 
 #[tokio::test]
 async fn a_new_order_survives_404_at_each_step() -> Result {
-    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let (mut mesh, address) = (Websites::new()?, free_port()?);
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     let missing = problem(404, "malformed", &json!({}));
     inject(&mesh, &json!({ "/authZ/": missing }))?;
@@ -40,7 +40,7 @@ async fn a_new_order_survives_404_at_each_step() -> Result {
 
 #[tokio::test]
 async fn retries_after_404_end_and_do_not_blame_the_ingress() -> Result {
-    let (mut mesh, address) = (Deployment::new()?, free_port()?);
+    let (mut mesh, address) = (Websites::new()?, free_port()?);
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     inject(
         &mesh,

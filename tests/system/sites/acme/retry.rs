@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn an_operator_retries_failed_orders() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     pebble.change_dns(&mesh, "set-servfail", "bad")?;
     // A wait that version 0.3.0 has stored, and that does not end during the test.

@@ -5,7 +5,7 @@ use super::*;
 const PAGE: &str = include_str!("../../../../docs/reference/acme-recovery.md");
 
 /// Runs a block of the page in the state directory, on a host that trusts pebble.
-fn follow(mesh: &Deployment, index: usize) -> Result {
+fn follow(mesh: &Websites, index: usize) -> Result {
     let (block, _) = PAGE
         .split("```sh\n")
         .nth(index + 1)
@@ -23,12 +23,12 @@ fn follow(mesh: &Deployment, index: usize) -> Result {
 
 #[tokio::test]
 async fn the_manual_ends_the_authorizations_of_a_stolen_account() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
     let tables = pebble.tables(&mesh, &["shop"]);
     mesh.start_proxy(&tables)?;
     mesh.nodes[0].wait_for_log(ISSUED)?;
-    let order_again = |mesh: &mut Deployment, result: &str| -> Result {
+    let order_again = |mesh: &mut Websites, result: &str| -> Result {
         mesh.nodes.clear();
         fs::remove_dir_all(mesh.dir().join("state/acme/sites"))?;
         mesh.start_proxy(&tables)?;

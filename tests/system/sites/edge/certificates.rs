@@ -1,16 +1,16 @@
 //! The TLS server name selects the certificate of the ingress, and the authority of client certificates.
 
 use certs::Kind;
-use mesh_harness::installation::CLUSTER;
 use mesh_harness::pki::Pki;
+use mesh_harness::processes::CLUSTER;
 use mesh_harness::{Result, probe, web};
 
 use super::{PASSTHROUGH, presents};
-use crate::sites::support::{Deployment, TLS, ingress, site};
+use crate::sites::support::{TLS, Websites, ingress, site};
 
 #[tokio::test]
 async fn the_server_name_selects_the_certificate() -> Result {
-    let mut mesh = Deployment::new()?;
+    let mut mesh = Websites::new()?;
     mesh.certificate("first", "first.localhost")?;
     mesh.certificate("shop", "Shop.example.localhost")?;
     let list = ["first", "web", "shop"]
@@ -50,8 +50,8 @@ async fn each_site_has_its_own_client_authority() -> Result {
     const ALICE: &[&str] = &["--cert", "alice.pem", "--key", "alice.key"];
     const BOB: &[&str] = &["--cert", "other/bob.pem", "--key", "other/bob.key"];
     const ANONYMOUS: &[&str] = &[];
-    let (mut mesh, target) = (Deployment::new()?, web::start().await?);
-    mesh.pki.write(mesh.dir(), Kind::User, "alice")?;
+    let (mut mesh, target) = (Websites::new()?, web::start().await?);
+    mesh.fleet.issue(Kind::User, "alice")?;
     std::fs::create_dir(mesh.dir().join("other"))?;
     Pki::new(CLUSTER)?.write(&mesh.dir().join("other"), Kind::User, "bob")?;
     mesh.start(&[

@@ -4,7 +4,7 @@ use mesh_harness::binary::free_port;
 use mesh_harness::{Result, web};
 
 use super::PASSTHROUGH;
-use crate::sites::support::{Deployment, TLS, TOKEN_AUTH, ingress, site};
+use crate::sites::support::{TLS, TOKEN_AUTH, Websites, ingress, site};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_named_http_targets_are_reached() -> Result {
@@ -18,7 +18,7 @@ async fn only_named_http_targets_are_reached() -> Result {
         )
     };
     for (port_80, statuses) in [("redirect = true", [308; 3]), (TOKEN_AUTH, [404, 421, 401])] {
-        let (mut mesh, admin) = (Deployment::new()?, free_port()?);
+        let (mut mesh, admin) = (Websites::new()?, free_port()?);
         let (plain, secure) = (mesh.plain, mesh.secure);
         mesh.start(&[
             format!("[admin]\nlisten = '{admin}'\n"),

@@ -8,7 +8,7 @@ use mesh_harness::programs::{Daemon, command};
 use mesh_harness::services::{Service, pattern};
 
 use super::{PASSTHROUGH, assert_reset, exchange, presents, wait_for_metric};
-use crate::sites::support::{Deployment, ingress, site};
+use crate::sites::support::{Websites, ingress, site};
 
 fn client_hello(name: &str) -> Result<Vec<u8>> {
     let config = Arc::new(certs::unauthenticated_client_config()?);
@@ -21,7 +21,7 @@ fn client_hello(name: &str) -> Result<Vec<u8>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn passthrough_does_not_decrypt_tls() -> Result {
     let (vault, echo) = (free_port()?, Service::echo().await?);
-    let mesh = Deployment::serving(&[
+    let mesh = Websites::serving(&[
         site("vault", vault, PASSTHROUGH),
         site("echo", echo.addr, PASSTHROUGH),
     ])?;
@@ -72,7 +72,7 @@ async fn passthrough_does_not_decrypt_tls() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_passthrough_sites_receive_tls() -> Result {
-    let (mut mesh, echo, redirect) = (Deployment::new()?, Service::echo().await?, free_port()?);
+    let (mut mesh, echo, redirect) = (Websites::new()?, Service::echo().await?, free_port()?);
     mesh.start(&[
         ingress(mesh.plain, ""),
         ingress(redirect, "redirect = true"),

@@ -9,7 +9,7 @@ use mesh_harness::{Result, web};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::{PASSTHROUGH, assert_reset, exchange, wait_for_metric};
-use crate::sites::support::{Deployment, TLS, ingress, site, tcp_port};
+use crate::sites::support::{TLS, Websites, ingress, site, tcp_port};
 
 const ACCEPT: &str = "accept_proxy = ['127.0.0.1/32']";
 
@@ -23,7 +23,7 @@ fn tcp(listen: SocketAddr, target: SocketAddr, more: &str) -> String {
 }
 
 /// Starts an HTTPS server that answers with the client's address and the server's port in the PROXY header.
-fn nginx(mesh: &Deployment, listen: SocketAddr) -> Result<Daemon> {
+fn nginx(mesh: &Websites, listen: SocketAddr) -> Result<Daemon> {
     let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|name| format!("{name}_temp_path {name};"))
         .concat();
@@ -39,7 +39,7 @@ fn nginx(mesh: &Deployment, listen: SocketAddr) -> Result<Daemon> {
     Daemon::start(nginx, listen)
 }
 
-fn haproxy(mesh: &Deployment, listen: SocketAddr, server: &str) -> Result<Daemon> {
+fn haproxy(mesh: &Websites, listen: SocketAddr, server: &str) -> Result<Daemon> {
     mesh.write(
         "haproxy.cfg",
         &format!(
@@ -55,7 +55,7 @@ fn haproxy(mesh: &Deployment, listen: SocketAddr, server: &str) -> Result<Daemon
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proxy_headers_carry_the_client_address() -> Result {
-    let (mut mesh, shop, vault) = (Deployment::new()?, web::start().await?, free_port()?);
+    let (mut mesh, shop, vault) = (Websites::new()?, web::start().await?, free_port()?);
     let _nginx = nginx(&mesh, vault)?;
     mesh.start(&[
         tcp(mesh.plain, vault, &format!("{ACCEPT}\nsend_proxy = 'v1'")),
@@ -92,7 +92,7 @@ async fn proxy_headers_carry_the_client_address() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unlisted_peers_cannot_claim_an_address() -> Result {
-    let (mut mesh, port) = (Deployment::new()?, free_port()?);
+    let (mut mesh, port) = (Websites::new()?, free_port()?);
     let (shop, echo) = (web::start().await?, Service::echo().await?);
     mesh.start(&[
         tcp(
@@ -130,7 +130,7 @@ async fn unlisted_peers_cannot_claim_an_address() -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listed_peers_need_a_valid_header() -> Result {
-    let (mut mesh, echo) = (Deployment::new()?, Service::echo().await?);
+    let (mut mesh, echo) = (Websites::new()?, Service::echo().await?);
     mesh.start(&[tcp(
         mesh.plain,
         echo.addr,
