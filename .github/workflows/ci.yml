@@ -13,11 +13,12 @@ permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   checks:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -51,6 +52,57 @@ jobs:
         with:
           persist-credentials: false
       - uses: EmbarkStudios/cargo-deny-action@v2
+
+  # The following jobs replace `checks` each week. Together they run what `MESH_TEST_DEPTH=full .ci/run` does, except for the
+  # lints of scripts, whose results change only with a commit.
+  lints:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: dtolnay/rust-toolchain@stable
+        with:
+          components: rustfmt, clippy
+      - run: sudo apt-get update && sudo apt-get install -y protobuf-compiler libprotobuf-dev
+      - run: cargo fmt --all --check
+      - run: cargo clippy --locked --workspace --all-features --all-targets -- -Dwarnings
+      - run: cargo clippy --locked --workspace --all-features --test system -- -Dwarnings
+      - run: cargo test --locked --workspace --all-features --doc
+
+  full-depth:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    env:
+      MESH_TEST_DEPTH: full
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/as-root
+        with:
+          run: tests/run
+
+  release:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    uses: ./.github/workflows/release-checks.yml
+
+  long-run:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The fleet starts with an earlier release, which is built from its commit.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/as-root
+        with:
+          run: tests/soak/run
 
   macos:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

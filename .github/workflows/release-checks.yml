@@ -14,7 +14,7 @@ on:
   pull_request:
     paths: *paths
   workflow_dispatch:
-  # For publish.yml.
+  # For publish.yml, and for the weekly run of ci.yml.
   workflow_call:
 
 permissions:
