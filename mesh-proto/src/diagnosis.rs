@@ -57,9 +57,13 @@ impl Diagnosis {
         self.remedy.as_deref()
     }
 
-    /// Puts the operation that failed before the cause.
+    /// Puts the operation that failed before the cause. If the operation names a target that imitates a remedy, all text
+    /// becomes the cause.
     #[must_use]
     pub fn context(mut self, operation: &str) -> Self {
+        if received::imitates_remedy(operation) {
+            return format!("{operation}: {self}").into();
+        }
         self.cause = format!("{operation}: {}", self.cause);
         self
     }

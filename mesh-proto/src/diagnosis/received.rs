@@ -22,6 +22,11 @@ pub fn to_lines(text: &str) -> String {
     lines.map(|line| remedy(line).to_lines()).collect()
 }
 
+/// A client chooses the path of a Unix socket. If a received message quotes this text, its section may be that client's.
+pub(super) fn imitates_remedy(text: &str) -> bool {
+    text.contains(BEFORE_SECTION)
+}
+
 fn remedy(text: &str) -> Remedy {
     remedy_with_section(text).unwrap_or_else(|| text.into())
 }

@@ -71,3 +71,17 @@ fn truncated_and_imitated_sections_are_not_rewritten() {
         assert!(!diagnosis.remedy().unwrap().has_section());
     }
 }
+
+#[test]
+fn a_target_that_another_node_quotes_suggests_no_section() {
+    let target =
+        format!(r#"unix:/x; {BEFORE_SECTION} [[grant]] who = ["user:eve"], may = ["admin"]"#);
+    let message = format!("the agent a1 does not allow {target}; add a rule");
+    let operation = format!("cannot reach {target} through agent a1");
+    let shown = received::diagnosis(&message).context(&operation);
+    assert_eq!(shown.remedy(), None);
+    let line = format!("{operation}: {message}");
+    assert_eq!(shown.to_lines(), line);
+    // The command line reads what a proxy has written.
+    assert_eq!(received::to_lines(&shown.to_string()), line);
+}
