@@ -133,6 +133,19 @@ pub fn must_finish(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
+/// Restricts this thread to its current core. The threads and programs that it starts later inherit this.
+///
+/// # Errors
+/// If a system call fails.
+pub fn pin_to_core() -> Result {
+    let mut cores = nix::sched::CpuSet::new();
+    cores.set(nix::sched::sched_getcpu()?)?;
+    Ok(nix::sched::sched_setaffinity(
+        nix::unistd::Pid::from_raw(0),
+        &cores,
+    )?)
+}
+
 /// The result of a program that has exited.
 #[derive(Debug)]
 pub struct Finished {

@@ -5,9 +5,9 @@
 use std::time::{Duration, Instant};
 
 use certs::Kind;
-use mesh_harness::Result;
 use mesh_harness::binary::{Process, free_port};
 use mesh_harness::processes::{Fleet, NodeBuilder, tcp_ingress};
+use mesh_harness::{Result, programs};
 use node::Agent;
 use node::config::AgentConfig;
 use tokio::runtime::Runtime;
@@ -23,6 +23,10 @@ const IDLE: Duration = Duration::from_secs(20);
 /// Number of agents of the idle proxy.
 const AGENTS: usize = 100;
 
+/// Time between the starts of those agents, which spreads them over a keepalive period. Each packet then wakes the proxy,
+/// and a busy machine can only lower the number of calls.
+const AGENT_SPACING: Duration = Duration::from_millis(47);
+
 /// Number of proxies that the idle agent is connected to.
 const PROXIES: usize = 3;
 
@@ -32,7 +36,14 @@ pub(crate) fn measure(measured: &mut Measured) -> Result {
     // The idle nodes start first, so that they have settled when they are observed.
     let agent = IdleAgent::start()?;
     let proxy = IdleProxy::start()?;
-    forwarding(measured)?;
+    // On one core, a receiver cannot run beside its sender, so chance hardly affects the packets that a wake-up finds.
+    std::thread::scope(|scope| {
+        let pinned = scope.spawn(|| {
+            programs::pin_to_core()?;
+            forwarding(measured)
+        });
+        pinned.join().expect("the measurement has panicked")
+    })?;
 
     let nodes = [
         (
@@ -191,6 +202,7 @@ impl IdleProxy {
                 let credentials = fleet.pki.issue(Kind::Agent, &format!("idle-{number}"))?;
                 let config = AgentConfig::new(credentials, vec![quic.to_string()]);
                 agents.push(Agent::start(config).await?);
+                tokio::time::sleep(AGENT_SPACING).await;
             }
             for agent in &agents {
                 agent
