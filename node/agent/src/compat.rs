@@ -2,7 +2,7 @@
 
 #![allow(deprecated, reason = "this module implements the deprecated items")]
 
-use mesh_core::config::{AgentConfig, Extensions, NodeConfig};
+use mesh_core::config::{AgentConfig, Extensions};
 
 use crate::{Agent, AgentParts, StartError};
 
@@ -21,7 +21,7 @@ impl Agent {
     /// # Errors
     /// Returns a [`StartError`] if the agent cannot start.
     pub async fn start_with(config: AgentConfig, parts: AgentParts) -> Result<Self, StartError> {
-        let extensions = Extensions::for_start(&NodeConfig::Agent(Box::new(config.clone())));
+        let extensions = Extensions::for_start(&config.common, &[]);
         Self::start_extended(config, extensions, parts).await
     }
 

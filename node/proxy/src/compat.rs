@@ -6,7 +6,7 @@ pub mod report;
 mod unwind;
 
 use mesh_core::api::admin_api::{Agents, AgentsQuery, Peer, Route, Status};
-use mesh_core::config::{Extensions, NodeConfig, ProxyConfig};
+use mesh_core::config::{Extensions, ProxyConfig};
 use mesh_proto::name::AgentName;
 
 use crate::Proxy;
@@ -27,7 +27,7 @@ impl Proxy {
     /// # Errors
     /// [`StartError`].
     pub async fn start_with(config: ProxyConfig, parts: ProxyParts) -> Result<Self, StartError> {
-        let extensions = Extensions::for_start(&NodeConfig::Proxy(Box::new(config.clone())));
+        let extensions = Extensions::for_start(&config.common, &config.ingresses);
         Self::from_spec(extensions.merge_proxy(config), parts).await
     }
 

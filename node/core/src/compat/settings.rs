@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::attachment::Attachment;
+use super::attachment::{Attachment, public_ingresses};
 use super::extensions::{Extensions, split};
 use super::{AgentConfig, NodeConfig, ProxyConfig};
 use crate::config::{DenyEntry, Settings};
@@ -11,7 +11,7 @@ impl From<NodeConfig> for Settings {
     /// Adds the settings that `config` has no fields for: their defaults, or those of its file as
     /// [`Loaded::config`](crate::config::Loaded::config) describes.
     fn from(config: NodeConfig) -> Self {
-        Extensions::for_start(&config).merge(config)
+        Extensions::for_start(config.common(), public_ingresses(&config)).merge(config)
     }
 }
 
@@ -33,7 +33,6 @@ impl Settings {
     /// `edit` sees the whole identities of the deny list, and the first 256 ingresses that an
     /// [`IngressConfig`](crate::config::IngressConfig) can express. It cannot change the other entries and ingresses.
     pub fn edit_config<T>(&mut self, edit: impl FnOnce(&mut NodeConfig) -> T) -> T {
-        self.detach_from_file();
         let denied = self.0.deny.clone();
         let (mut config, extensions) = split(self.clone());
         let result = edit(&mut config);
@@ -45,22 +44,11 @@ impl Settings {
         result
     }
 
-    /// Removes the settings that apply only while a program does not change a loaded config, also for later reloads.
-    pub(crate) fn detach_from_file(&mut self) {
-        if self.0.is_from_view {
-            let (config, extensions) = split(self.clone());
-            *self = extensions
-                .with_additions(Extensions::default())
-                .merge(config);
-            self.0.is_from_view = false;
-        }
-    }
-
     /// Returns the values of `Loaded::config` and `Loaded::extensions`.
     #[doc(hidden)]
     pub fn into_released(self) -> (NodeConfig, Extensions) {
-        let (mut config, extensions) = split(self.clone());
-        Attachment::attach(&mut config, self, extensions.clone());
+        let (mut config, extensions) = split(self);
+        Attachment::attach(&mut config, extensions.clone());
         (config, extensions)
     }
 

@@ -12,12 +12,12 @@ use super::{ConfigErrors, Extensions, NodeConfig, Settings};
 /// A validated configuration.
 #[derive(Debug, Clone)]
 pub struct Loaded {
-    /// A view of the settings, whose fields override them. A node that is started with it alone has all settings of
-    /// the file. After a change of a field, it has none of the ingresses, sites and workloads that the view does not
-    /// show. With replaced credentials, it has only the fields.
+    /// A view of the settings. A node that is started with it alone also applies the keys that it has no fields for,
+    /// unless the program replaces the credentials. It gets none of the ingresses, sites and workloads that the view
+    /// does not show.
     #[deprecated(
-        note = "use `into_settings`: after a change, this field omits sites, workloads, health checks, ingresses with \
-            newer keys, and the files for renewed certificates; with replaced credentials also denied certificates"
+        note = "use `into_settings`: this field omits sites, workloads, health checks, ingresses with newer keys, \
+            and the files for renewed certificates; with replaced credentials also denied certificates"
     )]
     pub config: NodeConfig,
     /// The settings that `config` has no fields for.

@@ -146,14 +146,12 @@ impl Settings {
     /// Replaces all settings of the renewal. With the default, renewed certificates are not saved to the files of a
     /// loaded config.
     pub fn set_renewal(&mut self, renewal: RenewalSettings) -> &mut Self {
-        self.detach_from_file();
         self.0.renewal = renewal;
         self
     }
 
     /// Replaces what an agent offers to developer sessions. The default offers nothing.
     pub fn set_sessions(&mut self, sessions: SessionsConfig) -> &mut Self {
-        self.detach_from_file();
         self.0.sessions = sessions;
         self
     }

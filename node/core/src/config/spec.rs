@@ -47,8 +47,6 @@ pub struct NodeSpec<C> {
     pub sessions: SessionsConfig,
     /// The health checks of an agent's services.
     pub checks: SortedMap<ServiceName, HealthCheck>,
-    /// The node was started from a released config struct alone.
-    pub is_from_view: bool,
 }
 
 /// The settings of a node, with the type of its role.
@@ -118,7 +116,6 @@ impl<C> NodeSpec<C> {
             grant_origins: self.grant_origins,
             sessions: self.sessions,
             checks: self.checks,
-            is_from_view: self.is_from_view,
         };
         (self.base, spec)
     }

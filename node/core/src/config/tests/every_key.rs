@@ -7,7 +7,9 @@ mod cases;
 use self::cases::{Case, cases};
 use crate::config::key::Effect;
 use crate::config::testing::Files;
-use crate::config::{Extensions, Loaded, ReloadPlan, SessionsConfig, Settings};
+use crate::config::{
+    Extensions, IngressSpec, Loaded, ReloadPlan, RoleBase, SessionsConfig, Settings,
+};
 
 /// It only permits the absence of `auth`, and changes no setting.
 const ONLY_CHECKED: &str = "ingress.open";
@@ -24,9 +26,9 @@ const SHOWN_AS: [(&str, &str); 8] = [
     ("kubernetes.tap_image", "kubernetes.tap"),
 ];
 
-/// The keys that a config loses when a program changes it, as in all releases. No new restriction may be among them,
-/// except one of an ingress, a site or a session, which is lost together with what it restricts.
-const ADDITIONS: [&str; 14] = [
+/// What a view leaves out as a whole, because it would open access that the program cannot see: ingresses with newer
+/// keys, sites, sessions and health checks. The members of sets remain in the patterns that name them.
+const LEFT_OUT: [&str; 14] = [
     "ingress",
     "site",
     "workload",
@@ -78,17 +80,23 @@ fn check_plan(case: &Case, old: Settings, new: Settings) -> Result<(), String> {
     Err(format!("expected it in {stage}, but got:\n{plan}"))
 }
 
-/// Returns an error unless `found` has all settings of `loaded`.
-fn check_same(loaded: &Loaded, mut found: Settings) -> Result<(), String> {
-    let expected = loaded.clone().into_settings();
-    found.0.is_from_view = false;
-    // The text has the fields that a reload does not compare, and the plan has the secrets that the text hides.
-    let is_same_text = format!("{expected:?}") == format!("{found:?}");
-    let plan = ReloadPlan::new(expected, found).to_string();
-    if is_same_text && plan == "a reload would change nothing\n" {
-        return Ok(());
+/// Returns an error if a node that was started from a view has a part of what the view leaves out.
+fn check_left_out(loaded: &Loaded, started: &Settings) -> Result<(), String> {
+    let mut shown = loaded.clone().into_settings().0.ingresses;
+    shown.retain(IngressSpec::is_plain);
+    let spec = &started.0;
+    let shares_keys = matches!(&spec.base, RoleBase::Proxy(proxy) if proxy.share_acme_keys);
+    if spec.ingresses != shown
+        || spec.sites.iter().count() > 0
+        || spec.sessions != SessionsConfig::default()
+        || !spec.checks.is_empty()
+        || spec.renewal.files.is_some()
+        || spec.renewal.state_dir.is_some()
+        || shares_keys
+    {
+        return Err("the node has other access than the view shows".into());
     }
-    Err(format!("the settings differ: {plan}"))
+    Ok(())
 }
 
 fn check_all(check: fn(&Case) -> Result<(), String>) {
@@ -115,40 +123,15 @@ fn a_plan_shows_each_key_with_its_declared_effect() {
 
 #[test]
 fn a_start_and_a_reload_with_a_loaded_config_lose_no_key() {
-    check_all(|Case { old, new, .. }| {
-        check_same(new, new.config.clone().into())?;
-        for (before, after) in [(old, new), (new, old)] {
-            let running = Extensions::of(before.config.clone().into());
-            let extensions = running.for_reload(&before.config.common().credentials, &after.config);
-            check_same(after, extensions.merge(after.config.clone()))?;
+    check_all(|case| {
+        let (old, config) = (Settings::from(case.old.config.clone()), &case.new.config);
+        let reloaded = Extensions::of(old.clone()).for_reload(old.credentials(), config);
+        for new in [config.clone().into(), reloaded.merge(config.clone())] {
+            check_left_out(&case.new, &new)?;
+            if !LEFT_OUT.iter().any(|outer| is_within(&case.key, outer)) {
+                check_plan(case, old.clone(), new)?;
+            }
         }
         Ok(())
-    });
-}
-
-#[test]
-fn a_changed_config_loses_only_additions_and_those_as_a_whole() {
-    check_all(|case| {
-        let [old, new] = [&case.old, &case.new].map(|loaded| {
-            let mut config = loaded.config.clone();
-            config.common_mut().drain_deadline *= 2;
-            Settings::from(config)
-        });
-        let loaded = case.new.clone().into_settings().0.ingresses;
-        if !new
-            .0
-            .ingresses
-            .iter()
-            .all(|it| loaded.contains(it) && it.is_plain())
-            || new.0.sites.iter().count() > 0
-            || *new.sessions() != SessionsConfig::default()
-            || new.renewal().files.is_some()
-        {
-            return Err("the node has more than the program saw".into());
-        }
-        if ADDITIONS.iter().any(|outer| is_within(&case.key, outer)) {
-            return Ok(());
-        }
-        check_plan(case, old, new)
     });
 }

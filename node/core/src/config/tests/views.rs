@@ -48,7 +48,8 @@ fn reload(running: Settings, config: NodeConfig) -> Settings {
 #[test]
 fn a_changed_config_keeps_its_restrictions_and_opens_only_what_it_shows() {
     let loaded = loaded(&Files::new());
-    let changes: [fn(&mut ProxyConfig); 8] = [
+    let changes: [fn(&mut ProxyConfig); 9] = [
+        |_| (),
         |config| config.ingresses.clear(),
         |config| config.ingresses.truncate(1),
         |config| config.ingresses.reverse(),
@@ -64,21 +65,17 @@ fn a_changed_config_keeps_its_restrictions_and_opens_only_what_it_shows() {
         |config| config.common.name = "other".parse().unwrap(),
         |config| config.dial_deadline *= 2,
     ];
-    let whole = Settings::from(loaded.config.clone());
-    assert_eq!(
-        (whole.0.ingresses.len(), whole.0.sites.iter().count()),
-        (3, 1)
-    );
+    let started = Settings::from(loaded.config.clone());
     for change in changes {
         let mut config = view(&loaded);
         change(&mut config);
-        let mut edited = whole.clone();
+        let mut edited = started.clone();
         let changed = NodeConfig::Proxy(Box::new(config.clone()));
         edited.edit_config(|it| it.clone_from(&changed));
         let shown = Vec::from_iter(config.ingresses.iter().cloned().map(IngressSpec::from));
         for settings in [
             changed.clone().into(),
-            reload(whole.clone(), changed),
+            reload(started.clone(), changed),
             edited,
         ] {
             let spec = proxy(settings);
@@ -132,11 +129,10 @@ fn a_reload_with_a_config_keeps_what_the_program_has_set() {
         ]
     };
     for (index, set) in setters.into_iter().enumerate() {
-        for mut running in [agent("alice").into_settings(), agent("alice").config.into()] {
-            assert!(!has_own(&running)[index]);
-            set(&mut running);
-            assert!(has_own(&reload(running, agent("*").config))[index]);
-        }
+        let mut running = agent("alice").into_settings();
+        assert!(!has_own(&running)[index]);
+        set(&mut running);
+        assert!(has_own(&reload(running, agent("*").config))[index]);
     }
 
     let mut running = Settings::from(loaded(&files).config);
@@ -148,10 +144,21 @@ fn a_reload_with_a_config_keeps_what_the_program_has_set() {
 }
 
 #[test]
-fn the_attachment_is_dropped_with_its_config() {
-    let loaded = loaded(&Files::new());
-    let sites = Arc::downgrade(&loaded.clone().into_settings().0.sites);
-    assert!(sites.upgrade().is_some());
-    drop(loaded);
-    assert!(sites.upgrade().is_none());
+fn a_cleared_list_opens_nothing_that_it_did_not_show() {
+    let files = Files::new();
+    let text = ingress("socks5", "0.0.0.0:1", "open = true");
+    let mut config = view(&load(&files.sources("proxy", &text, &[])).unwrap());
+    config.ingresses.clear();
+    let rebuilt = ProxyConfig::new(config.common.credentials.clone(), config.group.clone());
+    for config in [config, rebuilt] {
+        assert!(Settings::from(config).0.ingresses.is_empty());
+    }
+
+    let text = "agent.proxies = 'p1:1'\n[[workload]]\nname = 'web'\nwho = 'user:*'";
+    let loaded = load(&files.sources("agent", text, &[])).unwrap();
+    let NodeConfig::Agent(mut config) = loaded.config else {
+        panic!("a proxy")
+    };
+    config.services.clear();
+    assert!(Settings::from(*config).sessions().workloads.is_empty());
 }
