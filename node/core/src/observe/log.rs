@@ -1,6 +1,7 @@
 //! The log of a running node. Its level can be changed for a limited time, and its last lines are kept in memory.
 
 mod file;
+mod h2_events;
 pub mod journal;
 mod line;
 mod queue;
@@ -19,6 +20,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
 pub use self::file::LogFile;
+use self::h2_events::WithH2Events;
 use self::line::{TextFields, Utc};
 pub use self::queue::LineQueue;
 pub(crate) use self::recent::LastLines;
@@ -122,7 +124,7 @@ impl Log {
             LogFormat::Json => lines.json().with_span_list(false).boxed(),
         };
         tracing_subscriber::registry()
-            .with(filter)
+            .with(WithH2Events(filter))
             .with(lines)
             .try_init()?;
         Ok(Self {

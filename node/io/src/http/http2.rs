@@ -8,12 +8,14 @@
 //! | `receive`, `send` | messages in each direction |
 //! | `inbox` | received data that was not read yet |
 //! | `load`, `replay` | counts the requests of a connection; copies of their bodies |
+//! | `malformed` | finds the requests that h2 resets by itself |
 //! | `resets` | limits for cancelled streams |
 //! | `windows` | flow-control windows that follow the path |
 
 mod client;
 mod inbox;
 mod load;
+pub mod malformed;
 mod receive;
 mod replay;
 mod resets;

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use mesh_core::config::{ListenRange, QuicConfig};
 use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
+use mesh_io::http::http2::malformed::Malformed;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use prometheus::{
@@ -59,6 +60,7 @@ pub struct ProxyMetrics {
     /// The incoming QUIC connections that are open.
     pub(crate) connections: IntGauge,
     requests: IntCounterVec,
+    http2_resets: IntCounterVec,
     /// From an HTTP request to the head of its response.
     pub(crate) request_duration: Histogram,
     ingress_connections: IntGaugeVec,
@@ -348,6 +350,13 @@ impl ProxyMetrics {
             )?,
             dial_duration: Path::ALL.map(|path| dial_duration.with_label_values(&[path.as_str()])),
             requests,
+            http2_resets: metrics::counter_vec(
+                registry,
+                "mesh_ingress_http2_resets_total",
+                "HTTP/2 requests that were reset as malformed, by the part that was rejected.",
+                "reason",
+                Malformed::ALL.map(Malformed::as_str),
+            )?,
             request_duration: metrics::histogram(
                 registry,
                 "mesh_ingress_request_duration_seconds",
@@ -450,6 +459,10 @@ impl ProxyMetrics {
             ["1xx", "2xx", "3xx", "4xx", "5xx"][usize::from((status / 100).clamp(1, 5) - 1)];
         let code = own.filter(|code| CODES.contains(code)).unwrap_or(class);
         self.requests.with_label_values(&[kind, code]).inc();
+    }
+
+    pub(crate) fn http2_reset(&self, part: Malformed) {
+        self.http2_resets.with_label_values(&[part.as_str()]).inc();
     }
 
     /// Counts a connection of an ingress that dials once for each connection.

@@ -1,0 +1,48 @@
+//! Counts and logs the HTTP/2 requests that h2 resets as malformed. Most of them have no line in the access log.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use mesh_io::http::http2::malformed::Malformed;
+use mesh_io::throttle::Throttle;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::ingress::Ingress;
+
+const LOG_TARGET: &str = "node::proxy::ingress::http";
+
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The limits of one ingress for its lines, indexed by [`Malformed`].
+pub(super) struct ResetLog(Mutex<[Throttle; 2]>);
+
+impl ResetLog {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(
+            Malformed::ALL.map(|_| Throttle::every(LOG_INTERVAL)),
+        ))
+    }
+
+    pub(super) fn record(&self, ingress: &Ingress, peer: Option<SocketAddr>, part: Malformed) {
+        ingress.context.env.metrics.http2_reset(part);
+        let Some(suppressed) = self.0.lock()[part as usize].record((), Instant::now()) else {
+            return;
+        };
+        let remedy = match part {
+            Malformed::Url => {
+                "the client must percent-encode characters such as quotes and angle brackets in its URL, or use HTTP/1.1"
+            }
+            Malformed::Other => "add h2=debug to the log level to see the cause",
+        };
+        tracing::info!(
+            target: LOG_TARGET,
+            listen = %ingress.address,
+            ?peer,
+            reason = part.as_str(),
+            suppressed,
+            remedy,
+            "reset a malformed HTTP/2 request"
+        );
+    }
+}
