@@ -16,7 +16,7 @@ use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};
 use crate::real_nginx::Nginx;
 
 /// Starts a browser that trusts the certificate of the sites and resolves only their names.
-async fn start_browser(mesh: &Websites) -> Result<Browser> {
+pub(super) async fn start_browser(mesh: &Websites) -> Result<Browser> {
     let key = KeyPair::from_pem(&fs::read_to_string(mesh.dir().join("web.key"))?)?;
     let pin = BASE64.encode(digest(&SHA256, &key.subject_public_key_info()).as_ref());
     let options = [

@@ -15,6 +15,8 @@
 //! | `headers` | conversion of header fields |
 //! | `forwarded` | the client behind trusted proxies; `Forwarded` and `X-Forwarded-*` |
 //! | `respond` | responses of the proxy itself |
+//! | `page` | the form of these responses for browsers |
+//! | `resets` | counts and logs malformed HTTP/2 requests |
 //! | `upstream` | requests to targets, and their connections |
 //! | `pool` | connections to targets that can be reused |
 //! | `target_tls` | TLS with targets |
@@ -35,9 +37,11 @@ mod login;
 mod login_client;
 mod notice;
 mod open_requests;
+mod page;
 mod path;
 mod pool;
 mod preflight;
+mod resets;
 mod respond;
 mod route;
 mod site_path;
@@ -59,6 +63,7 @@ use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::connection::{ConnectionState, HEAD_TIMEOUT, UserIo};
 use mesh_io::http::error::HttpError;
 use mesh_io::http::executor::{TrackedExecutor, abortable};
+use mesh_io::http::http2::malformed;
 use mesh_io::http::server::{HttpServer, preface};
 use mesh_io::net::Socket;
 use mesh_io::tasks::when_woken;
@@ -67,6 +72,7 @@ use self::exchange::UserConnection;
 use self::login_client::LoginClient;
 use self::notice::LastRequest;
 use self::open_requests::OpenRequests;
+use self::resets::ResetLog;
 use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
 use super::tls::{ClientTls, has_client_left};
@@ -83,6 +89,7 @@ pub(super) struct Server {
     http: HttpServer,
     login: LoginClient,
     refused_logins: LoginLog,
+    resets: ResetLog,
     upstream: Upstream,
     open_requests: OpenRequests,
     half_closed: HalfClosedClients,
@@ -157,6 +164,9 @@ impl Server {
         let served = self
             .http
             .serve(io, self.service(&user), when_woken(leaving));
+        let served = malformed::watch(served, |part| {
+            self.resets.record(&self.ingress, user.peer, part);
+        });
         let displaced = self
             .half_closed
             .displaced(&user.state, || user.slots.application());
@@ -238,6 +248,7 @@ impl ServeConnection for Server {
         Ok(Self {
             kind,
             refused_logins: LoginLog::new(kind),
+            resets: ResetLog::new(),
             http: HttpServer::new(executor.clone()),
             login: LoginClient::new(ingress.clone()),
             upstream: Upstream::new(ingress.clone(), executor.clone()),

@@ -10,6 +10,7 @@ use mesh_proto::target::TargetRange;
 
 use super::authorities::Authorities;
 use super::backend::{AgentSelector, ProxyVersion, SEND_PROXY_REMEDY, parse_agents, proxy_version};
+use super::error_page::ErrorPage;
 use super::ingress::IngressSection;
 use super::ingress_gateway;
 use super::ingress_port;
@@ -156,7 +157,8 @@ section! {
             peer_networks().shown_if_empty().optional().example(r#"["10.0.0.0/24"]"#).kinds(&["http", "sites"]).live(),
         /// Answer each request with a redirect to `https://`.
         ///
-        /// Only for `sites` without `tls`. It needs neither `auth` nor `open`. Sites with `http_target` are exempt.
+        /// Only for `sites` without `tls`. It needs neither `auth` nor `open`. Sites with `http_target` are exempt, and so are
+        /// [HTTPS visitors of a trusted proxy](http.md#behind-a-cdn).
         redirect: bool => flag().kinds(&["sites"]).live(),
         /// The URL that `mesh kube login` writes into kubeconfigs.
         ///
@@ -167,6 +169,16 @@ section! {
             .if_absent("the host of the user's proxy, with the port of `listen`")
             .example(r#""https://mesh.example.com:8443""#)
             .kinds(&["http"])
+            .live(),
+        /// The HTML file that browsers get for errors of the proxy.
+        ///
+        /// Only for `http` and `sites`. It can have placeholders such as `{{status}}`.
+        error_page: Option<ErrorPage> = None => path()
+            .and_then(|check, key, path| ErrorPage::load(check, key, &path))
+            .optional()
+            .if_absent("a built-in page")
+            .example(r#""error.html""#)
+            .kinds(&["http", "sites"])
             .live(),
     }
 }
@@ -199,7 +211,7 @@ impl KindSpec {
             "send_proxy" if own != "udp" => {
                 return (format!("is not for kind {own:?}"), SEND_PROXY_REMEDY);
             }
-            "accept_proxy" | "idle_timeout" | "redirect" | "public_url" => {
+            "accept_proxy" | "error_page" | "idle_timeout" | "redirect" | "public_url" => {
                 "remove it, or change the kind"
             }
             _ => self.other_key_remedy,

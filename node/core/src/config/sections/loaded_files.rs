@@ -1,4 +1,4 @@
-//! Loads each file of tokens or certificates once, because thousands of ingresses and sites may name the same one.
+//! Loads each file of tokens, certificates or HTML once, because thousands of ingresses and sites may name the same one.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use mesh_proto::sorted::SortedMap;
 
 use super::authorities::Authorities;
+use super::error_page::ErrorPage;
 use super::ingress_tls::IngressCertificate;
 use crate::config::checker::Checker;
 use crate::config::secret::TokenTable;
@@ -24,6 +25,7 @@ pub(in crate::config) struct LoadedFiles {
     pub(super) client_ca_keys: Vec<(String, Authorities)>,
     /// By the paths of certificate and key.
     pub(super) certificates: Contents<(PathBuf, PathBuf), Arc<IngressCertificate>>,
+    pub(super) error_pages: Contents<PathBuf, ErrorPage>,
 }
 
 impl Checker<'_> {

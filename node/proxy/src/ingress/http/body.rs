@@ -156,8 +156,8 @@ pub(super) struct ResponseBody {
 #[derive(Debug)]
 enum Inner {
     Target(ReceivedBody),
-    /// `None` after the end of any body, and in the response to a HEAD request.
-    Text(Option<Bytes>),
+    /// Empty after the end of any body, and in the response to a HEAD request.
+    Text(VecDeque<Bytes>),
 }
 
 impl ResponseBody {
@@ -168,7 +168,12 @@ impl ResponseBody {
 
     /// Returns the body of a response by this proxy or a login service.
     pub(super) fn text(text: Option<Bytes>, access: Arc<AccessLogEntry>) -> Self {
-        Self::new(Inner::Text(text), access)
+        Self::pieces(Vec::from_iter(text), access)
+    }
+
+    /// Like [`Self::text`], for a text whose pieces are shared with other responses.
+    pub(super) fn pieces(pieces: Vec<Bytes>, access: Arc<AccessLogEntry>) -> Self {
+        Self::new(Inner::Text(pieces.into()), access)
     }
 
     fn new(inner: Inner, access: Arc<AccessLogEntry>) -> Self {
@@ -195,11 +200,11 @@ impl Body for ResponseBody {
         let this = self.get_mut();
         let frame = match &mut this.inner {
             Inner::Target(inner) => ready!(Pin::new(inner).poll_frame(cx)),
-            Inner::Text(text) => text.take().map(|text| Ok(Frame::data(text))),
+            Inner::Text(text) => text.pop_front().map(|text| Ok(Frame::data(text))),
         };
         match &frame {
             None => {
-                this.inner = Inner::Text(None);
+                this.inner = Inner::Text(VecDeque::new());
                 this.note_end();
             }
             Some(Ok(frame)) => {
@@ -207,7 +212,7 @@ impl Body for ResponseBody {
                     this.access.add_sent(data.len() as u64);
                 }
                 if frame.is_trailers() {
-                    this.inner = Inner::Text(None);
+                    this.inner = Inner::Text(VecDeque::new());
                 }
                 this.note_end();
             }
@@ -224,7 +229,7 @@ impl Body for ResponseBody {
     fn is_end_stream(&self) -> bool {
         match &self.inner {
             Inner::Target(inner) => inner.is_end_stream(),
-            Inner::Text(text) => text.is_none(),
+            Inner::Text(text) => text.is_empty(),
         }
     }
 
@@ -232,7 +237,7 @@ impl Body for ResponseBody {
         match &self.inner {
             Inner::Target(inner) => inner.size_hint(),
             Inner::Text(text) => {
-                SizeHint::with_exact(text.as_ref().map_or(0, |text| text.len() as u64))
+                SizeHint::with_exact(text.iter().map(|piece| piece.len() as u64).sum())
             }
         }
     }

@@ -26,6 +26,7 @@ use super::access::AccessLogEntry;
 use super::body::{RequestBody, ResponseBody, UserBody};
 use super::headers::{self, Arrival};
 use super::limits::{self, ConnectionSlots};
+use super::page::PageRequest;
 use super::respond::ErrorResponse;
 use super::route::Route;
 use super::upgrade::{AfterHttp, Upgrade};
@@ -141,6 +142,7 @@ impl Server {
         self.open_requests.add(&access);
         let is_grpc = hop_by_hop::is_grpc(request.headers(), request.version());
         let is_http2 = request.version() == Version::HTTP_2;
+        let page = PageRequest::of(&request);
         let mut cookies = Vec::new();
         let route = self.route(connection, &mut request, &access);
         let is_kube = match &route {
@@ -217,6 +219,18 @@ impl Server {
                         ResponseBody::text((method != Method::HEAD).then(|| status.into()), access)
                     };
                     refusal.kube_response(body, trace.id())
+                } else if let Some(page) = page.filter(|_| !refusal.status.is_redirection()) {
+                    let https = self
+                        .ingress
+                        .https_for(connection.peer.map(|peer| peer.ip()));
+                    let settings =
+                        https.map_or_else(|| self.ingress.settings(), |(_, https)| https);
+                    let file = settings.config.kind_keys.error_page.as_ref();
+                    let mut response = page.response(&refusal, file, trace.id());
+                    if method == Method::HEAD {
+                        response.body_mut().clear();
+                    }
+                    response.map(|pieces| ResponseBody::pieces(pieces, access))
                 } else {
                     let text = (method != Method::HEAD).then(|| refusal.body().into());
                     refusal.response(ResponseBody::text(text, access), trace.id())

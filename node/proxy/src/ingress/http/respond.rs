@@ -128,6 +128,16 @@ impl ErrorResponse {
         }
     }
 
+    /// A site redirects to the `Location` in `fields`. The status makes clients repeat the method and the body.
+    pub(super) fn moved(fields: &http::HeaderMap) -> Self {
+        let fields = fields.iter();
+        Self {
+            status: StatusCode::PERMANENT_REDIRECT,
+            fields: Vec::from_iter(fields.map(|(name, value)| (name.clone(), value.clone()))),
+            ..Self::bad_request("moved permanently")
+        }
+    }
+
     /// The client's address is not in the `allow_from` of `owner`.
     pub(super) fn not_admitted(client: Option<IpAddr>, owner: &str) -> Self {
         let client = client.map_or_else(|| "unknown".to_owned(), |client| client.to_string());
@@ -226,6 +236,22 @@ impl ErrorResponse {
     /// Returns the text of the response.
     pub(super) fn body(&self) -> String {
         self.with_reason(&self.diagnosis.to_lines())
+    }
+
+    /// Like [`Self::body`], for a page. A refused login has no remedy there, because a visitor cannot set header fields.
+    pub(super) fn details(&self) -> String {
+        let text = self.diagnosis.to_lines();
+        match text.split_once(": ").filter(|_| self.secret.is_some()) {
+            Some((cause, _)) => self.with_reason(cause),
+            None => self.body(),
+        }
+    }
+
+    /// Whether a browser shows its dialog for a password.
+    pub(super) fn asks_for_password(&self) -> bool {
+        self.fields
+            .iter()
+            .any(|(name, value)| name == WWW_AUTHENTICATE && value == web::BASIC_CHALLENGE)
     }
 
     /// Like [`Self::body`], but a suggested section stays on the line, for header fields.

@@ -18,7 +18,7 @@ const AGENT: &str = "role = 'agent'\ntls = { ca = 'ca.pem', cert = 'agent.pem', 
     agent = { proxies = 'p1:7443', allow = ['127.0.0.0/8:*', 'udp:127.0.0.0/8:*'] }\n";
 
 /// The configs in which a key is changed, each in two parts. The first one that accepts the change is used.
-const BASES: [(&str, &str); 14] = [
+const BASES: [(&str, &str); 16] = [
     (
         PROXY,
         "quic = {}\nproxy = {}\nlog = {}\nsets = {}\nmetrics.listen = '127.0.0.1:1'\nadmin.listen = '127.0.0.1:2'
@@ -34,6 +34,8 @@ const BASES: [(&str, &str); 14] = [
     (SITES, "site = [{ name = 'a.test', agent = 'web-*', target = 'web:1', scheme = 'https' }]"),
     (SITES, "site = [{ name = 'a.test', agent = 'web-*', target = 'web:1', auth.forward_auth = 'http://127.0.0.1:2/' }]"),
     (SITES, "site = [{ name = 'a.test', agent = 'web-*', target = 'web:1', scheme = 'passthrough', open = true }]"),
+    (SITES, "site = [{ name = '*.a.test', agent = '{}', target = 'service:web' }]"),
+    (SITES, "site = [{ name = 'a.test', redirect_to = 'https://b.test' }]"),
     (
         AGENT,
         "service = [{ name = 'db', address = '127.0.0.1:1', check = '/' }, { name = 'app', address = '127.0.0.1:2' }]
@@ -314,6 +316,7 @@ fn write_files(files: &Files) {
     files.write("more.toml", "log.level = 'debug'");
     files.write("denied.txt", "user:eve\nserial 4f");
     files.write("agents.txt", "a1");
+    files.write("error.html", "{{status}}");
     files.write(
         "keys.json",
         r#"{"keys":[{"kty":"RSA","n":"AQ","e":"AQAB"}]}"#,
