@@ -120,3 +120,43 @@ async fn target_http2_serves_clients_of_both_versions() -> Result {
     );
     Ok(())
 }
+
+#[test]
+fn a_wildcard_site_sends_the_requested_name() -> Result {
+    let mut mesh = Websites::new()?;
+    let dir = mesh.dir().display();
+    let certificate = format!("ssl_certificate {dir}/web.pem; ssl_certificate_key {dir}/web.key;");
+    let named = format!("{certificate} return 200 '$ssl_server_name $server_protocol';");
+    let any_name = Nginx::start(" ssl http2", "", &named)?;
+    let no_name = Nginx::start(" ssl", "", "ssl_reject_handshake on;")?;
+    let keys = "scheme = 'https'\ntarget_tls_name = '{host}'";
+    mesh.start(&[
+        ingress(mesh.plain, "upstream_ca = 'web.pem'"),
+        site("*", any_name.addr, keys),
+        site(
+            "*",
+            any_name.addr,
+            &format!("{keys}\npath = '/2'\ntarget_http2 = true"),
+        ),
+        site("rejected", no_name.addr, "scheme = 'https'"),
+        site("unnamed", any_name.addr, "scheme = 'https'"),
+    ])?;
+    for path in ["/", "/2"] {
+        for name in ["a", "B", "a", "b"] {
+            let body = mesh.curl(&mesh.http(name, path), &[])?.expect(200).body;
+            let expected = format!("{}.example.localhost ", name.to_lowercase());
+            assert!(body.starts_with(&expected), "{path} {name}: {body}");
+        }
+    }
+    // A name that the certificate lacks is the client's choice, and no fault of the site.
+    let reply = mesh.curl(&mesh.http("a.b", "/"), &[])?.expect(502);
+    assert_eq!(reply.header("x-mesh-error"), "unsupported");
+    for name in ["rejected", "unnamed"] {
+        let error = mesh.curl(&mesh.http(name, "/"), &[])?.expect(502).body;
+        assert!(
+            error.contains("target_tls_name") && error.contains("{host}"),
+            "{error}"
+        );
+    }
+    Ok(())
+}

@@ -170,7 +170,8 @@ impl SiteMonitor {
             });
             let mut record = earlier.remove(&key).unwrap_or_default();
             let outcomes = self.env.metrics.site_outcomes(&site.label);
-            let tally = outcomes.map(|it| it.take(site.is_templated(), site.target_http2));
+            let counts_unsupported = site.target_http2 && !site.clients_choose_tls_name();
+            let tally = outcomes.map(|it| it.take(site.is_templated(), counts_unsupported));
             sites.push(SiteHealth {
                 certificate: self.acme.state_of(&site.name, self.env.clock.unix_time()),
                 ..record.add(

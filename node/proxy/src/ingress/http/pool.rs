@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mesh_core::config::TargetIdentity;
+use mesh_core::config::{TargetIdentity, TargetTlsName};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::AgentRef;
 use mesh_proto::target::Target;
@@ -42,6 +42,17 @@ pub(super) struct PoolKey {
     pub(super) actor: Actor,
     /// A stream counts for the site that has dialled it, so no other site may use it.
     pub(super) site: Option<String>,
+}
+
+impl PoolKey {
+    /// Clients choose the requested names, so the connections of all names count as those of one key.
+    fn without_requested_name(&self) -> Self {
+        let mut key = self.clone();
+        if let TargetTlsName::Requested(name) = &mut key.target_identity.name {
+            *name = None;
+        }
+        key
+    }
 }
 
 #[derive(Debug)]
@@ -254,10 +265,24 @@ impl<C> Pool<C> {
 
     /// Removes the connections that have been idle since `since`, except [`PER_KEY_MIN`] for each key in all pools.
     pub(super) fn trim(&mut self, since: Instant, kept: &mut KeptCounts) -> Vec<C> {
+        self.trim_keys(since, kept, |_| true)
+    }
+
+    /// Like [`Self::trim`], only for the keys with a name that a client has chosen.
+    pub(super) fn trim_requested(&mut self, since: Instant, kept: &mut KeptCounts) -> Vec<C> {
+        self.trim_keys(since, kept, |key| key.target_identity.name.is_requested())
+    }
+
+    fn trim_keys(
+        &mut self,
+        since: Instant,
+        kept: &mut KeptCounts,
+        is_trimmed: fn(&PoolKey) -> bool,
+    ) -> Vec<C> {
         let mut removed = Vec::new();
-        for (key, list) in &mut self.by_key {
+        for (key, list) in self.by_key.iter_mut().filter(|(key, _)| is_trimmed(key)) {
             let unused = list.idle.partition_point(|idle| idle.since <= since);
-            let kept = kept.entry(key.clone()).or_default();
+            let kept = kept.entry(key.without_requested_name()).or_default();
             let surplus = (*kept + list.idle.len())
                 .saturating_sub(PER_KEY_MIN)
                 .min(unused);
@@ -433,6 +458,24 @@ mod tests {
             pool.count
         });
         assert_eq!(counts, [20, PER_KEY_MIN - 20, 0]);
+    }
+
+    #[test]
+    fn requested_names_share_a_limit_but_no_connection() {
+        let named = |number: usize| {
+            let (mut key, name) = (key("a1"), format!("n{number}.test").try_into().unwrap());
+            key.target_identity.name = TargetTlsName::Requested(Some(name));
+            key
+        };
+        let (now, mut pool) = (Instant::now(), pool());
+        for number in 0..100 {
+            assert_eq!(pool.take(&named(number), |_| true, now), None);
+            assert_eq!(pool.put(named(number), number, now, now), None);
+        }
+        assert_eq!(pool.take(&named(7), |_| true, now), Some(7));
+        pool.put(key("a1"), 100, now, now);
+        pool.trim_requested(now, &mut KeptCounts::new());
+        assert_eq!(pool.count, PER_KEY_MIN + 1);
     }
 
     #[test]

@@ -14,9 +14,13 @@ use tokio_rustls::TlsConnector;
 pub(crate) use self::failure::{HandshakeFailure, timed_out};
 use crate::ingress::Ingress;
 
-/// Returns a connector for the current `upstream_ca` of an ingress.
+/// Returns a connector for the current `upstream_ca` of an ingress. One that redirects uses TLS only for the requests
+/// of its HTTPS ingress.
 pub(super) fn connector(ingress: &Ingress) -> io::Result<TlsConnector> {
-    let config = ingress.settings().target_tls.clone();
+    let settings = ingress
+        .https()
+        .map_or_else(|| ingress.settings(), |(_, https)| https);
+    let config = settings.target_tls.clone();
     config
         .map(TlsConnector::from)
         .ok_or_else(|| io::Error::other("this kind of ingress has no TLS to targets"))
@@ -44,7 +48,8 @@ pub(crate) fn server_names(
             .into_iter()
             .chain([name.clone()])
             .collect(),
-        TargetTlsName::Only(name) => vec![name.clone()],
+        TargetTlsName::Only(name) | TargetTlsName::Requested(Some(name)) => vec![name.clone()],
+        TargetTlsName::Requested(None) => return Err("no host name was requested".to_owned()),
     };
     names.dedup();
     Ok(names)

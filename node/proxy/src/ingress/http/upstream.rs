@@ -355,6 +355,9 @@ impl Upstream {
     fn trim(&self, since: Instant) {
         let mut kept = KeptCounts::new();
         remove(&self.idle.pools, |pool| pool.trim(since, &mut kept));
+        // Clients could otherwise keep one HTTP/2 connection for each name. Those in use end after their requests.
+        let mut kept = KeptCounts::new();
+        remove(&self.http2, |pool| pool.trim_requested(since, &mut kept));
     }
 
     async fn dial(
@@ -429,8 +432,8 @@ impl Upstream {
                     Err(error) => errors.push((name, error)),
                 }
             }
-            let failure = HandshakeFailure::new(&errors, pins.is_some());
-            Err(request.error(Reason::Unreachable, failure.diagnosis()))
+            let failure = HandshakeFailure::new(&errors, &key.target_identity.name, pins.is_some());
+            Err(request.error(failure.reason(), failure.diagnosis()))
         };
         tokio::time::timeout_at(until, handshakes)
             .await

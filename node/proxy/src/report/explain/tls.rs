@@ -24,7 +24,7 @@ impl Observer {
         served: &ServedSite,
         until: Instant,
     ) -> Result<(), FailedDial> {
-        let pins = served.site.target_identity.pins.as_deref();
+        let pins = served.target_identity.pins.as_deref();
         let failure = self
             .find_tls_failure(request, served, pins, until)
             .await
@@ -39,7 +39,7 @@ impl Observer {
             steps.ok("tls", found);
             return Ok(());
         };
-        let error = request.error(Reason::Unreachable, failure.diagnosis());
+        let error = request.error(failure.reason(), failure.diagnosis());
         steps.add_diagnosis("tls", StepState::Blocked, &failure.diagnosis());
         // An empty list rejects each key, with an error that names it.
         if failure.is_about_certificate()
@@ -69,7 +69,7 @@ impl Observer {
         pins: Option<&[KeyPin]>,
         until: Instant,
     ) -> Result<Option<HandshakeFailure>, FailedDial> {
-        let names = target_tls::server_names(&request.target, &served.site.target_identity.name)
+        let names = target_tls::server_names(&request.target, &served.target_identity.name)
             .map_err(|why| request.error(Reason::BadTarget, why))?;
         let config = TargetConfigs::new(&self.system_tls, &self.env.clock)
             .get(served.upstream_ca.as_ref())
@@ -90,6 +90,10 @@ impl Observer {
                 Err(error) => errors.push((name, error)),
             }
         }
-        Ok(Some(HandshakeFailure::new(&errors, pins.is_some())))
+        Ok(Some(HandshakeFailure::new(
+            &errors,
+            &served.target_identity.name,
+            pins.is_some(),
+        )))
     }
 }

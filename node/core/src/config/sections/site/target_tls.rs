@@ -10,6 +10,7 @@ use http::HeaderValue;
 use http::uri::Authority;
 use rustls::pki_types::ServerName;
 
+use super::Site;
 use crate::config::checker::Checker;
 use crate::config::errors::quoted;
 use crate::config::setting::Setting;
@@ -19,6 +20,9 @@ use crate::config::values::parsed;
 const PINS_MAX: usize = 64;
 
 const PIN_PREFIX: &str = "sha256//";
+
+/// In `target_tls_name`: the name that the client has requested.
+pub(super) const REQUESTED_NAME: &str = "{host}";
 
 /// What a handshake with a target must prove.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -36,6 +40,36 @@ pub enum TargetTlsName {
     Own,
     OwnOr(ServerName<'static>),
     Only(ServerName<'static>),
+    /// The name that a client has chosen. It is `None` in a site, and set by [`Site::target_identity_for`].
+    Requested(Option<ServerName<'static>>),
+}
+
+impl TargetTlsName {
+    /// Whether clients choose the name.
+    pub fn is_requested(&self) -> bool {
+        matches!(self, Self::Requested(_))
+    }
+}
+
+impl Site {
+    /// Returns what the target must prove for a request to `host`. `None` if a certificate cannot have that name.
+    pub fn target_identity_for(&self, host: &str) -> Option<TargetIdentity> {
+        let mut identity = self.target_identity.clone();
+        if identity.name.is_requested() {
+            let name = ServerName::try_from(host.to_owned()).ok()?;
+            identity.name = if self.is_wildcard() {
+                TargetTlsName::Requested(Some(name))
+            } else {
+                TargetTlsName::Only(name)
+            };
+        }
+        Some(identity)
+    }
+
+    /// Whether clients choose the name in the handshake with the target, and so can make it fail.
+    pub fn clients_choose_tls_name(&self) -> bool {
+        self.is_wildcard() && self.target_identity.name.is_requested()
+    }
 }
 
 /// A public key, written as for curl's `--pinnedpubkey`.
@@ -73,10 +107,17 @@ pub(super) fn parse_tls_name(
     check: &mut Checker<'_>,
     key: &str,
     text: &str,
-) -> Option<ServerName<'static>> {
-    ServerName::try_from(text.to_owned()).ok().or_else(|| {
-        let remedy =
-            "write a DNS name or an IP address without a port or `*`, as in \"shop.internal\"";
+) -> Option<TargetTlsName> {
+    if text == REQUESTED_NAME {
+        return Some(TargetTlsName::Requested(None));
+    }
+    let name = ServerName::try_from(text.to_owned()).ok();
+    name.map(TargetTlsName::Only).or_else(|| {
+        let remedy = if text.contains(['*', '{']) {
+            "write \"{host}\" alone for the name that the client has requested"
+        } else {
+            "write a DNS name or an IP address without a port or `*`, as in \"shop.internal\""
+        };
         check.reject(
             key,
             format!("{} is not a server name", quoted(text)),

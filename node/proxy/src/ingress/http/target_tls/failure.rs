@@ -3,13 +3,16 @@
 use std::io;
 
 use certs::pinned::PinError;
-use mesh_core::config::KeyPin;
+use mesh_core::config::{KeyPin, TargetTlsName};
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::refusal::Reason;
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, Error};
 
 use crate::router::{DialRequest, FailedDial};
+
+/// A target with several names answers an unknown one with a default certificate, an alert or a close.
+const SEND_NAME: &str = "if the target selects its certificate by name, set target_tls_name in the site, as in \"{host}\" for the visitor's name";
 
 /// The failed handshakes of one dial.
 #[derive(Debug)]
@@ -18,6 +21,7 @@ pub(crate) struct HandshakeFailure {
     /// The key of the target, if pins have rejected it.
     pub(crate) presented: Option<KeyPin>,
     fault: TlsFault,
+    name: TargetTlsName,
 }
 
 /// Of several handshakes, the fault that is listed first selects the remedy.
@@ -28,6 +32,7 @@ enum TlsFault {
     OtherName,
     Untrusted,
     InvalidCertificate,
+    RejectedName,
     Obsolete,
     Refused,
     NotTls,
@@ -36,7 +41,11 @@ enum TlsFault {
 
 impl HandshakeFailure {
     /// Each error comes with the server name of its handshake.
-    pub(crate) fn new(errors: &[(ServerName<'_>, io::Error)], has_pins: bool) -> Self {
+    pub(crate) fn new(
+        errors: &[(ServerName<'_>, io::Error)],
+        configured: &TargetTlsName,
+        has_pins: bool,
+    ) -> Self {
         let (mut causes, mut presented, mut fault) = (Vec::new(), None, TlsFault::Unknown);
         for (name, error) in errors {
             let tls = error
@@ -52,7 +61,7 @@ impl HandshakeFailure {
             };
             fault = fault.min(own_fault);
             causes.push(match errors {
-                [_] => cause,
+                [_] if !configured.is_requested() && own_fault != TlsFault::RejectedName => cause,
                 _ => format!("as {}: {cause}", name.to_str()),
             });
         }
@@ -60,6 +69,20 @@ impl HandshakeFailure {
             causes: causes.join("; "),
             presented,
             fault,
+            name: configured.clone(),
+        }
+    }
+
+    /// A name that a client has chosen must neither pause the agent nor count as a failure of the site.
+    pub(crate) fn reason(&self) -> Reason {
+        let depends_on_name = !matches!(
+            self.fault,
+            TlsFault::InvalidCertificate | TlsFault::Obsolete | TlsFault::NotTls
+        );
+        if self.name.is_requested() && depends_on_name {
+            Reason::Unsupported
+        } else {
+            Reason::Unreachable
         }
     }
 
@@ -72,9 +95,19 @@ impl HandshakeFailure {
     }
 
     pub(crate) fn diagnosis(&self) -> Diagnosis {
+        let has_default_name = matches!(self.name, TargetTlsName::Own | TargetTlsName::OwnOr(_));
+        let remedy = match (self.fault, self.remedy()) {
+            (_, remedy) if !has_default_name => remedy.to_owned(),
+            (TlsFault::RejectedName, _) => SEND_NAME.to_owned(),
+            (
+                TlsFault::OtherKey | TlsFault::UnusableKey | TlsFault::Obsolete | TlsFault::NotTls,
+                remedy,
+            ) => remedy.to_owned(),
+            (_, remedy) => format!("{remedy}; {SEND_NAME}"),
+        };
         Diagnosis::new(
             format!("TLS with the target failed: {}", self.causes),
-            self.remedy(),
+            remedy,
         )
     }
 
@@ -94,6 +127,9 @@ impl HandshakeFailure {
             }
             TlsFault::InvalidCertificate => {
                 "upstream_ca cannot make this certificate valid: replace it, or give a site the target_pins that `mesh explain URL` prints"
+            }
+            TlsFault::RejectedName => {
+                "give the target a certificate for this name, or change the site's target_tls_name"
             }
             TlsFault::Obsolete => {
                 "the target has only obsolete TLS versions or ciphers: enable TLS 1.3 there, or TLS 1.2 with ECDHE and AES-GCM, or use a passthrough site"
@@ -125,6 +161,7 @@ impl TlsFault {
                 ),
             ) => Self::Obsolete,
             Some(Error::AlertReceived(AlertDescription::HandshakeFailure)) => Self::Refused,
+            Some(Error::AlertReceived(AlertDescription::UnrecognisedName)) => Self::RejectedName,
             Some(Error::InvalidMessage(_)) => Self::NotTls,
             Some(_) | None => Self::Unknown,
         }
