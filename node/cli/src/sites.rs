@@ -77,14 +77,15 @@ fn text(list: &SiteList) -> String {
             SiteState::Ok => (Tone::Plain, "ok"),
             SiteState::Unknown => (Tone::Plain, "unknown"),
         };
-        let target = match &entry.http_target {
-            Some(plain) => format!("{} (http: {plain})", entry.target),
-            None => entry.target.clone(),
+        let target = match (&entry.redirect_to, &entry.http_target) {
+            (Some(url), _) => format!("redirect to {url}"),
+            (None, Some(plain)) => format!("{} (http: {plain})", entry.target),
+            (None, None) => entry.target.clone(),
         };
         let row = [
             label(entry),
             state.to_owned(),
-            entry.agent.clone(),
+            or_dash(entry.redirect_to.is_none().then(|| entry.agent.clone())),
             target,
             or_dash(entry.certificate.as_ref().map(certificate_text)),
             access_text(&entry.access),
@@ -105,6 +106,9 @@ fn label(entry: &SiteEntry) -> String {
 }
 
 fn certificate_text(tls: &SiteTls) -> String {
+    if let Some(count) = tls.on_demand {
+        return format!("{count} on demand");
+    }
     let state = match (tls.state, &tls.expiry) {
         (SiteTlsState::Valid, Some(expiry)) => {
             return format!("{} left", span(expiry.left_seconds));

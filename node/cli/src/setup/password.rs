@@ -14,9 +14,8 @@ use super::execute::execute;
 use super::host::Host;
 use super::node::{ChangeArgs, Proxy, document, grant, stage};
 use super::plan::{Content, Plan, read, read_if_present};
-use super::site::{dns_name, find_proxy};
+use super::site::{PLACEHOLDER, check_dial, dns_name, file_name, find_proxy};
 use super::templates::quoted;
-use super::verify::Check;
 use crate::checks::Finding;
 use crate::{CliError, failed, usage};
 
@@ -83,7 +82,7 @@ pub(super) fn run(args: &PasswordArgs) -> Result<(), CliError> {
             passwords.plan_file(&mut plan, &host, &proxy, &text)?;
             plan.file(proxy.file, &text, Content::Changed, host.config_owner);
             let principal = passwords.principal(person.as_str());
-            plan.checks = vec![Check::dial(&agent, Some(&target), Some(principal))];
+            plan.checks = Vec::from_iter(check_dial(&agent, &target, Some(principal)));
         }
     }
     execute(plan, &host, &args.change.host)
@@ -100,8 +99,12 @@ pub(super) struct Passwords {
 
 impl Passwords {
     pub(super) fn read(host: &Host, site: &str) -> Result<Self, CliError> {
-        let path = host.shared_dir().join(format!("site-{site}.tokens"));
-        let label = site.split('.').next().unwrap_or_default();
+        let path = host.shared_dir().join(file_name(site, "tokens"));
+        let label = site
+            .trim_start_matches("*.")
+            .split('.')
+            .next()
+            .unwrap_or_default();
         let label = &label[..label.len().min(SITE_LABEL_CHARS_MAX)];
         let hash = digest(&SHA256, site.as_bytes());
         Ok(Self {
@@ -203,7 +206,8 @@ impl Passwords {
         let auth = InlineTable::from_iter([("tokens_file", self.file_name())]);
         site.insert("auth", toml_edit::value(auth));
         if proxy.needs_grant("token") {
-            let grant = grant(&self.principal("*"), &[&agent], &[&target]);
+            let [agents, targets] = [&agent, &target].map(|it| it.replace(PLACEHOLDER, "*"));
+            let grant = grant(&self.principal("*"), &[agents], &[targets]);
             *config = document(&proxy.file, &format!("{config}\n{grant}"))?;
         }
         Ok((agent, target))
@@ -304,8 +308,11 @@ impl Passwords {
                 .filter(|it| it.has_tls() || it.protocol == PLAIN_SITES);
             ingresses.any(|it| it.serves(site) && *site.auth_at(it) == AuthSpec::Open)
         };
-        // The site of logins authenticates people itself.
-        let sites = spec.sites.iter().filter(|it| !it.is_for_logins());
+        // The site of logins authenticates people itself, and a redirect reaches no target.
+        let sites = spec
+            .sites
+            .iter()
+            .filter(|it| !it.is_for_logins() && it.redirect().is_none());
         let sites = sites
             .filter(|it| (it.name == self.site || it.destination() == destination) && is_open(it));
         let ports = spec.ingresses.iter().filter(|it| {
@@ -325,6 +332,6 @@ impl Passwords {
     }
 
     fn file_name(&self) -> String {
-        format!("site-{}.tokens", self.site)
+        file_name(&self.site, "tokens")
     }
 }

@@ -10,6 +10,7 @@ mod ingresses;
 mod kube_access;
 mod plans;
 mod ports;
+mod redirects;
 mod sets;
 mod settings;
 mod sites;

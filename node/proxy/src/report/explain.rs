@@ -56,7 +56,16 @@ impl Observer {
         let mut actor = query.actor.clone().unwrap_or_else(|| self.default_actor());
         self.explain_phase(&mut steps);
         let mut served = None;
+        let redirect = match &query.subject {
+            Subject::Url(url) => self.explain_redirect(&mut steps, url),
+            Subject::Agents(_) | Subject::Service(..) => None,
+        };
+        let is_redirected = matches!(redirect, Some(Some(_)));
         let (agents, target) = match query.subject {
+            Subject::Url(_) if redirect.is_some() => {
+                actor = redirect.flatten().unwrap_or(actor);
+                (None, None)
+            }
             Subject::Agents(agents) => (Some(agents), query.target),
             Subject::Url(url) => match self.explain_site(&mut steps, &url, query.actor) {
                 Some((found, backend, of_site)) => {
@@ -85,7 +94,7 @@ impl Observer {
             target: target.as_ref().map(ToString::to_string),
             principal: actor.to_string(),
             proxy: self.settings.name.to_string(),
-            reachable: false,
+            reachable: is_redirected,
             trace: String::new(),
             steps: Vec::new(),
         };

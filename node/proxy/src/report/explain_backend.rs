@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 
 use http::Uri;
 use mesh_core::api::admin_api::StepState;
-use mesh_core::config::{AuthSpec, Authorities, Backend, IngressSpec, Site, SiteScheme};
+use mesh_core::config::{
+    AuthSpec, Authorities, Backend, IngressSpec, Site, SiteScheme, TargetIdentity,
+};
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::NodeName;
@@ -54,9 +56,26 @@ impl SiteUrl {
 pub(super) struct ServedSite {
     pub(super) site: Site,
     pub(super) upstream_ca: Option<Authorities>,
+    pub(super) target_identity: TargetIdentity,
 }
 
 impl Observer {
+    /// Returns `None` unless the site of a URL redirects, and otherwise the principal of the ingress that serves it.
+    pub(super) fn explain_redirect(
+        &self,
+        steps: &mut Steps,
+        url: &SiteUrl,
+    ) -> Option<Option<Actor>> {
+        let config = self.settings.config();
+        let site = config.sites.lookup(&url.host)?.for_path(&url.path)?;
+        let location = site.location(&url.host, &url.path)?;
+        let found = format!("{} redirects to {location}", site.label);
+        let remedy = "that URL was not checked: explain it too, if it is a site of this proxy";
+        steps.add("site", StepState::Ok, found, Some(remedy.into()));
+        let ingress = self.explain_ingress(steps, url, site);
+        Some(ingress.map(|(address, _)| Principal::Ingress(address.to_string()).into()))
+    }
+
     /// Finds the site of a URL. Returns it, its backend, and `actor` or else the principal of the ingress.
     pub(super) fn explain_site(
         &self,
@@ -68,9 +87,10 @@ impl Observer {
         let found = config.sites.lookup(&url.host).and_then(|name| {
             let site = name.for_path(&url.path)?;
             let plain = site.http_backend(name.covered).filter(|_| !url.is_tls);
-            Some((site.clone(), plain.or_else(|| site.backend(name.covered))?))
+            let backend = plain.or_else(|| site.backend(name.covered))?;
+            Some((site.clone(), backend, site.target_identity_for(&url.host)?))
         });
-        let Some((site, backend)) = found else {
+        let Some((site, backend, target_identity)) = found else {
             let found = format!("no site for {}", url.label());
             let remedy = "add a [[site]] with this name and path to the config of every proxy, as `mesh setup site` does";
             steps.add("site", StepState::Blocked, found, Some(remedy.into()));
@@ -90,8 +110,12 @@ impl Observer {
             steps.add("site", StepState::Warning, found, Some(remedy.into()));
         }
         let actor = actor.unwrap_or_else(|| Principal::Ingress(address.to_string()).into());
-        let upstream_ca = ingress.kind_keys.upstream_ca;
-        Some((ServedSite { site, upstream_ca }, backend, actor))
+        let served = ServedSite {
+            site,
+            upstream_ca: ingress.kind_keys.upstream_ca,
+            target_identity,
+        };
+        Some((served, backend, actor))
     }
 
     /// Selects the ingress that fits the URL best. A load balancer in front may change the port and terminate TLS.

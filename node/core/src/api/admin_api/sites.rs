@@ -37,10 +37,13 @@ pub struct SiteEntry {
     pub path: Option<String>,
     /// Whether it works.
     pub state: SiteState,
-    /// The agent or the pattern in the config.
+    /// The agent or the pattern in the config. Empty for a redirect.
     pub agent: String,
-    /// The target in the config.
+    /// The target in the config. Empty for a redirect.
     pub target: String,
+    /// The URL to which the site redirects.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub redirect_to: Option<String>,
     /// The target for plain HTTP requests to a passthrough site.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub http_target: Option<String>,
@@ -122,6 +125,10 @@ pub struct SiteTls {
     pub state: SiteTlsState,
     /// Whether the proxy orders it from an ACME authority.
     pub acme: bool,
+    /// For a wildcard with `acme_on_demand`, the number of its names that have a certificate. A query with one of
+    /// these names describes its certificate instead.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub on_demand: Option<usize>,
     /// Absent if there is no certificate, or if it is the proxy's own or the target's.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub expiry: Option<Expiry>,

@@ -51,9 +51,10 @@ pub(super) fn compare(specs: [&ProxySpec; 2], entrances: &mut Entrances) {
             );
             let [old, new] = sides.map(|side| side.map(entrance));
             entrances.compare(&name, old.as_ref(), new.as_ref());
-            // Another destination has been reported, and need not depend on the same grants.
+            // Another destination has been reported, and need not depend on the same grants. A redirect needs none.
             if let [Some((old, old_ingress)), Some((site, ingress))] = sides
                 && old.destination() == site.destination()
+                && site.redirect().is_none()
             {
                 let auths = [old.auth_at(old_ingress), site.auth_at(ingress)];
                 for clients in grants.affected(auths, ingress).iter() {

@@ -3,7 +3,9 @@
 mod canonical;
 mod http_target;
 mod ingresses;
+mod on_demand;
 mod parse;
+mod redirect;
 mod target_tls;
 
 use std::net::SocketAddr;
@@ -13,10 +15,10 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use mesh_proto::{NodeName, Target};
-use rustls::pki_types::ServerName;
 
 use self::ingresses::SiteIngresses;
 use self::parse::{parse_name, parse_path, parse_site_agents, parse_target};
+use self::redirect::RedirectUrl;
 pub use self::target_tls::{KeyPin, TargetIdentity, TargetTlsName};
 use self::target_tls::{key_pins, parse_tls_name, tls_name_of};
 use super::auth::{AuthMethod, AuthSpec, IngressAuthSection};
@@ -32,8 +34,8 @@ use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::key::full_key;
 use crate::config::values::{
-    boolean, duration, flag, host_field, integer, listen_address, millis, seconds, string, table,
-    word,
+    boolean, duration, flag, host_field, integer, listen_address, millis, parsed, seconds, string,
+    table, word,
 };
 
 /// The most sites of a proxy, and so the most certificates of an ingress.
@@ -65,8 +67,7 @@ pub struct Site {
     pub is_monitored: bool,
     /// The site is not served, because it relies on settings of an ingress that need a restart.
     pub(super) awaits_restart: bool,
-    agents: Templated<AgentSelector>,
-    target: Templated<Target>,
+    destination: SiteDestination,
     http_target: Option<Templated<Target>>,
     /// The keys with a default, to which this struct dereferences.
     pub(super) keys: SiteKeys,
@@ -78,6 +79,15 @@ impl Deref for Site {
     fn deref(&self) -> &SiteKeys {
         &self.keys
     }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum SiteDestination {
+    Target {
+        agents: Templated<AgentSelector>,
+        target: Templated<Target>,
+    },
+    Redirect(RedirectUrl),
 }
 
 /// How an ingress connects to the target of a site.
@@ -107,11 +117,24 @@ section! {
         /// The agent that this site leads to, or a pattern for several.
         ///
         /// `"{}"` is the label that the `*.` of `name` covers.
-        agent: Templated<AgentSelector> => string("agent, pattern or \"{}\"", parse_site_agents).example(r#""a1""#).live(),
+        agent: Option<Templated<AgentSelector>> => string("agent, pattern or \"{}\"", parse_site_agents)
+            .optional()
+            .if_absent("required without `redirect_to`")
+            .example(r#""a1""#)
+            .live(),
         /// The target that the agent connects this site to.
         ///
         /// The name of a service may contain `{}`, as in `service:{}`.
-        target: Templated<Target> => string("target", parse_target).example(r#""service:web""#).live(),
+        target: Option<Templated<Target>> => string("target", parse_target)
+            .optional()
+            .if_absent("required without `redirect_to`")
+            .example(r#""service:web""#)
+            .live(),
+        /// The URL to which the site redirects, in place of `agent` and `target`.
+        ///
+        /// The [redirect](http.md#redirects) keeps the path and the query, and needs no credentials.
+        redirect_to: Option<RedirectUrl> =>
+            parsed::<RedirectUrl>("a URL for redirects", str::to_owned).optional().example(r#""https://example.com""#).live(),
         /// The protocol of the target.
         ///
         /// `passthrough` forwards TLS without decrypting it.
@@ -137,8 +160,8 @@ section! {
             .live(),
         /// The name in the certificate of the target.
         ///
-        /// Only for `https`.
-        target_tls_name: Option<ServerName<'static>> => string("host name or IP address", parse_tls_name)
+        /// Only for `https`. `"{host}"` is the name that the client has requested.
+        target_tls_name: Option<TargetTlsName> => string("host name, IP address or \"{host}\"", parse_tls_name)
             .optional()
             .if_absent("that in `target` or in `target_host`")
             .example(r#""shop.internal""#)
@@ -194,6 +217,10 @@ section! {
             integer(1..=1_000_000).optional().if_absent("no limit").example("100").live(),
         /// Lead one client address always to the same agent of a pattern.
         sticky: bool = false => flag().live(),
+        /// Order a certificate for each single name of a wildcard, while an agent announces its service.
+        ///
+        /// It needs `{}`, a service as the target, and [`tls.acme`](http.md#certificates-on-demand) in the ingress.
+        acme_on_demand: bool = false => flag().live(),
         /// Whether an outage of the site appears in `mesh status`, and causes alerts.
         monitor: Option<bool> =>
             boolean().optional().if_absent("`true`, except for `agent = \"{}\"` and `service:share`").example("false").live(),
@@ -211,14 +238,15 @@ impl Site {
     }
 
     /// Returns the destination for a host of which the `*.` of the name covers `covered`, or `None` if the
-    /// site does not serve that host.
+    /// site does not serve that host, or redirects.
     pub fn backend(&self, covered: &str) -> Option<Backend> {
         if self.awaits_restart {
             return None;
         }
+        let (agents, target) = self.parts()?;
         Some(Backend {
-            agents: self.agents.fill(covered)?,
-            target: self.target.fill(covered)?,
+            agents: agents.fill(covered)?,
+            target: target.fill(covered)?,
             sticky: self.sticky,
             send_proxy: self.send_proxy,
         })
@@ -226,41 +254,60 @@ impl Site {
 
     /// Whether the host name of a request selects the agent or the target.
     pub fn is_templated(&self) -> bool {
-        matches!(self.agents, Templated::Template(_))
-            || matches!(self.target, Templated::Template(_))
+        self.parts()
+            .is_some_and(|(agents, target)| agents.fixed().is_none() || target.fixed().is_none())
     }
 
-    /// Returns the agents and the target, each unless the host name selects it.
+    fn is_wildcard(&self) -> bool {
+        self.name.starts_with('*')
+    }
+
+    fn parts(&self) -> Option<(&Templated<AgentSelector>, &Templated<Target>)> {
+        match &self.destination {
+            SiteDestination::Target { agents, target } => Some((agents, target)),
+            SiteDestination::Redirect(_) => None,
+        }
+    }
+
+    /// Returns the agents and the target, each unless the host name selects it. A redirect has neither.
     pub fn fixed_parts(&self) -> (Option<&AgentSelector>, Option<&Target>) {
-        (self.agents.fixed(), self.target.fixed())
+        self.parts().map_or((None, None), |(agents, target)| {
+            (agents.fixed(), target.fixed())
+        })
     }
 
     /// Whether the site publishes the port of each `mesh share` under the name of its agent.
     pub fn is_for_shares(&self) -> bool {
         !self.awaits_restart
-            && matches!(self.agents, Templated::Template(_))
-            && is_share(&self.target)
+            && self
+                .parts()
+                .is_some_and(|(agents, target)| agents.fixed().is_none() && is_share(target))
     }
 
     /// Whether the site leads `mesh login` to the signer.
     pub fn is_for_logins(&self) -> bool {
         self.path == sso::PATH
-            && matches!(self.target.fixed(), Some(Target::Service(name)) if name.as_str() == sso::SERVICE)
+            && matches!(self.fixed_parts().1, Some(Target::Service(name)) if name.as_str() == sso::SERVICE)
     }
 
     /// Returns `agent` as in the config.
-    pub fn agent_text(&self) -> String {
-        self.agents.text()
+    pub fn agent_text(&self) -> Option<String> {
+        self.parts().map(|(agents, _)| agents.text())
     }
 
     /// Returns `target` as in the config.
-    pub fn target_text(&self) -> String {
-        self.target.text()
+    pub fn target_text(&self) -> Option<String> {
+        self.parts().map(|(_, target)| target.text())
     }
 
     /// Describes the destination, as in `service:web of a1`.
     pub fn destination(&self) -> String {
-        format!("{} of {}", self.target.text(), self.agents.text())
+        match &self.destination {
+            SiteDestination::Target { agents, target } => {
+                format!("{} of {}", target.text(), agents.text())
+            }
+            SiteDestination::Redirect(url) => format!("a redirect to {url}"),
+        }
     }
 }
 
@@ -304,14 +351,11 @@ impl SiteSection {
         clusters: Option<KnownClusters<'_>>,
         serving: Option<&[SocketAddr]>,
     ) -> Option<Site> {
-        self.check_scheme(check, table);
-        self.check_http_target(check, table);
-        self.check_placeholders(check, table);
-        if let (Some(Templated::Fixed(agents)), Some(clusters)) = (&self.agent, clusters) {
-            clusters.check_agents(check, table, agents);
-        }
+        let destination = self.destination(check, table, clusters);
+        let redirects = check.is_set(&full_key(table, "redirect_to"));
         let keys = SiteKeys::of(&self);
         let auth = match self.auth? {
+            _ if redirects => Some(AuthSpec::Open),
             Some(auth) => match auth.into_method(check, table, self.open?)? {
                 AuthMethod::File(file) => Some(file.load(check, table)?),
                 AuthMethod::Login(login) => Some(AuthSpec::Login(login)),
@@ -320,7 +364,9 @@ impl SiteSection {
             None => self.open?.then_some(AuthSpec::Open),
         };
         let (name, path) = (self.name?, self.path?);
-        let target_path = self.target_path?.filter(|target_path| *target_path != path);
+        let target_path = self
+            .target_path?
+            .filter(|target_path| *target_path != path && !redirects);
         if target_path.is_some() {
             check.warn(&full_key(table, "target_path"), "links in pages and Digest login fail when the path changes: give the service a host name of its own");
         }
@@ -329,15 +375,15 @@ impl SiteSection {
             .as_ref()
             .filter(|_| self.scheme == Some(SiteScheme::Https));
         let target_tls_name = match (self.target_tls_name?, second_name.and_then(tls_name_of)) {
-            (Some(name), _) => TargetTlsName::Only(name),
+            (Some(configured), _) => configured,
             (None, Some(name)) => TargetTlsName::OwnOr(name),
             (None, None) => TargetTlsName::Own,
         };
         let shared =
             |edits: HeaderEdits| (edits != HeaderEdits::default()).then(|| Arc::new(edits));
-        let (agents, target) = (self.agent?, self.target?);
+        let destination = destination?;
         // Such sites lead to developers, who stop their programs at any time.
-        let is_personal = agents.fixed().is_none() || is_share(&target);
+        let is_personal = matches!(&destination, SiteDestination::Target { agents, target } if agents.fixed().is_none() || is_share(target));
         Some(Site {
             is_monitored: self.monitor?.unwrap_or(!is_personal),
             ingresses: SiteIngresses::select(check, table, &name, self.ingresses?, serving),
@@ -355,10 +401,39 @@ impl SiteSection {
             response_headers: shared(self.response_headers?),
             auth,
             awaits_restart: false,
-            agents,
-            target,
+            destination,
             http_target: self.http_target?,
             keys: keys?,
+        })
+    }
+
+    /// Also checks the keys that depend on the kind of the destination.
+    fn destination(
+        &self,
+        check: &mut Checker<'_>,
+        table: &str,
+        clusters: Option<KnownClusters<'_>>,
+    ) -> Option<SiteDestination> {
+        if check.is_set(&full_key(table, "redirect_to")) {
+            self.check_redirect_keys(check, table);
+            return self.redirect_to.clone()?.map(SiteDestination::Redirect);
+        }
+        if let Some(None) = self.agent {
+            check.missing::<()>(&full_key(table, "agent"), &Self::agent().key.remedy());
+        }
+        if let Some(None) = self.target {
+            check.missing::<()>(&full_key(table, "target"), &Self::target().key.remedy());
+        }
+        self.check_scheme(check, table);
+        self.check_http_target(check, table);
+        self.check_placeholders(check, table);
+        self.check_on_demand(check, table, clusters);
+        if let (Some(Some(Templated::Fixed(agents))), Some(clusters)) = (&self.agent, clusters) {
+            clusters.check_agents(check, table, agents);
+        }
+        Some(SiteDestination::Target {
+            agents: self.agent.clone()??,
+            target: self.target.clone()??,
         })
     }
 
@@ -416,10 +491,10 @@ impl SiteSection {
         if self.name.as_ref().is_none_or(|name| name.starts_with("*.")) {
             return;
         }
-        if let Some(Templated::Template(_)) = self.agent {
+        if let Some(Some(Templated::Template(_))) = self.agent {
             check.error(&full_key(table, "agent"), WHAT, "name one agent");
         }
-        if let Some(Templated::Template(_)) = self.target {
+        if let Some(Some(Templated::Template(_))) = self.target {
             check.error(&full_key(table, "target"), WHAT, "name one service");
         }
         if let Some(Some(Templated::Template(_))) = self.http_target {

@@ -7,6 +7,7 @@ use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::auth::{AUTH_FORMS, AuthSpec};
 use super::backend::KnownClusters;
+use super::https_ingress;
 use super::ingress_spec::IngressSpec;
 use super::site::{Site, SiteScheme, SiteSection};
 use crate::config::IngressProtocol;
@@ -92,8 +93,15 @@ pub(super) fn validate(
         .iter()
         .map(|(table, site)| (table.clone(), site.name.clone()))
         .collect();
+    let redirects = sites.iter().filter(|(_, site)| site.redirect().is_some());
+    let redirects = Vec::from_iter(redirects.cloned());
     let sites = table_of(sites.into_iter().map(|(_, site)| site));
     warn_if_uncertified(check, &tables, &sites, &serving);
+    let specs = Vec::from_iter(serving.iter().map(|ingress| ingress.spec));
+    for (table, site) in &redirects {
+        site.check_redirect_loop(check, table, &sites, &specs);
+    }
+    https_ingress::warn_of_loops(check, ingresses.unwrap_or_default());
     sites
 }
 
@@ -310,11 +318,12 @@ fn check_shared_names(
                 first.label
             );
             check.error(&key, what, "use two host names");
-        } else if first.is_for_logins() {
-            // The signer serves no pages, so further sites are compared with this one.
+        } else if first.is_for_logins() || first.redirect().is_some() {
+            // Neither serves pages, so further sites are compared with this one.
             by_name.insert(&site.name, (table, site));
         } else if first.destination() != site.destination()
             && !site.is_for_logins()
+            && site.redirect().is_none()
             && !is_login_page(site, first, ingresses)
             && !is_login_page(first, site, ingresses)
         {

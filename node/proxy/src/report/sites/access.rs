@@ -126,10 +126,12 @@ impl Catalog<'_> {
             let reads_http = site.scheme != SiteScheme::Passthrough;
             let auth = site.auth_at(ingress.spec);
             conditions(ingress, auth, reads_http, &site.allow_from, &|| {
-                self.has_grant(ingress, agents, IpProtocol::Tcp, target)
+                site.redirect().is_some()
+                    || self.has_grant(ingress, agents, IpProtocol::Tcp, target)
             })
         };
         let (mut entrances, mut has_open_preflight) = (Entrances::default(), false);
+        // An ingress that redirects admits only clients that its HTTPS ingress admits, so it adds none.
         for ingress in self.of_sites.iter().filter(|it| it.spec.serves(site)) {
             let result = at(ingress, target);
             has_open_preflight |= site.open_preflight

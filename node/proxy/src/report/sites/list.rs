@@ -34,6 +34,8 @@ pub(super) struct Catalog<'a> {
     pub(super) policy: Arc<Policy>,
     /// In Unix seconds.
     pub(super) now: i64,
+    /// The host name for which the sites were selected.
+    pub(super) host: Option<&'a str>,
     /// The ingresses of the kind `sites`.
     pub(super) of_sites: Vec<NamedIngress<'a>>,
     pub(super) ports: Vec<(NamedIngress<'a>, &'a PortSpec)>,
@@ -66,6 +68,7 @@ impl<'a> Catalog<'a> {
             proxy,
             policy: proxy.settings.policy(),
             now: proxy.env.clock.unix_time(),
+            host: None,
             of_sites,
             ports,
         }
@@ -78,8 +81,9 @@ impl<'a> Catalog<'a> {
             name: site.name.clone(),
             path: Some(site.path.clone()),
             state: state(health, &access, certificate.as_ref()),
-            agent: site.agent_text(),
-            target: site.target_text(),
+            agent: site.agent_text().unwrap_or_default(),
+            target: site.target_text().unwrap_or_default(),
+            redirect_to: site.redirect().map(ToString::to_string),
             http_target: site.http_target_text(),
             access,
             certificate,
@@ -100,6 +104,7 @@ impl<'a> Catalog<'a> {
             state: state(health, &access, certificate.as_ref()),
             agent: ports.agents.to_string(),
             target: ports.targets.to_string(),
+            redirect_to: None,
             http_target: None,
             access,
             certificate,
@@ -128,11 +133,12 @@ impl Observer {
     /// The sites and the ports that `query` selects.
     pub async fn site_list(&self, query: &SitesQuery) -> SiteList {
         let config = self.settings.config();
-        let catalog = Catalog::new(self, &config);
         let selection = query.name.as_deref().map(Selection::parse);
+        let mut catalog = Catalog::new(self, &config);
         let mut sites: Vec<&Site> = match &selection {
             None => config.sites.iter().collect(),
             Some(Selection::Host(host)) => {
+                catalog.host = Some(host.as_str());
                 let found = config.sites.lookup(host);
                 found.map(|it| it.sites().collect()).unwrap_or_default()
             }

@@ -1,5 +1,6 @@
 //! The values of a site as texts, for comparisons.
 
+use super::target_tls::REQUESTED_NAME;
 use super::{AuthSpec, ProxyVersion, Site, SiteIngresses, SiteScheme, TargetTlsName, Templated};
 use crate::config::Reloaded;
 use crate::config::rights::listed;
@@ -34,8 +35,7 @@ impl Site {
             ingresses,
             is_monitored,
             awaits_restart,
-            agents,
-            target,
+            destination: _,
             http_target,
             keys,
         } = self;
@@ -50,6 +50,7 @@ impl Site {
             .map(|host| String::from_utf8_lossy(host.as_bytes()).into_owned());
         let tls_name = match &target_identity.name {
             TargetTlsName::Only(name) => Some(name.to_str().into_owned()),
+            TargetTlsName::Requested(_) => Some(REQUESTED_NAME.to_owned()),
             TargetTlsName::Own | TargetTlsName::OwnOr(_) => None,
         };
         let send_proxy = keys.send_proxy.map(|version| match version {
@@ -57,8 +58,9 @@ impl Site {
             ProxyVersion::V2 => "v2".to_owned(),
         });
         vec![
-            ("agent", Some(agents.text())),
-            ("target", Some(target.text())),
+            ("agent", self.agent_text()),
+            ("target", self.target_text()),
+            ("redirect_to", self.redirect().map(ToString::to_string)),
             ("scheme", Some(scheme.to_owned())),
             ("http_target", http_target.as_ref().map(Templated::text)),
             ("target_path", target_path.clone()),

@@ -1,5 +1,6 @@
 //! The route of a request to a `sites` ingress.
 
+use http::header::LOCATION;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Request};
 use mesh_core::config::{AuthSpec, Site, SiteScheme};
@@ -56,6 +57,9 @@ impl Lookup<'_> {
             .ok_or_else(|| {
                 ErrorResponse::no_site(&format!("{name}{}", request_target::readable(path)))
             })?;
+        if site.redirect().is_some() {
+            return Err(self.redirect(site, name, requested(request)));
+        }
         let is_http_target = config.serves_http_target(site);
         let (backend, label) = if is_http_target {
             // Its own label keeps it out of the site's health, because the port may be open only during a challenge.
@@ -112,11 +116,7 @@ impl Lookup<'_> {
                 login,
                 request,
                 &self.client,
-                Some(&canonical_host(
-                    &host,
-                    name,
-                    self.server.ingress.address.port(),
-                )),
+                Some(&canonical_host(&host, name, self.ingress.address.port())),
             )
         });
         let route = Route {
@@ -135,7 +135,9 @@ impl Lookup<'_> {
             response_timeout: site.response_timeout,
             backend,
             scheme,
-            target_identity: site.target_identity.clone(),
+            target_identity: site
+                .target_identity_for(name)
+                .ok_or_else(|| ErrorResponse::no_site(name))?,
             prefers_http2: site.target_http2,
             host: site.target_host.clone().unwrap_or(host),
             replaces_host: site.target_host.is_some(),
@@ -149,6 +151,26 @@ impl Lookup<'_> {
             self.map_webdav_urls(request, &route, site, &found)?;
         }
         Ok(route)
+    }
+
+    /// Returns the response of a site with `redirect_to`.
+    fn redirect(&self, site: &Site, name: &str, requested: &str) -> ErrorResponse {
+        let Some(location) = site.location(name, &request_target::encoded(requested)) else {
+            return ErrorResponse::no_site(name);
+        };
+        self.access.set_site(&site.label);
+        if !site.allow_from.admits(self.client.address) {
+            return ErrorResponse::not_admitted(self.client.address, "site");
+        }
+        let Ok(location) = HeaderValue::try_from(location) else {
+            return ErrorResponse::bad_request("the URL is malformed");
+        };
+        let mut fields = HeaderMap::new();
+        if let Some(edits) = &site.response_headers {
+            edits.apply(&mut fields, self.client.address);
+        }
+        fields.insert(LOCATION, location);
+        ErrorResponse::moved(&fields)
     }
 }
 
