@@ -11,6 +11,7 @@ mod client_hello;
 mod counting;
 mod gateway;
 mod http;
+mod https;
 mod open_files;
 mod ports;
 mod proxy_protocol;
@@ -24,7 +25,7 @@ mod udp;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, Site};
@@ -150,6 +151,8 @@ struct Ingress {
     ports: BoundPorts,
     /// The principal of users that are not authenticated.
     anonymous: Actor,
+    /// For an ingress with `redirect` and trusted proxies: the one to which it redirects.
+    https: Live<Weak<Self>>,
     /// Cancelled when the ingress is removed from the config.
     removed: CancellationToken,
     /// Limits the warnings about PROXY headers.

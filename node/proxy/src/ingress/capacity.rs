@@ -79,7 +79,7 @@ impl Ingress {
     /// Counts a connection as used by `application` until the slot is dropped.
     pub(super) async fn take_slot(&self, application: Application) -> Result<Slot, IngressFull> {
         // The slots alone could overstate the use, because an HTTP/2 connection can count for several applications.
-        let limit = if self.is_nearly_full() && self.settings().has_several_applications() {
+        let limit = if self.is_nearly_full() && self.has_several_applications() {
             let capacity = self.connections_max();
             SlotLimit::Shared {
                 capacity,
@@ -93,6 +93,13 @@ impl Ingress {
             .take(application, limit)
             .await
             .ok_or(IngressFull)
+    }
+
+    fn has_several_applications(&self) -> bool {
+        self.settings().has_several_applications()
+            || self
+                .https()
+                .is_some_and(|(_, https)| https.has_several_applications())
     }
 
     fn connections_max(&self) -> usize {

@@ -1,7 +1,7 @@
 //! The ingresses of a running proxy, which follow its config.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, PortSpec, ProxySpec, Site};
 use mesh_io::live::Live;
@@ -22,7 +22,7 @@ use super::capacity::Capacity;
 use super::ports::{self, BindError, Binding, BoundPorts};
 use super::tls_context::{ServerContext, TargetConfigs};
 use super::{
-    Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, open_files,
+    Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, https, open_files,
     proxy_protocol, serve, tls, udp,
 };
 use crate::context::metrics::outcomes::OutcomeCounters;
@@ -183,6 +183,7 @@ impl Ingresses {
             }
             self.running.push(ingress);
         }
+        https::link(&self.running, &config.ingresses);
         let accepts_nodes = self.running.iter().any(|ingress| ingress.accepts_nodes());
         self.context
             .websocket
@@ -190,9 +191,8 @@ impl Ingresses {
             .ingresses_replaced(accepts_nodes);
         let settings: Vec<_> = self.running.iter().map(|it| it.settings()).collect();
         let configs = settings.iter().map(|settings| &settings.config);
-        self.context
-            .acme
-            .configure(configs, &config.sites, config.share_acme_keys);
+        let configs = configs.zip(self.running.iter().map(|it| &it.anonymous));
+        self.context.acme.configure(configs, config);
         let addresses = self.running.iter().map(|ingress| ingress.name).collect();
         self.addresses.replace(addresses);
         let ports = self.running.iter().filter_map(|ingress| ingress.as_port());
@@ -297,6 +297,7 @@ impl ConfigEntry<'_> {
             name,
             ports,
             anonymous: Principal::Ingress(name.to_string()).into(),
+            https: Live::new(Weak::new()),
             removed: CancellationToken::new(),
             bandwidth: BandwidthLimit::default(),
             capacity: Capacity::default(),

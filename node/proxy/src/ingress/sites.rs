@@ -156,6 +156,10 @@ impl ServeConnection for Server {
 
     async fn serve(self: Arc<Self>, socket: Box<dyn Socket>) {
         let peer = socket.peer_addr();
+        let socket = match self.ingress.https_for(peer.map(|peer| peer.ip())) {
+            Some((https, _)) => https.bandwidth.apply(socket),
+            None => socket,
+        };
         // Boxed, so that the task does not keep the handshake's memory.
         let accepted = Box::pin(self.accept(socket)).await;
         match accepted {

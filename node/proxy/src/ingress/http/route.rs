@@ -28,7 +28,11 @@ use super::path::{self, PathError, Scheme};
 use super::respond::ErrorResponse;
 use super::site_path::UrlMapping;
 use super::{headers, preflight, webdav};
-use crate::ingress::{IngressSettings, auth};
+use crate::ingress::{Ingress, IngressSettings, auth};
+
+/// The cause of a loop of redirects, for the access log.
+const REDIRECTED_AGAIN: &str = "the visitor has already used https, but no HTTPS ingress accepts this proxy in front: \
+    give the sites ingress on port 443 of this address the same trusted_proxies and accept_proxy";
 
 /// The sender and the destination of a request, which is authenticated except for `login`.
 #[derive(Debug)]
@@ -70,11 +74,20 @@ pub(super) struct Route {
 /// The inputs of the search for a route.
 struct Lookup<'a> {
     server: &'a Server,
+    /// The ingress whose rules and principal apply: that of `server`, or its HTTPS ingress.
+    ingress: &'a Ingress,
     settings: &'a IngressSettings,
     connection: &'a UserConnection,
     access: &'a AccessLogEntry,
     client: Client,
     is_preflight: bool,
+}
+
+/// A request at an ingress with `redirect`, whose visitor has used HTTPS with a trusted proxy.
+struct HttpsVisit {
+    ingress: Arc<Ingress>,
+    settings: Arc<IngressSettings>,
+    client: Client,
 }
 
 impl Server {
@@ -123,16 +136,15 @@ impl Server {
         };
         let mut client = Client::new(connection.peer.map(|peer| peer.ip()), scheme, host.clone());
         if is_sites || config.kind_keys.trusted_proxies.is_some() {
-            client.apply_trusted_proxies(
-                config
-                    .kind_keys
-                    .trusted_proxies
-                    .as_deref()
-                    .unwrap_or_default(),
-                request.headers(),
-            );
+            client.apply_trusted_proxies(config.trusted_proxies(), request.headers());
         }
-        if let Some(address) = client.address {
+        let redirects = matches!(config.protocol, IngressProtocol::Sites { redirect: true });
+        let has_used_https = redirects && client.scheme == Scheme::Https;
+        let https = has_used_https
+            .then(|| self.https_visit(connection, request, host.as_ref()))
+            .flatten();
+        let logged = https.as_ref().map_or(&client, |https| &https.client);
+        if let Some(address) = logged.address {
             access.set_client(address);
         }
         if !config.allow_from.admits(client.address) {
@@ -140,6 +152,7 @@ impl Server {
         }
         let lookup = Lookup {
             server: self,
+            ingress: &self.ingress,
             settings: &settings,
             connection,
             access,
@@ -156,12 +169,49 @@ impl Server {
             .and_then(hosts::name_of)
             .filter(|name| !name.split('.').any(str::is_empty))
             .ok_or_else(|| ErrorResponse::bad_request("the request's Host is malformed"))?;
-        if matches!(config.protocol, IngressProtocol::Sites { redirect: true })
-            && !lookup.has_http_target(&name)
-        {
-            return Err(redirect(&name, requested(request)));
+        if !redirects || lookup.has_http_target(&name) {
+            return lookup.by_site(request, host, &name);
         }
+        let Some(HttpsVisit {
+            ingress,
+            settings: rules,
+            client,
+        }) = https
+        else {
+            if has_used_https {
+                access.set_error(REDIRECTED_AGAIN.to_owned());
+            }
+            return Err(redirect(&name, requested(request)));
+        };
+        if !rules.config.allow_from.admits(client.address) {
+            return Err(ErrorResponse::not_admitted(client.address, "ingress"));
+        }
+        // The connection has no TLS, so passthrough sites and those for client certificates answer 421.
+        let lookup = Lookup {
+            ingress: &ingress,
+            settings: &rules,
+            client,
+            ..lookup
+        };
         lookup.by_site(request, host, &name)
+    }
+
+    /// Reads the forwarded fields as the HTTPS ingress would, if it trusts the peer and finds that the visitor used HTTPS.
+    fn https_visit(
+        &self,
+        connection: &UserConnection,
+        request: &Request<ReceivedBody>,
+        host: Option<&HeaderValue>,
+    ) -> Option<HttpsVisit> {
+        let peer = connection.peer.map(|peer| peer.ip());
+        let (ingress, settings) = self.ingress.https_for(peer)?;
+        let mut client = Client::new(peer, Scheme::Http, host.cloned());
+        client.apply_trusted_proxies(settings.config.trusted_proxies(), request.headers());
+        (client.scheme == Scheme::Https).then_some(HttpsVisit {
+            ingress,
+            settings,
+            client,
+        })
     }
 }
 

@@ -19,7 +19,7 @@ impl Lookup<'_> {
         auth: &AuthSpec,
         name: &str,
     ) -> Result<(Actor, Option<HeaderValue>), ErrorResponse> {
-        let (ingress, tls) = (&self.server.ingress, &self.connection.tls);
+        let (ingress, tls) = (self.ingress, &self.connection.tls);
         match (auth, &tls.client_ca) {
             // The login service is queried later, with `Route::login`.
             (AuthSpec::Open | AuthSpec::Login(_), None) => Ok((ingress.actor(None), None)),
@@ -69,6 +69,6 @@ impl Lookup<'_> {
                 return Err(ErrorResponse::misdirected(subject));
             }
         }
-        Ok(self.server.ingress.actor(client.identity.as_ref()))
+        Ok(self.ingress.actor(client.identity.as_ref()))
     }
 }
