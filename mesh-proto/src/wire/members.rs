@@ -37,7 +37,46 @@ const NO_REBALANCING: u16 = 3;
 /// The tag of a [`Members`] whose sender asks the agent to close its idle streams. Its value is empty.
 const CLOSE_IDLE: u16 = 4;
 
+/// The tag of a [`Members`] that leaves out a URL of the receiver's share. Its value is a [`CertificateWait`].
+const CERTIFICATE_WAIT: u16 = 5;
+
+/// Why the URL of a share has no certificate yet. A released code never changes.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CertificateWait {
+    /// An order runs, or will soon. Codes of later versions count as this one.
+    Ordering = 1,
+    /// The last order has failed, and will be repeated.
+    Failed = 2,
+    /// The domain has reached its limit of new names.
+    Limited = 3,
+    /// No grant lets visitors reach the share, so there is no order.
+    Forbidden = 4,
+}
+
 impl Members {
+    /// Adds the reason for which a URL of the receiver's share is left out.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_certificate_wait(mut self, wait: Option<CertificateWait>) -> Self {
+        if let Some(wait) = wait {
+            ext::set(&mut self.ext, CERTIFICATE_WAIT, &[wait as u8]);
+        }
+        self
+    }
+
+    /// See [`Self::with_certificate_wait`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn certificate_wait(&self) -> Option<CertificateWait> {
+        Some(match ext::get(&self.ext, CERTIFICATE_WAIT)? {
+            [2] => CertificateWait::Failed,
+            [3] => CertificateWait::Limited,
+            [4] => CertificateWait::Forbidden,
+            _ => CertificateWait::Ordering,
+        })
+    }
+
     /// Sets whether agents without a setting of their own move connections to their highest-ranked proxies.
     #[must_use]
     pub fn with_rebalancing(mut self, is_on: bool) -> Self {

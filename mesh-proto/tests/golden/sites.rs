@@ -231,6 +231,21 @@ fn share_urls() {
 }
 
 #[test]
+fn the_wait_of_a_share_for_its_certificate() {
+    use mesh_proto::wire::members::CertificateWait::{Failed, Forbidden, Limited, Ordering};
+    for (wait, code) in [(Ordering, 1), (Failed, 2), (Limited, 3), (Forbidden, 4)] {
+        let frame = members(Ext::new()).with_certificate_wait(Some(wait));
+        assert_eq!(frame.ext, [(5, vec![code])]);
+        assert_eq!(frame.certificate_wait(), Some(wait));
+    }
+    assert_eq!(members(Ext::new()).certificate_wait(), None);
+    assert_eq!(
+        members(vec![(5, vec![9])]).certificate_wait(),
+        Some(Ordering)
+    );
+}
+
+#[test]
 fn share_urls_are_bounded_and_printable() {
     let longest = "a".repeat(256);
     let mut urls = vec!["a".repeat(257), "\x1b[2J".into(), String::new()];

@@ -1,12 +1,14 @@
 //! Certificates of sites from an ACME authority (RFC 8555), with the challenge TLS-ALPN-01 (RFC 8737).
 //!
 //! Each name has its own certificate, so that one name with wrong DNS records does not affect the others. Only the
-//! config, the clock and operators (`retry.rs`) start orders; clients cannot.
+//! config, the clock, operators (`retry.rs`) and agents start orders; clients cannot. Agents do so by announcing a
+//! service for a site with `acme_on_demand` (`demand.rs`), within the limits of `quota.rs`.
 //!
 //! With `proxy.share_acme_keys`, proxies take turns (`turns.rs`), answer each other's challenges (`relay.rs`), and
 //! fetch (`peers.rs`) the certificates that the others offer (`offers.rs`).
 
 mod challenge;
+mod demand;
 mod failure;
 mod files;
 mod https;
@@ -14,6 +16,7 @@ mod manager;
 mod offers;
 mod order;
 mod peers;
+mod quota;
 mod relay;
 mod renewal;
 mod retry;
@@ -25,26 +28,29 @@ use std::fmt;
 use std::sync::Arc;
 
 use mesh_core::api::admin_api::Problem;
-use mesh_core::config::{AcmeSettings, IngressSpec, Site};
+use mesh_core::config::{AcmeSettings, IngressSpec, ProxySpec};
+use mesh_io::changes::Watcher;
 use mesh_io::live::Live;
+use mesh_proto::actor::Actor;
 use mesh_proto::name::NodeName;
-use mesh_proto::site::SiteTable;
 use mesh_proto::sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::challenge::{ALPN, Challenge, placeholder};
+use self::demand::OnDemandSites;
 pub(crate) use self::manager::run;
-use self::offers::CertificateOffers;
+use self::offers::{CertificateOffers, Claim};
+use self::quota::Quotas;
 use self::relay::ChallengeRound;
 use self::retry::RetryRequests;
 use self::state::{SiteCertificate, WaitFile};
 use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::settings::ProxySettings;
+use crate::directory::AgentDirectory;
 use crate::directory::peer_links::PeerLinks;
 
 /// The parts of the proxy that the task for certificates uses.
@@ -52,6 +58,7 @@ pub(crate) struct AcmeContext {
     pub(crate) env: Arc<Environment>,
     pub(crate) settings: Arc<ProxySettings>,
     pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) directory: Arc<AgentDirectory>,
     pub(crate) links: Arc<PeerLinks>,
     pub(crate) acme: Arc<Acme>,
 }
@@ -59,6 +66,9 @@ pub(crate) struct AcmeContext {
 /// The state that the ingresses of a proxy share with the task that orders certificates.
 pub(crate) struct Acme {
     wanted: Live<WantedCertificates>,
+    /// The names that the agents at this proxy announce for sites with `acme_on_demand`.
+    announced: Live<SortedSet<String>>,
+    quotas: Live<Quotas>,
     certificates: Live<SortedMap<String, Arc<CertifiedKey>>>,
     /// The challenges of open orders, by name. The authority may validate one while its order waits for a retry.
     challenges: Live<SortedMap<String, Challenge>>,
@@ -68,8 +78,7 @@ pub(crate) struct Acme {
     retries: RetryRequests,
     /// Cancelled when the stored certificates were read after the start.
     loaded: CancellationToken,
-    /// The name that this proxy orders, and since when.
-    claim: Mutex<Option<(String, Instant)>>,
+    claim: Mutex<Option<Claim>>,
     offers: Live<CertificateOffers>,
     sync_requested: Notify,
     /// Certificates that are served but not stored yet, by wanted name, each with the peer that sent it.
@@ -91,12 +100,23 @@ impl fmt::Debug for Acme {
 #[derive(Debug, Default)]
 struct WantedCertificates {
     settings: Option<AcmeSettings>,
+    /// The names of the config.
     names: SortedSet<String>,
+    on_demand: OnDemandSites,
+    /// `proxy.acme_names_per_week`
+    names_per_week: u32,
     /// `proxy.share_acme_keys`
     is_shared: bool,
+    /// The last sequence number of each peer and epoch that was handled. A reload can add names, and so starts again.
+    cursors: Mutex<SortedMap<(NodeName, u64), u64>>,
 }
 
 impl WantedCertificates {
+    /// Whether this proxy serves a certificate for `name`, if there is one.
+    fn includes(&self, name: &str) -> bool {
+        self.names.contains(name) || self.on_demand.covers(name)
+    }
+
     /// Returns the directory whose certificates this proxy accepts from peers.
     fn shared_directory(&self) -> Option<&str> {
         let settings = self.settings.as_ref()?;
@@ -119,6 +139,8 @@ impl Acme {
     pub(crate) fn new() -> Self {
         Self {
             wanted: Live::new(WantedCertificates::default()),
+            announced: Live::new(SortedSet::new()),
+            quotas: Live::new(Quotas::default()),
             certificates: Live::new(SortedMap::new()),
             challenges: Live::new(SortedMap::new()),
             problems: Live::new(Vec::new()),
@@ -140,10 +162,15 @@ impl Acme {
         self.problems.now().to_vec()
     }
 
+    /// Whether this proxy orders or renews the certificate of `name`.
+    pub(crate) fn orders(&self, name: &str) -> bool {
+        self.wanted.now().names.contains(name) || self.quotas.now().admitted.contains(name)
+    }
+
     /// `now` is in Unix seconds.
     pub(crate) fn state_of(&self, name: &str, now: i64) -> CertificateState {
         match self.failed.now().get(name) {
-            _ if !self.wanted.now().names.contains(name) => CertificateState::Ok,
+            _ if !self.orders(name) => CertificateState::Ok,
             Some((_, Some(not_after))) if now <= *not_after => CertificateState::NotRenewed,
             None if self.certificate(name).is_some() => CertificateState::Ok,
             Some(_) | None => CertificateState::Missing,
@@ -157,25 +184,39 @@ impl Acme {
         Some(leaf.not_after)
     }
 
-    /// If the last order has failed, returns its error, and the time of the next one in Unix seconds.
-    pub(crate) fn last_failure(&self, name: &str) -> Option<(String, i64)> {
+    /// If the last order has failed or a limit delays the first one, returns the cause, and the time of the next order
+    /// in Unix seconds.
+    pub(crate) fn last_failure(&self, name: &str) -> Option<(String, Option<i64>)> {
+        let quotas = self.quotas.now();
+        if quotas.waiting.contains(name) {
+            let why = "a limit of new names is reached, which `mesh status` explains";
+            return Some((why.to_owned(), quotas.next_free(name)));
+        }
         let failed = self.failed.now();
         let (wait, _) = failed.get(name)?;
-        Some((wait.error.clone(), wait.until))
+        Some((wait.error.clone(), Some(wait.until)))
     }
 
-    /// Sets the names for which certificates are ordered.
+    /// Returns a watcher of the certificates, and of the results of orders.
+    pub(crate) fn changes(&self) -> Watcher {
+        self.failed.changes()
+    }
+
+    /// Sets the names for which certificates are ordered. Each ingress has the principal of its anonymous visitors.
     pub(crate) fn configure<'a>(
         &self,
-        ingresses: impl Iterator<Item = &'a IngressSpec>,
-        sites: &SiteTable<Site>,
-        is_shared: bool,
+        ingresses: impl Iterator<Item = (&'a IngressSpec, &'a Actor)>,
+        config: &ProxySpec,
     ) {
+        let sites = &config.sites;
         let mut wanted = WantedCertificates {
-            is_shared,
+            is_shared: config.share_acme_keys,
+            names_per_week: config.acme_names_per_week,
+            on_demand: OnDemandSites::new(sites.clone()),
             ..WantedCertificates::default()
         };
-        for ingress in ingresses.filter(|ingress| ingress.acme.is_some()) {
+        for (ingress, anonymous) in ingresses.filter(|(ingress, _)| ingress.acme.is_some()) {
+            wanted.on_demand.add_ingress(ingress, anonymous);
             wanted.settings.clone_from(&ingress.acme);
             // A reload can add wildcards while the ingress keeps `acme` until a restart.
             let names = ingress.uncertified_names(sites).into_iter();

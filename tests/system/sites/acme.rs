@@ -2,6 +2,7 @@
 
 mod fleet;
 mod lag;
+mod on_demand;
 mod retry;
 mod stolen;
 

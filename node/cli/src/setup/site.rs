@@ -15,9 +15,16 @@ use super::verify::Check;
 use crate::CliError;
 use crate::checks::Finding;
 
+/// In the agent or the target of a site: the label that its `*.` covers.
+pub(super) const PLACEHOLDER: &str = "{}";
+
+/// The label with which the DNS record of a wildcard is checked.
+const ANY_LABEL: &str = "any-name";
+
 #[derive(Debug, Args)]
 pub(super) struct SiteArgs {
-    /// The DNS name of the site, which must lead to the proxy.
+    /// The DNS name of the site, which must lead to the proxy. With `*.` in front, `{}` in --agent or --target is the
+    /// first label of a visitor's host name, and each such name gets its own certificate.
     #[arg(value_name = "DNS-NAME")]
     site: String,
     /// The agent that serves the site.
@@ -65,6 +72,12 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
     for (key, value) in [("name", &site), ("agent", agent), ("target", target)] {
         text += &format!("{key} = {}\n", quoted(value));
     }
+    let is_on_demand = is_templated(agent, target)
+        && target.starts_with("service:")
+        && proxy.spec.ingresses.iter().any(|it| it.acme.is_some());
+    if is_on_demand {
+        text += "acme_on_demand = true\n";
+    }
     // Only `setup password --public` takes the protection away.
     let had_auth = read_if_present(&proxy.file)?.is_some_and(|old| old.contains("tokens_file"));
     let is_protected = args.password.is_some() || passwords.exist() || had_auth;
@@ -90,11 +103,9 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
     }
     plan.file(proxy.file, &text, Content::Config, host.config_owner);
     plan.doctor = Doctor::OfChange;
-    plan.checks = vec![
-        Check::Name(site.clone()),
-        Check::dial(agent, Some(target), visitor),
-    ];
-    if host.uses_systemd() {
+    plan.checks = vec![Check::Name(site.replacen('*', ANY_LABEL, 1))];
+    plan.checks.extend(check_dial(agent, target, visitor));
+    if host.uses_systemd() && !is_on_demand {
         plan.checks.push(Check::Certificate(site.clone()));
     }
     let state = if is_protected {
@@ -104,9 +115,35 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
     };
     plan.next += &format!(
         "The site {state}. `mesh sites` shows its state and its certificate.\n\
-         To try it from any machine, open https://{site}/\n"
+         To try it from any machine, open https://{}/\n",
+        site.replacen('*', "NAME", 1)
     );
+    if is_on_demand {
+        let owner = if agent.contains(PLACEHOLDER) {
+            "the agent NAME".to_owned()
+        } else {
+            agent.clone()
+        };
+        let target = target.replace(PLACEHOLDER, "NAME");
+        plan.next += &format!(
+            "A name gets its certificate as soon as {owner} announces {target}, and then appears in public logs of certificates.\n"
+        );
+    }
     execute(plan, &host, &args.change.host)
+}
+
+fn is_templated(agent: &str, target: &str) -> bool {
+    agent.contains(PLACEHOLDER) || target.contains(PLACEHOLDER)
+}
+
+/// Returns `None` if only a visitor's host name selects the destination.
+pub(super) fn check_dial(agent: &str, target: &str, visitor: Option<String>) -> Option<Check> {
+    (!is_templated(agent, target)).then(|| Check::dial(agent, Some(target), visitor))
+}
+
+/// Returns the name of a site's file. Shells and Windows do not take a `*` in it as a letter.
+pub(super) fn file_name(site: &str, extension: &str) -> String {
+    format!("site-{}.{extension}", site.replace('*', "_"))
 }
 
 /// Returns the name in lower case. It becomes a part of a path.
@@ -117,9 +154,10 @@ pub(super) fn dns_name(text: &str) -> Result<String, CliError> {
         .split_once("://")
         .map_or(&*name, |(_, rest)| rest.trim_end_matches('/'));
     let is_valid = |c: char| c.is_ascii_alphanumeric() || c == '.' || c == '-';
-    if name.is_empty() || !name.chars().all(is_valid) {
+    let parent = name.strip_prefix("*.").unwrap_or(name);
+    if parent.is_empty() || !parent.chars().all(is_valid) {
         return Err(usage(format!(
-            "{text:?} is not a DNS name: write one such as app.example.com"
+            "{text:?} is not a DNS name: write one such as app.example.com or '*.share.example.com'"
         )));
     }
     Ok(name.to_owned())
@@ -134,7 +172,7 @@ pub(super) fn find_proxy(
     let first = FIRST_PROXY.parse().ok();
     let first = first.filter(|name| host.config(name).is_file());
     let name = args.name.as_ref().or(first.as_ref());
-    Proxy::require(host, name, &format!("site-{site}.toml"))
+    Proxy::require(host, name, &file_name(site, "toml"))
 }
 
 /// Fails if another file has the site. A site that does not exist is no error, so that a removal can be repeated.

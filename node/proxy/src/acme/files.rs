@@ -1,7 +1,7 @@
 //! Reads and writes the files of ACME. Contents that cannot be written stay in memory.
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -12,6 +12,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 const LOG_TARGET: &str = "node::proxy::ingress::acme::files";
+
+/// The most entries that are read from a directory.
+const LISTED_MAX: usize = 100_000;
 
 #[derive(Default)]
 pub(super) struct StateFiles {
@@ -76,7 +79,25 @@ async fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     None
 }
 
-/// Replaces a file atomically, or removes it if there is no content.
+/// Returns the names in a directory, or `None` if it exists and cannot be read.
+pub(super) async fn list(path: &Path) -> Option<Vec<String>> {
+    let directory = path.to_owned();
+    let listed = run_blocking(path, move || -> io::Result<Vec<String>> {
+        let entries = fs::read_dir(directory)?.take(LISTED_MAX);
+        let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
+        entries.map(|entry| entry.map(name)).collect()
+    });
+    match listed.await.unwrap_or_else(Err) {
+        Ok(names) => Some(names),
+        Err(error) if error.kind() == ErrorKind::NotFound => Some(Vec::new()),
+        Err(error) => {
+            tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "ignoring a file of ACME");
+            None
+        }
+    }
+}
+
+/// Replaces a file atomically. If there is no content, removes it, and its directory if that is then empty.
 async fn write(path: PathBuf, content: Option<Vec<u8>>) -> Result<()> {
     let subject = path.clone();
     let written = run_blocking(&subject, move || -> Result<()> {
@@ -86,6 +107,7 @@ async fn write(path: PathBuf, content: Option<Vec<u8>>) -> Result<()> {
             state_dir::replace(&path, &content)?;
         } else if path.exists() {
             fs::remove_file(&path).with_context(place)?;
+            let _ = path.parent().map(fs::remove_dir);
         }
         Ok(())
     });

@@ -1,5 +1,7 @@
 //! The task that orders and renews certificates, one at a time.
 
+mod on_demand;
+mod publish;
 mod sharing;
 
 use std::path::PathBuf;
@@ -7,22 +9,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::format_utc;
-use mesh_core::api::admin_api::{Problem, ProblemKind};
 use mesh_core::config::AcmeSettings;
-use mesh_proto::sorted::{SortedMap, SortedSet};
+use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::acme::AcmeSubject;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
+use self::publish::label;
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
 use super::files::StateFiles;
 use super::https::DirectoryClient;
 use super::offers::ClaimGuard;
 use super::order::OrderAttempt;
+use super::quota::Quotas;
 use super::renewal::RenewalEndpoint;
-use super::schedule::{self, AcmeTask, AuthorityPauses, NameState};
+use super::schedule::{self, AcmeTask, AuthorityPauses, Demand, NameState};
 use super::state::{AccountFile, SiteCertificate};
-use super::{AcmeContext, peers};
+use super::{AcmeContext, WantedCertificates, demand, peers};
 use crate::context::lifecycle::Phase;
 
 const LOG_TARGET: &str = "node::proxy::ingress::acme::manager";
@@ -36,9 +39,7 @@ const QUERY_SPACING: Duration = Duration::from_millis(100);
 /// The time between two checks whether the proxy has joined its peers.
 const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The most failed names that are listed as problems.
-const PROBLEMS_MAX: usize = 20;
-
+const SITES: &str = "sites";
 const ACCOUNT: &str = "account.json";
 const CERTIFICATE: &str = "certificate.json";
 const ORDER: &str = "order.json";
@@ -57,6 +58,8 @@ pub(crate) async fn run(context: Arc<AcmeContext>) {
             context: context.clone(),
             root: state_dir.join("acme"),
             accounts: None,
+            wanted: Arc::default(),
+            list_again_at: None,
             names: SortedMap::new(),
             files: StateFiles::default(),
         };
@@ -68,6 +71,7 @@ pub(crate) async fn run(context: Arc<AcmeContext>) {
         biased;
         () = context.lifecycle.wait_for(|phase| phase == Phase::Draining) => {}
         () = Box::pin(context.acme.relay_challenges(challenges)) => {}
+        () = Box::pin(demand::follow(&context)) => {}
         () = orders => {}
         () = Box::pin(peers::sync(&context)) => {}
     }
@@ -77,6 +81,10 @@ struct OrderManager {
     context: Arc<AcmeContext>,
     root: PathBuf,
     accounts: Option<AccountFile>,
+    /// The config for which `names` were loaded.
+    wanted: Arc<WantedCertificates>,
+    /// Set while the stored names cannot be listed.
+    list_again_at: Option<Instant>,
     names: SortedMap<String, NameState>,
     files: StateFiles,
 }
@@ -104,10 +112,10 @@ impl AcmeAuthority<'_> {
 impl OrderManager {
     async fn run(mut self) {
         let acme = self.context.acme.clone();
-        let mut changes = acme.wanted.changes();
+        let (mut changes, mut demand) = (acme.wanted.changes(), acme.announced.changes());
         loop {
             let wanted = acme.wanted.now();
-            self.load(&wanted.names).await;
+            self.load(wanted.clone()).await;
             self.publish();
             acme.loaded.cancel();
             let Some(settings) = &wanted.settings else {
@@ -127,6 +135,7 @@ impl OrderManager {
                 tokio::select! {
                     biased;
                     () = changes.changed() => break,
+                    () = demand.changed() => {}
                     () = acme.store_requested.notified() => {}
                     () = acme.retries.requested.notified() => {}
                     () = tokio::time::sleep(pause) => {}
@@ -137,32 +146,53 @@ impl OrderManager {
 
     /// Reads the files of added names, and forgets removed names. Orders and waits are read again, so that an operator
     /// can end them.
-    async fn load(&mut self, names: &SortedSet<String>) {
+    async fn load(&mut self, wanted: Arc<WantedCertificates>) {
+        let earlier = self.earlier_names(&wanted.on_demand).await;
         let mut before = std::mem::take(&mut self.names);
-        for name in names {
+        for name in wanted.names.iter().chain(&earlier) {
             let mut known = before.remove(name).unwrap_or_default();
-            let certificate = self.path(name, CERTIFICATE);
-            if known.certificate.is_none()
-                && let Some(file) = self.files.read(&certificate).await
+            let is_configured = wanted.names.contains(name);
+            known.demand = if is_configured {
+                Demand::Configured
+            } else {
+                Demand::Absent
+            };
+            // Most names on demand are idle, and there can be thousands.
+            if is_configured
+                || known.order.is_some()
+                || known.wait.is_some()
+                || known.certificate.is_none()
             {
-                match SiteCertificate::parse(file, name) {
-                    Ok(parsed) => known.certificate = Some(parsed),
-                    Err(error) => {
-                        tracing::warn!(target: LOG_TARGET, path = %certificate.display(), %error, "ignoring a file of ACME");
-                    }
-                }
+                known = self.read(name, known).await;
             }
-            known.deferred_until = 0;
-            known.order = self.files.read(&self.path(name, ORDER)).await;
-            known.wait = self.files.read(&self.path(name, WAIT)).await;
             self.names.insert(name.clone(), known);
         }
-        for name in before.keys() {
-            self.context
-                .env
-                .node_metrics
-                .forget_certificate(&label(name));
+        let metrics = &self.context.env.node_metrics;
+        for name in self.wanted.names.difference(&wanted.names) {
+            metrics.forget_certificate(&label(name));
         }
+        if wanted.on_demand.is_empty() {
+            self.context.acme.quotas.replace(Quotas::default());
+        }
+        self.wanted = wanted;
+    }
+
+    async fn read(&self, name: &str, mut known: NameState) -> NameState {
+        let certificate = self.path(name, CERTIFICATE);
+        if known.certificate.is_none()
+            && let Some(file) = self.files.read(&certificate).await
+        {
+            match SiteCertificate::parse(file, name) {
+                Ok(parsed) => known.certificate = Some(parsed),
+                Err(error) => {
+                    tracing::warn!(target: LOG_TARGET, path = %certificate.display(), %error, "ignoring a file of ACME");
+                }
+            }
+        }
+        known.deferred_until = 0;
+        known.order = self.files.read(&self.path(name, ORDER)).await;
+        known.wait = self.files.read(&self.path(name, WAIT)).await;
+        known
     }
 
     /// Runs a task if one is due. Returns the time until the next step.
@@ -172,6 +202,7 @@ impl OrderManager {
             self.save().await;
             authority.next_save = Instant::now() + CHECK_INTERVAL / 2;
         }
+        self.follow_demand(&authority.settings.directory).await;
         let now = self.context.env.clock.unix_time();
         self.accept_retries(authority, now);
         let directory = &authority.settings.directory;
@@ -187,8 +218,10 @@ impl OrderManager {
         match task {
             AcmeTask::Order if self.awaits_peers() => JOIN_INTERVAL,
             AcmeTask::Order => {
-                let _claim = ClaimGuard::new(self.context.acme.clone(), &name);
-                if self.take_turn(&name, directory).await {
+                let demand = self.names.get(&name).map(|known| known.demand);
+                let is_new = demand == Some(Demand::New);
+                let _claim = ClaimGuard::new(self.context.acme.clone(), &name, is_new);
+                if self.take_turn(authority, &name).await {
                     self.order(authority, &name).await;
                 }
                 Duration::ZERO
@@ -206,7 +239,8 @@ impl OrderManager {
             let Some(known) = self.names.get_mut(name) else {
                 return false;
             };
-            let is_needed = known.needed_at(&authority.settings.directory) <= now;
+            let is_needed = known.demand != Demand::Absent
+                && known.needed_at(&authority.settings.directory) <= now;
             if is_needed && !known.is_requested {
                 known.deferred_until = 0;
                 authority.pauses = AuthorityPauses::default();
@@ -221,10 +255,10 @@ impl OrderManager {
         let now = self.context.env.clock.unix_time();
         let mut known = self.names.remove(name).unwrap_or_default();
         let result = issued.and_then(|issued| {
+            let issued = known.replace(issued, now);
             self.files
                 .queue(self.path(name, CERTIFICATE), Some(&issued.file));
-            let issued = known.certificate.insert(issued);
-            issued.renewal.record_receipt(now);
+            let until = format_utc(issued.not_after);
             // Without a wait, the proxy would order in a loop.
             if issued.renewal.renew_at() <= now {
                 return Err(AcmeFailure::refusal(
@@ -232,9 +266,13 @@ impl OrderManager {
                 ));
             }
             known.wait = None;
-            Ok(format_utc(issued.not_after))
+            Ok(until)
         });
         authority.pauses.record_order(result.as_ref().err(), now);
+        let failed_stage = result.as_ref().err().map(|failure| failure.stage);
+        if known.demand == Demand::New && failed_stage == Some(AttemptStage::NewOrder) {
+            authority.pauses.record_failed_new_name(now);
+        }
         let order = known.order.clone();
         let result = result.map_err(|failure| {
             // The system may have new authorities at the next attempt.
@@ -353,74 +391,8 @@ impl OrderManager {
         self.publish();
     }
 
-    /// Updates the certificates and challenges of the ingresses, the metrics and the problems.
-    fn publish(&self) {
-        let metrics = &self.context.env.node_metrics;
-        let (mut certificates, mut problems) = (SortedMap::new(), Vec::new());
-        for (name, known) in &self.names {
-            if let Some(certificate) = &known.certificate {
-                certificates.insert(name.clone(), certificate.certified.clone());
-                metrics.set_cert_not_before(&label(name), certificate.not_before);
-                metrics.set_cert_expiry(&label(name), certificate.not_after);
-            }
-            if let Some(wait) = known.last_failure()
-                && problems.len() < PROBLEMS_MAX
-            {
-                let check = if wait.transient_failures > 0 {
-                    "if this lasts, check the authority's status and rate limits, and that this host reaches it"
-                } else if wait.is_failed_challenge && !self.context.links.all().is_empty() {
-                    "check that port 443 of this name leads to the ingress, and that all proxies set proxy.share_acme_keys"
-                } else if wait.is_failed_challenge {
-                    "check that port 443 of this name leads to the ingress"
-                } else {
-                    "correct the cause that the error names, or check the authority's status"
-                };
-                problems.push(Problem::new(
-                    ProblemKind::Certificates,
-                    format!("the ACME order for {name} failed: {}", wait.error),
-                    format!(
-                        "{check}; the next order is at {}, or when you run `mesh certs retry {name}`",
-                        format_utc(wait.until),
-                    ),
-                ));
-            }
-        }
-        problems.extend(self.files.error.iter().map(|error| Problem::new(
-            ProblemKind::StateDir,
-            format!("the state of ACME cannot be stored: {error}"),
-            "make the directory writable before the next restart; the proxy retries every minute".into(),
-        )));
-        self.context.acme.challenges.edit(|challenges| {
-            challenges.retain(|name, _| {
-                let order = self.names.get(name).and_then(|known| known.order.as_ref());
-                order.is_some_and(|order| order.key.is_none())
-            });
-        });
-        let acme = &self.context.acme;
-        let wanted = acme.wanted.now();
-        let mut received = acme.received.lock();
-        received.retain(|name, _| wanted.names.contains(name));
-        for (name, (_, certificate)) in received.iter() {
-            certificates.insert(name.clone(), certificate.certified.clone());
-        }
-        drop(received);
-        acme.offers.replace(acme.offers.now().updated(&self.names));
-        self.context.acme.certificates.replace(certificates);
-        self.context.acme.problems.replace(problems);
-        let failed = self.names.iter().filter_map(|(name, known)| {
-            let not_after = known.certificate.as_ref().map(|it| it.not_after);
-            Some((name.clone(), (known.last_failure()?.clone(), not_after)))
-        });
-        self.context.acme.failed.replace(failed.collect());
-    }
-
     /// `name` is a valid host name, so it cannot leave the directory.
     fn path(&self, name: &str, file: &str) -> PathBuf {
-        self.root.join("sites").join(name).join(file)
+        self.root.join(SITES).join(name).join(file)
     }
-}
-
-/// The name of a site's certificate in the metrics.
-fn label(name: &str) -> String {
-    format!("acme:{name}")
 }

@@ -20,6 +20,10 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(360);
 /// The tag in an [`AcmeQuery`] whose sender retries the first failed validations early.
 pub(super) const RETRIES_EARLY: u16 = 1;
 
+/// The tag in an [`AcmeQuery`] whose sender is about to order a new name on demand. Proxies do that one at a time,
+/// and first fetch each other's certificates, so that they count the same names.
+pub(super) const ORDERS_NEW_NAME: u16 = 2;
+
 /// A copy of the manager's state, which can be read during an order.
 #[derive(Default)]
 pub(super) struct CertificateOffers {
@@ -81,6 +85,12 @@ impl CertificateOffers {
         names
     }
 
+    fn last_sequence(&self, directory: &str) -> u64 {
+        let offers = self.certificates.values();
+        let offers = offers.filter(|(_, it)| it.file.directory == directory);
+        offers.map(|(sequence, _)| *sequence).max().unwrap_or(0)
+    }
+
     fn name(&self, peer: &NodeName, name: &str, directory: &str, now: i64) -> NameReport {
         let certificate = self.certificates.get(name).map(|(_, it)| it);
         let certificate =
@@ -104,12 +114,24 @@ impl CertificateOffers {
     }
 }
 
+/// The name that this proxy orders.
+pub(super) struct Claim {
+    name: String,
+    since: Instant,
+    /// See [`ORDERS_NEW_NAME`].
+    is_new_name: bool,
+}
+
 /// Keeps peers from ordering a name until it is dropped.
 pub(super) struct ClaimGuard(Arc<Acme>);
 
 impl ClaimGuard {
-    pub(super) fn new(acme: Arc<Acme>, name: &str) -> Self {
-        *acme.claim.lock() = Some((name.to_owned(), Instant::now()));
+    pub(super) fn new(acme: Arc<Acme>, name: &str, is_new_name: bool) -> Self {
+        *acme.claim.lock() = Some(Claim {
+            name: name.to_owned(),
+            since: Instant::now(),
+            is_new_name,
+        });
         Self(acme)
     }
 }
@@ -134,17 +156,23 @@ impl Acme {
             return None;
         }
         let directory = query.directory.as_str();
+        let has_tag = |wanted| query.ext.iter().any(|(tag, _)| *tag == wanted);
         let mut names = match &query.subject {
             AcmeSubject::Challenges => self.open_challenges(),
             AcmeSubject::Versions(after) => self.offers.now().versions(*after, directory),
             AcmeSubject::Name(name) => {
                 // Read first, because the result of an order is published before its claim ends.
-                let is_claimed =
-                    self.has_claimed(name) && wanted.shared_directory() == Some(directory);
-                let mut report = self.offers.now().name(peer, name, directory, now());
+                let is_busy = has_tag(ORDERS_NEW_NAME) && self.has_claimed_new_name();
+                let is_claimed = (is_busy || self.has_claimed(name))
+                    && wanted.shared_directory() == Some(directory);
+                let offers = self.offers.now();
+                let mut report = offers.name(peer, name, directory, now());
+                if has_tag(ORDERS_NEW_NAME) {
+                    report.sequence = offers.last_sequence(directory);
+                }
                 report.is_claimed |= is_claimed;
                 // Version 0.3.0 doubles its wait of an hour for each failure.
-                if !query.ext.iter().any(|(tag, _)| *tag == RETRIES_EARLY) {
+                if !has_tag(RETRIES_EARLY) {
                     report.failures = report.failures.saturating_sub(EARLY_FAILURES);
                 }
                 vec![report]
@@ -162,10 +190,17 @@ impl Acme {
     }
 
     pub(super) fn has_claimed(&self, name: &str) -> bool {
+        self.has_claim(&|claim| claim.name == name)
+    }
+
+    pub(super) fn has_claimed_new_name(&self) -> bool {
+        self.has_claim(&|claim| claim.is_new_name)
+    }
+
+    fn has_claim(&self, matches: &dyn Fn(&Claim) -> bool) -> bool {
         let claim = self.claim.lock();
-        claim
-            .as_ref()
-            .is_some_and(|(claimed, since)| claimed == name && since.elapsed() < CLAIM_TIMEOUT)
+        let claim = claim.as_ref();
+        claim.is_some_and(|claim| matches(claim) && claim.since.elapsed() < CLAIM_TIMEOUT)
     }
 
     /// The challenge of the running order is first.
@@ -248,6 +283,31 @@ mod tests {
             };
             let report = acme.report(&peer, &query, || 0).await.unwrap();
             assert_eq!(report.names[0].failures, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn new_names_are_ordered_one_at_a_time() {
+        let (acme, peer) = (Arc::new(Acme::new()), "p1".parse::<NodeName>().unwrap());
+        acme.loaded.cancel();
+        acme.wanted.replace(WantedCertificates {
+            settings: Some(mesh_core::config::AcmeSettings {
+                directory: "ca".into(),
+                contact: None,
+                directory_ca: None,
+            }),
+            is_shared: true,
+            ..WantedCertificates::default()
+        });
+        for (is_new_here, is_new_there) in [(true, true), (true, false), (false, true)] {
+            let _claim = ClaimGuard::new(acme.clone(), "a", is_new_here);
+            let query = AcmeQuery {
+                directory: "ca".into(),
+                subject: AcmeSubject::Name("b".into()),
+                ext: Vec::from_iter(is_new_there.then(|| (ORDERS_NEW_NAME, Vec::new()))),
+            };
+            let report = acme.report(&peer, &query, || 0).await.unwrap();
+            assert_eq!(report.names[0].is_claimed, is_new_here && is_new_there);
         }
     }
 

@@ -97,6 +97,7 @@ impl OrderAttempt<'_> {
             directory: self.settings.directory.clone(),
             key: key.serialize_pem(),
             chain: chain?,
+            first_issued_at: None,
         };
         let certificate = SiteCertificate::parse(file, self.name).map_err(|error| {
             AcmeFailure::refusal(error.context("the issued certificate cannot be used"))

@@ -12,8 +12,9 @@ use mesh_proto::wire::acme::{
     PeerOpening, REPORT_NAMES_MAX,
 };
 
-use super::offers::RETRIES_EARLY;
-use super::{AcmeContext, turns};
+use super::offers::{ORDERS_NEW_NAME, RETRIES_EARLY};
+use super::quota::ON_DEMAND_NAMES_MAX;
+use super::{AcmeContext, WantedCertificates, turns};
 use crate::directory::peer_links::PeerLink;
 
 const LOG_TARGET: &str = "node::proxy::ingress::acme::peers";
@@ -62,8 +63,6 @@ pub(super) async fn sync(context: &AcmeContext) {
             reloads.changed().await;
             continue;
         };
-        // The last sequence number that was handled, by peer and epoch. A reload can add names, and so starts again.
-        let mut cursors: SortedMap<(NodeName, u64), u64> = SortedMap::new();
         let mut announced = 0;
         loop {
             let sequence = acme.offers.now().sequence;
@@ -71,13 +70,13 @@ pub(super) async fn sync(context: &AcmeContext) {
                 announced = sequence;
                 query_all(context, directory, AcmeSubject::Announcement).await;
             }
-            let before = std::mem::take(&mut cursors);
+            let mut cursors = SortedMap::new();
             for link in context.links.all() {
-                let peer = (link.name.clone(), link.epoch);
-                let after = before.get(&peer).copied().unwrap_or(0);
+                let after = cursor(&wanted, &link);
                 let last = fetch_page(context, &link, directory, after).await;
-                cursors.insert(peer, last);
+                cursors.insert((link.name.clone(), link.epoch), last);
             }
+            *wanted.cursors.lock() = cursors;
             tokio::time::sleep(SYNC_SPACING).await;
             tokio::select! {
                 biased;
@@ -89,6 +88,21 @@ pub(super) async fn sync(context: &AcmeContext) {
             }
         }
     }
+}
+
+fn cursor(wanted: &WantedCertificates, link: &PeerLink) -> u64 {
+    let cursors = wanted.cursors.lock();
+    let cursor = cursors.get(&(link.name.clone(), link.epoch));
+    cursor.copied().unwrap_or(0)
+}
+
+/// Whether a peer has certificates that [`sync`] has not handled yet, by its report for [`ORDERS_NEW_NAME`].
+pub(super) fn is_behind(context: &AcmeContext, reports: &[(NodeName, NameReport)]) -> bool {
+    let (wanted, links) = (context.acme.wanted.now(), context.links.all());
+    reports.iter().any(|(peer, report)| {
+        let link = links.iter().find(|link| link.name == *peer);
+        link.is_some_and(|link| cursor(&wanted, link) < report.sequence)
+    })
 }
 
 /// Serves a peer's certificate if it is valid and newer. The manager stores it when its running order has ended.
@@ -162,8 +176,12 @@ fn is_needed(
     let (wanted, offers, received) = (acme.wanted.now(), acme.offers.now(), acme.received.lock());
     let stored = offers.certificates.get(name).map(|(_, it)| &**it);
     let pending = received.get(name).map(|(_, it)| it);
+    let has_room = stored.is_some()
+        || wanted.names.contains(name)
+        || offers.certificates.len() + received.len() < wanted.names.len() + ON_DEMAND_NAMES_MAX;
     wanted.shared_directory() == Some(directory)
-        && wanted.names.contains(name)
+        && wanted.includes(name)
+        && has_room
         && turns::supersedes(offered, stored, directory, now)
         && turns::supersedes(offered, pending, directory, now)
 }
@@ -178,10 +196,14 @@ async fn query(
     if link.connection.is_silent() {
         return None;
     }
+    let mut ext = vec![(RETRIES_EARLY, Vec::new())];
+    if context.acme.has_claimed_new_name() {
+        ext.push((ORDERS_NEW_NAME, Vec::new()));
+    }
     let opening = PeerOpening::Acme(AcmeQuery {
         directory: directory.to_owned(),
         subject,
-        ext: vec![(RETRIES_EARLY, Vec::new())],
+        ext,
     });
     let bytes = context.env.hooks.encode(&opening).ok()?;
     let _in_use = link.connection.streams.token();

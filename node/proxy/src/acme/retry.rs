@@ -14,7 +14,7 @@ use super::{Acme, CertificateState};
 /// How long a request waits for the results. The command line waits 30 s for a response.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The requested names whose attempt has not ended. All were in the config, which bounds their number.
+/// The requested names whose attempt has not ended. The proxy orders all of them, which bounds their number.
 #[derive(Default)]
 pub(super) struct RetryRequests {
     names: Mutex<SortedSet<String>>,
@@ -43,11 +43,17 @@ impl Acme {
     ) -> Result<SortedSet<String>, String> {
         let wanted = self.wanted.now();
         let mut names: SortedSet<_> = sites.iter().map(|site| site.to_ascii_lowercase()).collect();
-        if let Some(unknown) = names.difference(&wanted.names).next() {
+        if let Some(unknown) = names.iter().find(|name| !self.orders(name)) {
             return Err(unknown.clone());
         }
         if names.is_empty() {
-            names.clone_from(&wanted.names);
+            let quotas = self.quotas.now();
+            names = wanted
+                .names
+                .iter()
+                .chain(&quotas.admitted)
+                .cloned()
+                .collect();
             names.retain(|name| self.state_of(name, now) != CertificateState::Ok);
         }
         self.retries.names.lock().extend(names.iter().cloned());

@@ -1,5 +1,6 @@
 //! Decides which request is next, and how long failures delay one name or all. All times are in Unix seconds.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use instant_acme::CertificateIdentifier;
@@ -41,6 +42,11 @@ const PAUSE_SECS_MAX: u64 = 3600;
 const QUERY_PAUSES: Backoff =
     Backoff::new(Duration::from_secs(60), Duration::from_secs(PAUSE_SECS_MAX));
 
+/// The most failed orders of new names on demand within [`ORDER_WINDOW_SECS`]. Let's Encrypt allows an account 300 orders
+/// in that time, and configured names must find room.
+const FAILED_NEW_NAMES_MAX: usize = 100;
+const ORDER_WINDOW_SECS: i64 = 3 * 3600;
+
 /// The most characters of an error that are kept.
 const ERROR_CHARS_MAX: usize = 500;
 
@@ -51,8 +57,31 @@ pub(super) enum AcmeTask {
     QueryRenewal,
 }
 
-/// Returns the next task, with its time and its name. Overdue tasks run in the order in which they became due, so a name
-/// that fails does not keep others waiting.
+/// The priority of a task, the highest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Configured,
+    /// A person probably waits for it.
+    NewName,
+    Other,
+}
+
+/// Why a proxy keeps a name.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Demand {
+    /// A site has exactly this name.
+    #[default]
+    Configured,
+    /// An agent at this proxy announces it, and it has a valid certificate.
+    Announced,
+    /// An agent at this proxy announces it, and its domain has room for a new certificate.
+    New,
+    /// Its certificate is served, but not ordered here.
+    Absent,
+}
+
+/// Returns the next task, with its time and its name. Overdue tasks run by [their rank](NameState::order_rank), and
+/// then in the order in which they became due, so a name that fails does not keep others waiting.
 pub(super) fn next<'a>(
     names: &'a SortedMap<String, NameState>,
     pauses: &AuthorityPauses,
@@ -61,20 +90,36 @@ pub(super) fn next<'a>(
 ) -> Option<(i64, AcmeTask, &'a str)> {
     let orders_at = plausible(pauses.all_until, now).max(now);
     let queries_at = plausible(pauses.queries_until, now).max(orders_at);
-    let tasks = names.iter().flat_map(|(name, known)| {
+    let needed = names.iter().filter(|(_, it)| it.demand != Demand::Absent);
+    let new_at = plausible(pauses.new_names_until, now).max(orders_at);
+    let tasks = needed.flat_map(|(name, known)| {
         let due = known.order_due(directory, now);
-        let order = (due.max(orders_at), due, AcmeTask::Order, name);
+        let start = due.max(if known.demand == Demand::New {
+            new_at
+        } else {
+            orders_at
+        });
+        let order = (start, known.order_rank(), due, AcmeTask::Order, name);
         let due = known.query_due(directory, now);
-        let query = due.map(|due| (due.max(queries_at), due, AcmeTask::QueryRenewal, name));
+        let query = due.map(|due| {
+            (
+                due.max(queries_at),
+                Rank::Other,
+                due,
+                AcmeTask::QueryRenewal,
+                name,
+            )
+        });
         std::iter::once(order).chain(query)
     });
-    let (start, _, task, name) = tasks.min()?;
+    let (start, _, _, task, name) = tasks.min()?;
     Some((start, task, name))
 }
 
 /// The results of the orders for one name.
 #[derive(Default)]
 pub(super) struct NameState {
+    pub(super) demand: Demand,
     pub(super) certificate: Option<SiteCertificate>,
     pub(super) order: Option<OrderFile>,
     pub(super) wait: Option<WaitFile>,
@@ -119,14 +164,26 @@ impl NameState {
         certificate.id.clone().filter(|_| is_useful)
     }
 
+    pub(super) fn is_certified(&self, directory: &str, now: i64) -> bool {
+        let certificate = self.certificate_from(directory);
+        certificate.is_some_and(|it| now <= it.not_after)
+    }
+
+    /// Replaces the certificate, and records in the new one whether it is a renewal.
+    pub(super) fn replace(&mut self, mut new: SiteCertificate, now: i64) -> &SiteCertificate {
+        let old = self.certificate_from(&new.file.directory);
+        let old = old.filter(|old| now <= old.not_after);
+        new.file.first_issued_at = old.map(SiteCertificate::first_issued_at);
+        new.renewal.record_receipt(now);
+        self.certificate.insert(new)
+    }
+
     /// Replaces the certificate with that of a peer.
-    pub(super) fn adopt(&mut self, mut certificate: SiteCertificate, now: i64) {
-        certificate.renewal.record_receipt(now);
+    pub(super) fn adopt(&mut self, certificate: SiteCertificate, now: i64) {
         // Proxies whose new certificates are already due would otherwise end each other's waits, and order in a loop.
-        if now < certificate.renewal.renew_at() {
+        if now < self.replace(certificate, now).renewal.renew_at() {
             self.wait = None;
         }
-        self.certificate = Some(certificate);
         self.order = None;
         self.deferred_until = 0;
     }
@@ -219,6 +276,15 @@ impl NameState {
         true
     }
 
+    /// A name that keeps failing has no priority, because it could always be overdue.
+    fn order_rank(&self) -> Rank {
+        match self.demand {
+            Demand::Configured if self.wait.is_none() => Rank::Configured,
+            Demand::New if self.wait.is_none() => Rank::NewName,
+            Demand::Configured | Demand::New | Demand::Announced | Demand::Absent => Rank::Other,
+        }
+    }
+
     /// The results of other directories do not delay an order.
     fn order_due(&self, directory: &str, now: i64) -> i64 {
         let wait = self.wait.as_ref().filter(|wait| {
@@ -237,7 +303,7 @@ impl NameState {
             .map(|certificate| plausible(certificate.renewal.next_query, now))
     }
 
-    fn certificate_from(&self, directory: &str) -> Option<&SiteCertificate> {
+    pub(super) fn certificate_from(&self, directory: &str) -> Option<&SiteCertificate> {
         self.certificate
             .as_ref()
             .filter(|certificate| certificate.file.directory == directory)
@@ -251,6 +317,9 @@ pub(super) struct AuthorityPauses {
     outages: u32,
     queries_until: i64,
     failed_queries: u32,
+    new_names_until: i64,
+    /// The times of the last [`FAILED_NEW_NAMES_MAX`] failed orders of new names on demand.
+    failed_new_names: VecDeque<i64>,
 }
 
 impl AuthorityPauses {
@@ -265,6 +334,19 @@ impl AuthorityPauses {
             AcmeFailureKind::Refusal => REFUSAL_PAUSE_SECS,
         });
         self.all_until = now.saturating_add_unsigned(secs);
+    }
+
+    pub(super) fn pause_new_names(&mut self, until: i64) {
+        self.new_names_until = until;
+    }
+
+    pub(super) fn record_failed_new_name(&mut self, now: i64) {
+        self.failed_new_names.push_back(now);
+        if self.failed_new_names.len() == FAILED_NEW_NAMES_MAX
+            && let Some(first) = self.failed_new_names.pop_front()
+        {
+            self.pause_new_names(first + ORDER_WINDOW_SECS);
+        }
     }
 
     /// Renewal information is optional, so its failures delay no order.

@@ -65,6 +65,9 @@ pub(super) struct CertificateFile {
     pub(super) directory: String,
     pub(super) key: String,
     pub(super) chain: String,
+    /// For a renewal, the start of the name's first certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) first_issued_at: Option<i64>,
 }
 
 /// `sites/NAME/order.json`, which exists while an order can be resumed.
@@ -128,6 +131,10 @@ impl SiteCertificate {
             not_before: self.not_before,
             serial: self.serial.clone(),
         }
+    }
+
+    pub(super) fn first_issued_at(&self) -> i64 {
+        self.file.first_issued_at.unwrap_or(self.not_before)
     }
 
     pub(super) fn parse(file: CertificateFile, name: &str) -> Result<Self> {

@@ -93,6 +93,7 @@ pub(super) fn verify(
         directory: directory.to_owned(),
         key: pem.key,
         chain: pem.chain,
+        first_issued_at: None,
     };
     let certificate = SiteCertificate::parse(file, name)?;
     ensure!(now <= certificate.not_after, "it has expired");

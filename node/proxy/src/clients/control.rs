@@ -14,13 +14,16 @@ use mesh_core::link::final_end;
 use mesh_core::link::hooks::Connected;
 use mesh_core::link::quic::frames::FrameReader;
 use mesh_core::link::quic::{Connection, RecvStream, SendStream};
+use mesh_io::changes::Watcher;
 use mesh_io::tasks::Tasks;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::wire::Member;
+use mesh_proto::wire::members::CertificateWait;
 
 use self::error::HelloError;
 use super::check;
+use crate::acme::Acme;
 use crate::context::disconnect::DisconnectReason;
 use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
@@ -45,6 +48,10 @@ struct ControlStream {
     route: Option<RouteGuard>,
     /// The name of the agent, if it is a share.
     share: Option<AgentName>,
+    /// Why the share has not received one of its URLs.
+    sent_wait: Option<CertificateWait>,
+    /// A share learns its URL when that has a certificate.
+    site_certificates: Watcher,
 }
 
 /// Serves the connections of agents, and those of the proxies of other clusters.
@@ -56,6 +63,7 @@ pub(crate) struct AgentServer {
     pub(crate) directory: Arc<AgentDirectory>,
     pub(crate) mesh: Arc<Mesh>,
     pub(crate) router: Arc<Router>,
+    pub(crate) acme: Arc<Acme>,
 }
 
 impl AgentServer {

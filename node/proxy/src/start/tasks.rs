@@ -50,6 +50,7 @@ impl Proxy {
                 directory: self.directory.clone(),
                 mesh: self.mesh.clone(),
                 router: self.router.clone(),
+                acme: self.observer.acme.clone(),
             },
             peers: Arc::new(Peers {
                 transports: Transports::new(
@@ -81,6 +82,7 @@ impl Proxy {
             env: self.env.clone(),
             settings: self.settings.clone(),
             lifecycle: self.lifecycle.clone(),
+            directory: self.directory.clone(),
             links,
             acme: self.observer.acme.clone(),
         })));

@@ -87,6 +87,29 @@ fn only_the_option_public_takes_a_password_away() -> Result {
 }
 
 #[test]
+fn a_wildcard_site_orders_on_demand_and_takes_a_password() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    set_up_proxy(dir)?;
+    let ingress = dir.join("first/shared/ingress.toml");
+    append(&ingress, "tls.acme = 'https://127.0.0.1:1/directory'\n")?;
+    let site = "setup site *.share.localhost --dir first --agent {} --target service:share";
+    expect(dir, site, 0, "as soon as the agent NAME announces")?;
+    let file = dir.join("first/shared/site-_.share.localhost.toml");
+    ensure!(fs::read_to_string(&file)?.contains("acme_on_demand = true"));
+    let password = "setup password *.share.localhost bob --dir first";
+    expect(dir, password, 0, "password: ")?;
+    ensure!(file.with_extension("tokens").exists());
+    expect(dir, &format!("{site} --remove"), 0, "removed")?;
+    ensure!(!file.exists() && !file.with_extension("tokens").exists());
+    for name in ["*", "*.", "a.*.localhost", "*.*.localhost"] {
+        let line = site.replace("*.share.localhost", name);
+        expect(dir, &line, 2, "is not a DNS name")?;
+    }
+    Ok(())
+}
+
+#[test]
 fn an_edited_file_gets_a_password_but_is_neither_replaced_nor_removed() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();

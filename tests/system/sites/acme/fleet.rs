@@ -25,18 +25,18 @@ fn wait_file(index: usize) -> String {
 }
 
 /// Three proxies, which `mesh.nodes` has in the order of their indexes.
-struct BalancedProxies {
-    pebble: Pebble,
+pub(super) struct BalancedProxies {
+    pub(super) pebble: Pebble,
     _balancer: Daemon,
-    mesh: Websites,
-    quic: [SocketAddr; 3],
-    secure: [SocketAddr; 3],
+    pub(super) mesh: Websites,
+    pub(super) quic: [SocketAddr; 3],
+    pub(super) secure: [SocketAddr; 3],
     admin: [SocketAddr; 3],
 }
 
 impl BalancedProxies {
     /// The first `sharing` proxies share their keys, and are behind the balancer. The others have no ingress.
-    fn start(life_secs: u32, sharing: usize) -> Result<Self> {
+    pub(super) fn start(life_secs: u32, sharing: usize) -> Result<Self> {
         let mesh = Websites::new()?;
         let quic = [free_port()?, free_port()?, free_port()?];
         let secure = [free_port()?, free_port()?, free_port()?];
@@ -113,7 +113,7 @@ impl BalancedProxies {
         self.mesh.write(&file, &wait.to_string())
     }
 
-    fn count(&self, text: &str) -> usize {
+    pub(super) fn count(&self, text: &str) -> usize {
         self.mesh
             .nodes
             .iter()
@@ -122,7 +122,7 @@ impl BalancedProxies {
     }
 
     /// Waits until these proxies store and serve one trusted certificate other than `old`, and returns it.
-    async fn agreed(&self, indexes: &[usize], name: &str, old: &str) -> Result<String> {
+    pub(super) async fn agreed(&self, indexes: &[usize], name: &str, old: &str) -> Result<String> {
         let host = format!("{name}.example.localhost");
         probe::eventually("one certificate at all proxies", || async {
             let mut leaves = Vec::new();

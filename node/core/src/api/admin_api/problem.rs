@@ -42,6 +42,9 @@ pub(crate) const FILE_OVERDUE: &str = "file_overdue";
 /// The kind for principals to which a reload has given their default right to dial everything.
 pub const DEFAULT_ACCESS: &str = "default_access";
 
+/// The kind for limits of new ACME certificates that are near.
+pub const ACME_LIMIT: &str = "acme_limit";
+
 /// The kind for sites without a healthy agent.
 pub const SITES_UNAVAILABLE: &str = "sites_unavailable";
 
@@ -97,7 +100,7 @@ impl Problem {
                 DEFAULT_ACCESS,
             ])
             .chain([SITES_UNAVAILABLE, SITES_FAILING, HEALTH_CHECKS])
-            .chain([PORTS_UNAVAILABLE, PORTS_FAILING, FILE_OVERDUE])
+            .chain([PORTS_UNAVAILABLE, PORTS_FAILING, FILE_OVERDUE, ACME_LIMIT])
     }
 
     /// Returns the kind as JSON and metrics name it, also for [`ProblemKind::Other`].

@@ -87,14 +87,18 @@ pub(super) fn check_rules(
                 "set proxy.state_dir",
             );
         }
-        for name in ingress.uncertified_names(sites) {
-            if name.starts_with('*') {
-                check.error(
-                    &key,
-                    format!("ACME needs DNS for {name}"),
-                    "set cert and key instead",
-                );
-            }
+        let mut names = ingress.uncertified_names(sites);
+        for site in sites.iter().filter(|site| ingress.orders_on_demand(site)) {
+            names.remove(site.name.as_str());
+        }
+        for name in names.iter().filter(|name| name.starts_with('*')) {
+            let found = sites.lookup(name);
+            let remedy = if found.is_some_and(|it| it.sites().any(Site::is_templated)) {
+                "set acme_on_demand = true in that site, or set cert and key instead"
+            } else {
+                "set cert and key instead"
+            };
+            check.error(&key, format!("ACME needs DNS for {name}"), remedy);
         }
     }
 }

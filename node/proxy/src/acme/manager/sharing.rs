@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use certs::format_utc;
+use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::acme::AcmeSubject;
 
-use super::{CERTIFICATE, ORDER, OrderManager, WAIT};
+use super::{AcmeAuthority, CERTIFICATE, ORDER, OrderManager, WAIT};
 use crate::acme::peers;
 use crate::acme::turns;
 use crate::acme::turns::OrderTurn;
@@ -25,7 +26,12 @@ impl OrderManager {
     }
 
     /// Queries the peers for a name that the caller has claimed. Returns whether this proxy should order it now.
-    pub(super) async fn take_turn(&mut self, name: &str, directory: &str) -> bool {
+    pub(super) async fn take_turn(
+        &mut self,
+        authority: &mut AcmeAuthority<'_>,
+        name: &str,
+    ) -> bool {
+        let directory = authority.settings.directory.as_str();
         let context = self.context.clone();
         if !context.acme.wanted.now().is_shared {
             return true;
@@ -34,13 +40,25 @@ impl OrderManager {
             peers::query_all(&context, directory, AcmeSubject::Name(name.to_owned())).await;
         let is_requested = self.names.get(name).is_some_and(|known| known.is_requested);
         let turn = turns::decide(&context.settings.name, &reports, is_requested);
+        let is_new = context.acme.has_claimed_new_name();
+        let is_behind = is_new && peers::is_behind(&context, &reports);
         let linked_peers = reports.iter().map(|(peer, _)| peer.clone()).collect();
         for (peer, report) in reports {
             if let Some(pem) = report.pem {
                 peers::receive(&context, &peer, name, directory, pem);
             }
         }
-        if context.acme.received.lock().contains_key(name) {
+        // Any fetched certificate may have taken the place of a new name.
+        let is_outdated = |received: &SortedMap<String, _>| {
+            received.contains_key(name) || (is_new && !received.is_empty())
+        };
+        if is_outdated(&context.acme.received.lock()) {
+            return false;
+        }
+        let now = context.env.clock.unix_time();
+        if is_behind {
+            context.acme.sync_requested.notify_one();
+            authority.pauses.pause_new_names(now + 1);
             return false;
         }
         let known = self.names.entry(name.to_owned()).or_default();
@@ -52,11 +70,11 @@ impl OrderManager {
             }
             OrderTurn::PeerOrders { wait_secs } | OrderTurn::PeerFailed { wait_secs } => wait_secs,
         };
-        known.deferred_until = context
-            .env
-            .clock
-            .unix_time()
-            .saturating_add_unsigned(wait_secs);
+        known.deferred_until = now.saturating_add_unsigned(wait_secs);
+        // Otherwise two proxies with many new names would always see each other's claims.
+        if is_new && matches!(turn, OrderTurn::PeerOrders { .. }) {
+            authority.pauses.pause_new_names(known.deferred_until);
+        }
         // Only the proxy that failed last reports a problem, because only its wait delays the next order. The count
         // stays, or this account would get the early retries again when that peer restarts.
         if matches!(turn, OrderTurn::PeerFailed { .. })
@@ -80,6 +98,7 @@ impl OrderManager {
         let mut adopted = Vec::new();
         for (name, (peer, certificate)) in received {
             let [file, order, wait] = [CERTIFICATE, ORDER, WAIT].map(|file| self.path(&name, file));
+            self.add_fetched(&name);
             if let Some(known) = self.names.get_mut(&name)
                 && certificate.file.directory == directory
                 && turns::supersedes(
@@ -90,8 +109,9 @@ impl OrderManager {
                 )
             {
                 adopted.push((name, peer, format_utc(certificate.not_after)));
-                self.files.queue(file, Some(&certificate.file));
                 known.adopt(certificate, now);
+                let adopted = known.certificate.as_ref();
+                self.files.queue(file, adopted.map(|it| &it.file));
                 self.files.queue(order, known.order.as_ref());
                 self.files.queue(wait, known.wait.as_ref());
             }

@@ -96,7 +96,9 @@ impl AgentServer {
             ext: Vec::new(),
         }))?);
         let sent_certificate = self.settings.fingerprint();
+        let site_certificates = self.acme.changes();
         let members = self.members(quic, sent_members.clone(), share.as_ref(), sent_certificate);
+        let sent_wait = members.certificate_wait();
         answer.extend(self.env.hooks.encode(&ProxyFrame::Members(members))?);
         send.write_all(&answer).await?;
         reader.skip_without_limit();
@@ -111,6 +113,8 @@ impl AgentServer {
             sent_certificate,
             route: Some(route),
             share,
+            sent_wait,
+            site_certificates,
         };
         Ok((control, registration))
     }

@@ -5,7 +5,7 @@ use mesh_core::link::quic::Connection;
 use mesh_proto::name::AgentName;
 use mesh_proto::wire::{Member, Members};
 
-use super::{AgentServer, ControlStream, share};
+use super::{AgentServer, ControlStream};
 use crate::context::spread::spread_ms;
 
 impl AgentServer {
@@ -24,12 +24,14 @@ impl AgentServer {
         };
         control.sent_members = all;
         control.sent_certificate = self.settings.fingerprint();
-        self.members(
+        let members = self.members(
             quic,
             updates,
             control.share.as_ref(),
             control.sent_certificate,
-        )
+        );
+        control.sent_wait = members.certificate_wait();
+        members
     }
 
     /// Encodes `members` for agents, with the settings that agents receive beside them.
@@ -42,7 +44,8 @@ impl AgentServer {
     ) -> Members {
         let config = self.settings.config();
         let agents = u64::try_from(self.env.metrics.agents.get()).unwrap_or(0);
-        let urls = share.map(|agent| share::urls(&self.settings, agent));
+        let share = share.and_then(AgentName::node);
+        let (urls, wait) = share.map(|it| self.share_urls(&it)).unwrap_or_default();
         let slowness = u64::from(slowness(quic));
         for member in &mut members {
             member.ttl_ms *= slowness;
@@ -55,7 +58,8 @@ impl AgentServer {
             ext: Vec::new(),
         };
         let members = members
-            .with_share_urls(&urls.unwrap_or_default())
+            .with_share_urls(&urls)
+            .with_certificate_wait(wait)
             .with_rebalancing(self.settings.config().agent_rebalance);
         members.with_certificate(certificate)
     }

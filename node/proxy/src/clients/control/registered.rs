@@ -94,6 +94,11 @@ impl AgentServer {
                     // A rollout of proxies causes many changes, which are sent together.
                     notify_at = Some(Instant::now() + COALESCE_INTERVAL);
                 }
+                () = control.site_certificates.changed(), if control.sent_wait.is_some() => {
+                    if connection.agent.node().is_some_and(|agent| self.share_urls(&agent).1 != control.sent_wait) {
+                        notify_at = Some(Instant::now());
+                    }
+                }
                 () = config_changes.changed() => {
                     if control.share.is_some() || control.sent_certificate != self.settings.fingerprint() {
                         notify_at = Some(Instant::now());

@@ -1,36 +1,39 @@
 //! The URLs that `mesh share` prints.
 
 use mesh_core::config::{IngressSpec, Site, SiteScheme};
-use mesh_proto::name::AgentName;
+use mesh_proto::name::NodeName;
+use mesh_proto::wire::members::CertificateWait;
 
-use crate::context::settings::ProxySettings;
+use super::AgentServer;
 
-/// Returns the URLs at which this proxy serves the share of `agent`.
-pub(super) fn urls(settings: &ProxySettings, agent: &AgentName) -> Vec<String> {
-    let config = settings.config();
-    let ingresses: Vec<_> = config
-        .ingresses
-        .iter()
-        .filter(|it| it.serves_sites())
-        .collect();
-    let mut urls = Vec::new();
-    for site in config.sites.iter().filter(|site| site.is_for_shares()) {
-        let host = site.name.replacen('*', agent.as_str(), 1);
-        // A site with exactly this name takes precedence.
-        let serving = config
-            .sites
-            .lookup(&host)
-            .and_then(|name| name.for_path(&site.path));
-        if serving.is_some_and(|serving| serving.label == site.label) {
-            urls.extend(
-                ingresses
-                    .iter()
-                    .filter(|ingress| ingress.serves(site))
-                    .filter_map(|ingress| url(ingress, site, &host)),
-            );
+impl AgentServer {
+    /// Returns the URLs at which this proxy serves the share of `agent`, and why it leaves out one with HTTPS.
+    pub(super) fn share_urls(&self, agent: &NodeName) -> (Vec<String>, Option<CertificateWait>) {
+        let (config, policy) = (self.settings.config(), self.settings.policy());
+        let (mut urls, mut first_wait) = (Vec::new(), None);
+        for site in config.sites.iter().filter(|site| site.is_for_shares()) {
+            let host = site.name.replacen('*', agent.as_str(), 1);
+            // A site with exactly this name takes precedence.
+            let found = config.sites.lookup(&host);
+            let is_serving = |it: &Site| it.label == site.label;
+            let Some(found) = found.filter(|it| it.for_path(&site.path).is_some_and(is_serving))
+            else {
+                continue;
+            };
+            let now = self.env.clock.unix_time();
+            for ingress in config.ingresses.iter().filter(|it| it.serves(site)) {
+                let is_on_demand = found.sites().any(|it| ingress.orders_on_demand(it))
+                    && !ingress.has_certificate_file(&host);
+                let wait =
+                    is_on_demand.then(|| self.acme.wait_of_share(&host, site, agent, &policy, now));
+                match wait.flatten() {
+                    Some(wait) => first_wait = first_wait.or(Some(wait)),
+                    None => urls.extend(url(ingress, site, &host)),
+                }
+            }
         }
+        (urls, first_wait)
     }
-    urls
 }
 
 fn url(ingress: &IngressSpec, site: &Site, host: &str) -> Option<String> {

@@ -46,8 +46,13 @@ impl Catalog<'_> {
             is_ordered |= end.is_none() && spec.acme.is_some();
         }
         let of_file = ends.into_iter().min().map(|end| self.of_file(end));
-        let is_ordered = is_ordered && site.may_be_ordered() && !name.starts_with('*');
-        let ordered = is_ordered.then(|| self.of_acme(name));
+        let ordered = (is_ordered && site.may_be_ordered()).then(|| {
+            if name.starts_with('*') {
+                self.of_demand(name)
+            } else {
+                self.of_acme(name)
+            }
+        });
         let worst = ordered.into_iter().chain(of_file).min_by_key(|it| it.state);
         Some(worst.unwrap_or_else(|| without_expiry(SiteTlsState::Missing)))
     }
@@ -70,6 +75,33 @@ impl Catalog<'_> {
         }
     }
 
+    /// Describes the selected name of a wildcard, or else all its names. One that fails does not affect the others.
+    fn of_demand(&self, wildcard: &str) -> SiteTls {
+        let acme = &self.proxy.acme;
+        let missing = without_expiry(SiteTlsState::Missing);
+        if let Some(host) = self.host.filter(|host| *host != wildcard) {
+            let is_known = acme.orders(host)
+                || acme.certificate(host).is_some()
+                || acme.last_failure(host).is_some();
+            return if is_known {
+                self.of_acme(host)
+            } else {
+                missing
+            };
+        }
+        let Some((count, failing)) = acme.names_of(wildcard) else {
+            return missing;
+        };
+        let mut tls = without_expiry(SiteTlsState::Valid);
+        (tls.acme, tls.on_demand) = (true, Some(count));
+        if let Some(name) = failing {
+            let failed = self.of_acme(&name);
+            tls.error = failed.error.map(|error| format!("{name}: {error}"));
+            tls.next_order = failed.next_order;
+        }
+        tls
+    }
+
     fn of_acme(&self, name: &str) -> SiteTls {
         let acme = &self.proxy.acme;
         let mut tls = match acme.not_after(name) {
@@ -78,7 +110,7 @@ impl Catalog<'_> {
         };
         tls.acme = true;
         if let Some((error, until)) = acme.last_failure(name) {
-            (tls.error, tls.next_order) = (Some(error), Some(certs::format_utc(until)));
+            (tls.error, tls.next_order) = (Some(error), until.map(certs::format_utc));
             if tls.state != SiteTlsState::Valid {
                 tls.state = SiteTlsState::Failed;
             }
@@ -91,6 +123,7 @@ fn without_expiry(state: SiteTlsState) -> SiteTls {
     SiteTls {
         state,
         acme: false,
+        on_demand: None,
         expiry: None,
         error: None,
         next_order: None,

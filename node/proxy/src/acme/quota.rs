@@ -1,0 +1,185 @@
+//! Decides which names may be ordered on demand, so that a domain stays within the authority's limit of new names.
+//! All times are in Unix seconds.
+//!
+//! A domain has `proxy.acme_names_per_week` places. A name takes one from its first order until a week after it, or
+//! after its last failure. Configured names take places too, but never wait for one. Renewals need none, because
+//! Let's Encrypt does not count them.
+
+use certs::format_utc;
+use mesh_core::api::admin_api::{ACME_LIMIT, Problem};
+use mesh_proto::sorted::{SortedMap, SortedSet};
+
+use super::schedule::{Demand, NameState};
+
+const WEEK_SECS: i64 = 7 * 86_400;
+
+/// The most names that a proxy keeps on demand.
+pub(super) const ON_DEMAND_NAMES_MAX: usize = 4096;
+
+/// From this share of the places, in percent, a domain is reported.
+const NEAR_PERCENT: usize = 80;
+
+/// The use of the places of all domains.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Quotas {
+    /// 0 while the proxy cannot count the names.
+    places: usize,
+    domains: SortedMap<String, DomainUse>,
+    /// The number of names that the proxy keeps on demand.
+    kept: usize,
+    /// The announced names that may be ordered or renewed.
+    pub(super) admitted: SortedSet<String>,
+    /// The other announced names.
+    pub(super) waiting: SortedSet<String>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct DomainUse {
+    taken: usize,
+    /// When the first of these places becomes free, if that is known.
+    next_free: Option<i64>,
+}
+
+/// Returns the last two labels. An authority counts by the registered domain, which has at least these. Counting by
+/// them can therefore join two domains, but never splits one.
+fn domain(name: &str) -> &str {
+    let dot = name.rmatch_indices('.').nth(1);
+    dot.map_or(name, |(at, _)| &name[at + 1..])
+}
+
+/// Returns when the place of a name becomes free, if an earlier order has taken one.
+fn place_until(known: &NameState, directory: &str, now: i64) -> Option<i64> {
+    let wait = known.wait.as_ref().filter(|it| it.directory == directory);
+    let order = known.order.as_ref().filter(|it| it.directory == directory);
+    let attempts = [wait.map(|it| it.failed_at), order.map(|it| it.created_at)];
+    // A time that is far in the future was recorded with a wrong clock.
+    let attempts = attempts.into_iter().flatten();
+    let attempted = attempts.filter(|time| *time < now + WEEK_SECS).max();
+    let attempted = attempted.filter(|_| !known.is_certified(directory, now));
+    let issued = known.certificate_from(directory);
+    let since = issued.map(|it| it.first_issued_at()).max(attempted)?;
+    Some(since.saturating_add(WEEK_SECS)).filter(|until| now < *until)
+}
+
+/// Whether a name that no agent announces may be forgotten, with its files. A certificate must also have expired by
+/// `last_issue`, a time of the authority, so that a wrong clock deletes none.
+pub(super) fn is_obsolete(known: &NameState, directory: &str, now: i64, last_issue: i64) -> bool {
+    let mut certificate = known.certificate.iter();
+    certificate.all(|it| it.not_after < now.min(last_issue))
+        && place_until(known, directory, now).is_none()
+}
+
+impl Quotas {
+    pub(super) fn new(
+        names: &SortedMap<String, NameState>,
+        announced: &SortedSet<String>,
+        places: usize,
+        directory: &str,
+        now: i64,
+    ) -> Self {
+        let mut quotas = Self {
+            places,
+            ..Self::default()
+        };
+        let (mut admitted, mut attempted) = (Vec::new(), Vec::new());
+        for (name, known) in names {
+            let until = place_until(known, directory, now);
+            let is_configured = known.demand == Demand::Configured;
+            quotas.kept += usize::from(!is_configured);
+            if known.is_certified(directory, now) {
+                admitted.extend((!is_configured && announced.contains(name)).then_some(name));
+                if until.is_some() {
+                    quotas.take(name, until);
+                }
+            } else if is_configured {
+                quotas.take(name, None);
+            } else if until.is_some() {
+                attempted.push((name, until));
+            }
+        }
+        // Peers may have filled the domain since these attempts.
+        for (name, until) in attempted {
+            admitted.extend((quotas.has_room(name) && announced.contains(name)).then_some(name));
+            quotas.take(name, until);
+        }
+        for name in announced {
+            let known = names.get(name);
+            let is_decided = known.is_some_and(|known| {
+                known.is_certified(directory, now) || place_until(known, directory, now).is_some()
+            });
+            let fits = known.is_some() || quotas.kept < ON_DEMAND_NAMES_MAX;
+            if !is_decided && fits && quotas.has_room(name) {
+                quotas.kept += usize::from(known.is_none());
+                quotas.take(name, Some(now + WEEK_SECS));
+                admitted.push(name);
+            }
+        }
+        quotas.admitted = admitted.into_iter().cloned().collect();
+        quotas.waiting = announced.difference(&quotas.admitted).cloned().collect();
+        quotas
+    }
+
+    fn has_room(&self, name: &str) -> bool {
+        let used = self.domains.get(domain(name));
+        used.map_or(0, |it| it.taken) < self.places
+    }
+
+    fn take(&mut self, name: &str, until: Option<i64>) {
+        let used = self.domains.entry(domain(name).to_owned()).or_default();
+        used.taken += 1;
+        used.next_free = used.next_free.into_iter().chain(until).min();
+    }
+
+    /// Returns when a place in the domain of `name` becomes free, if that is known.
+    pub(super) fn next_free(&self, name: &str) -> Option<i64> {
+        self.domains.get(domain(name))?.next_free
+    }
+
+    /// Returns a problem for each limit that is near. `wildcards` are the names of the sites with `acme_on_demand`.
+    pub(super) fn problems<'a>(&self, wildcards: impl Iterator<Item = &'a str>) -> Vec<Problem> {
+        const WILDCARD: &str = "or give the ingress a wildcard certificate from a file";
+        let is_near = |used: usize, limit: usize| used * 100 >= limit * NEAR_PERCENT;
+        if self.places == 0 && !self.waiting.is_empty() {
+            let what = "new names get no certificate on demand, because the proxy cannot count them in its state directory";
+            let remedy = "make proxy.state_dir readable and writable; the log has the error";
+            return vec![Problem::named(ACME_LIMIT, what.into(), remedy.into())];
+        }
+        let mut problems = Vec::new();
+        for name in wildcards.map(domain).collect::<SortedSet<_>>() {
+            let used = self.domains.get(name);
+            let Some(used) = used.filter(|it| self.places > 0 && is_near(it.taken, self.places))
+            else {
+                continue;
+            };
+            let mut what = format!(
+                "{} of the {} new names that ACME may order in a week are used in {name}",
+                used.taken, self.places
+            );
+            let mut waiting = self.waiting.iter().filter(|it| domain(it) == name);
+            if let Some(first) = waiting.next() {
+                what += &match waiting.count() {
+                    0 => format!(", so {first} waits for its certificate"),
+                    more => format!(", so {first} and {more} more wait for their certificates"),
+                };
+            }
+            let wait = used.next_free.map(format_utc);
+            let wait = wait.map_or_else(String::new, |time| format!("wait until {time}, "));
+            let remedy = format!(
+                "{wait}raise proxy.acme_names_per_week if the authority allows more, {WILDCARD}"
+            );
+            problems.push(Problem::named(ACME_LIMIT, what, remedy));
+        }
+        if is_near(self.kept, ON_DEMAND_NAMES_MAX) {
+            let what = format!(
+                "the proxy has {} of at most {ON_DEMAND_NAMES_MAX} names with acme_on_demand",
+                self.kept
+            );
+            let remedy = format!("wait until the certificates of unused names expire, {WILDCARD}");
+            problems.push(Problem::named(ACME_LIMIT, what, remedy));
+        }
+        problems
+    }
+}
+
+#[cfg(test)]
+mod tests;
