@@ -11,6 +11,7 @@ use mesh_core::link::hooks::Hooks;
 use mesh_core::link::quic::keys::EndpointKeys;
 use mesh_core::link::quic::stall::StallBudget;
 use mesh_core::link::renewal::RenewalHistory;
+use mesh_core::link::targets::AttemptLimits;
 use mesh_core::observe::metrics::NodeMetrics;
 use mesh_core::observe::problems::{LastReload, Rejection};
 use mesh_io::clock::WallClock;
@@ -72,6 +73,7 @@ pub struct AgentContext {
     pub(super) health: Arc<HealthChecks>,
     pub(super) kubernetes: Arc<KubernetesState>,
     pub(super) share: ShareState,
+    pub(super) attempts: AttemptLimits,
     pub(super) signer: Option<Arc<Signer>>,
     pub renewals: RenewalHistory,
     /// The validity of the certificate in the agent's files, while a renewed one is only in memory.
@@ -143,6 +145,7 @@ impl AgentContext {
             health: Arc::new(HealthChecks::new(live.clone(), &parts)),
             config: live,
             share: ShareState::default(),
+            attempts: AttemptLimits::default(),
             copies: Copies::new(cut.clone(), COPIES_BYTES_MAX),
             half_closed: HalfClosedClients::default(),
             resumable: ResumableStreams::new(cut.clone()),

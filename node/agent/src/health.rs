@@ -11,7 +11,7 @@ use http::{Request, header};
 use http_body_util::Full;
 use mesh_core::api::admin_api::Problem;
 use mesh_core::config::{AgentSpec, HealthCheck, ServiceConfig};
-use mesh_core::link::targets::Targets;
+use mesh_core::link::targets::{AttemptLimits, Targets};
 use mesh_core::observe::problems::failing_checks;
 use mesh_io::http::fetch;
 use mesh_io::live::Live;
@@ -21,7 +21,6 @@ use mesh_proto::name::ServiceName;
 use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
-use mesh_quic::random::Random;
 use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
 use tokio::time::Instant;
@@ -51,7 +50,8 @@ pub(super) struct HealthChecks {
     pub(super) failing: Live<Vec<ServiceName>>,
     config: Arc<Live<AgentSpec>>,
     network: Arc<dyn Network>,
-    random: Random,
+    /// Not those of the agent's dials, so that a check never waits behind a burst.
+    attempts: AttemptLimits,
     metrics: AgentMetrics,
 }
 
@@ -62,7 +62,7 @@ impl HealthChecks {
             failing: Live::new(Vec::new()),
             config,
             network: parts.network.clone(),
-            random: parts.random.clone(),
+            attempts: AttemptLimits::default(),
             metrics: parts.metrics.clone(),
         }
     }
@@ -167,7 +167,7 @@ async fn check(
     let config = health.config.now();
     let targets = Targets {
         network: &health.network,
-        random: &health.random,
+        attempts: &health.attempts,
         allow: &config.allow,
         services: &[],
         workloads: &config.sessions.workloads,

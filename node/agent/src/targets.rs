@@ -112,7 +112,7 @@ impl DialSettings {
         let discovered = self.discovered.as_deref();
         Targets {
             network: &context.network,
-            random: &context.random,
+            attempts: &context.attempts,
             allow: &self.config.allow,
             services: discovered.map_or(&self.config.services[..], std::slice::from_ref),
             workloads: &self.config.sessions.workloads,

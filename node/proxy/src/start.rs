@@ -21,6 +21,7 @@ use mesh_core::link::hooks::Hooks;
 use mesh_core::link::quic::endpoint::EndpointError;
 use mesh_core::link::quic::keys::EndpointKeys;
 use mesh_core::link::quic::state_dir::{StateDir, StateError};
+use mesh_core::link::targets::AttemptLimits;
 use mesh_core::observe::metrics::{MetricsError, NodeMetrics, shards};
 use mesh_core::store::{self, StoreError};
 use mesh_io::clock::WallClock;
@@ -329,6 +330,7 @@ fn environment(config: &ProxyBase, parts: &ProxyParts) -> Result<Environment, Me
         network: parts.network.clone(),
         clock: parts.clock.clone(),
         random: parts.random.clone(),
+        attempts: AttemptLimits::default(),
         hooks: parts.hooks.clone(),
         metrics: Arc::new(ProxyMetrics::new(&parts.registry, &config.common.quic)?),
         node_metrics,

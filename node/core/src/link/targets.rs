@@ -3,7 +3,7 @@
 //! A name is resolved once, and only addresses that passed the check are dialled. A resolver that changes its
 //! answer can therefore not bypass the check.
 
-mod restart;
+mod attempts;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -19,9 +19,9 @@ use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{HostName, IpProtocol, Target};
 use mesh_proto::wire::Refused;
-use mesh_quic::random::Random;
 use tokio::time::Instant;
 
+pub use self::attempts::AttemptLimits;
 use crate::api::workload::paths;
 use crate::config::{ServiceConfig, WorkloadConfig, writable_volumes};
 use crate::link::flow::{FlowAddresses, RouteWatch, TargetEnd};
@@ -33,7 +33,7 @@ const ADDRESSES_MAX: usize = 16;
 #[derive(Debug, Clone, Copy)]
 pub struct Targets<'a> {
     pub network: &'a Arc<dyn Network>,
-    pub random: &'a Random,
+    pub attempts: &'a AttemptLimits,
     pub allow: &'a AllowList,
     pub services: &'a [ServiceConfig],
     /// Their developers may be able to replace a Unix socket with a link.
@@ -180,7 +180,8 @@ impl Targets<'_> {
     }
 
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Socket>> {
-        restart::with_restarts(address.ip(), self.random, || self.network.connect(address)).await
+        let attempt = || self.network.connect(address);
+        self.attempts.connect(address, attempt).await
     }
 
     async fn connect_unix(&self, path: &Path) -> io::Result<Box<dyn Socket>> {

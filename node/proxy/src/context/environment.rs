@@ -6,6 +6,7 @@ use mesh_core::config::CommonSpec;
 use mesh_core::link::hooks::Hooks;
 use mesh_core::link::quic::endpoint::EndpointParts;
 use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_core::link::targets::AttemptLimits;
 use mesh_core::observe::metrics::NodeMetrics;
 use mesh_io::clock::WallClock;
 use mesh_io::net::Network;
@@ -13,12 +14,13 @@ use mesh_quic::random::Random;
 
 use super::metrics::ProxyMetrics;
 
-/// The [`crate::start::ProxyParts`] of a running proxy. Contains none of the proxy's state.
+/// The [`crate::start::ProxyParts`] of a running proxy. Its only state is that of the attempts to connect to targets.
 #[derive(Debug)]
 pub(crate) struct Environment {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) clock: WallClock,
     pub(crate) random: Random,
+    pub(crate) attempts: AttemptLimits,
     pub(crate) hooks: Hooks,
     pub(crate) metrics: Arc<ProxyMetrics>,
     pub(crate) node_metrics: NodeMetrics,

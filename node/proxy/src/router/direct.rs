@@ -149,7 +149,7 @@ impl DirectRules {
     fn targets<'a>(&'a self, env: &'a Environment) -> Targets<'a> {
         Targets {
             network: &env.network,
-            random: &env.random,
+            attempts: &env.attempts,
             allow: &self.allow,
             services: &[],
             workloads: &[],
