@@ -12,7 +12,7 @@
 //! | `kubernetes/` | services and variables from the Kubernetes API |
 //! | `request_error.rs` | the error response of the signer and of the workload API |
 //! | `tap/` | the process that an agent adds to pods, to intercept them |
-//! | `share.rs`, `share/` | the agent of `mesh share`, and the requests that it reports |
+//! | `share.rs`, `share/` | the agent of `mesh share`, and the requests that it reports or rewrites |
 //! | `workload/` | the API for developer sessions |
 //! | `intercepts.rs`, `intercepts/` | the intercepts of those sessions, and the splitting of traffic |
 //! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
@@ -92,7 +92,7 @@ use mesh_proto::name::InvalidName;
 use mesh_quic::random::Random;
 use prometheus::Registry;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -103,7 +103,7 @@ use self::leave::Leave;
 use self::metrics::AgentMetrics;
 pub use self::report::Observer;
 use self::service_listener::ServiceListeners;
-use self::share::ShareEvent;
+use self::share::ShareOptions;
 pub use self::signer::sso::check_provider as check_sso_provider;
 
 const LOG_TARGET: &str = "node::agent";
@@ -195,12 +195,12 @@ impl Agent {
         Self::from_spec(*spec, parts, None).map_err(RoleStartError::Start)
     }
 
-    /// `share` receives the events of `mesh share`.
+    /// `share` makes it the agent of `mesh share`.
     #[doc(hidden)]
     pub fn from_spec(
         config: AgentSpec,
         parts: AgentParts,
-        share: Option<mpsc::Sender<ShareEvent>>,
+        share: Option<ShareOptions>,
     ) -> Result<Self, StartError> {
         let node_metrics = NodeMetrics::new(&parts.registry)?;
         node_metrics.identify(&parts.registry, &config.common.credentials)?;
@@ -225,8 +225,8 @@ impl Agent {
             shards: parts.shards.clone(),
         };
         let context = AgentContext::new(pool_parts, config, None, CancellationToken::new());
-        if let Some(events) = share {
-            context.share.enable(events);
+        if let Some(options) = share {
+            context.share.enable(options);
         }
         let first = parts
             .shards

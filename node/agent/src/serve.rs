@@ -243,7 +243,7 @@ async fn forward_split(target: TargetConnection, stream: TunnelStream) {
 /// What a dial has reached.
 enum Destination<'a> {
     Socket(Box<dyn Socket>),
-    /// A target that developer sessions may intercept.
+    /// A target that developer sessions may intercept, or whose requests a share rewrites.
     Split(TargetConnection),
     Flow(Box<TargetEnd>),
     Signer(Arc<Signer>),
@@ -390,8 +390,12 @@ async fn connect<'a>(
             .await
             .map(Destination::Split);
     }
-    connect_target(context, &dial.target, started, deadline)
+    let socket = connect_target(context, &dial.target, started, deadline)
         .await
-        .inspect_err(|refused| context.share.unreachable(refused))
-        .map(|socket| Destination::Socket(context.share.observe(socket)))
+        .inspect_err(|refused| context.share.unreachable(refused))?;
+    let target = context.share.wrap(context, &dial.target, socket);
+    Ok(match target.relay {
+        Some(_) => Destination::Split(target),
+        None => Destination::Socket(target.socket),
+    })
 }

@@ -1,20 +1,27 @@
 //! The agent of `mesh share`: it has one target, never replaces another process of its name, and reports its traffic.
 
+mod rejection;
 mod requests;
+mod target_host;
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use http::uri::Authority;
 use mesh_core::link::targets::Targets;
 use mesh_io::net::{Socket, loopback, observed};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
+use mesh_proto::wire::members::CertificateWait;
 use mesh_proto::wire::{Members, Refused};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use self::requests::RequestLog;
+use self::target_host::HostRelay;
+use crate::AgentContext;
+use crate::intercepts::split::TargetConnection;
 
 /// The name of the only service.
 pub const SERVICE: &str = "share";
@@ -22,11 +29,22 @@ pub const SERVICE: &str = "share";
 /// The host of a shared port that may listen on either loopback address.
 pub const LOCAL_HOST: &str = "localhost";
 
+/// The settings that make an agent a share.
+#[derive(Debug)]
+pub struct ShareOptions {
+    /// Events are dropped while the channel is full.
+    pub events: mpsc::Sender<ShareEvent>,
+    /// The `Host` that the shared port receives. Without it, all bytes pass unchanged.
+    pub target_host: Option<Authority>,
+}
+
 /// An event of a share.
 #[derive(Debug)]
 pub enum ShareEvent {
     /// The URLs at one proxy. Each proxy repeats them from time to time.
     Urls(Vec<String>),
+    /// A proxy has a further URL, which has no certificate yet.
+    NoCertificate(CertificateWait),
     /// A proxy refused the share, because another process of its name is connected.
     NameInUse,
     /// The agent could not connect to the shared port, for this reason.
@@ -38,6 +56,8 @@ pub enum ShareEvent {
         status: Option<u16>,
         duration: Duration,
     },
+    /// A response shows that the server does not accept the host name of its request.
+    HostRejected,
     /// A connection of another protocol has ended.
     Connection {
         received_bytes: u64,
@@ -49,21 +69,24 @@ pub enum ShareEvent {
 /// Makes an agent a share. It has no effect until it is enabled.
 #[derive(Debug, Default)]
 pub(super) struct ShareState {
-    events: OnceLock<mpsc::Sender<ShareEvent>>,
+    options: OnceLock<ShareOptions>,
     is_refused: AtomicBool,
 }
 
 impl ShareState {
-    /// Call this before the agent connects. Events are dropped while the channel is full.
-    pub(super) fn enable(&self, events: mpsc::Sender<ShareEvent>) {
-        let _ = self.events.set(events);
+    /// Call this before the agent connects.
+    pub(super) fn enable(&self, options: ShareOptions) {
+        let _ = self.options.set(options);
     }
 
     pub(super) fn is_enabled(&self) -> bool {
-        self.events.get().is_some()
+        self.options.get().is_some()
     }
 
     pub(super) fn members(&self, members: &Members) {
+        if let Some(wait) = members.certificate_wait() {
+            self.report(|| ShareEvent::NoCertificate(wait));
+        }
         self.report(|| ShareEvent::Urls(members.share_urls()));
     }
 
@@ -115,17 +138,35 @@ impl ShareState {
         Ok(targets.connect(target, until).await?)
     }
 
-    /// Reports the traffic of a connection to the target.
-    pub(super) fn observe(&self, socket: Box<dyn Socket>) -> Box<dyn Socket> {
-        match self.events.get() {
-            Some(events) => observed::observe(socket, RequestLog::new(events.clone())),
-            None => socket,
-        }
+    /// Makes a connection to `target` report its traffic, and replace the host of its requests if the share does so.
+    pub(super) fn wrap(
+        &self,
+        agent: &Arc<AgentContext>,
+        target: &Target,
+        socket: Box<dyn Socket>,
+    ) -> TargetConnection {
+        let Some(options) = self.options.get() else {
+            return socket.into();
+        };
+        let TargetConnection { socket, relay } = match options.target_host.clone() {
+            Some(host) => {
+                let (agent, target) = (agent.clone(), target.clone());
+                HostRelay {
+                    agent,
+                    target,
+                    host,
+                }
+                .before(socket)
+            }
+            None => socket.into(),
+        };
+        let socket = observed::observe(socket, RequestLog::new(options.events.clone()));
+        TargetConnection { socket, relay }
     }
 
     fn report(&self, event: impl FnOnce() -> ShareEvent) {
-        if let Some(events) = self.events.get() {
-            let _ = events.try_send(event());
+        if let Some(options) = self.options.get() {
+            let _ = options.events.try_send(event());
         }
     }
 }

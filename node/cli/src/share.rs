@@ -5,15 +5,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use http::uri::Authority;
 use mesh_agent::Agent;
 use mesh_agent::AgentParts;
-use mesh_agent::share::{LOCAL_HOST, SERVICE, ShareEvent};
+use mesh_agent::share::{LOCAL_HOST, SERVICE, ShareEvent, ShareOptions};
 use mesh_core::config::{self, AgentSpec, Role, RoleSpec, Sources};
 use mesh_io::tasks::sleep_until;
 use mesh_proto::name::NodeName;
 use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::Target;
 use mesh_proto::wire::SHARE_URLS_MAX;
+use mesh_proto::wire::members::CertificateWait;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -30,6 +32,9 @@ const EVENTS_MAX: usize = 1024;
 /// How long the other proxies have to send a URL if the first one has none.
 const URL_GRACE: Duration = Duration::from_secs(1);
 
+/// How long the other proxies have to fetch a new certificate, before its URL is printed.
+const FETCH_GRACE: Duration = Duration::from_secs(1);
+
 /// The settings whose defaults differ from those of an agent.
 const DEFAULTS: [(&str, &str); 2] = [
     ("MESH__LOG__LEVEL", "warn"),
@@ -39,7 +44,11 @@ const DEFAULTS: [(&str, &str); 2] = [
 const SITE: &str = r#"[[site]]
 name = "*.share.example.com"
 agent = "{}"
-target = "service:share""#;
+target = "service:share"
+acme_on_demand = true"#;
+
+const HOST_REJECTED: &str = "warning: the server rejects the public host name: \
+    add `--target-host localhost` to this command, or allow the name in the server's settings";
 
 /// Arguments of `mesh share`.
 #[derive(Debug, Args)]
@@ -50,6 +59,10 @@ pub(super) struct ShareArgs {
     /// A file of `mesh certs bundle agent NAME`. NAME becomes part of the URL, and no other agent may use it.
     #[arg(long, value_name = "FILE", env = "MESH__JOIN")]
     join: PathBuf,
+    /// Send this Host instead of the public name, for a development server that accepts only `localhost`. Signatures
+    /// that cover the URL, as those of some webhooks do, then fail.
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = target_host)]
+    target_host: Option<Authority>,
 }
 
 #[derive(Debug, Clone)]
@@ -87,8 +100,9 @@ pub(super) fn run(args: &ShareArgs) -> Result<(), CliError> {
         printer: output.printer(),
         agent: config.common.name.clone(),
         description: args.shared.description.clone(),
+        has_target_host: args.target_host.is_some(),
     };
-    let outcome = runtime.block_on(serve(*config, reporter));
+    let outcome = runtime.block_on(serve(*config, args.target_host.clone(), reporter));
     // Dropping the runtime would wait for a resolver that does not answer.
     runtime.shutdown_background();
     output.finish();
@@ -119,10 +133,18 @@ fn sources(args: &ShareArgs) -> Sources {
     }
 }
 
-async fn serve(config: AgentSpec, reporter: ShareReporter) -> Result<(), CliError> {
+async fn serve(
+    config: AgentSpec,
+    target_host: Option<Authority>,
+    reporter: ShareReporter,
+) -> Result<(), CliError> {
     let mut signals = Signals::new()?;
     let (sender, events) = mpsc::channel(EVENTS_MAX);
-    let agent = Agent::from_spec(config, AgentParts::new(), Some(sender))
+    let options = ShareOptions {
+        events: sender,
+        target_host,
+    };
+    let agent = Agent::from_spec(config, AgentParts::new(), Some(options))
         .map_err(|error| CliError::Failed(error.to_string()))?;
     let outcome = tokio::select! {
         biased;
@@ -144,6 +166,7 @@ struct ShareReporter {
     agent: NodeName,
     /// See [`SharedPort::description`].
     description: String,
+    has_target_host: bool,
 }
 
 impl ShareReporter {
@@ -153,15 +176,17 @@ impl ShareReporter {
             printer,
             agent,
             description,
+            has_target_host,
         } = self;
         let print = |text| printer.line(false, text, &Value::Null);
-        let mut printed = SortedSet::new();
+        let (mut printed, mut waits) = (SortedSet::new(), SortedSet::new());
         let (mut hint_at, mut is_hint_printed) = (None, false);
+        let mut suggests_target_host = !has_target_host;
         loop {
             let event = tokio::select! {
                 biased;
                 event = events.recv() => event,
-                () = sleep_until(hint_at), if printed.is_empty() && !is_hint_printed => {
+                () = sleep_until(hint_at), if printed.is_empty() && waits.is_empty() && !is_hint_printed => {
                     is_hint_printed = true;
                     print(format!("shared as {agent}/service:{SERVICE}; no proxy has a site for it, add this one:\n{SITE}"));
                     continue;
@@ -172,8 +197,16 @@ impl ShareReporter {
                     hint_at.get_or_insert(Instant::now() + URL_GRACE);
                     for url in urls {
                         if printed.len() < SHARE_URLS_MAX && printed.insert(url.clone()) {
+                            if !waits.is_empty() && url.starts_with("https:") {
+                                tokio::time::sleep(FETCH_GRACE).await;
+                            }
                             print(format!("{url} leads to {description}"));
                         }
+                    }
+                }
+                Some(ShareEvent::NoCertificate(wait)) => {
+                    if waits.insert(wait) {
+                        printer.line(true, wait_text(wait).to_owned(), &Value::Null);
                     }
                 }
                 Some(ShareEvent::Request {
@@ -192,6 +225,11 @@ impl ShareReporter {
                     "connection: {received_bytes} bytes received, {sent_bytes} bytes sent, {}ms",
                     duration.as_millis()
                 )),
+                Some(ShareEvent::HostRejected) => {
+                    if std::mem::take(&mut suggests_target_host) {
+                        printer.line(true, HOST_REJECTED.to_owned(), &Value::Null);
+                    }
+                }
                 Some(ShareEvent::Unreachable(why)) => {
                     printer.line(true, format!("warning: {why}"), &Value::Null);
                 }
@@ -205,6 +243,27 @@ impl ShareReporter {
             }
         }
     }
+}
+
+fn wait_text(wait: CertificateWait) -> &'static str {
+    match wait {
+        CertificateWait::Ordering => "waiting for a certificate, which usually takes a few seconds",
+        CertificateWait::Failed => {
+            "warning: the order of a certificate has failed, and will be repeated: `mesh status` at the proxies shows the cause"
+        }
+        CertificateWait::Limited => {
+            "warning: the proxy orders no certificates for new names at present: use a name that you have shared before, or see `mesh status` at the proxy"
+        }
+        CertificateWait::Forbidden => {
+            "warning: the proxy orders no certificate, because visitors may not reach this share: add a [[grant]] for its ingress"
+        }
+    }
+}
+
+fn target_host(text: &str) -> Result<Authority, &'static str> {
+    let is_host = Target::default_port(text, 80).is_ok_and(|target| target.port().is_some());
+    let host = text.parse().ok().filter(|_| is_host);
+    host.ok_or("write host, host:port or [v6]:port, as in localhost or localhost:3000")
 }
 
 fn shared_port(text: &str) -> Result<SharedPort, &'static str> {

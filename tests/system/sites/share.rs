@@ -1,11 +1,13 @@
 //! `mesh share`, with curl.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
 
 use anyhow::Context as _;
 use certs::Credentials;
 use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::curl::{curled, download};
+use mesh_harness::curl::{curled, download, upload};
+use mesh_harness::probe::PATIENCE;
 use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{self, Daemon};
 use mesh_harness::{Result, quic, web};
@@ -32,7 +34,12 @@ fn start(sites: &str, allow: &[String]) -> Result<Fleet> {
 
 /// Shares `port` as `laptop`, and returns the first URL that it prints.
 fn share(mesh: &Fleet, port: &str) -> Result<(Process, String)> {
-    let mut share = Process::start(mesh.dir(), &["share", port, "--join", "laptop.join"])?;
+    share_with(mesh, &[port])
+}
+
+fn share_with(mesh: &Fleet, args: &[&str]) -> Result<(Process, String)> {
+    let args = [&["share", "--join", "laptop.join"][..], args].concat();
+    let mut share = Process::start(mesh.dir(), &args)?;
     share.wait_for_log("until Ctrl-C")?;
     let log = share.log();
     let (url, _) = log
@@ -208,16 +215,130 @@ fn share_follows_its_server_between_the_loopback_addresses() -> Result {
     mesh.stop()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn share_replaces_the_host_of_each_request_only_on_demand() -> Result {
+    let web = web::start().await?;
+    let (mesh, port) = (start(SITE, &[])?, web.addr.port().to_string());
+    let public = format!("laptop.localhost:{}", mesh.ingress(1)?.port());
+    for (option, host) in [
+        (&[][..], &*public),
+        (&["--target-host", "app:81"], "app:81"),
+    ] {
+        let (mut share, url) = share_with(&mesh, &[&[port.as_str()][..], option].concat())?;
+        let origin = format!("Origin: {url}");
+        // The proxy keeps its connection to the share between them.
+        for _ in 0..3 {
+            let echo = curled(&["--fail", "-H", &origin, "--data", "a=b", &url])?;
+            let echo: serde_json::Value = serde_json::from_str(&echo)?;
+            let headers = &echo["headers"];
+            assert_eq!(headers["host"][0], host);
+            assert_eq!(headers["origin"][0], format!("http://{host}"));
+            assert_eq!(headers["x-forwarded-host"].is_null(), host != public);
+        }
+        assert_eq!(
+            download(&[&format!("{url}/chunked/300000")])?,
+            (300_000, web::digest(300_000))
+        );
+        let (sink, digest) = upload(&["-T", "-", &format!("{url}/sink")], 300_000)?;
+        assert!(sink.text().contains(&digest), "{}", sink.text());
+
+        let mut socket = std::net::TcpStream::connect(mesh.ingress(1)?)?;
+        write!(
+            socket,
+            "GET /upgrade HTTP/1.1\r\nHost: {public}\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
+             Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+        )?;
+        socket.set_read_timeout(Some(PATIENCE))?;
+        let mut received = Vec::new();
+        while !received.ends_with(web::UPGRADED_BYTES) {
+            let mut byte = [0];
+            socket.read_exact(&mut byte)?;
+            received.extend(byte);
+        }
+        drop(socket);
+        share.wait_for_log("GET /upgrade 101 ")?;
+        share.signal("INT")?;
+        assert!(share.wait()?.success(), "{}", share.log());
+    }
+    mesh.stop()
+}
+
+#[test]
+fn share_names_the_option_that_django_needs() -> Result {
+    let (mesh, address) = (start(SITE, &[])?, free_port()?);
+    let settings = "DEBUG = True\nALLOWED_HOSTS = ['localhost']\n\
+        MIDDLEWARE += ['django.middleware.common.CommonMiddleware']\n";
+    let project = format!("{}{settings}", include_str!("django_shop.py"));
+    fs::write(mesh.dir().join("shop.py"), project)?;
+    let django = || {
+        let mut python = programs::command("/usr/bin/python3")?;
+        python
+            .args(["-m", "django", "runserver", "--noreload"])
+            .arg(address.to_string())
+            .env("DJANGO_SETTINGS_MODULE", "shop")
+            .current_dir(mesh.dir());
+        Daemon::start(python, address)
+    };
+    let server = django()?;
+
+    let (mut share, url) = share(&mesh, &address.to_string())?;
+    for path in ["form", "form", "last"] {
+        assert!(curled(&["-i", &format!("{url}/{path}")])?.starts_with("HTTP/1.1 400"));
+    }
+    share.wait_for_log("GET /last 400")?;
+    share.signal("INT")?;
+    share.wait()?;
+    let log = share.log();
+    assert_eq!(log.matches("--target-host localhost").count(), 1, "{log}");
+
+    let (mut share, url) = share_with(&mesh, &[&address.to_string(), "--target-host=localhost"])?;
+    let (form, jar) = (format!("{url}/form"), mesh.dir().join("jar"));
+    let jar = jar.to_string_lossy();
+    let token = curled(&["--fail", "-c", &jar, &form])?;
+    let token = format!("csrfmiddlewaretoken={token}");
+    let origin = format!("Origin: {url}");
+    let post = [
+        "-b",
+        &jar,
+        "-d",
+        &token,
+        "-H",
+        &origin,
+        "-w",
+        "%{redirect_url}",
+        &form,
+    ];
+    assert_eq!(curled(&post)?, form);
+
+    // The proxy's connection to the share outlives the server.
+    drop(server);
+    assert!(curled(&["-i", &form])?.starts_with("HTTP/1.1 502"));
+    share.wait_for_log(&format!("warning: {address} refused"))?;
+    let _server = django()?;
+    curled(&["--fail", &form])?;
+    Ok(())
+}
+
 #[test]
 fn share_rejects_invalid_arguments() -> Result {
     let dir = tempfile::tempdir()?;
-    for (port, text) in [
-        ("0", "1 to 65535"),
-        ("65536", "1 to 65535"),
-        ("service:web", "1 to 65535"),
-        ("3000", "absent.join"),
+    for (port, host, text) in [
+        ("0", "localhost", "1 to 65535"),
+        ("65536", "localhost", "1 to 65535"),
+        ("service:web", "localhost", "1 to 65535"),
+        ("3000", "http://localhost", "host:port"),
+        ("3000", "user@localhost", "host:port"),
+        ("3000", "[::1]:3000", "absent.join"),
     ] {
-        let output = binary::run(dir.path(), &["share", port, "--join", "absent.join"])?;
+        let args = [
+            "share",
+            port,
+            "--target-host",
+            host,
+            "--join",
+            "absent.join",
+        ];
+        let output = binary::run(dir.path(), &args)?;
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(
             output.status.code() == Some(2) && error.contains(text),
