@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// The first and the lowest limit. Python's servers have a listen queue of 5.
 const TURNS_MIN: usize = 4;
@@ -38,14 +38,15 @@ const OVERDUE_MARGIN: Duration = Duration::from_millis(10);
 /// A longer attempt probably includes the kernel's retransmission, which follows after 1 s (RFC 6298, sections 2 and 3).
 const UNAMBIGUOUS_MAX: Duration = Duration::from_millis(900);
 
-/// When an answer is overdue while the usual time is not known.
+/// When an answer is overdue while the usual time is not known, and for the only dial of a target.
 const OVERDUE_FIRST: Duration = Duration::from_millis(250);
 
 /// The turns at a silent target grow to this length.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// The interval between two sweeps, which remove the targets that had no dial since the previous one.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval between two sweeps, which remove the targets that had no dial since the previous one. It
+/// outlasts the pauses between a person's page loads.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The most targets that are added between two sweeps, unless more than these have dials.
 const ADDED_TARGETS_MAX: usize = 1024;
@@ -71,6 +72,11 @@ impl AttemptLimits {
             return outcome;
         }
         let repetitions = async {
+            // Outside a burst, the answer is probably just late, and the target would get a second connection.
+            let is_alone = Arc::strong_count(&target) <= 2;
+            if is_alone {
+                sleep_until(began + OVERDUE_FIRST).await;
+            }
             loop {
                 let turn = target.turns.acquire().await.ok();
                 if let Some(outcome) = target.until_overdue(turn, began, attempt()).await {

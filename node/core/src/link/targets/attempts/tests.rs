@@ -142,6 +142,18 @@ async fn late_answers_and_errors_reach_each_dial() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_single_dial_with_a_late_answer_makes_one_connection() {
+    let (limits, attempts) = (AttemptLimits::default(), Cell::new(0));
+    burst(&limits, 1, 1, || ready(Ok(()))).await;
+    let attempt = || {
+        attempts.set(attempts.get() + 1);
+        after(200 * MS, Ok(()))
+    };
+    burst(&limits, 1, 1, attempt).await;
+    assert_eq!(attempts.get(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_repetition_does_not_fail_the_dial() {
     let attempts = Cell::new(0);
     let attempt = || match attempts.replace(attempts.get() + 1) {
