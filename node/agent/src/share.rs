@@ -155,6 +155,7 @@ impl ShareState {
                     agent,
                     target,
                     host,
+                    shared_port: socket.peer_addr().map(|address| address.port()),
                 }
                 .before(socket)
             }

@@ -39,6 +39,7 @@ pub(super) struct HostRelay {
     pub(super) agent: Arc<AgentContext>,
     pub(super) target: Target,
     pub(super) host: Authority,
+    pub(super) shared_port: Option<u16>,
 }
 
 impl HostRelay {
@@ -78,7 +79,10 @@ impl Handler for HostRelay {
         target: &'a Upstream,
     ) -> BoxFuture<'a, io::Result<Response<RelayBody>>> {
         Box::pin(async move {
-            let mapping = HostMapping::new(&request, &self.host);
+            let mapping = HostMapping {
+                shared_port: self.shared_port,
+                ..HostMapping::new(&request, &self.host)
+            };
             mapping.to_target(&mut request).map_err(io::Error::other)?;
             let mut response = target.send(request, self).await?;
             mapping.to_client(response.headers_mut());
@@ -95,6 +99,7 @@ struct HostMapping<'a> {
     /// It differs from the public host if the site has `target_host`.
     received_host: String,
     target_host: &'a Authority,
+    shared_port: Option<u16>,
 }
 
 impl<'a> HostMapping<'a> {
@@ -113,6 +118,7 @@ impl<'a> HostMapping<'a> {
             public_host: first(X_FORWARDED_HOST).unwrap_or(received_host).to_owned(),
             received_host: received_host.to_owned(),
             target_host,
+            shared_port: None,
         }
     }
 
@@ -158,11 +164,10 @@ impl<'a> HostMapping<'a> {
     fn public_url(&self, url: &str) -> Option<String> {
         let (_, authority, rest) = split_url(url)?;
         let (authority, own) = (Authority::try_from(authority).ok()?, self.target_host);
-        // Servers such as nginx append the port on which they listen.
+        // Servers such as nginx append the port on which they listen. Other ports belong to other servers.
+        let port = authority.port_u16().unwrap_or(80);
         let is_own = authority.host().eq_ignore_ascii_case(own.host())
-            && own
-                .port_u16()
-                .is_none_or(|port| port == authority.port_u16().unwrap_or(80));
+            && (port == own.port_u16().unwrap_or(80) || Some(port) == self.shared_port);
         (is_own && !self.public_host.is_empty())
             .then(|| format!("{}://{}{rest}", self.public_scheme, self.public_host))
     }
@@ -198,6 +203,7 @@ fuzz_target!(
             public_host: "shop.test".into(),
             received_host: "shop.test".into(),
             target_host: &Authority::from_static("localhost"),
+            shared_port: Some(3000),
         };
         // A mapped URL never leads to a third host.
         for (mapped, host) in [
@@ -281,13 +287,16 @@ mod tests {
             ("app:80", "//app/ü", Some("https://shop.test/ü")),
             ("[::1]:81", "http://[::1]:81/", Some("https://shop.test/")),
             ("app:81", "http://app:82/", None),
+            ("app", "http://app:8080/login", None),
             ("app", "http://app.example/", None),
             ("app", "/login?next=http://app/", None),
             ("app", "editor://app/", None),
         ] {
             let (host, mut headers) = (Authority::from_static(host), HeaderMap::new());
             headers.insert(LOCATION, HeaderValue::from_str(url).unwrap());
-            HostMapping::new(&request, &host).to_client(&mut headers);
+            let mut mapping = HostMapping::new(&request, &host);
+            mapping.shared_port = Some(3000);
+            mapping.to_client(&mut headers);
             assert_eq!(
                 headers[LOCATION].as_bytes(),
                 expected.unwrap_or(url).as_bytes()
