@@ -30,7 +30,10 @@ async fn a_site_redirects_every_request_to_one_host() -> Result {
         format!("[admin]\nlisten = '{admin}'\n"),
         ingress(mesh.secure, &format!("{TLS}\n{TOKEN_AUTH}")),
         site("shop", web.addr, "open = true"),
-        redirect("www", "response_headers = { X-Moved = 'yes' }"),
+        redirect(
+            "www",
+            "response_headers = { X-Moved = 'yes', Cache-Control = 'max-age=60' }",
+        ),
         redirect("office", "allow_from = ['192.0.2.0/24']"),
     ];
     mesh.start(&tables)?;
@@ -58,6 +61,7 @@ async fn a_site_redirects_every_request_to_one_host() -> Result {
         let reply = mesh.curl(&www, &args)?.expect(308);
         assert_eq!(reply.header("location"), format!("{shop}{path}"));
         assert_eq!(reply.header("x-moved"), "yes");
+        assert_eq!(reply.header("cache-control"), "max-age=60");
     }
     let connect = [
         "--http1.1",

@@ -10,6 +10,7 @@ use crate::config::rights::listed;
 use crate::config::secret::TokenTable;
 use crate::config::{
     AdminListen, AuthSpec, ClientNetworks, IngressProtocol, IngressSpec, NodeSpec, RoleConfig,
+    https_ingresses,
 };
 
 /// An ingress, a site at some ingresses, or the admin listener.
@@ -125,7 +126,16 @@ fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> SortedMap<String, Entrance> {
         let entrance = Entrance::new(&auth, &ClientNetworks::default(), String::new());
         all.insert(format!("the admin API at {address}"), entrance);
     }
-    for (at, ingress) in by_address(&spec.ingresses) {
+    let ingresses = by_address(&spec.ingresses);
+    for (plain, https) in https_ingresses(&spec.ingresses) {
+        let ((from, _), (at, https)) = (&ingresses[plain], &ingresses[https]);
+        let entrance = Entrance::new(&https.auth, &https.allow_from, String::new());
+        all.insert(
+            format!("ingress {at} through the trusted proxies of ingress {from}"),
+            entrance,
+        );
+    }
+    for (at, ingress) in ingresses {
         let destination = destination(&ingress.protocol);
         let entrance = Entrance::new(&ingress.auth, &ingress.allow_from, destination);
         all.insert(format!("ingress {at}"), entrance);

@@ -288,3 +288,17 @@ fn config_digests_are_pinned_and_ignore_order_hosts_and_secrets() {
         );
     }
 }
+
+#[test]
+fn a_plan_names_the_ingress_that_a_cdn_reaches_through_a_redirect() {
+    let files = Files::new();
+    let at = |port: u16, more: &str| {
+        let head = format!("[[ingress]]\nkind = 'sites'\nlisten = '127.0.0.1:{port}'\n");
+        format!("{head}trusted_proxies = ['192.0.2.0/24']\n{more}\n")
+    };
+    let new = at(8080, "redirect = true") + &at(9443, TLS);
+    let plan = plan(&files, "proxy", &(new.clone() + &at(8443, TLS)), &new);
+    let gained = "gained by clients without authentication: \
+        ingress 127.0.0.1:9443 through the trusted proxies of ingress 127.0.0.1:8080";
+    assert!(access(&plan).contains(&gained), "{plan}");
+}

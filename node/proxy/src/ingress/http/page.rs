@@ -141,6 +141,10 @@ fn prefers_html<'a>(fields: impl Iterator<Item = &'a str>) -> bool {
     for entry in fields.flat_map(|field| field.split(',')) {
         let mut parts = entry.split(';').map(str::trim_ascii);
         let range = parts.next().unwrap_or_default();
+        // No browser sends this invalid range. Java's HttpURLConnection does, after `text/html`.
+        if range == "*" {
+            return false;
+        }
         // XHTML does not compete, because its clients show HTML too.
         if range.is_empty() || range.eq_ignore_ascii_case("application/xhtml+xml") {
             continue;
@@ -199,6 +203,7 @@ mod tests {
             "text/html;q=0.5, text/plain",
             "application/json, text/html",
             "application/xhtml+xml",
+            "text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2",
             "image/avif,image/*,*/*;q=0.8",
         ] {
             assert!(!prefers_html([accept].into_iter()), "{accept}");

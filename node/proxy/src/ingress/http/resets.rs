@@ -33,7 +33,9 @@ impl ResetLog {
             Malformed::Url => {
                 "the client must percent-encode characters such as quotes and angle brackets in its URL, or use HTTP/1.1"
             }
-            Malformed::Other => "add h2=debug to the log level to see the cause",
+            Malformed::Other => {
+                "add h2=debug to the log level to see the cause; that level also logs queries"
+            }
         };
         tracing::info!(
             target: LOG_TARGET,

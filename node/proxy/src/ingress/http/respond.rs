@@ -307,6 +307,12 @@ impl ErrorResponse {
     /// Returns the response with `body`, and with the trace id in a header field.
     pub(super) fn response<B>(&self, body: B, trace: TraceId) -> Response<B> {
         let mut response = refusal::response(self.status, self.reason, Some(trace), body);
+        if self.status.is_redirection() {
+            // The `response_headers` of a site replace the defaults.
+            for (name, _) in &self.fields {
+                response.headers_mut().remove(name);
+            }
+        }
         for (name, value) in &self.fields {
             response.headers_mut().append(name, value.clone());
         }

@@ -5,7 +5,7 @@ mod failure;
 use std::io;
 use std::sync::Arc;
 
-use mesh_core::config::{KeyPin, TargetTlsName};
+use mesh_core::config::{IngressProtocol, KeyPin, TargetTlsName};
 use mesh_proto::target::Target;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -20,7 +20,9 @@ pub(super) fn connector(ingress: &Ingress) -> io::Result<TlsConnector> {
     let settings = ingress
         .https()
         .map_or_else(|| ingress.settings(), |(_, https)| https);
-    let config = settings.target_tls.clone();
+    // A reload may have removed the HTTPS ingress, and with it the authorities of the target.
+    let redirects = settings.config.protocol == IngressProtocol::Sites { redirect: true };
+    let config = settings.target_tls.clone().filter(|_| !redirects);
     config
         .map(TlsConnector::from)
         .ok_or_else(|| io::Error::other("this kind of ingress has no TLS to targets"))

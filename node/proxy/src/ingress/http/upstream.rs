@@ -433,11 +433,18 @@ impl Upstream {
                 }
             }
             let failure = HandshakeFailure::new(&errors, &key.target_identity.name, pins.is_some());
-            Err(request.error(failure.reason(), failure.diagnosis()))
+            Err(request.error(Reason::Unreachable, failure.diagnosis()))
         };
         tokio::time::timeout_at(until, handshakes)
             .await
             .unwrap_or_else(|_| Err(target_tls::timed_out(request)))
+            .map_err(|mut error| {
+                // A name that a client has chosen must neither pause the agent nor count as a failure of the site.
+                if key.target_identity.name.is_requested() {
+                    error.reason = Reason::Unsupported;
+                }
+                error
+            })
     }
 }
 

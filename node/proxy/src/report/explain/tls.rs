@@ -39,7 +39,7 @@ impl Observer {
             steps.ok("tls", found);
             return Ok(());
         };
-        let error = request.error(failure.reason(), failure.diagnosis());
+        let error = request.error(Reason::Unreachable, failure.diagnosis());
         steps.add_diagnosis("tls", StepState::Blocked, &failure.diagnosis());
         // An empty list rejects each key, with an error that names it.
         if failure.is_about_certificate()

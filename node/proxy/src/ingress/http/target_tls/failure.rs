@@ -73,19 +73,6 @@ impl HandshakeFailure {
         }
     }
 
-    /// A name that a client has chosen must neither pause the agent nor count as a failure of the site.
-    pub(crate) fn reason(&self) -> Reason {
-        let depends_on_name = !matches!(
-            self.fault,
-            TlsFault::InvalidCertificate | TlsFault::Obsolete | TlsFault::NotTls
-        );
-        if self.name.is_requested() && depends_on_name {
-            Reason::Unsupported
-        } else {
-            Reason::Unreachable
-        }
-    }
-
     /// Whether a check has failed that pins replace.
     pub(crate) fn is_about_certificate(&self) -> bool {
         matches!(
