@@ -126,9 +126,9 @@ settings! {
         /// ACME with [several proxies](http.md#several-proxies) needs it on each of them. Every proxy of the cluster can
         /// then request the keys of this proxy's sites.
         share_acme_keys: bool = false => boolean().live(),
-        /// The number of new names in a domain and a week at which [orders on demand](http.md#certificates-on-demand) stop.
+        /// The number of new names in a domain and a week at which orders on demand stop.
         ///
-        /// Let's Encrypt allows 50. The rest is left for other sites and other ACME clients.
+        /// Let's Encrypt [allows 50](http.md#certificates-on-demand). The rest is left for other sites and other ACME clients.
         acme_names_per_week: u32 = 40 => integer(1..=1_000_000).live(),
     }
     other_fields {
