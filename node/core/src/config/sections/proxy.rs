@@ -128,7 +128,7 @@ settings! {
         share_acme_keys: bool = false => boolean().live(),
         /// The number of new names in a domain and a week at which orders on demand stop.
         ///
-        /// Let's Encrypt [allows 50](http.md#certificates-on-demand). The rest is left for other sites and other ACME clients.
+        /// Let's Encrypt allows 50. The rest is left for other sites and other ACME clients.
         acme_names_per_week: u32 = 40 => integer(1..=1_000_000).live(),
     }
     other_fields {

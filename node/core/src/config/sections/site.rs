@@ -1,6 +1,7 @@
 //! `[[site]]`: the keys of one site.
 
 mod canonical;
+mod checks;
 mod http_target;
 mod ingresses;
 mod on_demand;
@@ -22,9 +23,7 @@ use self::redirect::RedirectUrl;
 pub use self::target_tls::{KeyPin, TargetIdentity, TargetTlsName};
 use self::target_tls::{key_pins, parse_tls_name, tls_name_of};
 use super::auth::{AuthMethod, AuthSpec, IngressAuthSection};
-use super::backend::{
-    AgentSelector, Backend, KnownClusters, ProxyVersion, SEND_PROXY_REMEDY, proxy_version,
-};
+use super::backend::{AgentSelector, Backend, KnownClusters, ProxyVersion, proxy_version};
 use super::clients::{ClientNetworks, allow_from};
 use super::header_edits::{HeaderEdits, header_edits, secret_header_edits};
 use super::ingress_spec::IngressSpec;
@@ -435,70 +434,5 @@ impl SiteSection {
             agents: self.agent.clone()??,
             target: self.target.clone()??,
         })
-    }
-
-    fn check_scheme(&self, check: &mut Checker<'_>, table: &str) {
-        for name in ["target_tls_name", "target_pins"] {
-            let key = full_key(table, name);
-            if self.scheme == Some(SiteScheme::Http) && check.is_set(&key) {
-                check.error(
-                    &key,
-                    "is only for scheme = \"https\"",
-                    "add that scheme, or remove this key",
-                );
-            }
-        }
-        let (names, what, remedy): (&[&str], _, _) = match self.scheme {
-            Some(SiteScheme::Passthrough) => (
-                &[
-                    "path",
-                    "target_path",
-                    "target_host",
-                    "target_tls_name",
-                    "target_pins",
-                    "target_http2",
-                    "request_headers",
-                    "response_headers",
-                    "auth",
-                    "open_preflight",
-                    "response_timeout",
-                    "requests_max",
-                ],
-                "cannot be used with scheme = \"passthrough\", because TLS is not decrypted",
-                "remove it",
-            ),
-            Some(SiteScheme::Http | SiteScheme::Https) => (
-                &["send_proxy"],
-                "is only for scheme = \"passthrough\"",
-                SEND_PROXY_REMEDY,
-            ),
-            None => return,
-        };
-        for name in names {
-            let key = full_key(table, name);
-            // `config show` writes the default path.
-            if check
-                .written(&key)
-                .is_some_and(|value| *name != "path" || value != "/")
-            {
-                check.error(&key, what, remedy);
-            }
-        }
-    }
-
-    fn check_placeholders(&self, check: &mut Checker<'_>, table: &str) {
-        const WHAT: &str = "\"{}\" needs a name that begins with \"*.\"";
-        if self.name.as_ref().is_none_or(|name| name.starts_with("*.")) {
-            return;
-        }
-        if let Some(Some(Templated::Template(_))) = self.agent {
-            check.error(&full_key(table, "agent"), WHAT, "name one agent");
-        }
-        if let Some(Some(Templated::Template(_))) = self.target {
-            check.error(&full_key(table, "target"), WHAT, "name one service");
-        }
-        if let Some(Some(Templated::Template(_))) = self.http_target {
-            check.error(&full_key(table, "http_target"), WHAT, "name one service");
-        }
     }
 }
