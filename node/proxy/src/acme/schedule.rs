@@ -100,16 +100,10 @@ pub(super) fn next<'a>(
             orders_at
         });
         let order = (start, known.order_rank(), due, AcmeTask::Order, name);
+        // The query of a due name precedes its order, which can then name the certificate that it replaces.
+        let rank = if due <= now { order.1 } else { Rank::Other };
         let due = known.query_due(directory, now);
-        let query = due.map(|due| {
-            (
-                due.max(queries_at),
-                Rank::Other,
-                due,
-                AcmeTask::QueryRenewal,
-                name,
-            )
-        });
+        let query = due.map(|due| (due.max(queries_at), rank, due, AcmeTask::QueryRenewal, name));
         std::iter::once(order).chain(query)
     });
     let (start, _, _, task, name) = tasks.min()?;

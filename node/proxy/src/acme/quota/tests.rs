@@ -123,6 +123,8 @@ fn configured_names_are_renewed_first_and_absent_ones_never() {
         ("site".to_owned(), issued(Demand::Configured)),
     ]);
     let (pauses, now) = (AuthorityPauses::default(), 61 * DAY);
+    let site = names.get_mut("site").unwrap();
+    site.certificate.as_mut().unwrap().renewal.next_query = now + 1;
     for name in ["site", "new"] {
         let expected = Some((now, AcmeTask::Order, name));
         assert_eq!(next(&names, &pauses, "ca", now), expected);
