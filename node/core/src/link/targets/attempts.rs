@@ -38,8 +38,12 @@ const OVERDUE_MARGIN: Duration = Duration::from_millis(10);
 /// A longer attempt probably includes the kernel's retransmission, which follows after 1 s (RFC 6298, sections 2 and 3).
 const UNAMBIGUOUS_MAX: Duration = Duration::from_millis(900);
 
-/// When an answer is overdue while the usual time is not known, and for the only dial of a target.
+/// When an answer is overdue while the usual time is not known.
 const OVERDUE_FIRST: Duration = Duration::from_millis(250);
+
+/// The least time until a dial repeats its first attempt. A busy host or link delays answers, and the target would then
+/// get a second connection, which some servers count as an error of the client.
+const REPEAT_AFTER_MIN: Duration = Duration::from_millis(400);
 
 /// The turns at a silent target grow to this length.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -67,16 +71,12 @@ impl AttemptLimits {
         let target = self.0.lock().target(address, began);
         let attempt = || target.measure(attempt());
         let turn = target.first_turn(began).await;
-        let mut first = pin!(attempt());
+        let (mut first, repeat_at) = (pin!(attempt()), Instant::now() + REPEAT_AFTER_MIN);
         if let Some(outcome) = target.until_overdue(turn, began, &mut first).await {
             return outcome;
         }
         let repetitions = async {
-            // Outside a burst, the answer is probably just late, and the target would get a second connection.
-            let is_alone = Arc::strong_count(&target) <= 2;
-            if is_alone {
-                sleep_until(began + OVERDUE_FIRST).await;
-            }
+            sleep_until(repeat_at).await;
             loop {
                 let turn = target.turns.acquire().await.ok();
                 if let Some(outcome) = target.until_overdue(turn, began, attempt()).await {

@@ -142,15 +142,15 @@ async fn late_answers_and_errors_reach_each_dial() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_single_dial_with_a_late_answer_makes_one_connection() {
+async fn late_answers_cause_no_second_connections() {
     let (limits, attempts) = (AttemptLimits::default(), Cell::new(0));
     burst(&limits, 1, 1, || ready(Ok(()))).await;
     let attempt = || {
         attempts.set(attempts.get() + 1);
-        after(200 * MS, Ok(()))
+        after(300 * MS, Ok(()))
     };
-    burst(&limits, 1, 1, attempt).await;
-    assert_eq!(attempts.get(), 1);
+    burst(&limits, 1, 200, attempt).await;
+    assert_eq!(attempts.get(), 200);
 }
 
 #[tokio::test(start_paused = true)]
