@@ -41,8 +41,11 @@ pub mod measured;
 pub mod members;
 mod opening;
 pub mod peer;
+#[doc(hidden)]
+pub mod read;
 pub(crate) mod record;
 mod resume;
+mod round_trips;
 pub mod routes;
 pub mod stream;
 mod user;

@@ -6,3 +6,4 @@ mod rolling;
 mod sites;
 mod trace;
 mod verbs;
+mod whole_mesh;

@@ -7,9 +7,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::limits::{CONTROL_BYTES_MAX, OPEN_BYTES_MAX};
 use super::opening::Opening;
+use super::read::PeerRead;
 use super::{codec, ext, list};
 
 const OPEN_ACME: u16 = 0x0009;
+const OPEN_READ: u16 = 0x000a;
 const ACME_REPORT: u16 = 0x0801;
 
 /// The most names in one report.
@@ -22,6 +24,8 @@ pub enum PeerOpening {
     Common(Opening),
     /// Answered with `Opened` and an [`AcmeReport`].
     Acme(AcmeQuery),
+    /// Answered with `Opened` and a report in JSON.
+    Read(PeerRead),
 }
 
 /// A query of a peer's ACME state.
@@ -122,12 +126,14 @@ impl Frame for PeerOpening {
         match self {
             Self::Common(opening) => opening.encode(out),
             Self::Acme(query) => codec::encode_frame::<Self>(OPEN_ACME, query, out),
+            Self::Read(read) => codec::encode_frame::<Self>(OPEN_READ, read, out),
         }
     }
 
     fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
         match header.kind {
             OPEN_ACME => codec::decode_frame(header, body, Self::Acme),
+            OPEN_READ => codec::decode_frame(header, body, Self::Read),
             _ => Ok(Opening::decode(header, body)?.map(Self::Common)),
         }
     }
@@ -149,6 +155,6 @@ impl Frame for AcmeReport {
 }
 
 /// Borrows first, so that an announced length allocates nothing.
-fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+pub(super) fn text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     <&str>::deserialize(deserializer).map(str::to_owned)
 }

@@ -1,8 +1,9 @@
-//! The frames with which proxies share ACME certificates.
+//! The frames with which proxies share ACME certificates and read reports.
 
 use mesh_proto::wire::acme::{
     AcmeQuery, AcmeReport, AcmeSubject, CertificatePem, CertificateVersion, NameReport, PeerOpening,
 };
+use mesh_proto::wire::read::PeerRead;
 
 use super::{EXT, ext, pinned};
 
@@ -24,6 +25,20 @@ fn acme_queries() {
             &[length, "0009 02 6361", hex, EXT],
         );
     }
+}
+
+#[test]
+fn peer_read() {
+    let read = PeerRead {
+        caller: "user:a".into(),
+        is_own_view: true,
+        query: "{}".into(),
+        ext: ext(),
+    };
+    pinned(
+        &PeerOpening::Read(read),
+        &["00000014 000a 06 757365723a61 01 02 7b7d", EXT],
+    );
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod page;
 mod rights;
 mod state;
 mod tunnels;
+mod whole_mesh;
 
 use std::io;
 use std::net::SocketAddr;

@@ -4,12 +4,15 @@ mod forget;
 
 use clap::{Args, Subcommand};
 use http::Method;
-use mesh_core::api::admin_api::{Agent, AgentState, Agents, AgentsQuery, KickRequest, Kicked};
+use mesh_core::api::admin_api::{
+    Agent, AgentState, Agents, AgentsQuery, KickRequest, Kicked, MeshAgents,
+};
 use mesh_proto::name::NodeName;
 
 use super::CliError;
 use super::client::{self, AdminArgs, AdminClient, ClientError, json, with_query};
 use super::print::print;
+use super::scope::{ScopeArgs, Scoped, missing_text};
 use super::status::{OutputArgs, show_with};
 use super::table::{Tone, millis, or_dash, span, table, toned_table};
 
@@ -52,6 +55,8 @@ struct ListArgs {
     #[arg(long, value_enum)]
     state: Option<AgentState>,
     #[command(flatten)]
+    scope: ScopeArgs,
+    #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -88,16 +93,50 @@ fn kick(args: &KickArgs) -> Result<(), CliError> {
 }
 
 fn list(args: &ListArgs) -> Result<(), CliError> {
-    let fetch = async |client: &AdminClient| all_pages(client, args).await;
+    let fetch = async |client: &AdminClient| {
+        let node = all_pages(args, async |query| {
+            client.get(&with_query("/api/v1/agents", &query)).await
+        });
+        let (node, mesh) = (Box::pin(node), Box::pin(mesh_pages(client, args)));
+        args.scope.fetch(args.output.json, node, mesh).await
+    };
     let render: fn(&Agents) -> String = match args.name {
         Some(_) => |agents| text(agents) + &links_text(agents),
         None => text,
     };
-    show_with(&args.admin, &args.output, fetch, render)
+    show_with(
+        &args.admin,
+        &args.output,
+        fetch,
+        |report: &Scoped<Agents, MeshAgents>| {
+            report.text(render, |mesh| {
+                render(&mesh.list) + &missing_text(&mesh.coverage)
+            })
+        },
+    )
+}
+
+/// Like [`all_pages`], for the whole mesh. A proxy is missing if any page lacks it.
+async fn mesh_pages(client: &AdminClient, args: &ListArgs) -> Result<MeshAgents, ClientError> {
+    let mut all = MeshAgents::default();
+    let list = all_pages(args, async |query| {
+        let page: MeshAgents = client
+            .get(&with_query("/api/v1/mesh/agents", &query))
+            .await?;
+        for missing in std::mem::replace(&mut all.coverage, page.coverage).missing {
+            all.coverage.add_missing(missing);
+        }
+        Ok(page.list)
+    })
+    .await?;
+    Ok(MeshAgents { list, ..all })
 }
 
 /// Requests all pages of the agents that match.
-async fn all_pages(client: &AdminClient, args: &ListArgs) -> Result<Agents, ClientError> {
+async fn all_pages(
+    args: &ListArgs,
+    mut request: impl AsyncFnMut(AgentsQuery) -> Result<Agents, ClientError>,
+) -> Result<Agents, ClientError> {
     let mut query = AgentsQuery {
         name: args.name.clone(),
         state: args.state,
@@ -105,7 +144,7 @@ async fn all_pages(client: &AdminClient, args: &ListArgs) -> Result<Agents, Clie
     };
     let mut all = Agents::default();
     loop {
-        let page: Agents = client.get(&with_query("/api/v1/agents", &query)).await?;
+        let page = request(query.clone()).await?;
         all.agents.extend(page.agents);
         match page.next {
             // Require progress, so that a wrong answer cannot cause an endless loop.
@@ -225,7 +264,7 @@ fn connected_text(agents: &[&Agent]) -> String {
     )
 }
 
-/// Shows both directions of each connection to the queried proxy.
+/// Shows both directions of each connection.
 fn links_text(Agents { agents, .. }: &Agents) -> String {
     let mut rows = Vec::new();
     for agent in agents {

@@ -5,15 +5,21 @@ use std::fmt::Write as _;
 use clap::Args;
 use http::Method;
 use mesh_core::api::admin_api::{
-    AccessDecision, AccessRequest, ExplainRequest, Explanation, Step, StepState,
+    AccessDecision, AccessRequest, Coverage, ExplainRequest, Explanation, MeshAccessDecision,
+    MeshExplanation, PeerStep, Step, StepState,
 };
+use mesh_io::escape;
 use mesh_proto::diagnosis::received;
 use mesh_proto::target::IpProtocol;
 
 use super::CliError;
 use super::client::{self, AdminArgs, ClientError};
 use super::print::{print, render};
+use super::scope::{ScopeArgs, Scoped, indented, missing_text, names};
 use super::table::millis;
+
+/// The most findings of other proxies that the text lists.
+const PEER_STEPS_MAX: usize = 12;
 
 /// Arguments of `mesh explain`.
 #[derive(Debug, Args)]
@@ -35,6 +41,8 @@ pub struct ExplainArgs {
     /// Print JSON, for programs.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    scope: ScopeArgs,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -61,14 +69,20 @@ fn check_access(args: &ExplainArgs, agent: &str, target: &str) -> Result<(), Cli
         target: target.to_owned(),
         principal: args.principal.clone(),
     };
-    let decision: AccessDecision = client::with_client(&args.admin, async |client| {
+    let report = client::with_client(&args.admin, async |client| {
         let body = client::json(&request);
-        let response = client.call(Method::POST, "/api/v1/access", body).await;
+        let node = client.call::<AccessDecision>(Method::POST, "/api/v1/access", body.clone());
+        let mesh = client.call::<MeshAccessDecision>(Method::POST, "/api/v1/mesh/access", body);
+        let response = args
+            .scope
+            .fetch(args.json, Box::pin(node), Box::pin(mesh))
+            .await;
         if let Err(ClientError::Refused {
             url,
             is_unknown_route: true,
             ..
         }) = &response
+            && !args.scope.demands_mesh()
         {
             return Err(CliError::Failed(format!(
                 "the node at {url} cannot check grants without a dial: upgrade it, or write a space instead of the slash to dial"
@@ -76,7 +90,16 @@ fn check_access(args: &ExplainArgs, agent: &str, target: &str) -> Result<(), Cli
         }
         Ok(response?)
     })?;
-    print(&render(&decision, args.json, decision_text)?)?;
+    let mesh_text = |mesh: &MeshAccessDecision| {
+        decision_text(&mesh.decision)
+            + &peers_text(&mesh.decision.proxy, &mesh.peer_steps, &mesh.coverage)
+    };
+    print(&render(&report, args.json, |it| {
+        it.text(decision_text, mesh_text)
+    })?)?;
+    let (Scoped::Node(decision)
+    | Scoped::OldNode(decision)
+    | Scoped::Mesh(MeshAccessDecision { decision, .. })) = report;
     if decision.allowed {
         return Ok(());
     }
@@ -92,11 +115,23 @@ fn dial(args: &ExplainArgs) -> Result<(), CliError> {
         target: args.target.clone(),
         principal: args.principal.clone(),
     };
-    let explanation: Explanation = client::with_client(&args.admin, async |client| {
+    let report = client::with_client(&args.admin, async |client| {
         let body = client::json(&request);
-        Ok(client.call(Method::POST, "/api/v1/explain", body).await?)
+        let node = client.call::<Explanation>(Method::POST, "/api/v1/explain", body.clone());
+        let mesh = client.call::<MeshExplanation>(Method::POST, "/api/v1/mesh/explain", body);
+        Ok(args
+            .scope
+            .fetch(args.json, Box::pin(node), Box::pin(mesh))
+            .await?)
     })?;
-    print(&render(&explanation, args.json, text)?)?;
+    let mesh_text = |mesh: &MeshExplanation| {
+        text(&mesh.explanation)
+            + &peers_text(&mesh.explanation.proxy, &mesh.peer_steps, &mesh.coverage)
+    };
+    print(&render(&report, args.json, |it| it.text(text, mesh_text))?)?;
+    let (Scoped::Node(explanation)
+    | Scoped::OldNode(explanation)
+    | Scoped::Mesh(MeshExplanation { explanation, .. })) = report;
     if explanation.reachable {
         return Ok(());
     }
@@ -162,6 +197,39 @@ fn decision_text(decision: &AccessDecision) -> String {
         text += "nothing was dialled; to test the agent and the target too, write a space instead of the slash\n";
     }
     text
+}
+
+/// Returns the findings of the proxies other than `own`.
+fn peers_text(own: &str, steps: &[PeerStep], coverage: &Coverage) -> String {
+    let others = coverage.answered.iter().filter(|proxy| *proxy != own);
+    let others = Vec::from_iter(others.cloned());
+    let mut text = match (others.is_empty(), steps.is_empty()) {
+        (true, _) => String::new(),
+        (false, true) => format!(
+            "no findings at {}, without a dial\n",
+            names(&others, coverage)
+        ),
+        (false, false) => "at the other proxies, without a dial:\n".to_owned(),
+    };
+    let shown = steps.iter().take(PEER_STEPS_MAX);
+    let shown = shown.map(|PeerStep { step, proxies }| Step {
+        step: escape::line(&step.step).into_owned(),
+        found: format!(
+            "at {}: {}",
+            names(proxies, coverage),
+            indented(&step.found, 29)
+        ),
+        remedy: step.remedy.as_ref().map(|it| escape::line(it).into_owned()),
+        ..*step
+    });
+    write_steps(&mut text, &Vec::from_iter(shown));
+    if let more @ 1.. = steps.len().saturating_sub(PEER_STEPS_MAX) {
+        let _ = writeln!(
+            text,
+            "{more} more findings, which --json --scope mesh lists"
+        );
+    }
+    text + &missing_text(coverage)
 }
 
 fn write_steps(text: &mut String, steps: &[Step]) {

@@ -39,6 +39,7 @@ mod program;
 mod progress;
 mod reload;
 pub mod run;
+mod scope;
 pub mod services;
 #[cfg_attr(not(target_os = "linux"), path = "session/unsupported.rs")]
 mod session;

@@ -1,15 +1,17 @@
-//! `mesh sites`: lists the sites and ports of a proxy.
+//! `mesh sites`: lists the sites and ports of the proxies.
 
 use std::fmt::Write as _;
 
 use clap::Args;
 use mesh_core::api::admin_api::{
-    AccessLevel, SiteAccess, SiteEntry, SiteList, SiteState, SiteTls, SiteTlsState, SitesQuery,
+    AccessLevel, MeshSites, SiteAccess, SiteEntry, SiteList, SiteState, SiteTls, SiteTlsState,
+    SitesQuery,
 };
 use mesh_io::escape;
 
 use super::CliError;
 use super::client::{AdminArgs, AdminClient, ClientError, with_query};
+use super::scope::{ScopeArgs, Scoped, missing_text, names};
 use super::status::{OutputArgs, show_with};
 use super::table::{Tone, or_dash, span, toned_table};
 
@@ -23,6 +25,8 @@ pub(super) struct SitesArgs {
     #[arg(value_name = "NAME")]
     name: Option<String>,
     #[command(flatten)]
+    scope: ScopeArgs,
+    #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -30,27 +34,76 @@ pub(super) struct SitesArgs {
 
 /// Fails if the node does not answer or is an agent, or if the text has no row for the requested name.
 pub(super) fn run(args: &SitesArgs) -> Result<(), CliError> {
-    let name = args.name.clone();
-    let path = with_query("/api/v1/sites", &SitesQuery { name });
-    let fetch = async |client: &AdminClient| client.get(&path).await.map_err(name_old_node);
-    let mut empty_proxy = None;
-    show_with(&args.admin, &args.output, fetch, |list: &SiteList| {
-        let is_empty = list.sites.is_empty() && list.ports.is_empty();
-        empty_proxy = is_empty.then(|| escape::line(&list.proxy).into_owned());
-        match (&empty_proxy, &args.name) {
-            (None, _) => text(list),
-            (Some(_), Some(_)) => String::new(),
-            (Some(proxy), None) => format!(
-                "{proxy} has no sites and no ports; `mesh setup site` and `mesh setup port` on its host add them\n"
-            ),
-        }
-    })?;
-    match (empty_proxy, &args.name) {
-        (Some(proxy), Some(name)) => Err(CliError::Failed(format!(
-            "{proxy} has no site or port {name:?}: `mesh sites` lists all"
+    let query = SitesQuery {
+        name: args.name.clone(),
+    };
+    let [node, mesh] = ["/api/v1/sites", "/api/v1/mesh/sites"].map(|it| with_query(it, &query));
+    let fetch = async |client: &AdminClient| {
+        let node = Box::pin(client.get::<SiteList>(&node));
+        let mesh = Box::pin(client.get::<MeshSites>(&mesh));
+        let report = args.scope.fetch(args.output.json, node, mesh).await;
+        report.map_err(name_old_node)
+    };
+    let mut empty = None;
+    show_with(
+        &args.admin,
+        &args.output,
+        fetch,
+        |report: &Scoped<SiteList, MeshSites>| {
+            let (owner, entries) = entries(report);
+            empty = entries.is_empty().then(|| escape::line(owner).into_owned());
+            let table = match (&empty, &args.name) {
+                (None, _) => text(&entries),
+                (Some(_), Some(_)) => String::new(),
+                (Some(owner), None) => {
+                    let host = if owner.contains(' ') {
+                        "a proxy's"
+                    } else {
+                        "its"
+                    };
+                    format!(
+                        "{owner} has no sites and no ports; `mesh setup site` and `mesh setup port` on {host} host add them\n"
+                    )
+                }
+            };
+            report.text(
+                |_| table.clone(),
+                |mesh| table.clone() + &missing_text(&mesh.coverage),
+            )
+        },
+    )?;
+    match (empty, &args.name) {
+        (Some(owner), Some(name)) => Err(CliError::Failed(format!(
+            "{owner} has no site or port {name:?}: `mesh sites` lists all"
         ))),
         _ => Ok(()),
     }
+}
+
+/// Returns what the report describes, and its entries for [`text`].
+fn entries(report: &Scoped<SiteList, MeshSites>) -> (&str, Vec<(&SiteEntry, String)>) {
+    let mesh = match report {
+        Scoped::Node(list) | Scoped::OldNode(list) => {
+            let entries = list.sites.iter().chain(&list.ports);
+            return (&list.proxy, entries.map(|it| (it, String::new())).collect());
+        }
+        Scoped::Mesh(mesh) => mesh,
+    };
+    let (coverage, is_single) = (&mesh.coverage, mesh.coverage.is_single_proxy());
+    let entries = mesh
+        .sites
+        .iter()
+        .chain(&mesh.ports)
+        .map(|it| match is_single {
+            true => (&it.entry, String::new()),
+            false => (&it.entry, names(&it.proxies, coverage)),
+        });
+    let owner = match (is_single, coverage.complete) {
+        (true, _) => mesh.proxy.as_str(),
+        (false, true) => "the mesh",
+        (false, false) => "the part of the mesh that has answered",
+    };
+    (owner, entries.collect())
 }
 
 fn name_old_node(mut error: ClientError) -> ClientError {
@@ -66,8 +119,9 @@ fn name_old_node(mut error: ClientError) -> ClientError {
     error
 }
 
-fn text(list: &SiteList) -> String {
-    let rows = list.sites.iter().chain(&list.ports).map(|entry| {
+/// Each entry has the names of its proxies, which are empty for a single proxy.
+fn text(entries: &[(&SiteEntry, String)]) -> String {
+    let rows = entries.iter().map(|(entry, proxies)| {
         let (tone, state) = match entry.state {
             SiteState::Unavailable => (Tone::Bad, "unavailable"),
             SiteState::Closed => (Tone::Bad, "closed"),
@@ -85,15 +139,45 @@ fn text(list: &SiteList) -> String {
         let row = [
             label(entry),
             state.to_owned(),
-            or_dash(entry.redirect_to.is_none().then(|| entry.agent.clone())),
+            or_dash(entry.redirect_to.is_none().then(|| agents_text(entry))),
             target,
             or_dash(entry.certificate.as_ref().map(certificate_text)),
             access_text(&entry.access),
+            proxies.clone(),
         ];
         (tone, row)
     });
-    let headings = ["NAME", "STATE", "AGENT", "TARGET", "CERTIFICATE", "ACCESS"];
-    toned_table(headings, rows) + &failed_orders(&list.sites)
+    // An empty last column is not printed.
+    let at = match entries.iter().all(|(_, proxies)| proxies.is_empty()) {
+        true => "",
+        false => "AT",
+    };
+    let headings = [
+        "NAME",
+        "STATE",
+        "AGENT",
+        "TARGET",
+        "CERTIFICATE",
+        "ACCESS",
+        at,
+    ];
+    toned_table(headings, rows) + &failed_orders(entries.iter().map(|(entry, _)| *entry))
+}
+
+/// Returns a text such as `web-* (near; standby: spare, in use)`.
+fn agents_text(entry: &SiteEntry) -> String {
+    let standby = entry
+        .standby
+        .as_ref()
+        .map(|standby| match &entry.standby_state {
+            Some(state) => format!("standby: {standby}, {}", state.replace('_', " ")),
+            None => format!("standby: {standby}"),
+        });
+    let notes = Vec::from_iter(entry.prefer.clone().into_iter().chain(standby));
+    if notes.is_empty() {
+        return entry.agent.clone();
+    }
+    format!("{} ({})", entry.agent, notes.join("; "))
 }
 
 fn label(entry: &SiteEntry) -> String {
@@ -136,8 +220,8 @@ fn access_text(access: &SiteAccess) -> String {
     }
 }
 
-fn failed_orders(sites: &[SiteEntry]) -> String {
-    let failed = sites.iter().filter_map(|site| {
+fn failed_orders<'a>(sites: impl Iterator<Item = &'a SiteEntry>) -> String {
+    let failed = sites.filter_map(|site| {
         let tls = site.certificate.as_ref()?;
         Some((&site.name, tls.error.as_ref()?, tls.next_order.as_ref()?))
     });
@@ -173,7 +257,7 @@ mod tests {
             })
         });
         let sites: Vec<SiteEntry> = serde_json::from_value(sites.collect()).unwrap();
-        let text = failed_orders(&sites);
+        let text = failed_orders(sites.iter());
         assert_eq!(text.lines().count(), ERRORS_MAX + 1, "{text}");
         assert!(text.contains("s7.test failed") && !text.contains('\u{1b}'));
         assert!(text.ends_with("2 more orders failed, which --json lists\n"));

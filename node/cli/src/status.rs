@@ -1,11 +1,13 @@
 //! `mesh status`, `mesh peers`, `mesh routes`: the state of a running node.
 
+mod whole_mesh;
+
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use mesh_core::api::admin_api::{InterceptReport, Peer, Route, Status};
+use mesh_core::api::admin_api::{InterceptReport, MeshStatus, Peer, Route, Status};
 use mesh_proto::name::AgentName;
 use mesh_proto::transport_selection::PacketTransport;
 use serde::Serialize;
@@ -14,6 +16,7 @@ use serde::de::DeserializeOwned;
 use super::CliError;
 use super::client::{self, AdminArgs, AdminClient, ClientError};
 use super::print::{print_while_read, remark, render};
+use super::scope::{ScopeArgs, Scoped};
 use super::table::{Tone, millis, or_dash, span, table, toned_table};
 
 /// The refresh interval of `--watch`.
@@ -24,7 +27,7 @@ const INGRESS_LINES_MAX: usize = 20;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum InspectVerb {
-    /// Show the state and the problems of a running node.
+    /// Show the state and the problems of a node and its mesh.
     Status(StatusArgs),
     /// List the other proxies, as known to a running proxy.
     Peers(PeersArgs),
@@ -47,7 +50,7 @@ impl InspectVerb {
 pub struct OutputArgs {
     /// Print JSON, for programs.
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
     /// Refresh every two seconds, until Ctrl-C.
     #[arg(long)]
     watch: bool,
@@ -56,9 +59,12 @@ pub struct OutputArgs {
 /// Arguments of `mesh status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Print only the problems, and exit with 1 if there are any: for scripts.
+    /// Print only the problems, and exit with 1 if there are any: for scripts. With --scope mesh, a missing proxy
+    /// counts too.
     #[arg(long, conflicts_with = "watch")]
     check: bool,
+    #[command(flatten)]
+    scope: ScopeArgs,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -91,20 +97,48 @@ pub struct RoutesArgs {
 /// # Errors
 /// If the node does not answer, or with `--check`, if it reports problems.
 pub fn status(args: &StatusArgs) -> Result<(), CliError> {
-    let mut problems = 0;
+    let mut failure = None;
     let fetch = async |client: &AdminClient| {
-        let status: Status = client.get("/api/v1/status").await?;
-        problems = status.problems.len();
-        Ok(status)
+        let node = Box::pin(client.get::<Status>("/api/v1/status"));
+        let mesh = Box::pin(client.get::<MeshStatus>("/api/v1/mesh/status"));
+        let is_for_script = args.check || args.output.json;
+        let report = match args.scope.fetch(is_for_script, node, mesh).await? {
+            Scoped::OldNode(status) if status.proxy.is_none() => Scoped::Node(status),
+            report @ (Scoped::Node(_) | Scoped::OldNode(_) | Scoped::Mesh(_)) => report,
+        };
+        failure = match &report {
+            Scoped::Node(status) | Scoped::OldNode(status) => problem_count(status.problems.len())
+                .map(|count| format!("the node reports {count}")),
+            Scoped::Mesh(mesh) => whole_mesh::failure(mesh),
+        };
+        Ok(report)
     };
-    let text = if args.check { summary } else { status_text };
-    show_with(&args.admin, &args.output, fetch, text)?;
-    match problems {
-        1 if args.check => Err(CliError::Failed("the node reports 1 problem".into())),
-        2.. if args.check => Err(CliError::Failed(format!(
-            "the node reports {problems} problems"
-        ))),
-        _ => Ok(()),
+    let node_text = |status: &Status| match args.check {
+        true => summary(status),
+        false => summary(status) + &details(status),
+    };
+    show_with(
+        &args.admin,
+        &args.output,
+        fetch,
+        |report: &Scoped<Status, MeshStatus>| {
+            report.text(node_text, |mesh| match mesh.coverage.is_single_proxy() {
+                true => node_text(&mesh.node),
+                false => whole_mesh::text(mesh, args.check),
+            })
+        },
+    )?;
+    match failure {
+        Some(failure) if args.check => Err(CliError::Failed(failure)),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn problem_count(count: usize) -> Option<String> {
+    match count {
+        0 => None,
+        1 => Some("1 problem".to_owned()),
+        _ => Some(format!("{count} problems")),
     }
 }
 
@@ -186,30 +220,32 @@ pub(super) fn show_with<T: Serialize>(
 
 /// Returns a line with the state of the node, and its problems.
 fn summary(status: &Status) -> String {
-    let mut text = String::new();
-    let summary = match status.problems.len() {
-        0 => Tone::Good.paint("ok"),
-        1 => Tone::Bad.paint("1 problem"),
-        count => Tone::Bad.paint(&format!("{count} problems")),
-    };
-    let _ = writeln!(
-        text,
-        "{summary}: {} {} of {} is {}, for {}, version {}",
-        status.role,
-        status.name,
-        status.cluster,
-        status.state,
-        span(status.uptime_seconds),
-        status.version
-    );
+    let mut text = headline(status, status.problems.len(), true);
     for problem in &status.problems {
         let _ = writeln!(text, "  {}\n    -> {}", problem.what, problem.remedy);
     }
     text
 }
 
-fn status_text(status: &Status) -> String {
-    let mut text = summary(status);
+fn headline(status: &Status, problems: usize, is_complete: bool) -> String {
+    let summary = match problem_count(problems) {
+        Some(count) => Tone::Bad.paint(&count),
+        None if is_complete => Tone::Good.paint("ok"),
+        None => Tone::Warning.paint("incomplete"),
+    };
+    format!(
+        "{summary}: {} {} of {} is {}, for {}, version {}\n",
+        status.role,
+        status.name,
+        status.cluster,
+        status.state,
+        span(status.uptime_seconds),
+        status.version
+    )
+}
+
+fn details(status: &Status) -> String {
+    let mut text = String::new();
     if let Some(certificate) = status.certificates.get("node") {
         let _ = writeln!(text, "certificate until {}", certificate.expires);
         if let Some(due) = &certificate.next_renewal {

@@ -2,12 +2,16 @@
 
 use clap::Args;
 use mesh_core::api::admin_api::{
-    StreamList, StreamOrder, StreamsQuery, TrafficGroup, TrafficQuery, TrafficTable,
+    Coverage, MeshStreams, MeshTraffic, StreamList, StreamOrder, StreamsQuery, TrafficGroup,
+    TrafficQuery, TrafficTable,
 };
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::CliError;
-use super::client::{AdminArgs, with_query};
-use super::status::{OutputArgs, show};
+use super::client::{AdminArgs, AdminClient, with_query};
+use super::scope::{ScopeArgs, Scoped, missing_text, names};
+use super::status::{OutputArgs, show_with};
 use super::table::{bytes, or_dash, span, table};
 
 /// Arguments of `mesh streams`.
@@ -25,12 +29,14 @@ pub struct StreamsArgs {
     /// The sort order.
     #[arg(long, value_enum, default_value_t)]
     sort: StreamOrder,
-    /// Instead of open dials: the totals since the proxy started, the busiest first.
+    /// Instead of open dials: the totals since each proxy started, the busiest first.
     #[arg(long, value_enum, value_name = "GROUP", conflicts_with_all = ["agent", "principal", "target", "sort"])]
     by: Option<TrafficGroup>,
     /// The maximum number of rows to show; up to 10,000 dials.
     #[arg(long, value_name = "N", default_value_t = 100)]
     limit: usize,
+    #[command(flatten)]
+    scope: ScopeArgs,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -44,8 +50,16 @@ pub struct StreamsArgs {
 pub fn run(args: &StreamsArgs) -> Result<(), CliError> {
     if let Some(by) = args.by {
         let limit = Some(args.limit);
-        let path = with_query("/api/v1/traffic", &TrafficQuery { by, limit });
-        return show(&args.admin, &args.output, &path, |it| totals_text(by, it));
+        let path = with_query("traffic", &TrafficQuery { by, limit });
+        return show(args, &path, |report: &Scoped<TrafficTable, MeshTraffic>| {
+            report.text(
+                |table| totals_text(by, table, None),
+                |mesh| {
+                    totals_text(by, &mesh.table, Some(&mesh.coverage))
+                        + &missing_text(&mesh.coverage)
+                },
+            )
+        });
     }
     let query = StreamsQuery {
         agent: args.agent.clone(),
@@ -54,11 +68,36 @@ pub fn run(args: &StreamsArgs) -> Result<(), CliError> {
         sort: Some(args.sort),
         limit: Some(args.limit),
     };
-    let path = with_query("/api/v1/streams", &query);
-    show(&args.admin, &args.output, &path, text)
+    let path = with_query("streams", &query);
+    show(args, &path, |report: &Scoped<StreamList, MeshStreams>| {
+        report.text(
+            |list| text(list, false),
+            |mesh| {
+                text(&mesh.list, !mesh.coverage.is_single_proxy()) + &missing_text(&mesh.coverage)
+            },
+        )
+    })
 }
 
-fn totals_text(by: TrafficGroup, totals: &TrafficTable) -> String {
+/// `path` follows the prefix of the scope.
+fn show<N: DeserializeOwned + Serialize, M: DeserializeOwned + Serialize>(
+    args: &StreamsArgs,
+    path: &str,
+    text: impl FnMut(&Scoped<N, M>) -> String,
+) -> Result<(), CliError> {
+    let (node, mesh) = (format!("/api/v1/{path}"), format!("/api/v1/mesh/{path}"));
+    let fetch = async |client: &AdminClient| {
+        let (node, mesh) = (
+            Box::pin(client.get::<N>(&node)),
+            Box::pin(client.get::<M>(&mesh)),
+        );
+        args.scope.fetch(args.output.json, node, mesh).await
+    };
+    show_with(&args.admin, &args.output, fetch, text)
+}
+
+fn totals_text(by: TrafficGroup, totals: &TrafficTable, coverage: Option<&Coverage>) -> String {
+    let coverage = coverage.filter(|it| !it.is_single_proxy());
     let name = match by {
         TrafficGroup::Agent => "AGENT",
         TrafficGroup::Site => "SITE",
@@ -74,6 +113,8 @@ fn totals_text(by: TrafficGroup, totals: &TrafficTable) -> String {
         "OPEN",
         "DIALS",
         "FAILURES",
+        // An empty last column is not printed.
+        coverage.map_or("", |_| "AT"),
     ];
     let rows = totals.rows.iter().map(|row| {
         [
@@ -85,13 +126,15 @@ fn totals_text(by: TrafficGroup, totals: &TrafficTable) -> String {
             row.open.to_string(),
             row.dials.to_string(),
             row.failures.to_string(),
+            coverage.map_or_else(String::new, |it| names(&row.proxies, it)),
         ]
     });
     let (table, shown, count) = (table(header, rows), totals.rows.len(), totals.count);
-    format!("{table}\n{shown} of {count} shown, since the start of this proxy\n")
+    let which = coverage.map_or("this", |_| "each");
+    format!("{table}\n{shown} of {count} shown, since the start of {which} proxy\n")
 }
 
-fn text(streams: &StreamList) -> String {
+fn text(streams: &StreamList, has_proxies: bool) -> String {
     let mut text = String::new();
     if !streams.streams.is_empty() {
         let rows = streams.streams.iter().map(|listed| {
@@ -109,6 +152,11 @@ fn text(streams: &StreamList) -> String {
                 or_dash(listed.sent_bytes_per_second.map(bytes)),
                 or_dash(listed.received_bytes_per_second.map(bytes)),
                 or_dash(listed.client.as_ref()),
+                listed
+                    .proxy
+                    .clone()
+                    .filter(|_| has_proxies)
+                    .unwrap_or_default(),
             ]
         });
         text += &table(
@@ -125,6 +173,7 @@ fn text(streams: &StreamList) -> String {
                 "SENT/S",
                 "RECEIVED/S",
                 "CLIENT",
+                if has_proxies { "AT" } else { "" },
             ],
             rows,
         );
@@ -154,7 +203,7 @@ mod tests {
         newer["resumption"] = json!("resumed");
         let answer = json!({"open": 2, "fitting": 2, "streams": [older, newer]});
         let list: StreamList = serde_json::from_str(&answer.to_string()).unwrap();
-        let shown = text(&list);
+        let shown = text(&list, false);
         let column: Vec<_> = (shown.lines().skip(1).take(2))
             .filter_map(|line| line.split_whitespace().nth(8))
             .collect();

@@ -79,6 +79,7 @@ use self::ingress::Ingresses;
 use self::listen::websocket::WebSocketServer;
 pub use self::report::{AccessQuery, ExplainQuery, Observer, SitesReport, UsageReport, View};
 pub use self::report::{InvalidQuery, Reports};
+pub use self::report::{MeshOverview, PeerOverviews, Reader};
 use self::router::Router;
 pub use self::router::dialer::{Dialer, DialerError};
 pub use self::router::stream::{DirectStream, Stream};

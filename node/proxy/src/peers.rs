@@ -10,6 +10,7 @@
 //! | `deny_comparison.rs` | detects peers with another deny list |
 //! | `join.rs` | delays readiness until this proxy knows the agents of its peers |
 //! | `streams.rs` | the requests of a peer, one per stream |
+//! | `reads.rs` | reads reports from all peers, and serves such reads |
 //! | `routes.rs` | sends and receives routes |
 //! | `epoch.rs` | handles reports of another start of this proxy |
 //!
@@ -28,6 +29,7 @@ mod epoch;
 mod hello;
 pub(crate) mod join;
 mod maintain;
+pub(crate) mod reads;
 mod routes;
 mod streams;
 
@@ -39,8 +41,10 @@ use mesh_proto::close::CloseCode;
 
 use self::hello::PeerError;
 pub(super) use self::maintain::peer_addresses;
+use self::reads::ReadServer;
 use crate::acme::Acme;
 use crate::clients::check;
+use crate::clients::users::UserServer;
 use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::settings::ProxySettings;
@@ -63,6 +67,8 @@ pub(super) struct Peers {
     pub(super) acme: Arc<Acme>,
     pub(super) router: Arc<Router>,
     pub(super) transports: Arc<Transports>,
+    pub(super) users: Arc<UserServer>,
+    pub(super) reads: ReadServer,
 }
 
 impl Peers {

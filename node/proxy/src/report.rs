@@ -17,6 +17,7 @@ mod streams;
 mod traffic;
 mod user_ingresses;
 mod view;
+mod whole_mesh;
 
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
@@ -39,6 +40,7 @@ pub use self::handle::Reports;
 pub use self::sites::SitesReport;
 pub use self::traffic::UsageReport;
 pub use self::view::View;
+pub use self::whole_mesh::{MeshOverview, PeerOverviews, Reader};
 use crate::acme::Acme;
 use crate::clients::users::UserConnections;
 use crate::context::environment::Environment;
@@ -52,6 +54,7 @@ use crate::directory::peer_links::{PeerLink, PeerLinks};
 use crate::health::sites::SiteHealth;
 use crate::peers::deny_comparison::DenyComparison;
 use crate::peers::peer_addresses;
+use crate::peers::reads::PeerReader;
 use crate::router::Router;
 use crate::tunnels::Resources;
 
@@ -78,6 +81,7 @@ pub struct Observer {
     pub(super) directory: Arc<AgentDirectory>,
     pub(super) mesh: Arc<Mesh>,
     pub(super) links: Arc<PeerLinks>,
+    pub(super) peer_reader: Arc<PeerReader>,
     pub(super) users: Arc<UserConnections>,
     pub(super) router: Arc<Router>,
     /// The tunnel resources, if the node has a store.

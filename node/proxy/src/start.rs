@@ -51,6 +51,7 @@ use crate::ingress::{self, IngressContext, Ingresses, Shards};
 use crate::listen::admission::Admission;
 use crate::listen::websocket::WebSocketServer;
 use crate::listen::{listen, server_config};
+use crate::peers::reads::PeerReader;
 use crate::report::Observer;
 use crate::router::Router;
 use crate::tunnels::{Resources, Tunnels};
@@ -269,6 +270,12 @@ impl Proxy {
                 router: router.clone(),
                 state_problem: state_problem.clone(),
                 users,
+                peer_reader: Arc::new(PeerReader::new(
+                    env.clone(),
+                    settings.clone(),
+                    mesh.clone(),
+                    links.clone(),
+                )),
                 deny_comparison: Arc::default(),
                 imbalance: Arc::new(Live::new(None)),
                 sites: Arc::new(Live::new(Vec::new())),

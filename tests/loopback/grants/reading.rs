@@ -138,7 +138,7 @@ async fn users_without_a_grant_see_only_their_streams_and_agents() -> Result {
     let document = http::get(fleet.proxies[0].admin, "/api/v1/openapi.json")
         .await?
         .text();
-    assert_eq!(document.matches("A user without it").count(), 8);
+    assert_eq!(document.matches("A user without it").count(), 12);
 
     let path = fleet.dir().join("proxy-1.toml");
     let config = fs::read_to_string(&path)?.replace("read_needs_grant = true", "");

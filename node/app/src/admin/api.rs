@@ -16,7 +16,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::state::ApiState;
-use super::{acme, agents, bundle, deny, intercepts, log, mesh, node, rights, tunnels};
+use super::{acme, agents, bundle, deny, intercepts, log, mesh, node, rights, tunnels, whole_mesh};
 
 const LOG_TARGET: &str = "node::admin::api";
 
@@ -28,6 +28,7 @@ pub(crate) fn routes(state: ApiState) -> Router {
     let endpoints = [
         node::endpoints(),
         mesh::endpoints(),
+        whole_mesh::endpoints(),
         agents::endpoints(),
         tunnels::endpoints(),
         intercepts::endpoints(),

@@ -2,7 +2,7 @@
 //!
 //! Each viewer gets a snapshot every [`INTERVAL`]. All viewers share the snapshots, so that many of them cost little
 //! more than one, and none is taken without a viewer. A viewer that has the previous snapshot gets only the
-//! changes, any other viewer the whole snapshot.
+//! changes, any other viewer the whole snapshot. The viewers also share the rounds in which a proxy reads its peers.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, Weak};
@@ -15,10 +15,10 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use mesh_core::api::admin_api::{FleetAgent, Peer, RefusedDials, Status, Traffic, Tunnels};
 use mesh_proto::sorted::SortedMap;
-use mesh_proxy::{SitesReport, UsageReport};
+use mesh_proxy::{MeshOverview, PeerOverviews, SitesReport, UsageReport};
 use parking_lot::Mutex;
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -29,6 +29,9 @@ const LOG_TARGET: &str = "node::admin::events";
 
 /// The time between two events for a viewer.
 const INTERVAL: Duration = Duration::from_secs(2);
+
+/// The shortest time between two rounds of reads from the peers.
+const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The maximum number of concurrent viewers.
 const VIEWERS_MAX: usize = 32;
@@ -41,6 +44,15 @@ pub(super) struct EventSource {
     stop: CancellationToken,
     viewers: Arc<Semaphore>,
     latest: Mutex<LatestSnapshot>,
+    /// Owned by the viewers, like the snapshot.
+    round: Mutex<Weak<Round>>,
+}
+
+/// One read of all peers.
+#[derive(Debug)]
+struct Round {
+    began: Instant,
+    peers: OnceCell<PeerOverviews>,
 }
 
 #[derive(Debug, Default)]
@@ -81,6 +93,8 @@ struct Summary {
     refusals: Vec<RefusedDials>,
     /// Whether there are more agents than a snapshot can have.
     agents_cut: bool,
+    /// All proxies together, if there are several.
+    mesh: Option<MeshOverview>,
 }
 
 /// The data of an event.
@@ -95,8 +109,13 @@ struct Event<'a> {
 }
 
 impl Snapshot {
-    fn take(node: &Node, number: u64, previous: Option<&Self>) -> Self {
-        let (summary, agents) = Summary::take(node);
+    fn take(
+        node: &Node,
+        number: u64,
+        previous: Option<&Self>,
+        peers: Option<&PeerOverviews>,
+    ) -> Self {
+        let (summary, agents) = Summary::take(node, peers);
         let change = previous.map(|previous| {
             let is_changed = |agent: &&FleetAgent| previous.agents.get(&agent.name) != Some(*agent);
             let is_removed = |name: &&String| !agents.contains_key(*name);
@@ -128,7 +147,7 @@ impl Snapshot {
 }
 
 impl Summary {
-    fn take(node: &Node) -> (Self, SortedMap<String, FleetAgent>) {
+    fn take(node: &Node, peers: Option<&PeerOverviews>) -> (Self, SortedMap<String, FleetAgent>) {
         let mut summary = Self {
             interval_seconds: INTERVAL.as_secs_f64(),
             status: node.status(),
@@ -143,6 +162,7 @@ impl Summary {
             tunnels: None,
             refusals: Vec::new(),
             agents_cut: false,
+            mesh: None,
         };
         let mut agents = SortedMap::new();
         if let Node::Proxy(proxy) = node {
@@ -152,6 +172,8 @@ impl Summary {
             summary.usage = Some(proxy.usage());
             summary.tunnels = proxy.tunnels().map(|tunnels| tunnels.report());
             summary.refusals = proxy.refusals();
+            let peers = peers.filter(|peers| !peers.is_single_proxy());
+            summary.mesh = peers.map(|peers| proxy.mesh_overview(peers));
             let fleet = proxy.fleet();
             summary.agents_cut = fleet.is_cut;
             agents = fleet.agents;
@@ -187,18 +209,40 @@ impl EventSource {
             stop,
             viewers: Arc::new(Semaphore::new(VIEWERS_MAX)),
             latest: Mutex::default(),
+            round: Mutex::default(),
+        })
+    }
+
+    /// Returns the latest round, or a new one if that is too old. A round without peers costs nothing, and is not reused.
+    fn round(&self) -> Arc<Round> {
+        let mut latest = self.round.lock();
+        let is_current = |round: &Arc<Round>| {
+            let is_free = round
+                .peers
+                .get()
+                .is_some_and(PeerOverviews::is_single_proxy);
+            round.began.elapsed() < ROUND_INTERVAL && !is_free
+        };
+        latest.upgrade().filter(is_current).unwrap_or_else(|| {
+            let round = Arc::new(Round {
+                began: Instant::now(),
+                peers: OnceCell::new(),
+            });
+            *latest = Arc::downgrade(&round);
+            round
         })
     }
 
     /// Returns the latest snapshot if it is younger than `age_max`, and otherwise takes a new one.
-    fn snapshot(&self, age_max: Duration) -> Arc<Snapshot> {
+    fn snapshot(&self, age_max: Duration, peers: Option<&PeerOverviews>) -> Arc<Snapshot> {
         let mut latest = self.latest.lock();
         let previous = latest.snapshot.upgrade();
         match previous {
             Some(snapshot) if snapshot.taken.elapsed() < age_max => snapshot,
             Some(_) | None => {
                 latest.number += 1;
-                let snapshot = Snapshot::take(&self.node, latest.number, previous.as_deref());
+                let snapshot =
+                    Snapshot::take(&self.node, latest.number, previous.as_deref(), peers);
                 let snapshot = Arc::new(snapshot);
                 latest.snapshot = Arc::downgrade(&snapshot);
                 snapshot
@@ -212,6 +256,7 @@ impl EventSource {
 struct Viewer {
     source: Arc<EventSource>,
     seen: Option<Arc<Snapshot>>,
+    round: Option<Arc<Round>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -225,8 +270,16 @@ impl Viewer {
                 () = tokio::time::sleep(INTERVAL) => {}
             }
         }
+        let peers = match &self.source.node {
+            Node::Proxy(proxy) => {
+                let round = self.round.insert(self.source.round());
+                let read = round.peers.get_or_init(|| proxy.peer_overviews());
+                Some(self.source.stop.run_until_cancelled(read).await?)
+            }
+            Node::Agent(_) => None,
+        };
         // Viewers share a snapshot if their intervals start less than half an interval apart.
-        let snapshot = self.source.snapshot(INTERVAL / 2);
+        let snapshot = self.source.snapshot(INTERVAL / 2, peers);
         let event = snapshot.event(self.seen.as_deref());
         self.seen = Some(snapshot);
         Some(event)
@@ -243,6 +296,7 @@ pub(super) async fn events(State(source): State<Arc<EventSource>>) -> Response {
     let viewer = Viewer {
         source,
         seen: None,
+        round: None,
         _permit: permit,
     };
     let events = stream::unfold(viewer, |mut viewer| async move {

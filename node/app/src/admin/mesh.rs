@@ -142,10 +142,21 @@ async fn explain(
 ) -> ApiResult<Json<Explanation>> {
     let proxy = api.proxy()?;
     let Json(request) = request?;
-    let mut dial = ExplainQuery::try_from(&request).map_err(bad_request)?;
-    authorize_principal(proxy, &caller, &mut dial.actor)?;
+    let dial = authorize_dial(proxy, &caller, &view, &request)?;
+    Ok(Json(proxy.explain(dial, &caller).await))
+}
+
+/// Parses the request for a test dial, and checks that the caller may make it.
+pub(super) fn authorize_dial(
+    proxy: &Observer,
+    caller: &Caller,
+    view: &View,
+    request: &ExplainRequest,
+) -> ApiResult<ExplainQuery> {
+    let mut dial = ExplainQuery::try_from(request).map_err(bad_request)?;
+    authorize_principal(proxy, caller, &mut dial.actor)?;
     // The explanation of anything else describes sites and other agents. That of a forbidden agent ends at the grants.
-    if let View::Own(user) = &view
+    if let View::Own(user) = view
         && request.agent.parse::<AgentRef>().is_err()
     {
         let action = "check a URL, a service or a pattern instead of one agent";
@@ -157,7 +168,7 @@ async fn explain(
             "a dial was checked on behalf of a principal"
         );
     }
-    Ok(Json(proxy.explain(dial, &caller).await))
+    Ok(dial)
 }
 
 /// Reports whether the config allows a dial, and by which grant. Dials nothing.
@@ -173,12 +184,22 @@ async fn access(
 ) -> ApiResult<Json<AccessDecision>> {
     let proxy = api.proxy()?;
     let Json(request) = request?;
-    let mut query = AccessQuery::try_from(&request).map_err(bad_request)?;
-    authorize_principal(proxy, &caller, &mut query.actor)?;
+    let query = authorize_access(proxy, &caller, &request)?;
+    Ok(Json(proxy.explain_access(query)))
+}
+
+/// Parses the request for a decision, and checks that the caller may see it.
+pub(super) fn authorize_access(
+    proxy: &Observer,
+    caller: &Caller,
+    request: &AccessRequest,
+) -> ApiResult<AccessQuery> {
+    let mut query = AccessQuery::try_from(request).map_err(bad_request)?;
+    authorize_principal(proxy, caller, &mut query.actor)?;
     if let Some(principal) = &request.principal {
         tracing::info!(target: "audit", who = %caller, principal, agent = request.agent, dialled = request.target, "the grants of a principal were checked");
     }
-    Ok(Json(proxy.explain_access(query)))
+    Ok(query)
 }
 
 /// Makes a remote caller the default principal. Another one, or other groups, need the right `admin`, because the answer

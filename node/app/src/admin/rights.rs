@@ -15,10 +15,14 @@ use super::state::Node;
 
 /// The routes of the right `read` that also serve users without it. Their handlers apply the request's [`View`], or
 /// reveal nothing about other users and agents.
-const OWN_VIEW_ROUTES: [&str; 8] = [
+const OWN_VIEW_ROUTES: [&str; 12] = [
     "/api/v1/access",
     "/api/v1/agents",
     "/api/v1/explain",
+    "/api/v1/mesh/access",
+    "/api/v1/mesh/agents",
+    "/api/v1/mesh/explain",
+    "/api/v1/mesh/streams",
     "/api/v1/openapi.json",
     "/api/v1/routes/{agent}",
     "/api/v1/services",

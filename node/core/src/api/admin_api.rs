@@ -17,6 +17,7 @@ mod sites;
 mod streams;
 mod traffic;
 mod user_ingresses;
+mod whole_mesh;
 
 use std::collections::BTreeMap;
 
@@ -36,6 +37,7 @@ pub use self::sites::*;
 pub use self::streams::*;
 pub use self::traffic::*;
 pub use self::user_ingresses::*;
+pub use self::whole_mesh::*;
 
 built_from! {
     StatusFields;

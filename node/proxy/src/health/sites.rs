@@ -6,11 +6,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{AgentSelector, Site};
+use mesh_core::config::{AgentChoice, Site};
 use mesh_io::live::Live;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::sorted::{Sort as _, SortedMap};
-use mesh_proto::target::Target;
+use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use tokio::time::Instant;
 
 use super::gauges;
@@ -31,13 +31,37 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 20;
 
 /// The agents of a site.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub(crate) struct SiteAgents {
     pub(crate) healthy: usize,
     /// Connected here, but silent, without the service, or failing its check.
     pub(crate) unhealthy: usize,
     /// Connected only to peers, or in another cluster, whatever their health. Alerts add up the proxies that hold them.
     pub(crate) remote: usize,
+}
+
+/// The standby agents of a site, at any proxy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Standby {
+    pub(crate) healthy: usize,
+    /// One is healthy, and no main agent is.
+    pub(crate) is_in_use: bool,
+}
+
+impl Standby {
+    pub(crate) fn fault(self) -> Option<StandbyFault> {
+        match self.healthy {
+            0 => Some(StandbyFault::Missing),
+            _ => self.is_in_use.then_some(StandbyFault::InUse),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StandbyFault {
+    InUse,
+    Missing,
 }
 
 /// The state of a site in a sample.
@@ -51,6 +75,10 @@ pub(crate) struct SiteHealth {
     pub(crate) agents: Option<SiteAgents>,
     /// It has had neither a healthy nor a remote agent for [`INTERVAL`].
     pub(crate) is_unavailable: bool,
+    /// `None` if the site has no standby, or is not monitored.
+    pub(crate) standby: Option<Standby>,
+    /// The fault of the standby, if it has lasted for [`INTERVAL`].
+    pub(crate) standby_problem: Option<StandbyFault>,
     pub(crate) recent: Tally,
     /// The time from the first to the latest failure, while most requests fail.
     pub(crate) failing_for: Option<Duration>,
@@ -62,6 +90,7 @@ pub(crate) struct SiteHealth {
 struct SiteRecord {
     history: History,
     unavailable_since: Option<Instant>,
+    standby_fault: Option<(StandbyFault, Instant)>,
 }
 
 impl SiteRecord {
@@ -79,12 +108,17 @@ impl SiteRecord {
     fn add(
         &mut self,
         (label, destination): (String, String),
-        agents: Option<SiteAgents>,
+        (agents, standby): (Option<SiteAgents>, Option<Standby>),
         tally: Tally,
         is_monitored: bool,
         now: Instant,
     ) -> SiteHealth {
         let agents = agents.filter(|_| is_monitored);
+        let standby = standby.filter(|_| is_monitored);
+        self.standby_fault = standby.and_then(Standby::fault).map(|fault| {
+            let earlier = self.standby_fault.filter(|(earlier, _)| *earlier == fault);
+            earlier.unwrap_or((fault, now))
+        });
         self.history.add(tally, now);
         // The site is reported as unavailable, and these failures must not outlast that.
         if agents == Some(SiteAgents::default()) {
@@ -101,6 +135,10 @@ impl SiteRecord {
             is_unavailable: self
                 .unavailable_since
                 .is_some_and(|since| now - since >= INTERVAL),
+            standby,
+            standby_problem: self
+                .standby_fault
+                .and_then(|(fault, since)| (now - since >= INTERVAL).then_some(fault)),
             recent: self.history.recent(),
             failing_for: self.history.failing_for().filter(|_| is_monitored),
             certificate: CertificateState::Ok,
@@ -164,9 +202,12 @@ impl SiteMonitor {
         let mut sites = Vec::with_capacity(configured.len());
         for site in configured {
             let key = (site.label.clone(), site.destination());
-            let agents = *by_destination.entry(key.1.clone()).or_insert_with(|| {
-                let (selector, target) = site.fixed_parts();
-                self.count_agents(selector?, target)
+            let standby = site.standby.as_ref().map(ToString::to_string);
+            let entry = by_destination.entry((key.1.clone(), standby));
+            let agents = *entry.or_insert_with(|| {
+                let target = site.fixed_parts().1.map(|it| IpProtocol::Tcp.to(it));
+                site.choice()
+                    .map_or((None, None), |it| self.count(it, target.as_ref()))
             });
             let mut record = earlier.remove(&key).unwrap_or_default();
             let outcomes = self.env.metrics.site_outcomes(&site.label);
@@ -198,7 +239,7 @@ impl SiteMonitor {
         } in running.iter()
         {
             let key = (label.clone(), spec.destination());
-            let agents = self.count_agents(&spec.agents, Some(&spec.targets.first().target));
+            let agents = self.count(spec.choice(), Some(&spec.targets.at(0)));
             let mut record = earlier.remove(&key).unwrap_or_default();
             let tally = record.port_tally(outcomes);
             ports.push(record.add(key.clone(), agents, tally, spec.is_monitored, now));
@@ -208,31 +249,38 @@ impl SiteMonitor {
         ports
     }
 
-    /// Returns `None` if the proxy dials the target itself.
-    fn count_agents(
+    /// The agents include those on standby. They are `None` if the proxy dials the target itself.
+    fn count(
         &self,
-        selector: &AgentSelector,
-        target: Option<&Target>,
-    ) -> Option<SiteAgents> {
-        let mut agents = SiteAgents::default();
-        match selector {
-            AgentSelector::Pattern(pattern) => {
-                for name in self.router.connected_agents(pattern) {
-                    self.count_agent(&mut agents, &name, target);
-                }
-            }
-            AgentSelector::One(agent) => match self.router.resolve(agent) {
-                Some(Destination::Here) => return None,
-                Some(Destination::Agent(name)) => {
-                    self.count_agent(&mut agents, &name, target);
-                }
+        choice: AgentChoice<'_>,
+        dial: Option<&DialTarget>,
+    ) -> (Option<SiteAgents>, Option<Standby>) {
+        let (mut agents, target) = (SiteAgents::default(), dial.map(|it| &it.target));
+        if let Some(agent) = choice.only_agent() {
+            match self.router.resolve(agent) {
+                Some(Destination::Here) => return (None, None),
+                Some(Destination::Agent(name)) => self.count_agent(&mut agents, &name, target),
                 Some(Destination::Cluster(cluster)) => {
                     agents.remote = self.directory.is_connected(&(&cluster).into()).into();
                 }
                 None => {}
-            },
+            }
+            return (Some(agents), None);
         }
-        Some(agents)
+        let [main, standby] = self.router.connected_agents(choice);
+        for name in main.iter().chain(&standby) {
+            self.count_agent(&mut agents, name, target);
+        }
+        let is_ready = |name: &NodeName| {
+            dial.is_none_or(|dial| self.router.condition(name, dial) == Condition::Ready)
+        };
+        let standby = choice.standby.map(|_| {
+            let healthy = standby.iter().filter(|it| is_ready(it)).count();
+            let is_working = |name| dial.is_none_or(|dial| self.router.is_working(name, dial));
+            let is_in_use = healthy > 0 && !main.iter().any(is_working);
+            Standby { healthy, is_in_use }
+        });
+        (Some(agents), standby)
     }
 
     fn count_agent(&self, agents: &mut SiteAgents, name: &NodeName, target: Option<&Target>) {
@@ -272,7 +320,7 @@ mod tests {
             now += INTERVAL;
             let tally = record.port_tally(&outcomes);
             record
-                .add(Default::default(), None, tally, true, now)
+                .add(Default::default(), (None, None), tally, true, now)
                 .failing_for
         });
         assert_eq!(failing, [None, Some(INTERVAL), Some(2 * INTERVAL), None]);

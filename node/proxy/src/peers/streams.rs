@@ -1,5 +1,5 @@
 //! The requests of a peer, one per stream: dials that it forwards, routes, queries whether an agent is
-//! connected here, and queries of ACME.
+//! connected here, queries of ACME, and reads of reports.
 
 use std::sync::Arc;
 
@@ -33,6 +33,10 @@ impl Peers {
             PeerOpening::Common(opening) => inbound.unpack(opening),
             PeerOpening::Acme(query) => {
                 return Box::pin(self.serve_acme(&link, inbound, &query)).await;
+            }
+            PeerOpening::Read(read) => {
+                let _in_use = link.connection.streams.token();
+                return Box::pin(self.serve_read(inbound, &read)).await;
             }
         };
         match open {

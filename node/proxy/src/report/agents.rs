@@ -14,7 +14,7 @@ use crate::context::disconnect::DisconnectReason;
 use crate::directory::absent::{Disconnect, DisconnectCause};
 
 /// The maximum number of agents in one answer.
-const AGENTS_MAX: usize = 10_000;
+pub(super) const AGENTS_MAX: usize = 10_000;
 
 /// The maximum number of names that are read from the routes of peers under one lock, which delays new routes.
 pub(super) const NAMES_PER_PAGE: usize = 1_000;

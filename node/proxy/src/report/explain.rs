@@ -1,6 +1,7 @@
 //! `mesh explain`: makes a test dial and reports the result of each step.
 
 mod dial;
+mod peers;
 mod query;
 mod refusals;
 mod speed;
@@ -133,7 +134,9 @@ impl Observer {
         } = probe;
         let https = served.filter(|it| it.site.scheme == SiteScheme::Https);
         let names_target = explanation.target.is_some();
-        let attempts = self.router.candidates(agents, target, actor, None);
+        let choice = served.and_then(|it| it.site.choice());
+        let choice = choice.unwrap_or_else(|| agents.into());
+        let attempts = self.router.candidates(choice, target, actor, None);
         let mut attempts = attempts.with_protocol(*protocol).probing(DEADLINE_MAX);
         let mut attempt = match attempts.next() {
             Ok(attempt) => attempt,
@@ -141,8 +144,8 @@ impl Observer {
                 return steps.add_diagnosis("agent", StepState::Blocked, &error.diagnosis);
             }
         };
-        if let AgentSelector::Pattern(pattern) = agents {
-            self.explain_candidates(steps, pattern, &attempt.request, names_target);
+        if choice.only_agent().is_none() {
+            self.explain_candidates(steps, choice, &attempt.request, names_target);
         }
         loop {
             let journal = Arc::new(Journal::default());

@@ -2,35 +2,36 @@
 
 mod access;
 mod list;
+mod merge;
 mod tls;
 
 use std::collections::HashMap;
 
 use mesh_core::api::admin_api::{
-    PORTS_FAILING, PORTS_UNAVAILABLE, Problem, SITES_FAILING, SITES_UNAVAILABLE, SiteAccess,
-    SiteState,
+    PORTS_FAILING, PORTS_UNAVAILABLE, Problem, SITES_FAILING, SITES_UNAVAILABLE, STANDBY_IN_USE,
+    STANDBY_MISSING, SiteAccess, SiteState,
 };
 use mesh_core::observe::problems::listed;
 use mesh_proto::sorted::Sort as _;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use self::list::Catalog;
 use super::Observer;
 use crate::acme::CertificateState;
-use crate::health::sites::{SiteAgents, SiteHealth};
+use crate::health::sites::{SiteAgents, SiteHealth, Standby, StandbyFault};
 
 /// The maximum number of sites in a report, which the page receives every other second.
 const SITES_MAX: usize = 200;
 
 /// The sites or the ports of a proxy: those with a problem first, and then by name.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct SitesReport {
     /// Includes the sites that are not listed.
     count: usize,
     sites: Vec<SiteReport>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 struct SiteReport {
     site: String,
     destination: String,
@@ -42,6 +43,12 @@ struct SiteReport {
     failed: u64,
     /// The mean time to the head of a response, without the failed requests.
     mean_seconds: Option<f64>,
+    /// In a report of the whole mesh, the proxies whose requests the row adds up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    proxies: Vec<String>,
+    /// Of those, the one with the highest mean time, and that time in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slowest: Option<(String, f64)>,
 }
 
 /// Returns the state by the agents and the requests alone.
@@ -50,7 +57,10 @@ fn health_state(site: &SiteHealth) -> SiteState {
         SiteState::Unavailable
     } else if site.failing_for.is_some() {
         SiteState::Failing
-    } else if site.agents.is_some_and(|it| it.unhealthy > 0) || site.recent.mostly_fails() {
+    } else if site.agents.is_some_and(|it| it.unhealthy > 0)
+        || site.recent.mostly_fails()
+        || site.standby.and_then(Standby::fault).is_some()
+    {
         SiteState::Degraded
     } else if site.is_monitored {
         SiteState::Ok
@@ -110,6 +120,8 @@ fn report(sites: &[SiteHealth], describe: Describe<'_>) -> SitesReport {
             failed: recent.failed,
             mean_seconds: (recent.served > 0)
                 .then(|| recent.served_time.as_secs_f64() / recent.served as f64),
+            proxies: Vec::new(),
+            slowest: None,
         })
     });
     let mut reports = Vec::from_iter(reports);
@@ -201,7 +213,33 @@ fn problems(
         let remedy = format!("run `mesh explain {explain}`; if it reaches the target, read the target's log; the access log has {logged}");
         Problem::named(wording.failing, what, remedy)
     });
-    unavailable.into_iter().chain(failing)
+    let in_use = describe(
+        |site| site.standby_problem == Some(StandbyFault::InUse),
+        |site| site.destination.clone(),
+    );
+    let in_use = in_use.map(|(count, names)| {
+        let what = match count {
+            1 => format!("a {noun} uses its standby, because no main agent is healthy: {names}"),
+            _ => format!("{count} {noun}s use their standby, because no main agent is healthy: {names}"),
+        };
+        let remedy = format!("repair the main agents or their target, and the {uses} return; `mesh explain AGENT TARGET` shows which step fails");
+        Problem::named(STANDBY_IN_USE, what, remedy)
+    });
+    let missing = describe(
+        |site| !site.is_unavailable && site.standby_problem == Some(StandbyFault::Missing),
+        |site| site.destination.clone(),
+    );
+    let missing = missing.map(|(count, names)| {
+        let what = match count {
+            1 => format!("the standby of a {noun} is missing or unhealthy: {names}"),
+            _ => format!("the standby of {count} {noun}s is missing or unhealthy: {names}"),
+        };
+        let remedy = "check that the standby agents run, offer the service and pass its health check; `mesh sites` names them";
+        Problem::named(STANDBY_MISSING, what, remedy.into())
+    });
+    [unavailable, failing, in_use, missing]
+        .into_iter()
+        .flatten()
 }
 
 #[cfg(test)]

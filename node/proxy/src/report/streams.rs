@@ -9,6 +9,7 @@ use mesh_proto::grant::{AgentPattern, PrincipalPattern};
 use mesh_proto::wire::ResumeAnswer;
 
 use super::{InvalidQuery, Observer, View, parse};
+use crate::context::metrics::traffic::StreamSelection;
 use crate::router::open_streams::{OpenStream, StreamPath};
 
 /// The default number of streams in one answer.
@@ -20,6 +21,15 @@ const STREAMS_MAX: usize = 10_000;
 impl Observer {
     /// The open streams that match the request, in the requested order.
     pub fn streams(&self, view: &View, query: &StreamsQuery) -> Result<StreamList, InvalidQuery> {
+        self.select_streams(view, query, StreamSelection::All)
+    }
+
+    pub(super) fn select_streams(
+        &self,
+        view: &View,
+        query: &StreamsQuery,
+        selection: StreamSelection,
+    ) -> Result<StreamList, InvalidQuery> {
         let own = &self.settings.cluster;
         let agent: Option<AgentPattern> =
             parse(query.agent.as_ref()).map_err(InvalidQuery::Agent)?;
@@ -38,12 +48,13 @@ impl Observer {
                     .as_ref()
                     .is_none_or(|text| request.dial_target().to_string().contains(text))
         };
-        let limit = query.limit.unwrap_or(STREAMS_DEFAULT).clamp(1, STREAMS_MAX);
+        let limit = limit(query);
         let order = query.sort.unwrap_or_default();
         let mut found = Vec::new();
         let (mut open, mut fitting) = (0, 0);
         for mut page in self.router.streams.pages() {
             page.retain(|(_, stream)| view.has_streams_of(&stream.request.principal));
+            page.retain(|(_, stream)| selection == StreamSelection::All || !stream.is_from_peer());
             open += page.len();
             for (id, stream) in page {
                 if !matches(&stream) {
@@ -90,8 +101,13 @@ impl Observer {
             site: request.ingress_and_site().1.map(str::to_owned),
             sent_bytes_per_second: Some(sent),
             received_bytes_per_second: Some(received),
+            proxy: None,
         }
     }
+}
+
+pub(super) fn limit(query: &StreamsQuery) -> usize {
+    query.limit.unwrap_or(STREAMS_DEFAULT).clamp(1, STREAMS_MAX)
 }
 
 fn resumption(stream: &OpenStream) -> &'static str {

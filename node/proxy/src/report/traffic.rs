@@ -4,13 +4,13 @@ use mesh_core::api::admin_api::{TrafficGroup, TrafficQuery, TrafficTable};
 use serde::Serialize;
 
 use super::Observer;
-use crate::context::metrics::traffic::TrafficSample;
+use crate::context::metrics::traffic::{StreamSelection, TrafficSample};
 
 const ROWS_DEFAULT: usize = 100;
 const ROWS_MAX: usize = 100_000;
 
 /// The rows of each table on the page.
-const PAGE_ROWS: usize = 5;
+pub(super) const PAGE_ROWS: usize = 5;
 
 /// The traffic of the last minutes, and its busiest sources.
 #[derive(Debug, Serialize)]
@@ -24,18 +24,23 @@ pub struct UsageReport {
 
 impl Observer {
     pub fn traffic_table(&self, query: &TrafficQuery) -> TrafficTable {
-        let rows_max = query.limit.unwrap_or(ROWS_DEFAULT).clamp(1, ROWS_MAX);
-        self.env.metrics.traffic.table(query.by, rows_max)
+        let ledger = &self.env.metrics.traffic;
+        ledger.table(query.by, limit(query), StreamSelection::All)
     }
 
     pub fn usage(&self) -> UsageReport {
         let ledger = &self.env.metrics.traffic;
+        let table = |group| ledger.table(group, PAGE_ROWS, StreamSelection::All);
         UsageReport {
             history: ledger.history(),
-            agents: ledger.table(TrafficGroup::Agent, PAGE_ROWS),
-            sites: ledger.table(TrafficGroup::Site, PAGE_ROWS),
-            ingresses: ledger.table(TrafficGroup::Ingress, PAGE_ROWS),
-            users: ledger.table(TrafficGroup::User, PAGE_ROWS),
+            agents: table(TrafficGroup::Agent),
+            sites: table(TrafficGroup::Site),
+            ingresses: table(TrafficGroup::Ingress),
+            users: table(TrafficGroup::User),
         }
     }
+}
+
+pub(super) fn limit(query: &TrafficQuery) -> usize {
+    query.limit.unwrap_or(ROWS_DEFAULT).clamp(1, ROWS_MAX)
 }

@@ -57,7 +57,13 @@ impl OpenStream {
             principal: (!self.request.is_probe).then_some(&self.request.principal),
             ingress,
             site,
+            is_from_peer: self.is_from_peer(),
         }
+    }
+
+    /// Whether a peer has forwarded the dial, and so lists the stream too.
+    pub(crate) fn is_from_peer(&self) -> bool {
+        matches!(self.request.entry, DialEntry::Peer)
     }
 }
 
@@ -144,7 +150,9 @@ impl Streams {
     /// Counts a refused dial. `was_found`: its agent is connected.
     pub(crate) fn refused(&self, request: &DialRequest, was_found: bool) {
         let agent = self.short_name(&request.agent);
-        self.ledger.refused(&agent, &request.principal, was_found);
+        let is_from_peer = matches!(request.entry, DialEntry::Peer);
+        self.ledger
+            .refused(&agent, &request.principal, was_found, is_from_peer);
     }
 
     /// The name as `mesh agents` shows it.

@@ -25,6 +25,7 @@ use crate::listen::accept::{DENIED_HELLOS_MAX, QuicAcceptor};
 use crate::listen::admission::Admission;
 use crate::peers::Peers;
 use crate::peers::join::JoinMonitor;
+use crate::peers::reads::ReadServer;
 use crate::tunnels::TunnelContext;
 
 impl Proxy {
@@ -67,6 +68,8 @@ impl Proxy {
                 router: self.router.clone(),
                 acme: self.observer.acme.clone(),
                 links: links.clone(),
+                users: self.users.clone(),
+                reads: ReadServer::new(Box::new(self.observer.clone())),
             }),
         });
         for (shard, endpoint) in shards.iter().zip(&self.endpoints) {
@@ -115,12 +118,13 @@ impl Proxy {
         };
         tasks.spawn_until(cut, sites.run());
         tasks.spawn_until(cut, self.router.streams.clone().sample());
-        tasks.spawn_until(cut, enforce_denials(settings, connections, links));
+        tasks.spawn_until(cut, enforce_denials(settings, connections, links.clone()));
         tasks.spawn_until(cut, isolation.run());
         let imbalance = ImbalanceMonitor {
             settings: self.settings.clone(),
             mesh: self.mesh.clone(),
             directory: self.directory.clone(),
+            links,
             ratio: self.env.metrics.balance.clone(),
             problem: self.observer.imbalance.clone(),
         };

@@ -60,7 +60,16 @@ impl Fleet {
         let started = Instant::now();
         loop {
             let checked = Instant::now();
-            let (status, _) = self.exits(&["status", "--admin", &self.proxies[index].url()], 0)?;
+            let (status, _) = self.exits(
+                &[
+                    "status",
+                    "--scope",
+                    "node",
+                    "--admin",
+                    &self.proxies[index].url(),
+                ],
+                0,
+            )?;
             if is_so(&status) {
                 return Ok(());
             }

@@ -76,6 +76,7 @@ function linesOf(agent) {
   if (agent.services.length) lines.push(`Services: ${agent.services.map(({ name, protocol }) => `${name} (${protocol})`).join(", ")}`);
   const { end } = agent;
   if (end) lines.push(`Last seen by ${end.proxy}${end.remote ? `, from ${end.remote} for ${time(end.lasted_seconds)}, version ${end.version}` : ""}`);
+  if (end && end.proxy !== view.fleet.status.name) lines.push(`Reason: ${end.why}`);
   return lines;
 }
 
@@ -83,10 +84,11 @@ function linesOf(agent) {
 async function details(name, into) {
   let lines;
   try {
-    const response = await fetch(api(`agents?name=${encodeURIComponent(name)}`));
+    const response = await fetch(api(`mesh/agents?name=${encodeURIComponent(name)}`));
     const found = await response.json();
     if (!response.ok) throw new Error(found.error);
     lines = found.agents.flatMap(linesOf);
+    lines.push(...found.coverage.missing.map(({ proxy, why }) => `${proxy} is missing, because ${why}`));
   } catch (error) {
     lines = [`Cannot load the details: ${error.message}`];
   }

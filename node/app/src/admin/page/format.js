@@ -8,6 +8,9 @@ export const count = (number) => integer.format(number);
 /** Formats a number with a noun: `one` is its singular, `more` its plural. */
 export const plural = (number, one, more) => `${count(number)} ${number === 1 ? one : more}`;
 
+/** Names some proxies. A long list ends with the number of the others. */
+export const names = (proxies) => (proxies.length > 4 ? `${proxies.slice(0, 3).join(", ")} and ${proxies.length - 3} more` : proxies.join(", "));
+
 /** Formats a number with at most three digits and a unit. Each unit is 1000 times the previous one. */
 function scaled(number, units) {
   let unit = 0;

@@ -1,4 +1,4 @@
-// The admin page of a node: the state of the fleet as this node knows it.
+// The admin page of a node: the state of the fleet as this node and its peers know it.
 
 import { countAgents, listenForSearch, showAgents } from "./agents.js";
 import { byId, setState, setText } from "./dom.js";

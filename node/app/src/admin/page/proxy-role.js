@@ -1,7 +1,7 @@
 // The part of the page that only proxies have, except the agents: proxies, refused dials, tunnels.
 
 import { byId, element, list, row, setRichText, setState, setText, updateAttribute } from "./dom.js";
-import { count, plural, rtt, time } from "./format.js";
+import { count, plural, rate, rtt, time } from "./format.js";
 
 /** The number of refusals that are shown by default. */
 const REFUSALS_SHOWN = 6;
@@ -9,10 +9,13 @@ const REFUSALS_SHOWN = 6;
 let all = false;
 
 /** Returns this proxy and its peers, sorted by name. */
-function proxies({ status, peers }) {
+function proxies({ status, peers, mesh }) {
   const { proxy } = status;
   const own = { name: status.name, own: true, state: status.state, group: proxy.group, generation: proxy.generation, routes: proxy.agents, seconds: status.uptime_seconds };
-  return [own, ...peers.map((peer) => ({ ...peer, seconds: peer.state_seconds }))].sort((a, b) => (a.name < b.name ? -1 : 1));
+  const summaries = new Map(mesh?.proxies.map((summary) => [summary.name, summary]));
+  const all = [own, ...peers.map((peer) => ({ ...peer, seconds: peer.state_seconds }))];
+  const missing = new Set(mesh?.coverage.missing.map(({ proxy }) => proxy));
+  return all.map((proxy) => ({ ...proxy, summary: summaries.get(proxy.name), missing: missing.has(proxy.name) })).sort((a, b) => (a.name < b.name ? -1 : 1));
 }
 
 function proxyState(proxy) {
@@ -20,6 +23,7 @@ function proxyState(proxy) {
   if (proxy.state === "down") return ["bad", `down for ${time(proxy.seconds)}`];
   if (proxy.state === "left") return ["some", `left ${time(proxy.seconds)} ago`];
   if (!proxy.connection) return ["bad", `${proxy.state}, not connected`];
+  if (proxy.missing) return ["some", `${proxy.state}, no data`];
   if (proxy.config_differs?.length) return ["some", `${proxy.state}, config differs`];
   return [proxy.state === "alive" ? "good" : "some", proxy.state];
 }
@@ -42,11 +46,14 @@ function showProxies(fleet) {
       setText(cells[0], proxy.name);
       setState(cells[1].firstChild, ...proxyState(proxy));
       updateAttribute(cells[1], "title", proxy.connection ? proxy.config_differs?.join(", ") : proxy.last_error?.what);
-      setText(cells[2], proxy.group);
+      const { summary } = proxy;
+      setText(cells[2], summary?.version ?? (proxy.own ? fleet.status.version : ""));
+      setText(cells[3], proxy.group);
       const old = proxy.generation < newest.get(proxy.group);
-      setText(cells[3], old ? `${proxy.generation}, old` : proxy.generation);
-      setText(cells[4], proxy.routes == null ? "unknown" : count(proxy.routes));
-      setText(cells[5], proxy.connection ? rtt(proxy.connection.rtt_seconds) : "");
+      setText(cells[4], old ? `${proxy.generation}, old` : proxy.generation);
+      setText(cells[5], proxy.routes == null ? "unknown" : count(proxy.routes));
+      setText(cells[6], summary ? rate(summary.sent_bytes_per_second + summary.received_bytes_per_second) : "");
+      setText(cells[7], proxy.connection ? rtt(proxy.connection.rtt_seconds) : "");
     },
   );
 }
@@ -59,14 +66,14 @@ function showRefusals({ refusals }) {
   list(
     byId("refusal-rows"),
     all ? refusals : refusals.slice(0, REFUSALS_SHOWN),
-    (refused) => [refused.reason, refused.agent, refused.target, refused.principal].join(" "),
+    (refused) => [refused.reason, refused.agent, refused.target, refused.principal, refused.proxy].join(" "),
     () => element("li", {}, element("p", {}, element("code"), " ", element("strong"), element("span", { class: "when" })), element("p", { class: "quiet" })),
     (item, refused) => {
       const [reason, what, when] = item.firstChild.children;
       setText(reason, refused.reason);
       setText(what, `${refused.agent} / ${refused.target}`);
       setText(when, `${refused.count > 1 ? `${plural(refused.count, "time", "times")}, last ` : ""}${time(refused.ago_seconds)} ago`);
-      setRichText(item.lastChild, `${refused.message} (for ${refused.principal})`);
+      setRichText(item.lastChild, `${refused.message} (for ${refused.principal}${refused.proxy ? `, at ${refused.proxy}` : ""})`);
     },
   );
 }
@@ -107,7 +114,7 @@ function showTunnels({ tunnels }) {
 /** Shows the proxies, refused dials and tunnels. */
 export function showProxyRole(fleet) {
   showProxies(fleet);
-  showRefusals(fleet);
+  showRefusals(fleet.mesh ?? fleet);
   showTunnels(fleet);
 }
 

@@ -1,8 +1,8 @@
-// The sites and the ports of a proxy, those with a problem first. A port has the fields of a site.
+// The sites and the ports of all proxies, those with a problem first. A port has the fields of a site.
 
 // @ts-expect-error The node serves this file of http/page beside the others.
 import { byId, element, list, row, setState, setText, updateAttribute } from "./dom.js";
-import { count, latency } from "./format.js";
+import { count, latency, names } from "./format.js";
 
 /**
  * @typedef {{ healthy: number, unhealthy: number, remote: number }} Agents
@@ -15,6 +15,9 @@ import { count, latency } from "./format.js";
  * @property {number} requests
  * @property {number} failed
  * @property {number | null} mean_seconds
+ * @property {string[]} [proxies]
+ * @property {[string, number]} [slowest]
+ * @typedef {Record<"sites" | "ports", { sites: Site[], count: number }>} Lists
  */
 
 /** The number of sites that are shown by default. */
@@ -47,7 +50,7 @@ function agentsText(agents) {
 function createRow(rowsId) {
   const tr = row(byId(rowsId));
   tr.children[0].append(element("div"), element("small"));
-  tr.children[1].append(element("span"));
+  tr.children[1].append(element("span"), " ", element("small"));
   tr.children[2].append(element("span", { class: "level" }), " ", element("small"));
   return tr;
 }
@@ -62,27 +65,30 @@ function updateRow(tr, site) {
   setText(cells[0].firstChild, site.site);
   setText(cells[0].lastChild, site.destination);
   setState(cells[1].firstChild, kind, state);
+  setText(cells[1].lastChild, site.proxies ? `at ${names(site.proxies)}` : "");
   updateAttribute(cells[2].firstChild, "data-level", site.access.level);
   setText(cells[2].firstChild, site.access.level);
   setText(cells[2].lastChild, site.access.detail ?? "");
   setText(cells[3], agentsText(site.agents));
   setText(cells[4], site.requests ? `${count(site.failed)} of ${count(site.requests)}` : "");
-  setText(cells[5], site.mean_seconds === null ? "" : latency(site.mean_seconds));
+  const mean = site.mean_seconds === null ? "" : latency(site.mean_seconds);
+  const slowest = site.slowest && latency(site.slowest[1]) !== mean ? `${latency(site.slowest[1])} at ${site.slowest[0]}` : "";
+  setText(cells[5], slowest ? `${mean}; ${slowest}` : mean);
 }
 
 /**
  * Shows the sites and the ports, if the proxy has any.
- * @param {Record<"sites" | "ports", { sites: Site[], count: number }>} fleet
+ * @param {Lists & { mesh: Lists | null }} fleet
  */
 export function showSites(fleet) {
   for (const { name, rowsId, showsAll } of tables) {
-    const { sites, count: total } = fleet[name];
+    const { sites, count: total } = (fleet.mesh ?? fleet)[name];
     byId(name).hidden = total === 0;
     const more = byId(`all-${name}`);
     more.hidden = sites.length <= SITES_SHOWN;
     const longer = total > sites.length ? `Show ${sites.length} of ${count(total)}` : `Show all ${total}`;
     setText(more, showsAll ? "Show fewer" : longer);
-    const key = (/** @type {Site} */ site) => site.site;
+    const key = (/** @type {Site} */ site) => `${site.site} ${site.proxies?.[0] ?? ""}`;
     list(byId(rowsId), showsAll ? sites : sites.slice(0, SITES_SHOWN), key, () => createRow(rowsId), updateRow);
   }
 }

@@ -2,10 +2,17 @@
 
 import { createChart, drawChart } from "./chart.js";
 import { byId, element, list, setRichText, setState, setText } from "./dom.js";
-import { count, frequency, plural, rate, time } from "./format.js";
+import { count, frequency, names, plural, rate, time } from "./format.js";
+
+/** Returns the proxies whose data the page shows. */
+function scopeOf(mesh) {
+  if (!mesh) return "at this proxy";
+  const { complete, answered, missing } = mesh.coverage;
+  return complete ? "at all proxies" : `at ${answered.length} of ${answered.length + missing.length} proxies`;
+}
 
 /** Returns the figures: name, value, details, and the series of the line, if it has one. */
-function figures({ status, traffic }, agents, { samples, refused }) {
+function figures({ status, traffic, mesh }, agents, { samples, refused }) {
   const now = samples.at(-1);
   const shown = [];
   if (status.proxy) {
@@ -16,20 +23,26 @@ function figures({ status, traffic }, agents, { samples, refused }) {
     ].filter(([number]) => number > 0);
     shown.push(["Agents connected", count(agents.connected), troubled.map(([number, what]) => `${count(number)} ${what}`).join(", ") || "all healthy"]);
     const { peers_known: known, peers_connected: connected } = status.proxy;
-    shown.push(["Proxies", `${connected + 1} of ${known + 1}`, connected < known ? "not all are connected to this one" : "this one and its peers"]);
+    shown.push(["Proxies", `${Math.min(connected, known) + 1} of ${known + 1}`, connected < known ? "not all are connected to this one" : "this one and its peers"]);
   } else {
     const { connected, desired, held, dialling } = status.agent;
     shown.push(["Connected proxies", `${connected} of ${desired}`, `${plural(held, "connection", "connections")}, ${dialling} connecting`]);
   }
+  const here = mesh ? ", at this proxy" : "";
+  if (mesh) {
+    const sum = (field) => mesh.proxies.reduce((total, proxy) => total + proxy[field], 0);
+    const bytes = sum("sent_bytes_per_second") + sum("received_bytes_per_second");
+    shown.push(["Traffic of the mesh", rate(bytes), `${plural(sum("streams"), "stream", "streams")} ${scopeOf(mesh)}`]);
+  }
   shown.push(["Open streams", count(traffic.streams), "through this node"]);
-  shown.push(["Sent", now ? rate(now.sent) : "…", status.proxy ? "to targets" : "into streams", "sent"]);
-  shown.push(["Received", now ? rate(now.received) : "…", status.proxy ? "from targets" : "out of streams", "received"]);
+  shown.push(["Sent", now ? rate(now.sent) : "…", status.proxy ? `to targets${here}` : "into streams", "sent"]);
+  shown.push(["Received", now ? rate(now.received) : "…", status.proxy ? `from targets${here}` : "out of streams", "received"]);
   const certificate = status.certificates.node;
   const renewal = certificate.next_renewal ? `, renewal ${certificate.next_renewal.slice(0, 10)}` : "";
   shown.push(["Certificate", certificate.left_seconds < 0 ? "expired" : time(certificate.left_seconds), `until ${certificate.expires.slice(0, 10)}${renewal}`]);
   if (status.proxy) {
     const why = refused.map(({ reason, times }) => `${reason} ${frequency(times)}`).join(", ");
-    shown.push(["Dials", now ? `${frequency(now.dials)}/s` : "…", why ? `refused: ${why}` : "none refused", "dials"]);
+    shown.push(["Dials", now ? `${frequency(now.dials)}/s` : "…", why ? `refused: ${why}` : `none refused${here}`, "dials"]);
   }
   return shown;
 }
@@ -52,17 +65,29 @@ function showFigures(fleet, agents, rates) {
   );
 }
 
-function showProblems(problems) {
+/** Shows a line for each reason for which proxies are missing. */
+function showMissing(missing) {
+  const byReason = new Map();
+  for (const { proxy, why } of missing) byReason.set(why, [...(byReason.get(why) ?? []), proxy]);
+  const update = (item, [why, proxies]) => setRichText(item, `This page lacks the data of ${proxies.join(", ")}: ${why}`);
+  list(byId("missing"), byReason, ([why]) => why, () => element("li"), update);
+}
+
+function showProblems(problems, missing) {
   const title = byId("health-title");
-  if (problems.length) setState(title, "bad", plural(problems.length, "problem", "problems"));
+  const incomplete = missing.length ? `${plural(missing.length, "proxy is", "proxies are")} missing` : "";
+  showMissing(missing);
+  if (problems.length) setState(title, "bad", plural(problems.length, "problem", "problems") + (incomplete && `, and ${incomplete}`));
+  else if (incomplete) setState(title, "some", `Incomplete: ${incomplete}`);
   else setState(title, "good", "No problems");
   list(
     byId("problems"),
     problems,
-    (problem) => problem.what,
-    () => element("li", {}, element("strong"), element("p")),
-    (item, { what, remedy }) => {
-      setRichText(item.firstChild, what);
+    (problem) => `${problem.what} ${problem.remedy}`,
+    () => element("li", {}, element("small"), element("strong"), element("p")),
+    (item, { what, remedy, proxies }) => {
+      setText(item.firstChild, proxies ? `At ${names(proxies)}` : "");
+      setRichText(item.children[1], what);
       setRichText(item.lastChild, remedy);
     },
   );
@@ -70,12 +95,14 @@ function showProblems(problems) {
 
 /** Shows the identity, the problems and the figures of the node. */
 export function showSummary(fleet, agents, rates) {
-  const { status } = fleet;
-  const { problems } = status;
-  document.title = `${problems.length ? `(${problems.length}) ` : ""}${status.name} · mesh`;
+  const { status, mesh } = fleet;
+  const { problems } = mesh ?? status;
+  const missing = mesh?.coverage.missing ?? [];
+  for (const scope of document.querySelectorAll(".scope")) setText(scope, scopeOf(mesh));
+  document.title = `${problems.length ? `(${problems.length}) ` : missing.length ? "(?) " : ""}${status.name} · mesh`;
   setText(byId("node"), status.name);
   const deployment = status.proxy ? `, group ${status.proxy.group}, generation ${status.proxy.generation}` : "";
   setText(byId("about"), `${status.role} of ${status.cluster}${deployment}, ${status.state} for ${time(status.uptime_seconds)}, version ${status.version}`);
-  showProblems(problems);
+  showProblems(problems, missing);
   showFigures(fleet, agents, rates);
 }

@@ -1,9 +1,9 @@
-// The chart of the node's traffic, and the busiest agents, sites, ingresses and users of a proxy.
+// The chart of the node's traffic, and the busiest agents, sites, ingresses and users of all proxies.
 
 import { createChart, drawChart, peak } from "./chart.js";
 // @ts-expect-error The node serves this file of http/page beside the others.
 import { byId, element, list, setText } from "./dom.js";
-import { count, rate, size } from "./format.js";
+import { count, names, rate, size } from "./format.js";
 
 /**
  * @typedef {import("./chart.js").Sample} Sample
@@ -15,13 +15,16 @@ import { count, rate, size } from "./format.js";
  * @property {number} received_bytes
  * @property {number} sent_bytes_per_second
  * @property {number} received_bytes_per_second
- * @typedef {{ count: number, rows: Row[] }} Table
+ * @property {string[]} [proxies]
+ * @typedef {{ count: number, rows: Row[], is_cut?: boolean }} Table
  */
 
 /** @type {import("./chart.js").Series[]} */
 const SERIES = ["received", "sent"];
 
 const GROUPS = /** @type {const} */ (["agents", "sites", "ingresses", "users"]);
+
+/** @typedef {Record<typeof GROUPS[number], Table>} Usage */
 
 /** The smallest scale, so that a few bytes do not fill the chart. */
 const TOP_BYTES_PER_SECOND_MIN = 1000;
@@ -56,14 +59,15 @@ function createItem(row) {
 function showBusiest(section, table) {
   const rows = table.rows.filter((row) => row.sent_bytes + row.received_bytes + row.open + row.failures > 0);
   section.hidden = rows.length === 0;
-  setText(section.querySelector("h2 small"), table.count > rows.length ? `${rows.length} of ${count(table.count)}` : "");
+  const part = table.is_cut ? "among the busiest of each proxy; the sums may be higher" : `${rows.length} of ${count(table.count)}`;
+  setText(section.querySelector("h2 small"), table.count > rows.length ? part : "");
   const top = Math.max(1, ...rows.map(rateOf));
   /** @type {(item: HTMLElement, row: Row) => void} */
   const update = (item, row) => {
     const [, current, details] = item.children;
     const failed = row.failures ? `, ${count(row.failures)} failed` : "";
     setText(current, rate(rateOf(row)));
-    setText(details, `${count(row.open)} open; since start: ${size(row.sent_bytes + row.received_bytes)}${failed}`);
+    setText(details, `${count(row.open)} open; since start: ${size(row.sent_bytes + row.received_bytes)}${failed}${row.proxies ? `; at ${names(row.proxies)}` : ""}`);
     const [sent, received] = item.querySelectorAll("i");
     sent.style.width = `${(100 * row.sent_bytes_per_second) / top}%`;
     received.style.width = `${(100 * row.received_bytes_per_second) / top}%`;
@@ -73,11 +77,11 @@ function showBusiest(section, table) {
 
 /**
  * Shows the traffic. An agent has no `usage`.
- * @param {{ usage: Record<typeof GROUPS[number], Table> | null }} fleet
+ * @param {{ usage: Usage | null, mesh: { usage: Usage } | null }} fleet
  * @param {Sample[]} samples
  */
-export function showTraffic({ usage }, samples) {
+export function showTraffic({ usage, mesh }, samples) {
   setText(byId("traffic-scope"), usage ? "to and from targets, through this proxy" : "of this agent, while this page is open");
   showChart(samples);
-  for (const group of GROUPS) showBusiest(byId(`busiest-${group}`), usage?.[group] ?? { count: 0, rows: [] });
+  for (const group of GROUPS) showBusiest(byId(`busiest-${group}`), (mesh?.usage ?? usage)?.[group] ?? { count: 0, rows: [] });
 }

@@ -86,6 +86,9 @@ pub struct ListedStream {
     /// The rate from the target in the last sample.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received_bytes_per_second: Option<u64>,
+    /// The proxy at which the client has arrived. Only in an answer for the whole mesh.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
 }
 
 /// An open stream of a dial.

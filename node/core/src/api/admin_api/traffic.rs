@@ -42,7 +42,7 @@ pub struct TrafficTable {
 }
 
 /// The traffic of one agent, site, ingress or principal.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct TrafficRow {
     /// `(others)` adds up the names that the proxy has forgotten to limit its memory.
     pub name: String,
@@ -60,4 +60,7 @@ pub struct TrafficRow {
     pub sent_bytes_per_second: u64,
     /// The rate from targets in the last sample.
     pub received_bytes_per_second: u64,
+    /// The proxies at which the clients have arrived, sorted by name. Only in an answer for the whole mesh.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub proxies: Vec<String>,
 }

@@ -20,7 +20,7 @@ use serde::Serialize;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::accounts::{Account, AccountList, ConfiguredAccounts, RecentAccounts};
+use self::accounts::{Account, AccountList, ConfiguredAccounts, NamedAccount, RecentAccounts};
 pub(crate) use self::counts::SampledCounts;
 use self::counts::{Counts, SampleClock};
 
@@ -39,6 +39,16 @@ pub(crate) struct StreamAccounts<'a> {
     pub(crate) principal: Option<&'a Principal>,
     pub(crate) ingress: Option<ListenRange>,
     pub(crate) site: Option<&'a str>,
+    /// A peer has forwarded the dial, and counts it too.
+    pub(crate) is_from_peer: bool,
+}
+
+/// The streams that a report includes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StreamSelection {
+    All,
+    /// Those whose client has arrived at this proxy. The sum over all proxies counts each stream once.
+    Arrived,
 }
 
 /// The traffic of a proxy since its start.
@@ -55,6 +65,8 @@ struct Books {
     /// When the current sample began; `None` while there is nothing to sample.
     began: Option<Instant>,
     current: Counts,
+    /// The traffic of all clients that have arrived at this proxy.
+    arrived: Account,
     /// The samples with traffic, each with its beginning and its length.
     history: VecDeque<(Instant, Duration, Counts)>,
     agents: RecentAccounts<AgentRef>,
@@ -82,6 +94,7 @@ impl TrafficLedger {
                 clock: SampleClock::default(),
                 began: None,
                 current: Counts::default(),
+                arrived: Account::default(),
                 history: VecDeque::new(),
                 agents: RecentAccounts::new(),
                 principals: RecentAccounts::new(),
@@ -140,12 +153,18 @@ impl TrafficLedger {
     }
 
     /// Counts a refused dial. An agent gets no account unless it `was_found`, because clients can invent names.
-    pub(crate) fn refused(&self, agent: &AgentRef, principal: &Principal, was_found: bool) {
+    pub(crate) fn refused(
+        &self,
+        agent: &AgentRef,
+        principal: &Principal,
+        was_found: bool,
+        is_from_peer: bool,
+    ) {
         let mut books = self.books.lock();
         self.activate(&mut books);
         let clock = books.clock;
         books.current += Counts::FAILURE;
-        let add = |account: &mut Account| account.add(Counts::FAILURE, 0, clock);
+        let add = |account: &mut NamedAccount| account.add(Counts::FAILURE, 0, clock, is_from_peer);
         books.principals.update(principal, add);
         if was_found || books.agents.contains(agent) {
             books.agents.update(agent, add);
@@ -203,20 +222,31 @@ impl TrafficLedger {
             .collect()
     }
 
-    /// The busiest accounts of a group.
-    pub(crate) fn table(&self, group: TrafficGroup, rows_max: usize) -> TrafficTable {
+    /// The open streams of the clients that have arrived at this proxy, and their bytes per second to and from targets.
+    pub(crate) fn arrived(&self) -> (u64, [u64; 2]) {
+        let books = self.books.lock();
+        books.arrived.load(books.clock)
+    }
+
+    /// The busiest accounts of a group. Sites and ingresses have only clients that have arrived at this proxy.
+    pub(crate) fn table(
+        &self,
+        group: TrafficGroup,
+        rows_max: usize,
+        selection: StreamSelection,
+    ) -> TrafficTable {
         match group {
-            TrafficGroup::Agent => self.rank(|it| it.agents.copy(), rows_max),
-            TrafficGroup::User => self.rank(|it| it.principals.copy(), rows_max),
-            TrafficGroup::Site => self.rank(|it| it.sites.copy(), rows_max),
-            TrafficGroup::Ingress => self.rank(|it| it.ingresses.copy(), rows_max),
+            TrafficGroup::Agent => self.rank(&|it| it.agents.copy(selection), rows_max),
+            TrafficGroup::User => self.rank(&|it| it.principals.copy(selection), rows_max),
+            TrafficGroup::Site => self.rank(&|it| it.sites.copy(), rows_max),
+            TrafficGroup::Ingress => self.rank(&|it| it.ingresses.copy(), rows_max),
         }
     }
 
     /// Sorts and formats a copy, because the lock delays dials.
     fn rank<K: ToString>(
         &self,
-        copy: fn(&Books) -> AccountList<K>,
+        copy: &dyn Fn(&Books) -> AccountList<K>,
         rows_max: usize,
     ) -> TrafficTable {
         let books = self.books.lock();
@@ -230,8 +260,12 @@ impl Books {
     /// `opened` is the change of the number of open streams.
     fn add(&mut self, accounts: StreamAccounts<'_>, counts: Counts, opened: i64) {
         let clock = self.clock;
-        let add = |account: &mut Account| account.add(counts, opened, clock);
+        let is_from_peer = accounts.is_from_peer;
+        let add = |account: &mut NamedAccount| account.add(counts, opened, clock, is_from_peer);
         self.current += counts;
+        if !is_from_peer {
+            self.arrived.add(counts, opened, clock);
+        }
         self.agents.update(accounts.agent, add);
         if let Some(principal) = accounts.principal {
             self.principals.update(principal, add);

@@ -8,6 +8,7 @@ use mesh_core::observe::metrics::{self, MetricsError};
 use mesh_proto::sorted::{Sort as _, SortedMap};
 use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
 
+use super::StreamSelection;
 use super::counts::{Counts, SampleClock, SampledCounts};
 
 /// A table keeps this many names without an open stream, and forgets further ones when it has grown by as many.
@@ -34,13 +35,47 @@ impl Account {
         // A stream can outlive its site, and end after the site was added again.
         self.open = self.open.saturating_add_signed(opened);
     }
+
+    /// The open streams, and the bytes per second to and from targets.
+    pub(super) fn load(&self, clock: SampleClock) -> (u64, [u64; 2]) {
+        (self.open, self.counts.rates(clock))
+    }
+}
+
+/// The traffic of an agent or a principal, for each [`StreamSelection`].
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct NamedAccount {
+    all: Account,
+    arrived: Account,
+}
+
+impl NamedAccount {
+    pub(super) fn add(
+        &mut self,
+        counts: Counts,
+        opened: i64,
+        clock: SampleClock,
+        is_from_peer: bool,
+    ) {
+        self.all.add(counts, opened, clock);
+        if !is_from_peer {
+            self.arrived.add(counts, opened, clock);
+        }
+    }
+
+    fn select(&self, selection: StreamSelection) -> Account {
+        match selection {
+            StreamSelection::All => self.all,
+            StreamSelection::Arrived => self.arrived,
+        }
+    }
 }
 
 /// Accounts whose names come from clients.
 #[derive(Debug)]
 pub(super) struct RecentAccounts<K> {
-    by_name: SortedMap<K, Account>,
-    others: Option<Account>,
+    by_name: SortedMap<K, NamedAccount>,
+    others: Option<NamedAccount>,
     /// The number of names at which the next ones are forgotten.
     trim_at: usize,
 }
@@ -58,7 +93,7 @@ impl<K: Ord + Clone> RecentAccounts<K> {
         self.by_name.contains_key(name)
     }
 
-    pub(super) fn update(&mut self, name: &K, change: impl FnOnce(&mut Account)) {
+    pub(super) fn update(&mut self, name: &K, change: impl FnOnce(&mut NamedAccount)) {
         if let Some(account) = self.by_name.get_mut(name) {
             return change(account);
         }
@@ -70,24 +105,31 @@ impl<K: Ord + Clone> RecentAccounts<K> {
 
     /// Moves the accounts that have been idle longest to `others`.
     fn trim(&mut self) {
-        let idle = self.by_name.iter().filter(|(_, account)| account.open == 0);
+        let idle = self
+            .by_name
+            .iter()
+            .filter(|(_, account)| account.all.open == 0);
         let mut idle: Vec<_> = idle
-            .map(|(name, it)| (it.counts.sample, name.clone()))
+            .map(|(name, it)| (it.all.counts.sample, name.clone()))
             .collect();
         idle.order_by_key(|(sample, _)| Reverse(*sample));
         for (_, name) in idle.iter().skip(IDLE_NAMES_MAX) {
             let forgotten = self.by_name.remove(name).unwrap_or_default();
-            self.others.get_or_insert_default().counts.total += forgotten.counts.total;
+            let others = self.others.get_or_insert_default();
+            others.all.counts.total += forgotten.all.counts.total;
+            others.arrived.counts.total += forgotten.arrived.counts.total;
         }
         self.trim_at = self.by_name.len() + IDLE_NAMES_MAX;
     }
 
-    pub(super) fn copy(&self) -> AccountList<K> {
+    pub(super) fn copy(&self, selection: StreamSelection) -> AccountList<K> {
         let named = self
             .by_name
             .iter()
-            .map(|(name, it)| (Some(name.clone()), *it));
-        named.chain(self.others.map(|it| (None, it))).collect()
+            .map(|(name, it)| (Some(name.clone()), it.select(selection)));
+        named
+            .chain(self.others.map(|it| (None, it.select(selection))))
+            .collect()
     }
 }
 
@@ -202,6 +244,7 @@ pub(super) fn busiest<K: ToString>(
             received_bytes: total.received_bytes,
             sent_bytes_per_second: sent,
             received_bytes_per_second: received,
+            proxies: Vec::new(),
         }
     });
     TrafficTable {
@@ -222,14 +265,17 @@ mod tests {
         let names = 5 * IDLE_NAMES_MAX;
         for name in 0..names {
             accounts.update(&name, |it| {
-                it.add(Counts::FAILURE, (name == 0).into(), clock);
+                it.add(Counts::FAILURE, (name == 0).into(), clock, name % 2 == 1);
             });
             clock.advance(Duration::from_secs(1));
             assert!(accounts.by_name.len() <= 2 * IDLE_NAMES_MAX + 1);
         }
         let kept = [0, 1, names - IDLE_NAMES_MAX].map(|name| accounts.contains(&name));
         assert_eq!(kept, [true, false, true]);
-        let rows = busiest(accounts.copy(), clock, usize::MAX).rows;
+        let arrived = busiest(accounts.copy(StreamSelection::Arrived), clock, usize::MAX).rows;
+        let failures: u64 = arrived.iter().map(|row| row.failures).sum();
+        assert_eq!(failures, names as u64 / 2);
+        let rows = busiest(accounts.copy(StreamSelection::All), clock, usize::MAX).rows;
         assert_eq!(
             rows.iter().map(|row| row.failures).sum::<u64>(),
             names as u64

@@ -1,0 +1,369 @@
+//! Reads a report from all peers, and serves such reads. A read is never passed on.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use mesh_core::api::admin_api::{Coverage, MissingProxy};
+use mesh_core::link::quic::frames::FrameReader;
+use mesh_io::net::BoxFuture;
+use mesh_proto::refusal::Reason;
+use mesh_proto::sorted::Sort as _;
+use mesh_proto::wire::acme::PeerOpening;
+use mesh_proto::wire::read::PeerRead;
+use mesh_proto::wire::{Answer, MemberState};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Peers;
+use crate::context::environment::Environment;
+use crate::context::member_state::is_active;
+use crate::context::settings::ProxySettings;
+use crate::directory::members::Mesh;
+use crate::directory::peer_links::{PeerLink, PeerLinks};
+use crate::router::InboundStream;
+
+/// A peer is missing if its answer does not begin within this time, or pauses for as long.
+const SILENCE_MAX: Duration = Duration::from_millis(1500);
+
+/// The limit for the whole transfer of an answer.
+pub(crate) const TRANSFER_DEADLINE: Duration = Duration::from_secs(10);
+
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+
+/// The bytes of all answers that are being read, without the first [`SMALL_ANSWER_BYTES_MAX`] of each.
+const BUDGET_BYTES: usize = 64 << 20;
+const SMALL_ANSWER_BYTES_MAX: usize = 64 << 10;
+
+/// The most concurrent rounds. Users over QUIC can start only 32, so that the admin listener has the rest.
+const ROUNDS_MAX: usize = 48;
+
+/// The most concurrent reads of peers that a proxy serves: in all, for users, and for users without the right `read`.
+const SERVED_MAX: usize = 32;
+const SERVED_USERS_MAX: usize = 24;
+const SERVED_OWN_VIEWS_MAX: usize = 12;
+
+/// Creates the reports that peers read.
+pub(crate) trait ReportSource: Debug + Send + Sync {
+    /// Returns the report in JSON, or the reason and the message of a refusal.
+    fn report<'a>(&'a self, read: &'a PeerRead)
+    -> BoxFuture<'a, Result<Vec<u8>, (Reason, String)>>;
+}
+
+/// Serves the reads of peers.
+#[derive(Debug)]
+pub(crate) struct ReadServer {
+    source: Box<dyn ReportSource>,
+    limits: ServedLimits,
+}
+
+impl ReadServer {
+    pub(crate) fn new(source: Box<dyn ReportSource>) -> Self {
+        Self {
+            source,
+            limits: ServedLimits::new(),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct ServedLimits([Semaphore; 3]);
+
+impl ServedLimits {
+    fn new() -> Self {
+        Self([SERVED_MAX, SERVED_USERS_MAX, SERVED_OWN_VIEWS_MAX].map(Semaphore::new))
+    }
+
+    /// Counts one more read while the permits are held.
+    fn begin(&self, read: &PeerRead) -> Option<Vec<SemaphorePermit<'_>>> {
+        let applies = [true, !read.caller.is_empty(), read.is_own_view];
+        let limits = self.0.iter().zip(applies).filter(|(_, applies)| *applies);
+        limits.map(|(limit, _)| limit.try_acquire().ok()).collect()
+    }
+}
+
+impl Peers {
+    pub(super) async fn serve_read(&self, inbound: InboundStream<'_>, read: &PeerRead) {
+        if self.users.admin_api.routes.get().is_none() {
+            let what = "it is part of an application without an admin API";
+            return inbound.refuse(Reason::NotAllowed, what).await;
+        }
+        let Some(_permits) = self.reads.limits.begin(read) else {
+            let what = "it answers too many reads of peers: try again";
+            return inbound.refuse(Reason::Overloaded, what).await;
+        };
+        let report = match self.reads.source.report(read).await {
+            Ok(report) => report,
+            Err((reason, message)) => return inbound.refuse(reason, &message).await,
+        };
+        let send = async {
+            if let Some((mut send, _recv)) = inbound.opened().await
+                && send.write_all(&report).await.is_ok()
+            {
+                let _ = send.finish();
+            }
+        };
+        // Truncated JSON is invalid, so the reader detects it however the stream ends.
+        let _ = timeout(TRANSFER_DEADLINE, send).await;
+    }
+}
+
+/// Why an answer lacks the data of a peer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("it is down")]
+    Down,
+    #[error("it is not connected to the queried proxy")]
+    NotConnected,
+    #[error("it is in proxy.peers, and cannot be reached")]
+    Unreached,
+    #[error("it did not answer in time")]
+    Silent,
+    #[error("its version is too old for this request: upgrade it, or query it directly")]
+    TooOld,
+    #[error("it refused: {0}")]
+    Refused(String),
+    #[error(
+        "the queried proxy is reading too much from its peers: try again, or narrow the request"
+    )]
+    Busy,
+    #[error("it has more data than an answer can hold: narrow the request, or query it directly")]
+    TooLarge,
+    #[error("its answer is incomplete or invalid: try again")]
+    Invalid,
+}
+
+impl ReadError {
+    pub(crate) fn at(&self, proxy: &str) -> MissingProxy {
+        let reason = match self {
+            Self::Down => "down",
+            Self::NotConnected | Self::Unreached => "not_connected",
+            Self::Silent => "silent",
+            Self::TooOld => "too_old",
+            Self::Refused(_) => "refused",
+            Self::Busy => "busy",
+            Self::TooLarge => "too_large",
+            Self::Invalid => "invalid",
+        };
+        MissingProxy {
+            proxy: proxy.to_owned(),
+            reason: reason.to_owned(),
+            why: self.to_string(),
+        }
+    }
+}
+
+/// Receives the name in a peer's certificate, and its answer.
+type Merge<'a> = &'a mut (dyn FnMut(&str, &[u8]) -> Result<(), ReadError> + Send);
+
+/// Reads the reports of peers.
+#[derive(Debug)]
+pub(crate) struct PeerReader {
+    env: Arc<Environment>,
+    settings: Arc<ProxySettings>,
+    mesh: Arc<Mesh>,
+    links: Arc<PeerLinks>,
+    rounds: Semaphore,
+    budget: Semaphore,
+}
+
+impl PeerReader {
+    pub(crate) fn new(
+        env: Arc<Environment>,
+        settings: Arc<ProxySettings>,
+        mesh: Arc<Mesh>,
+        links: Arc<PeerLinks>,
+    ) -> Self {
+        Self {
+            env,
+            settings,
+            mesh,
+            links,
+            rounds: Semaphore::new(ROUNDS_MAX),
+            budget: Semaphore::new(BUDGET_BYTES),
+        }
+    }
+
+    /// Sends `read` to all peers at once, and merges each answer as it arrives, so that few are in memory together.
+    pub(crate) async fn round(
+        &self,
+        read: PeerRead,
+        deadline: Duration,
+        merge: Merge<'_>,
+    ) -> Coverage {
+        let links = self.links.all();
+        let mut coverage = self.unconnected(&links);
+        let permit = self.rounds.try_acquire();
+        let opening = self.env.hooks.encode(&PeerOpening::Read(read)).ok();
+        let until = Instant::now() + deadline;
+        let mut reads = FuturesUnordered::new();
+        for link in &links {
+            let error = match (&permit, &opening) {
+                (Ok(_), Some(opening)) => {
+                    reads.push(self.read_until(link, opening, until));
+                    continue;
+                }
+                (Err(_), _) => ReadError::Busy,
+                (Ok(_), None) => ReadError::TooLarge,
+            };
+            coverage.add_missing(error.at(link.name.as_str()));
+        }
+        while let Some((peer, answer)) = reads.next().await {
+            match answer.and_then(|(body, _permit)| merge(peer, &body)) {
+                Ok(()) => coverage.answered.push(peer.to_owned()),
+                Err(error) => coverage.add_missing(error.at(peer)),
+            }
+        }
+        coverage.answered.order();
+        coverage
+    }
+
+    /// Returns the coverage of this proxy alone, which lacks the members without one of `links`.
+    fn unconnected(&self, links: &[Arc<PeerLink>]) -> Coverage {
+        let mut coverage = Coverage {
+            complete: true,
+            answered: vec![self.settings.name.to_string()],
+            missing: Vec::new(),
+        };
+        let members = self.mesh.members();
+        for known in &members {
+            let name = &known.profile.name;
+            if known.state != MemberState::Left && links.iter().all(|link| link.name != *name) {
+                let error = match is_active(known.state) {
+                    true => ReadError::NotConnected,
+                    false => ReadError::Down,
+                };
+                coverage.add_missing(error.at(name.as_str()));
+            }
+        }
+        // A proxy that was never reached, or has been down for long, is no member. With a member for each configured
+        // address, one that fails is only another way to a known proxy.
+        let config = self.settings.config();
+        if members.len() < config.peers.len() {
+            for address in &config.peers {
+                let is_advertised = members.iter().any(|known| {
+                    known.profile.addresses.contains(address)
+                        || known.profile.peer_addresses.contains(address)
+                });
+                if !is_advertised && self.links.failure(address).is_some() {
+                    coverage.add_missing(ReadError::Unreached.at(address));
+                }
+            }
+        }
+        coverage
+    }
+
+    async fn read_until<'a>(
+        &'a self,
+        link: &'a PeerLink,
+        opening: &'a [u8],
+        until: Instant,
+    ) -> (&'a str, Result<Body<'a>, ReadError>) {
+        let answer = timeout_at(until, Box::pin(self.read(link, opening))).await;
+        (link.name.as_str(), answer.unwrap_or(Err(ReadError::Silent)))
+    }
+
+    async fn read(&self, link: &PeerLink, opening: &[u8]) -> Result<Body<'_>, ReadError> {
+        let _in_use = link.connection.streams.token();
+        let open = async {
+            let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
+            send.write_all(opening).await.ok()?;
+            let _ = send.finish();
+            let mut reader = FrameReader::default();
+            let answer = reader.next::<Answer>(&mut recv).await.ok()?;
+            Some((answer, recv))
+        };
+        let opened = timeout(SILENCE_MAX, open).await;
+        let opened = opened.map_err(|_| ReadError::Silent)?;
+        match opened.ok_or(ReadError::NotConnected)? {
+            (Answer::Opened(_), mut recv) => read_body(&mut recv, &self.budget).await,
+            (Answer::Refused(refused), _) if refused.reason == Reason::Unsupported => {
+                Err(ReadError::TooOld)
+            }
+            (Answer::Refused(refused), _) => Err(ReadError::Refused(refused.message)),
+        }
+    }
+}
+
+/// An answer, and its share of the budget if it is large.
+type Body<'a> = (Vec<u8>, Option<SemaphorePermit<'a>>);
+
+async fn read_body<'a>(
+    recv: &mut (dyn AsyncRead + Send + Unpin),
+    budget: &'a Semaphore,
+) -> Result<Body<'a>, ReadError> {
+    let (mut body, mut permit) = (Vec::new(), None::<SemaphorePermit<'a>>);
+    loop {
+        body.reserve(4096);
+        match timeout(SILENCE_MAX, recv.read_buf(&mut body)).await {
+            Ok(Ok(0)) => return Ok((body, permit)),
+            Ok(Ok(_)) if body.len() > ANSWER_BYTES_MAX => return Err(ReadError::TooLarge),
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) => return Err(ReadError::Invalid),
+            Err(_) => return Err(ReadError::Silent),
+        }
+        let covered = permit.as_ref().map_or(0, SemaphorePermit::num_permits);
+        if let more @ 1.. = body.len().saturating_sub(SMALL_ANSWER_BYTES_MAX + covered) {
+            let more = u32::try_from(more).map_err(|_| ReadError::TooLarge)?;
+            let more = budget.try_acquire_many(more).map_err(|_| ReadError::Busy)?;
+            match &mut permit {
+                Some(permit) => permit.merge(more),
+                None => permit = Some(more),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_endless_answer_and_a_stalled_one_end() {
+        let large = Semaphore::new(BUDGET_BYTES);
+        let endless = read_body(&mut tokio::io::repeat(b' '), &large).await;
+        assert_eq!(endless.err(), Some(ReadError::TooLarge));
+        let (mut peer, mut recv) = tokio::io::duplex(64);
+        peer.write_all(b"{").await.unwrap();
+        let stalled = read_body(&mut recv, &large).await;
+        assert_eq!(stalled.err(), Some(ReadError::Silent));
+    }
+
+    #[tokio::test]
+    async fn only_budget_share_the_budget() {
+        let bytes = vec![b' '; 4 * SMALL_ANSWER_BYTES_MAX];
+        let budget = Semaphore::new(bytes.len());
+        let first = read_body(&mut &bytes[..], &budget).await.unwrap();
+        assert_eq!(first.0.len(), bytes.len());
+        assert!(read_body(&mut &bytes[..100], &budget).await.is_ok());
+        let second = read_body(&mut &bytes[..], &budget).await;
+        assert_eq!(second.err(), Some(ReadError::Busy));
+        drop(first);
+        assert!(read_body(&mut &bytes[..], &budget).await.is_ok());
+    }
+
+    #[test]
+    fn users_leave_room_for_those_with_more_rights() {
+        let limits = ServedLimits::new();
+        let mut held = Vec::new();
+        for (caller, is_own_view, total) in [
+            ("user:a", true, SERVED_OWN_VIEWS_MAX),
+            ("user:b", false, SERVED_USERS_MAX),
+            ("", false, SERVED_MAX),
+        ] {
+            let read = PeerRead {
+                caller: caller.into(),
+                is_own_view,
+                query: String::new(),
+                ext: Vec::new(),
+            };
+            held.extend(std::iter::from_fn(|| limits.begin(&read)));
+            assert_eq!(held.len(), total);
+        }
+    }
+}

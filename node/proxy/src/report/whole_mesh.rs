@@ -1,0 +1,190 @@
+//! The reports about the whole mesh. Each file has the part of one proxy, and how the queried proxy combines the parts.
+
+mod agents;
+mod overview;
+mod sites;
+mod status;
+mod traffic;
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use mesh_core::api::admin_api::{
+    AgentsQuery, Coverage, ExplainRequest, SitesQuery, StreamsQuery, TrafficQuery,
+};
+use mesh_io::net::BoxFuture;
+use mesh_proto::actor::{Actor, GROUP_PREFIX};
+use mesh_proto::grant::Permission;
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::read::PeerRead;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+pub use self::overview::{MeshOverview, PeerOverviews};
+use super::{Observer, View};
+use crate::clients::administer::Caller;
+use crate::context::metrics::traffic::StreamSelection;
+use crate::peers::reads::{ReadError, ReportSource, TRANSFER_DEADLINE};
+
+/// Everything that a peer can read. None of it changes the proxy, dials, or queries another proxy.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Query {
+    Status,
+    Agents(AgentsQuery),
+    Streams(StreamsQuery),
+    Traffic(TrafficQuery),
+    Sites(SitesQuery),
+    Explain(ExplainRequest),
+    Overview,
+}
+
+impl Query {
+    /// Whether a user without the right `read` gets an answer.
+    fn has_own_view(&self) -> bool {
+        matches!(self, Self::Agents(_) | Self::Streams(_) | Self::Explain(_))
+    }
+
+    fn deadline(&self) -> Duration {
+        match matches!(self, Self::Overview) {
+            true => overview::DEADLINE,
+            false => TRANSFER_DEADLINE,
+        }
+    }
+}
+
+/// The client of a report about the whole mesh.
+#[derive(Debug, Clone, Copy)]
+pub struct Reader<'a> {
+    /// Each peer checks its rights.
+    pub caller: &'a Caller,
+    /// What it may see at the queried proxy. No peer shows more.
+    pub view: &'a View,
+}
+
+impl Observer {
+    /// Passes the name and the answer of each peer to `merge`.
+    pub(super) async fn gather<T: DeserializeOwned>(
+        &self,
+        reader: Reader<'_>,
+        query: Query,
+        mut merge: impl FnMut(&str, T) + Send,
+    ) -> Coverage {
+        let read = PeerRead {
+            caller: match reader.caller {
+                Caller::Operator(_) => String::new(),
+                Caller::Remote(user) => to_list(user),
+            },
+            is_own_view: matches!(reader.view, View::Own(_)),
+            // Cannot fail, because a query has only texts and integers.
+            query: serde_json::to_string(&query).unwrap_or_default(),
+            ext: Vec::new(),
+        };
+        let mut parse = |peer: &str, body: &[u8]| -> Result<(), ReadError> {
+            let part = serde_json::from_slice(body).map_err(|_| ReadError::Invalid)?;
+            merge(peer, part);
+            Ok(())
+        };
+        let round = self.peer_reader.round(read, query.deadline(), &mut parse);
+        round.await
+    }
+
+    /// Returns the user of a read, unless it comes from an admin listener, and the view that this proxy permits.
+    fn authorize(&self, read: &PeerRead, query: &Query) -> Result<(Option<Actor>, View), String> {
+        if read.caller.is_empty() {
+            return Ok((None, View::Everything));
+        }
+        let user = Actor::from_list(&read.caller).map_err(|error| error.to_string())?;
+        if !matches!(user.principal, Principal::User(_)) {
+            return Err(format!("{user} is not a user"));
+        }
+        self.settings.check_principal(&user.principal)?;
+        // A caller that expects everything gets no smaller view, which would look complete.
+        let view = match read.is_own_view {
+            true if query.has_own_view() => View::Own(user.clone()),
+            false if self.may(&user, Permission::Read) => View::Everything,
+            true | false => return Err(format!("{user} lacks the right `read` there")),
+        };
+        Ok((Some(user), view))
+    }
+
+    async fn answer(&self, read: &PeerRead, query: Query) -> Result<Vec<u8>, String> {
+        let (user, view) = self.authorize(read, &query)?;
+        let json = match query {
+            Query::Status => serde_json::to_vec(&self.status_part(&self.status())),
+            Query::Agents(query) => {
+                let part = self.agents_part(&view, &query).await;
+                serde_json::to_vec(&part.map_err(|error| error.to_string())?)
+            }
+            Query::Streams(query) => {
+                let part = self.select_streams(&view, &query, StreamSelection::Arrived);
+                serde_json::to_vec(&part.map_err(|error| error.to_string())?)
+            }
+            Query::Traffic(query) => serde_json::to_vec(&self.traffic_part(&query)),
+            Query::Sites(query) => serde_json::to_vec(&self.site_list(&query).await),
+            Query::Explain(request) => {
+                serde_json::to_vec(&self.explain_part(user.as_ref(), &view, &request).await?)
+            }
+            Query::Overview => serde_json::to_vec(&self.overview_part()),
+        };
+        json.map_err(|error| error.to_string())
+    }
+}
+
+impl ReportSource for Observer {
+    fn report<'a>(
+        &'a self,
+        read: &'a PeerRead,
+    ) -> BoxFuture<'a, Result<Vec<u8>, (Reason, String)>> {
+        Box::pin(async move {
+            let query = serde_json::from_str(&read.query);
+            let query = query.map_err(|error| (Reason::Unsupported, error.to_string()))?;
+            let answer = self.answer(read, query).await;
+            answer.map_err(|why| (Reason::NotAllowed, why))
+        })
+    }
+}
+
+/// The inverse of [`Actor::from_list`].
+pub(super) fn to_list(actor: &Actor) -> String {
+    let mut list = actor.to_string();
+    for group in actor.attributes.groups() {
+        let _ = write!(list, ",{GROUP_PREFIX}{}", group.as_str());
+    }
+    if actor.attributes.is_sso() {
+        list += ",sso";
+    }
+    list
+}
+
+/// Adds a proxy to a sorted list of names.
+pub(super) fn add_name(proxies: &mut Vec<String>, proxy: &str) {
+    if let Err(index) = proxies.binary_search_by(|it| it.as_str().cmp(proxy)) {
+        proxies.insert(index, proxy.to_owned());
+    }
+}
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    peer_query,
+    [r#""status""#, r#"{"agents":{"name":"a*","limit":5}}"#],
+    |text: &str| {
+        if let Ok(query) = serde_json::from_str::<Query>(text) {
+            let written = serde_json::to_string(&query).unwrap_or_default();
+            assert!(serde_json::from_str::<Query>(&written).is_ok());
+        }
+    }
+);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_caller_keeps_its_groups_and_its_kind_of_login() {
+        for list in ["user:bob", "user:bob,group:dev,group:ops,sso"] {
+            assert_eq!(to_list(&Actor::from_list(list).unwrap()), list);
+        }
+    }
+}

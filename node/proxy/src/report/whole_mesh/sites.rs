@@ -1,0 +1,95 @@
+//! `/api/v1/mesh/sites`: one entry for the proxies that describe a site or a port in the same way.
+
+use mesh_core::api::admin_api::{MeshSite, MeshSites, SiteEntry, SiteList, SitesQuery};
+use mesh_proto::sorted::{Sort as _, SortedMap};
+
+use super::{Query, Reader, add_name};
+use crate::report::Observer;
+
+impl Observer {
+    /// The sites and the ports of all proxies that `query` selects.
+    pub async fn mesh_sites(&self, reader: Reader<'_>, query: SitesQuery) -> MeshSites {
+        let (mut sites, mut ports) = (Entries::default(), Entries::default());
+        let mut add = |proxy: &str, part: SiteList| {
+            sites.add(proxy, part.sites);
+            ports.add(proxy, part.ports);
+        };
+        let proxy = self.settings.name.to_string();
+        add(&proxy, self.site_list(&query).await);
+        let coverage = self.gather(reader, Query::Sites(query), add).await;
+        let (mut sites, mut ports) = (sites.list, ports.list);
+        sites.order_by(|a, b| {
+            let first = (&a.entry.name, &a.entry.path, a.entry.state, &a.proxies);
+            first.cmp(&(&b.entry.name, &b.entry.path, b.entry.state, &b.proxies))
+        });
+        // The ports of this proxy keep the order of its config.
+        ports.order_by_key(|port| {
+            (!port.proxies.contains(&proxy)).then(|| (port.entry.name.clone(), port.entry.state))
+        });
+        MeshSites {
+            proxy,
+            sites,
+            ports,
+            coverage,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Entries {
+    list: Vec<MeshSite>,
+    /// By the JSON of an entry without its times.
+    positions: SortedMap<String, usize>,
+}
+
+impl Entries {
+    fn add(&mut self, proxy: &str, entries: Vec<SiteEntry>) {
+        for entry in entries {
+            let mut timeless = entry.clone();
+            if let Some(tls) = &mut timeless.certificate {
+                (tls.expiry, tls.next_order) = (None, None);
+            }
+            let key = serde_json::to_string(&timeless).unwrap_or_default();
+            let position = *self.positions.entry(key).or_insert(self.list.len());
+            let Some(known) = self.list.get_mut(position) else {
+                let proxies = vec![proxy.to_owned()];
+                self.list.push(MeshSite { entry, proxies });
+                continue;
+            };
+            add_name(&mut known.proxies, proxy);
+            if left_seconds(&entry) < left_seconds(&known.entry) {
+                known.entry = entry;
+            }
+        }
+    }
+}
+
+fn left_seconds(entry: &SiteEntry) -> f64 {
+    let expiry = (entry.certificate.as_ref()).and_then(|tls| tls.expiry.as_ref());
+    expiry.map_or(f64::INFINITY, |expiry| expiry.left_seconds)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn equal_sites_share_an_entry_with_the_first_expiry() {
+        let mut entries = Entries::default();
+        for (proxy, state, left) in [("p3", "ok", 90), ("p2", "failing", 5), ("p1", "ok", 30)] {
+            let site = json!({
+                "name": "a.test", "path": "/", "state": state, "agent": "a1", "target": "service:web",
+                "access": { "level": "public", "protected_by": [] },
+                "certificate": { "state": "valid", "acme": true, "expiry": { "expires": proxy, "left_seconds": left } },
+            });
+            entries.add(proxy, vec![serde_json::from_value(site).unwrap()]);
+        }
+        let found = (entries.list.iter()).map(|it| (it.proxies.join(","), left_seconds(&it.entry)));
+        assert_eq!(
+            Vec::from_iter(found),
+            [("p1,p3".to_owned(), 30.0), ("p2".to_owned(), 5.0)]
+        );
+    }
+}
