@@ -13,3 +13,4 @@ pub(crate) mod users;
 mod users_certificates;
 mod users_isolated;
 mod users_leaving;
+mod users_near;

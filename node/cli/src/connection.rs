@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use mesh_core::config::TransportSettings;
 pub(super) use mesh_core::user::Notice;
 use mesh_core::user::{Event, StartError, TransportEvent, UserClient, UserConfig, UserParts};
@@ -11,6 +12,21 @@ use mesh_proto::resume::TIMEOUT_MAX;
 use mesh_proto::transport_selection::PacketTransport;
 
 use super::config::variables;
+
+/// The value of `--proxy-order`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum ProxyOrder {
+    Near,
+    Listed,
+}
+
+impl ProxyOrder {
+    pub(super) const HELP: &str = "near: change to a proxy that is clearly nearer; listed: use the first one that responds [default: near]";
+
+    pub(super) fn prefers_near(order: Option<Self>) -> bool {
+        order != Some(Self::Listed)
+    }
+}
 
 /// Parses the value of `--resume`.
 pub(super) fn resume_timeout(text: &str) -> Result<Duration, &'static str> {
@@ -23,7 +39,8 @@ pub(super) fn resume_timeout(text: &str) -> Result<Duration, &'static str> {
         .ok_or("write a duration with its unit, as 10m, up to 7d; 0 turns resuming off")
 }
 
-/// Starts a client that uses the HTTP proxy of this process's environment.
+/// Starts a client that uses the HTTP proxy of this process's environment. It looks for no nearer proxy, because most
+/// commands end soon, or send all their requests to one proxy.
 pub(super) fn start(
     config: UserConfig,
     report: impl Fn(&Notice<'_>) + Clone + Send + Sync + 'static,
@@ -49,5 +66,7 @@ pub(super) fn start(
         on_event,
         ..UserParts::default()
     };
-    UserClient::start_with_transport(config, settings, parts, on_transport)
+    let client = UserClient::start_with_transport(config, settings, parts, on_transport)?;
+    client.set_prefers_near(false);
+    Ok(client)
 }

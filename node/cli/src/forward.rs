@@ -23,7 +23,7 @@ use mesh_proto::resume::ORIGIN_TIMEOUT;
 use self::output::Output;
 use self::socks::SocksArgs;
 use super::CliError;
-use super::connection::{self, Notice};
+use super::connection::{self, Notice, ProxyOrder};
 use super::identity::{Logins, UserIdentity};
 use super::open_files;
 use super::run::{Signals, single_threaded};
@@ -58,6 +58,8 @@ pub struct ForwardArgs {
     /// candidates: one is used, and another one if it is lost.
     #[arg(long, value_name = "ADDR", env = "MESH_PROXY", value_delimiter = ',')]
     proxy: Vec<String>,
+    #[arg(long, value_name = "ORDER", env = "MESH_PROXY_ORDER", help = ProxyOrder::HELP)]
+    proxy_order: Option<ProxyOrder>,
     /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`.
     #[arg(long, value_name = "FILE", env = "MESH_IDENTITY")]
     identity: Option<PathBuf>,
@@ -117,7 +119,7 @@ fn forward(args: &ForwardArgs) -> Result<(), CliError> {
     let output = Output::start(args.json)?;
     let outcome = runtime.block_on(async {
         match &remote {
-            Some(request) => stdio::run(config, args.resume, &identity, request, &output).await,
+            Some(request) => stdio::run(config, args, &identity, request, &output).await,
             None => serve(config, &identity, forwards, args, &output).await,
         }
     });
@@ -129,14 +131,15 @@ fn forward(args: &ForwardArgs) -> Result<(), CliError> {
 
 fn start_client(
     config: UserConfig,
-    resume: Option<Duration>,
+    args: &ForwardArgs,
     report: impl Fn(&Notice<'_>) + Clone + Send + Sync + 'static,
 ) -> Result<UserClient, CliError> {
     let client = connection::start(config, report).map_err(|error| match error {
         StartError::NotAUser(_) | StartError::NoProxy => CliError::Usage(error.to_string()),
         StartError::Endpoint(_) | StartError::Metrics(_) => CliError::Failed(error.to_string()),
     })?;
-    client.set_resume_timeout(resume.unwrap_or(ORIGIN_TIMEOUT));
+    client.set_resume_timeout(args.resume.unwrap_or(ORIGIN_TIMEOUT));
+    client.set_prefers_near(ProxyOrder::prefers_near(args.proxy_order));
     Ok(client)
 }
 
@@ -150,7 +153,7 @@ async fn serve(
     let (mut signals, mut hangup) = (Signals::new()?, pin!(mesh_os::signals::hangup()));
     let proxies = config.proxies.clone();
     let printer = output.printer();
-    let client = start_client(config, args.resume, move |notice| printer.notice(notice))?;
+    let client = start_client(config, args, move |notice| printer.notice(notice))?;
     let printer = output.printer();
     let mut following = identity.follow(client.dialer(), move |notice| printer.notice(notice));
     let renewal = identity.renew(client.dialer());

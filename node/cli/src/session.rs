@@ -45,6 +45,8 @@ struct SessionOptions {
         value_delimiter = ','
     )]
     proxy: Vec<String>,
+    #[arg(long, global = true, value_name = "ORDER", env = "MESH_PROXY_ORDER", help = super::connection::ProxyOrder::HELP)]
+    proxy_order: Option<super::connection::ProxyOrder>,
     /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`.
     #[arg(long, global = true, value_name = "FILE", env = "MESH_IDENTITY")]
     identity: Option<PathBuf>,

@@ -13,6 +13,7 @@ use mesh_os::shell::Shell;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::target::Target;
 
+use super::connection::ProxyOrder;
 use super::identity::{self, Logins, UserIdentity};
 use super::print::{print, remark};
 use super::{CliError, program};
@@ -33,6 +34,8 @@ pub(super) struct SshConfigArgs {
     /// A proxy, HOST[:PORT] or a URL; may be repeated, or a list with commas.
     #[arg(long, value_name = "ADDR", env = "MESH_PROXY", value_delimiter = ',')]
     proxy: Vec<String>,
+    #[arg(long, value_name = "ORDER", env = "MESH_PROXY_ORDER", help = ProxyOrder::HELP)]
+    proxy_order: Option<ProxyOrder>,
     /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`.
     #[arg(long, value_name = "FILE", env = "MESH_IDENTITY")]
     identity: Option<PathBuf>,
@@ -67,6 +70,11 @@ pub(super) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
         let timeout = humantime::format_duration(timeout).to_string();
         format!(" --resume={}", timeout.replace(' ', ""))
     });
+    let order = match args.proxy_order {
+        Some(ProxyOrder::Near) => " --proxy-order=near",
+        Some(ProxyOrder::Listed) => " --proxy-order=listed",
+        None => "",
+    };
     let cluster = &identity.credentials.identity().cluster;
     let patterns = host_patterns(&args.agents, cluster, &proxies);
     let selection = if args.host_lines {
@@ -86,7 +94,7 @@ pub(super) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
     let lines = format!(
         "\n# The agents of {cluster}, as AGENT.{cluster}. ssh uses the first match: remove earlier lines for them.\n\
          {selection}\n    \
-         ProxyCommand {program} forward --identity {file} --proxy={named}{resume} --stdio='%h'/{target}\n",
+         ProxyCommand {program} forward --identity {file} --proxy={named}{order}{resume} --stdio='%h'/{target}\n",
         program = word(program::path().map_err(no_path)?)?,
         file = word(file.path())?,
     );

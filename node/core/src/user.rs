@@ -6,6 +6,7 @@
 //! | `connect.rs` | one round of attempts at all addresses |
 //! | `reconnect.rs` | maintains the connection: replaces it if it is lost, draining or silent |
 //! | `replace.rs` | finds a better connection: with new credentials, or to a proxy that is not isolated |
+//! | `near.rs` | finds a nearer proxy |
 //! | `login_end.rs` | the end of a login by single sign-on |
 //! | `connection.rs` | an accepted connection |
 //! | `dial.rs` | a stream to a target, with retries on other connections |
@@ -28,6 +29,7 @@ mod dial;
 mod event;
 pub mod forward;
 mod login_end;
+mod near;
 mod notice;
 mod reconnect;
 mod refusals;
@@ -216,6 +218,7 @@ struct ClientContext {
     resume_timeout: Mutex<Duration>,
     pauses: Pauses,
     has_reached_limit: AtomicBool,
+    prefers_near: AtomicBool,
     state: watch::Sender<ClientState>,
     /// Cancelled when the client ends, to cut all connections and streams.
     cut: CancellationToken,
@@ -331,6 +334,7 @@ impl UserClient {
             resume_timeout: Mutex::new(ORIGIN_TIMEOUT),
             pauses: Pauses::default(),
             has_reached_limit: AtomicBool::new(false),
+            prefers_near: AtomicBool::new(!config.takes_leaving),
             state: watch::Sender::new(ClientState::Connecting),
             cut: CancellationToken::new(),
             config,
@@ -347,6 +351,23 @@ impl UserClient {
     /// default is 15 s. With zero, they are reset at once, like the streams of [`UserDialer::dial`].
     pub fn set_resume_timeout(&self, timeout: Duration) {
         *self.context.resume_timeout.lock() = timeout;
+    }
+
+    /// Sets whether the client measures the other proxies, and moves to one that is clearly nearer. By default it
+    /// does, from a second after it has connected, unless [`UserConfig::takes_leaving`] is set.
+    pub fn set_prefers_near(&self, prefers_near: bool) {
+        let flag = &self.context.prefers_near;
+        flag.store(prefers_near, Ordering::Relaxed);
+    }
+
+    /// Measures the other proxies now, and returns the address of one that is clearly nearer. The client stays.
+    #[doc(hidden)]
+    pub async fn nearer_proxy(&self) -> Option<std::net::SocketAddr> {
+        let ClientState::Connected(current) = self.context.state.borrow().clone() else {
+            return None;
+        };
+        let mut search = near::Search::new(&self.context, &current);
+        Box::pin(search.nearest()).await?.udp()
     }
 
     /// Waits for a connection to a proxy, without a time limit.

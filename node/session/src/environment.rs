@@ -19,6 +19,7 @@ const LOCAL: &[&str] = &[
     "SSH_*",
     "XDG_*",
     "MESH_PROXY",
+    "MESH_PROXY_ORDER",
     "MESH_IDENTITY",
     "MESH_SESSION*",
     "MESH_WORKLOAD",

@@ -4,6 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures_util::stream::FuturesOrdered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use mesh_harness::binary::free_port;
 use mesh_harness::programs::{self, Daemon};
 use mesh_harness::services::pattern;
@@ -220,4 +222,59 @@ async fn a_flow_continues_after_the_restart_of_its_proxy() -> Result {
     mesh.restart_proxy(0)?;
     returns(&client, b"after").await?;
     forward.stop()
+}
+
+/// Starts a relay to `server` for one client, which delays the client's packets by 100 ms.
+async fn far_address(
+    server: SocketAddr,
+    tasks: &mut JoinSet<std::io::Result<()>>,
+) -> Result<SocketAddr> {
+    let socket = UdpSocket::bind(ANY_PORT).await?;
+    let address = socket.local_addr()?;
+    tasks.spawn(async move {
+        let (mut packet, mut client) = (vec![0; 1 << 16], address);
+        let mut delayed = FuturesOrdered::new();
+        loop {
+            tokio::select! {
+                received = socket.recv_from(&mut packet) => {
+                    let (size, sender) = received?;
+                    if sender == server {
+                        socket.send_to(&packet[..size], client).await?;
+                    } else {
+                        client = sender;
+                        let delay = tokio::time::sleep(Duration::from_millis(100));
+                        let packet = packet[..size].to_vec();
+                        delayed.push_back(delay.map(|()| packet));
+                    }
+                }
+                Some(due) = delayed.next() => {
+                    socket.send_to(&due, server).await?;
+                }
+            }
+        }
+    });
+    Ok(address)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flow_survives_the_move_to_a_nearer_proxy() -> Result {
+    let echo = Echo::start().await?;
+    let mesh = Forwarding::start(2, &[echo.target()])?;
+    let (spec, mut relays) = (format!("0:a1/{}", echo.target()), JoinSet::new());
+    let mut start = async |options: &[&str]| {
+        let far = far_address(mesh.quic(0), &mut relays).await?;
+        mesh.forward_through(&format!("{far},{}", mesh.quic(1)), options, &[&spec])
+    };
+    let listed = start(&["--proxy-order", "listed"]).await?;
+    let mut near = start(&[]).await?;
+    let client = client(near.local(0)?).await?;
+    returns(&client, b"before").await?;
+
+    let moved = near.wait_for("moved")?;
+    assert_eq!(moved["why"], "nearer");
+    assert_eq!(moved["proxy"], "proxy-2");
+    returns(&client, b"after").await?;
+    // That command has started earlier.
+    assert!(listed.events_of("moved")?.is_empty());
+    Ok(())
 }

@@ -28,7 +28,7 @@ const GRACE: Duration = Duration::from_secs(1);
 /// If the target cannot be reached, or the connection fails.
 pub(super) async fn run(
     config: UserConfig,
-    resume: Option<Duration>,
+    args: &super::ForwardArgs,
     identity: &UserIdentity,
     request: &Request,
     output: &Output,
@@ -37,7 +37,7 @@ pub(super) async fn run(
         .map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))?;
     let (set_causes, causes) = watch::channel(String::new());
     let printer = output.stderr_printer();
-    let client = start_client(config, resume, move |notice| {
+    let client = start_client(config, args, move |notice| {
         if let Notice::Event(Event::Unreachable { failures, .. }, _) = notice {
             let causes = failures
                 .iter()

@@ -30,6 +30,7 @@ use super::kubeconfig::{self, Context, ProxyTrust};
 use super::{UserArgs, credential};
 use crate::CliError;
 use crate::client::{AdminClient, CONNECT_DEADLINE, ClientError};
+use crate::connection::ProxyOrder;
 use crate::identity::{Logins, UserIdentity};
 use crate::print::{print, remark};
 use crate::run::block_on;
@@ -60,6 +61,8 @@ pub(super) struct LoginArgs {
     kubeconfig: Option<PathBuf>,
     #[command(flatten)]
     user: UserArgs,
+    #[arg(long, value_name = "ORDER", env = "MESH_PROXY_ORDER", help = ProxyOrder::HELP)]
+    proxy_order: Option<ProxyOrder>,
 }
 
 pub(super) fn run(args: &LoginArgs) -> Result<(), CliError> {
@@ -71,8 +74,14 @@ pub(super) fn run(args: &LoginArgs) -> Result<(), CliError> {
     let exec = credential::exec_config(&identity, &args.user.proxy)?;
     let (agent, user) = (&args.agent, identity.credentials.identity());
     block_on(async {
+        let proxies = config.proxies.clone();
         let client = AdminClient::as_user(config, Some(identity.clone()));
-        let found = Box::pin(find_server(&client, args)).await;
+        let mut found = Box::pin(find_server(&client, &proxies, args)).await;
+        if found.is_ok()
+            && let Some(nearer) = Box::pin(find_nearer_server(&client, &proxies, args)).await
+        {
+            found = Ok(nearer);
+        }
         client.close().await;
         let (server, ingress) = found?;
         let default_name = || format!("{agent}.{}", user.cluster);
@@ -102,9 +111,26 @@ pub(super) fn run(args: &LoginArgs) -> Result<(), CliError> {
     })
 }
 
-/// Returns the URL of the ingress, after a request to the API has succeeded.
+/// Like [`find_server`], at a proxy that is clearly nearer than that of `client`.
+async fn find_nearer_server(
+    client: &AdminClient,
+    proxies: &[String],
+    args: &LoginArgs,
+) -> Option<(String, UserIngress)> {
+    if args.server.is_some() || !ProxyOrder::prefers_near(args.proxy_order) {
+        return None;
+    }
+    let address = client.user_client()?.nearer_proxy().await?;
+    let nearer = AdminClient::of_peer(client.user_config()?, vec![address.to_string()])?;
+    let found = find_server(&nearer, proxies, args).await;
+    nearer.close().await;
+    found.ok()
+}
+
+/// Returns the URL of the ingress, after a request to the API has succeeded. `proxies` has the names of the hosts.
 async fn find_server(
     client: &AdminClient,
+    proxies: &[String],
     args: &LoginArgs,
 ) -> Result<(String, UserIngress), CliError> {
     let listed = client.get("/api/v1/user-ingresses").await;
@@ -142,7 +168,6 @@ async fn find_server(
             .map_err(|why| CliError::Failed(format!("the proxy's public_url is invalid: {why}")))?,
         None => {
             let (_, reached) = user.proxy().ok_or_else(lost)?;
-            let proxies = &client.user_config().ok_or_else(lost)?.proxies;
             let host = host_of(proxies, reached).await;
             format!("https://{host}:{}", ingress.port)
         }

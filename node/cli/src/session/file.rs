@@ -53,6 +53,7 @@ impl SessionFile {
         args.names |= parsed.args.names;
         args.start.add_defaults(parsed.args.start);
         options.resume = options.resume.or(parsed.options.resume);
+        options.proxy_order = options.proxy_order.or(parsed.options.proxy_order);
         options.json |= parsed.options.json;
         if options.proxy.iter().all(String::is_empty) {
             options.proxy = parsed.options.proxy;

@@ -143,6 +143,7 @@ impl MeshClient {
         };
         let client = connection::start(config, report.clone())?;
         client.set_resume_timeout(options.resume.unwrap_or(ORIGIN_TIMEOUT));
+        client.set_prefers_near(connection::ProxyOrder::prefers_near(options.proxy_order));
         Ok(Self {
             following: identity.follow(client.dialer(), report),
             renewal: identity.renew(client.dialer()),

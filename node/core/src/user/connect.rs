@@ -7,6 +7,7 @@ use certs::{Credentials, Kind};
 use futures_util::stream::FuturesUnordered;
 use mesh_io::net::race::Race;
 use mesh_proto::close::CloseCode;
+use mesh_proto::distance::is_near;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Open, OpenControl};
@@ -33,15 +34,21 @@ pub(super) type Accepted = (UserConnection, FrameStream);
 pub(super) enum Acceptable<'a> {
     Any,
     NotIsolated,
+    /// Not isolated, for a client that only measures the proxy.
+    Probed,
+    /// Not isolated, and the proxy of this connection or about as near.
+    AsNearAs(&'a UserConnection),
     /// Neither isolated nor one of these.
     OtherThan(&'a [NodeName]),
 }
 
-impl Acceptable<'_> {
+impl<'a> Acceptable<'a> {
     /// Accepts no proxy that is worse than that of `current`.
-    pub(super) fn as_good_as(current: &UserConnection) -> Self {
+    pub(super) fn as_good_as(current: &'a UserConnection) -> Self {
         if current.is_isolated() {
             Self::Any
+        } else if current.is_selected_as_near {
+            Self::AsNearAs(current)
         } else {
             Self::NotIsolated
         }
@@ -50,7 +57,11 @@ impl Acceptable<'_> {
     fn includes(self, new: &UserConnection) -> bool {
         match self {
             Self::Any => true,
-            Self::NotIsolated => !new.is_isolated(),
+            Self::NotIsolated | Self::Probed => !new.is_isolated(),
+            Self::AsNearAs(old) => {
+                let is_as_near = is_near(new.quic.min_rtt(), old.quic.min_rtt(), true);
+                !new.is_isolated() && (new.proxy == old.proxy || is_as_near)
+            }
             Self::OtherThan(old) => !new.is_isolated() && !old.contains(&new.proxy),
         }
     }
@@ -89,7 +100,8 @@ fn failure(at: String, error: &ConnectError) -> ConnectFailure {
     }
 }
 
-async fn attempt(
+/// Connects to one address.
+pub(super) async fn attempt(
     context: &ClientContext,
     remote: Remote,
     acceptable: Acceptable<'_>,
@@ -118,9 +130,18 @@ async fn attempt(
     let established = establish(context, &connector, &dialled, &credentials);
     let error = match timeout_at(until, established).await {
         Ok(Ok((new, _))) if !acceptable.includes(&new) => {
-            ConnectError::Refused("no peer and no agent responds to it".into())
+            let why = if matches!(acceptable, Acceptable::AsNearAs(_)) && !new.is_isolated() {
+                "it is farther than the proxy in use"
+            } else {
+                "no peer and no agent responds to it"
+            };
+            ConnectError::Refused(why.into())
         }
-        Ok(Ok(accepted)) => return Ok(accepted),
+        Ok(Ok((mut new, control))) => {
+            new.is_selected_as_near =
+                matches!(acceptable, Acceptable::Probed | Acceptable::AsNearAs(_));
+            return Ok((new, control));
+        }
         Ok(Err(error)) => error,
         Err(_) => connector.timed_out(),
     };
@@ -129,6 +150,7 @@ async fn attempt(
     }
     let closed = dialled.connection.close_reason();
     if closed.as_ref().map(CloseReason::of) == Some(CloseReason::Peer(Some(CloseCode::Overloaded)))
+        && !matches!(acceptable, Acceptable::Probed)
     {
         context.has_reached_limit.store(true, Ordering::Relaxed);
     }

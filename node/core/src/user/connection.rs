@@ -47,6 +47,8 @@ pub(super) struct UserConnection {
     announces_leaving: bool,
     pub(super) dialled: Dialled,
     pub(super) candidate: Remote,
+    /// It was selected for its round trip, so that a replacement must not be far.
+    pub(super) is_selected_as_near: bool,
     /// The credentials of the handshake.
     pub(super) credentials: Arc<Credentials>,
     reach: watch::Sender<ProxyReach>,
@@ -77,6 +79,7 @@ impl UserConnection {
             reach: watch::Sender::new(reach),
             dialled,
             candidate,
+            is_selected_as_near: false,
             leave: watch::Sender::new(None),
             answered_at: Mutex::new(Instant::now()),
             unable_to_resume: watch::Sender::default(),

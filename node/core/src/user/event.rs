@@ -75,6 +75,8 @@ pub enum ReplaceReason {
     NewCertificate,
     /// A stream could not resume through the proxy, which is too old or does not find the agent.
     CannotResume,
+    /// Another proxy is clearly nearer.
+    Nearer,
 }
 
 impl ReplaceReason {
@@ -91,6 +93,7 @@ impl ReplaceReason {
                 "cannot_resume",
                 format!("a connection could not resume through {from}"),
             ),
+            Self::Nearer => ("nearer", format!("it is nearer than {from}")),
         }
     }
 }

@@ -22,7 +22,7 @@ use super::candidates::Candidates;
 use super::connect::{self, Acceptable, Accepted};
 use super::connection::UserConnection;
 use super::event::{ConnectFailure, Event, MoveReason, ReplaceReason, TransportEvent};
-use super::{ClientContext, ClientState, GaveUp, replace};
+use super::{ClientContext, ClientState, GaveUp, near, replace};
 use crate::link::connect::{AddressUse, CLOSE_GRACE, ConnectErrorKind, FrameStream, Remote};
 use crate::link::final_end;
 use crate::link::quic::{CloseReason, ConnectionError};
@@ -43,7 +43,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(30);
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The most replaced connections that stay open for their streams. Beyond that, the oldest is closed.
-const RETIRING_MAX: usize = 8;
+pub(super) const RETIRING_MAX: usize = 8;
 
 /// Runs until the client ends. If no attempt can succeed, sets [`ClientState::Failed`] and waits for the end.
 pub(super) async fn run(context: Arc<ClientContext>) {
@@ -86,6 +86,7 @@ impl Reconnector {
     async fn maintain(&mut self) -> GaveUp {
         let context = self.context.clone();
         let mut replacing = None;
+        let mut pace = near::Pace::default();
         'connections: loop {
             let (accepted, why) = match replacing.take() {
                 Some((accepted, why)) => (Ok(accepted), why),
@@ -113,7 +114,9 @@ impl Reconnector {
                     .ok()
                 }
             ));
-            let mut replacement = pin!(replace::find(&context, &connection));
+            let start = pace.connected(Instant::now(), why);
+            let retiring = self.retiring.iter().cloned().collect();
+            let mut replacement = pin!(replace::find(&context, &connection, start, retiring));
             let mut answering = pin!(replace::away_from_silence(&context, &connection));
             let since = Instant::now();
             let left = loop {

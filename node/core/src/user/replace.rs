@@ -1,6 +1,8 @@
 //! Looks for a replacement of a connection that is still open: after the credentials have changed, while its proxy
-//! is isolated or silent, and when a stream cannot resume through it. The connection stays in use until there is a better one.
+//! is isolated, silent or far, and when a stream cannot resume through it. The connection stays in use until there is a
+//! better one.
 
+use std::sync::Weak;
 use std::time::Duration;
 
 use mesh_proto::backoff::Backoff;
@@ -10,22 +12,26 @@ use super::candidates::Candidates;
 use super::connect::{self, Acceptable, Accepted};
 use super::connection::{ProxyReach, UserConnection};
 use super::event::{Event, ReplaceReason};
+use super::near;
 use super::reconnect::{BACKOFF_FIRST, BACKOFF_MAX, retry_delay};
 use crate::link::connect::AddressUse;
 
 /// The pause after a search that has found no other proxy for a stream.
 const RESUME_SEARCH_PAUSE: Duration = Duration::from_secs(3);
 
-/// Completes with a connection that should replace `current`.
+/// Completes with a connection that should replace `current`. See [`near::find`] for `start` and `retiring`.
 pub(super) async fn find(
     context: &ClientContext,
     current: &UserConnection,
+    start: near::Start,
+    retiring: Vec<Weak<UserConnection>>,
 ) -> (Accepted, ReplaceReason) {
     tokio::select! {
         biased;
         accepted = with_new_credentials(context, current) => (accepted, ReplaceReason::NewCertificate),
         accepted = away_from_isolation(context, current) => (accepted, ReplaceReason::Isolated),
         accepted = able_to_resume(context, current) => (accepted, ReplaceReason::CannotResume),
+        accepted = near::find(context, current, start, retiring) => (accepted, ReplaceReason::Nearer),
     }
 }
 
@@ -39,7 +45,11 @@ async fn with_new_credentials(context: &ClientContext, current: &UserConnection)
             backoff.reset();
             continue;
         }
-        let acceptable = Acceptable::as_good_as(current);
+        let mut acceptable = Acceptable::as_good_as(current);
+        // A far proxy is better than a certificate that expires.
+        if backoff.attempts() > 0 && matches!(acceptable, Acceptable::AsNearAs(_)) {
+            acceptable = Acceptable::NotIsolated;
+        }
         let round = connect::round(context, &mut candidates, AddressUse::Configured, acceptable);
         let failures = match Box::pin(round).await {
             Ok(accepted) => return accepted,

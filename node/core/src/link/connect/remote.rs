@@ -34,6 +34,21 @@ impl Remote {
         self.address.filter(|_| self.url.is_none())
     }
 
+    /// Returns this address for a dial that does not fall back on a WebSocket.
+    pub(crate) fn only_udp(&self) -> Self {
+        Self {
+            usage: AddressUse::ReturnToUdp,
+            ..self.clone()
+        }
+    }
+
+    /// Whether a dial of `other` has the same destination.
+    pub(crate) fn has_address_of(&self, other: &Self) -> bool {
+        self.address == other.address
+            && self.url == other.url
+            && (self.address.is_some() || self.authority == other.authority)
+    }
+
     pub fn is_configured(&self) -> bool {
         self.usage == AddressUse::Configured
     }
