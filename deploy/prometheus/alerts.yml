@@ -207,7 +207,7 @@ groups:
 
       - alert: MeshProblem
         # The other kinds have alerts of their own.
-        expr: mesh_problems{kind=~"acme_limit|agent_certificates|default_access|generation|imbalance|slow_readers|state_dir|superseded|tunnels"} > 0
+        expr: mesh_problems{kind=~"acme_limit|agent_certificates|default_access|failed_over|generation|imbalance|slow_readers|standby_in_use|standby_missing|state_dir|superseded|tunnels"} > 0
         for: 30m
         labels:
           severity: warning

@@ -101,6 +101,7 @@ pub fn answer(data: &[u8]) {
         if let Answer::Opened(opened) = answer {
             black_box((opened.flow(), opened.clock()));
             black_box((opened.report(), opened.has_checked_path()));
+            black_box(opened.round_trips());
             assert_answers_round_trip(&opened);
         }
     }
@@ -120,7 +121,11 @@ pub fn agent(data: &[u8]) {
 
 /// A control stream from a proxy to an agent.
 pub fn proxy(data: &[u8]) {
-    frames::<ProxyFrame>(data);
+    for frame in frames::<ProxyFrame>(data) {
+        if let ProxyFrame::Members(members) = frame {
+            black_box((members.clones(), members.round_trips()));
+        }
+    }
 }
 
 /// A control stream between two proxies.
@@ -139,6 +144,7 @@ pub fn peer(data: &[u8]) {
                 black_box((changed.certificate(), changed.deny_list()));
                 black_box((changed.reconfigured_agents(), changed.config_digests()));
                 black_box((changed.silence(), changed.failing(), changed.deny_part()));
+                black_box((changed.round_trips().count(), changed.clones()));
             }
             PeerFrame::TakenForDead(dead) => {
                 black_box(dead.state());

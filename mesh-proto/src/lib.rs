@@ -20,6 +20,7 @@
 //! | [`allow`] | allow lists: the addresses, names and sockets that a node may dial |
 //! | [`backoff`] | the delays between attempts |
 //! | `diagnosis` | the cause and the remedy of a failure, and their forms as text |
+//! | `distance` | which nodes are about as near as the nearest one |
 //! | `drain` | when a node that shuts down stops accepting work |
 //! | [`flow`] | UDP flows: their queues, when they end, and the table of a port |
 //! | [`grant`] | the permissions of principals at a proxy |
@@ -48,6 +49,8 @@ pub mod backoff;
 pub mod close;
 #[doc(hidden)]
 pub mod diagnosis;
+#[doc(hidden)]
+pub mod distance;
 #[doc(hidden)]
 pub mod drain;
 pub mod epoch;

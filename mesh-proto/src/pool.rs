@@ -25,7 +25,8 @@
 //! - Surplus connections are closed one by one, the slowest first, after the view has been stable for a
 //!   while.
 //! - With [`Pool::set_rebalancing`], connections move to the agent's highest-ranked proxies, and the
-//!   lowest-ranked connection is the surplus one.
+//!   lowest-ranked connection is the surplus one. If the driver reports round trips, near proxies rank
+//!   first, and the last of two or more connections is for a far one. The hash orders equally near proxies.
 //!
 //! The pool is a pure state machine: inputs are methods that take the time, [`Pool::poll`] returns the
 //! next action, and [`Pool::next_wake`] the time of the next poll. Each dial must end in exactly one call
@@ -41,10 +42,12 @@ use crate::tracker::{DEFAULT_TTL, LeaseId, Tracker};
 mod action;
 mod cooldown;
 mod dial;
+mod distances;
 mod ignored;
 mod limits;
 mod member;
 mod outcome;
+mod probe;
 mod rebalance;
 mod release;
 mod rendezvous;
@@ -55,10 +58,16 @@ mod tests;
 pub use action::{Action, Counts, DialDestination, ReachedProxy, Verdict};
 use cooldown::Cooldown;
 pub use cooldown::JitterSource;
+use distances::Distances;
+#[doc(hidden)]
+pub use distances::{Failover, RoundTrips};
 pub use ignored::{Ignored, IgnoredCounts, can_be_dialled};
 pub use limits::Limits;
 use member::KnownProxy;
 pub use member::{Member, MemberState};
+#[doc(hidden)]
+pub use probe::Probe;
+use probe::Probing;
 use rebalance::Rebalancing;
 pub use release::ReleaseReason;
 pub use rendezvous::{rank, sticky_score};
@@ -128,6 +137,8 @@ pub struct Pool {
     first_members_at: Option<Time>,
     /// `None` if rebalancing was never switched on.
     rebalancing: Option<Rebalancing>,
+    distances: Distances,
+    probing: Probing,
 }
 
 impl Pool {
@@ -167,6 +178,8 @@ impl Pool {
             wanted: 0,
             first_members_at: None,
             rebalancing: None,
+            distances: Distances::default(),
+            probing: Probing::default(),
         }
     }
 
@@ -256,7 +269,9 @@ impl Pool {
             self.wanted = want;
             self.view_changed = now;
         }
+        self.update_tiers();
         self.update_moves(now);
+        self.update_probes(now);
         self.poll_release(now)
             .or_else(|| self.poll_dial(now))
             .or_else(|| self.poll_move(now))
@@ -288,6 +303,7 @@ impl Pool {
         .chain(expiries)
         .chain(settling)
         .chain(self.move_times())
+        .chain(self.probing.due_at())
         .filter(|time| *time > now)
         .min()
     }

@@ -5,6 +5,7 @@ mod acme;
 mod kinds;
 mod measured;
 mod resume;
+mod round_trips;
 mod routes;
 mod sites;
 mod users;

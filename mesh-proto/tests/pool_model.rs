@@ -7,3 +7,4 @@ mod mesh;
 mod rebalance;
 mod rollout;
 mod world;
+mod zones;

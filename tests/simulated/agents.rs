@@ -9,3 +9,4 @@ mod losses;
 mod rebalance;
 mod rollouts;
 pub(crate) mod support;
+mod zones;

@@ -1,5 +1,6 @@
 //! The choice of the next dial, and the waits before it.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::name::NodeName;
@@ -172,6 +173,15 @@ impl Pool {
         is_unreachable: bool,
     ) -> Option<DialDestination> {
         let is_dialled = |name| self.dials.values().flatten().any(|proxy| proxy == name);
+        let tier = |name: &NodeName| self.distances.tier(name);
+        // A whole zone may be lost, and each dial to it would prolong the outage.
+        let is_cut_off = self.in_use().next().is_none();
+        let failed_tiers: SortedSet<usize> = candidates
+            .iter()
+            .filter(|(_, known)| is_cut_off && known.is_unreachable)
+            .map(|(name, _)| tier(name))
+            .collect();
+        let wants_far = candidates.iter().any(|(name, _)| tier(name) > 0) && self.lacks_only_far();
         candidates
             .iter()
             .filter(|(name, known)| {
@@ -182,6 +192,9 @@ impl Pool {
             .max_by_key(|(name, _)| {
                 (
                     !self.is_silent(name),
+                    !failed_tiers.contains(&tier(name)),
+                    wants_far && tier(name) > 0,
+                    Reverse(tier(name)),
                     rendezvous::rank(&self.agent, name),
                     *name,
                 )

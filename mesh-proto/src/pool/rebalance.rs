@@ -6,6 +6,7 @@
 //! - The proxy has ranked above a connected one for its *hold time*, which grows with its setbacks.
 //! - The view is stable. A proxy that flaps keeps it unstable, so this wait is limited.
 //! - The agent's own delay has passed since then.
+//! - No [probe](super::probe) is pending, unless the last one has failed.
 //!
 //! If the advertised addresses fail and the agent has reached all its proxies through a load balancer, it
 //! *searches*: it dials the balancer until that leads to the proxy.
@@ -236,14 +237,21 @@ impl Pool {
     }
 
     /// The desired proxies, the highest-ranked first.
-    fn desired_by_rank(&self) -> Vec<&NodeName> {
+    pub(super) fn desired_by_rank(&self) -> Vec<&NodeName> {
         let desired = self.tracker.desired();
         let mut names: Vec<&NodeName> = desired
             .filter_map(|name| self.members.get_key_value(&**name))
             .map(|(name, _)| name)
             .collect();
         names.sort_by_cached_key(|name| Reverse((rendezvous::rank(&self.agent, name), *name)));
+        self.order_by_distance(&mut names);
         names
+    }
+
+    /// Whether `proxy` ranks above a connected one.
+    pub(super) fn is_better(&self, proxy: &NodeName) -> bool {
+        let state = self.rebalancing.as_ref();
+        state.is_some_and(|state| state.better.contains_key(proxy))
     }
 
     /// When a move to `proxy` may begin; `None` if it is not a better one.
@@ -273,7 +281,7 @@ impl Pool {
     /// The next dial of a move.
     pub(super) fn poll_move(&mut self, now: Time) -> Option<Action> {
         let is_due = match self.step()? {
-            Step::Idle => self.move_times().any(|time| time <= now),
+            Step::Idle => !self.probing.delays_moves() && self.move_times().any(|time| time <= now),
             Step::Waiting(next, _) => *next <= now,
             Step::Dialling(..) | Step::Settling => false,
         };
@@ -290,7 +298,7 @@ impl Pool {
     }
 
     /// Whether the pool has exactly the wanted connections, and nothing else is changing them.
-    fn is_at_rest(&self, now: Time) -> bool {
+    pub(super) fn is_at_rest(&self, now: Time) -> bool {
         now >= self.paced_until
             && self.dials.is_empty()
             && self.tracker.claimed_desired() == self.tracker.want()
@@ -339,7 +347,7 @@ impl Pool {
     }
 
     /// The dials of a search: none if the agent reaches a proxy directly, or no address can be a load balancer.
-    fn search_dials(&self) -> usize {
+    pub(super) fn search_dials(&self) -> usize {
         let is_advertised = |address| {
             let mut members = self.members.values();
             members.any(|known| known.addresses.contains(address))

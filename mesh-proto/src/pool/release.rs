@@ -1,10 +1,10 @@
 //! The choice of the next connection to release. Its replacement must be open first.
 
-use crate::name::{Generation, Group};
+use crate::name::{Generation, Group, NodeName};
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
-use super::{Action, Pool, PooledConnection, rendezvous};
+use super::{Action, Pool, PooledConnection};
 use crate::sorted::{SortedMap, SortedSet};
 
 /// Why a connection is released: the proxy is notified, and the connection closed after its last stream.
@@ -122,9 +122,10 @@ impl Pool {
             .in_use()
             .filter(|(_, connection)| desired.contains(connection.reached.proxy.as_str()));
         let surplus = if self.rebalances() || self.has_moved() {
-            let rank = |proxy| (rendezvous::rank(&self.agent, proxy), proxy);
+            let ranked = self.desired_by_rank();
+            let place = |proxy: &NodeName| ranked.iter().position(|name| *name == proxy);
             connections
-                .min_by_key(|(_, connection)| rank(&connection.reached.proxy))
+                .max_by_key(|(_, connection)| place(&connection.reached.proxy))
                 .filter(|_| self.in_use().all(|(_, connection)| connection.settled))
         } else {
             connections.max_by_key(|(lease, connection)| (connection.rtt, *lease))

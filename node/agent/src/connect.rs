@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use certs::Credentials;
+use certs::{Credentials, ForeignAuthority};
 use futures_util::stream::FuturesUnordered;
 use mesh_core::api::expiry::Lifetime;
+use mesh_core::config::AgentSpec;
 use mesh_core::link::connect::{
     self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, Dialled, FrameStream,
     HandshakeCertificates, HandshakeError, Remote, fingerprint,
@@ -14,7 +15,7 @@ use mesh_core::link::quic::endpoint::EndpointParts;
 use mesh_core::link::quic::{CloseReason, Connection, ConnectionError, frames, identity};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
-use mesh_proto::pool::can_be_dialled;
+use mesh_proto::pool::{RoundTrips, can_be_dialled};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
     AgentFrame, AgentHello, Answer, Open, OpenControl, Protocol, ProxyFrame, ProxyHello,
@@ -106,7 +107,79 @@ pub(super) async fn connect<'a>(
     expected: &(dyn Fn(&Remote) -> Option<&'a NodeName> + Sync),
     accepts: &(dyn Fn(&NodeName) -> bool + Sync),
 ) -> Result<NewProxyConnection, FailedAttempt> {
-    let config = context.config();
+    let (config, authority) = (context.config(), foreign_authority(context)?);
+    let credentials = &config.common.credentials;
+    let expected: &(dyn Fn(&Remote) -> Option<_> + Sync) = &|remote| expected(remote);
+    let greet = |pending| greet_if_accepted(pending, context, credentials, accepts);
+    attempt(
+        context,
+        &config,
+        authority.as_ref(),
+        addresses,
+        expected,
+        greet,
+    )
+    .await
+}
+
+async fn greet_if_accepted(
+    pending: PendingProxyConnection<'_>,
+    context: &AgentContext,
+    credentials: &Credentials,
+    accepts: &(dyn Fn(&NodeName) -> bool + Sync),
+) -> Result<NewProxyConnection, FailedAttempt> {
+    match identity::identity(&pending.dialled.connection) {
+        Ok(reached) if !accepts(&reached.name) => Err(pending.decline(&reached.name).await),
+        Ok(_) | Err(_) => pending.greet(context, credentials).await,
+    }
+}
+
+/// Measures the round trip to `proxy`, or to any proxy at a configured address, and requests those to its peers. The
+/// proxy does not register the agent.
+pub(super) async fn measure(
+    context: &AgentContext,
+    proxy: &NodeName,
+    addresses: &[(String, AddressUse)],
+) -> Result<(NodeName, RoundTrips), FailedAttempt> {
+    let (config, authority) = (context.config(), foreign_authority(context)?);
+    let expected: &(dyn Fn(&Remote) -> Option<_> + Sync) =
+        &move |remote| (!remote.is_configured()).then_some(proxy);
+    let probe = PendingProxyConnection::probe;
+    attempt(
+        context,
+        &config,
+        authority.as_ref(),
+        addresses,
+        expected,
+        probe,
+    )
+    .await
+}
+
+/// Returns the authority of the other cluster, if the pool is that of a tunnel.
+fn foreign_authority(context: &AgentContext) -> Result<Option<ForeignAuthority>, FailedAttempt> {
+    let untrusted = || {
+        let message = format!(
+            "the cluster {} is not trusted here any more (its [[trust]] was removed)",
+            context.cluster
+        );
+        FailedAttempt::new(ConnectErrorKind::Untrusted, message)
+    };
+    let foreign = context.foreign.as_ref();
+    foreign
+        .map(|foreign| foreign.authority().ok_or_else(untrusted))
+        .transpose()
+}
+
+/// Returns the result of `finish` for the first address at which it and the handshake succeed.
+async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
+    context: &'a AgentContext,
+    config: &'a AgentSpec,
+    authority: Option<&'a ForeignAuthority>,
+    addresses: &[(String, AddressUse)],
+    expected: &(dyn Fn(&Remote) -> Option<&'a NodeName> + Sync),
+    finish: impl Fn(PendingProxyConnection<'a>) -> F,
+) -> Result<T, FailedAttempt> {
     let parts = EndpointParts {
         network: &*context.network,
         random: &context.random,
@@ -115,18 +188,7 @@ pub(super) async fn connect<'a>(
         config: &config.common.quic,
         keys: &context.keys,
     };
-    let authority = context.foreign.as_ref().map(|foreign| foreign.authority());
-    let role = match &authority {
-        None => ClientRole::Agent,
-        Some(Some(authority)) => ClientRole::Tunnel(authority),
-        Some(None) => {
-            let message = format!(
-                "the cluster {} is not trusted here any more (its [[trust]] was removed)",
-                context.cluster
-            );
-            return Err(FailedAttempt::new(ConnectErrorKind::Untrusted, message));
-        }
-    };
+    let role = authority.map_or(ClientRole::Agent, ClientRole::Tunnel);
     let timeout = parts.config.handshake_timeout;
     let end = Instant::now() + timeout * ATTEMPT_TIMEOUTS;
     let names: FuturesUnordered<_> = addresses
@@ -142,14 +204,9 @@ pub(super) async fn connect<'a>(
     };
     let no_address =
         || FailedAttempt::new(ConnectErrorKind::Failed, "it advertises no address".into());
-    connect::race_then_greet(names, handshake, |pending| async move {
-        match identity::identity(&pending.dialled.connection) {
-            Ok(reached) if !accepts(&reached.name) => Err(pending.decline(&reached.name).await),
-            Ok(_) | Err(_) => pending.greet(context, parts.credentials).await,
-        }
-    })
-    .await
-    .map_err(|mut errors| errors.pop().unwrap_or_else(no_address))
+    connect::race_then_greet(names, handshake, finish)
+        .await
+        .map_err(|mut errors| errors.pop().unwrap_or_else(no_address))
 }
 
 /// Resolves a name, and selects the addresses to try.
@@ -248,12 +305,30 @@ impl<'a> PendingProxyConnection<'a> {
     }
 
     /// Ends the connection as a check of the path, for which the proxy neither registers the agent nor logs a warning.
-    async fn decline(self, proxy: &NodeName) -> FailedAttempt {
-        if let Ok(open) = frames::encode(&Open::Control(OpenControl::check_only())) {
-            let answered = FrameStream::request(&self.dialled.connection, &open);
-            let _ = timeout_at(self.until, answered).await;
-        }
+    async fn probe(self) -> Result<(NodeName, RoundTrips), FailedAttempt> {
+        let connection = &self.dialled.connection;
+        let open = frames::encode(&Open::Control(OpenControl::probe()))
+            .map_err(|error| FailedAttempt::at(&self.connector, &ConnectError::protocol(error)))?;
+        let result = match timeout_at(self.until, FrameStream::request(connection, &open)).await {
+            Ok(Ok((_, Answer::Opened(opened)))) => Ok(RoundTrips {
+                own: connection.min_rtt(),
+                peers: opened.round_trips(),
+            }),
+            Ok(Ok((_, Answer::Refused(refused)))) => Err(ConnectError::Refused(refused.message)),
+            Ok(Err(error)) => Err(ConnectError::protocol(error)),
+            Err(_) => Err(self.connector.timed_out()),
+        };
+        let result = result.and_then(|round_trips| {
+            let reached = identity::identity(connection).map_err(ConnectError::protocol)?;
+            Ok((reached.name, round_trips))
+        });
+        let result = result.map_err(|error| FailedAttempt::at(&self.connector, &error));
         connect::close(&self.dialled.endpoint, CloseCode::Done, "").await;
+        result
+    }
+
+    async fn decline(self, proxy: &NodeName) -> FailedAttempt {
+        let _ = self.probe().await;
         let message = format!("reached {proxy} while looking for another proxy");
         FailedAttempt {
             is_unwanted: true,

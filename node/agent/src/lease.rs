@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::config::AgentBase;
+use mesh_core::link::quic::Connection;
 use mesh_io::changes::{Changes, Watcher};
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::pool::{
-    Action, Counts, Ignored, JitterSource, Limits, Member, MemberState, Pool, ReachedProxy,
-    ReleaseReason, Verdict,
+    Action, Counts, Failover, Ignored, JitterSource, Limits, Member, MemberState, Pool, Probe,
+    ReachedProxy, ReleaseReason, RoundTrips, Verdict,
 };
 use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::time::Time;
@@ -116,18 +117,37 @@ impl PoolState {
         self.lock().pool.set_urgent(is_urgent);
     }
 
-    /// Returns the actions that are due, and when to poll again at the latest. `rebalance` is the agent's own setting.
-    pub(super) fn poll(&self, rebalance: Option<bool>) -> (Vec<Action>, Option<Instant>) {
+    /// Returns the actions and the probe that are due, and when to poll again at the latest. `rebalance` is the agent's
+    /// own setting.
+    pub(super) fn poll(
+        &self,
+        rebalance: Option<bool>,
+    ) -> (Vec<Action>, Option<Probe>, Option<Instant>) {
         let mut inner = self.lock();
         let now = self.now();
         let rebalances = rebalance.unwrap_or(inner.against_rebalancing.is_empty());
         inner.pool.set_rebalancing(rebalances);
         let actions = std::iter::from_fn(|| inner.pool.poll(now)).collect();
+        let probe = inner.pool.poll_probe(now);
         let wake_at = inner.pool.next_wake(now);
         drop(inner);
         // All changes of the counts lead here: those by steps and those by time.
         self.steps.notify();
-        (actions, wake_at.map(|time| self.start + time.elapsed()))
+        (
+            actions,
+            probe,
+            wake_at.map(|time| self.start + time.elapsed()),
+        )
+    }
+
+    /// See [`Pool::probed`].
+    pub(super) fn probed(&self, proxy: &NodeName, result: Option<(NodeName, RoundTrips)>) {
+        self.step(|pool, now, _| pool.probed(now, proxy, result));
+    }
+
+    /// See [`Pool::failover`].
+    pub(super) fn failover(&self) -> Option<Failover> {
+        self.lock().pool.failover(self.now())
     }
 
     /// Completes after a step of the state machine.
@@ -280,8 +300,10 @@ impl Lease {
         metrics: &AgentMetrics,
         proxy: &NodeName,
         members: wire::Members,
-        rtt: Duration,
+        quic: &Connection,
     ) {
+        let (rtt, own) = (quic.rtt(), quic.min_rtt());
+        let round_trips = members.round_trips().map(|peers| RoundTrips { own, peers });
         let spread = Duration::from_millis(members.reconnect_spread_ms);
         let count = members.agent_connection_count;
         if members.allows_rebalancing() {
@@ -293,7 +315,11 @@ impl Lease {
         let ignored = self.state.step(|pool, now, _| {
             pool.announced(Some(self.id), count, spread);
             pool.rtt(self.id, rtt);
-            pool.members(now, Some(self.id), view)
+            let ignored = pool.members(now, Some(self.id), view);
+            if let Some(round_trips) = round_trips {
+                pool.measured(now, self.id, round_trips);
+            }
+            ignored
         });
         metrics.ignored(&ignored);
         for (why, count) in ignored.iter() {

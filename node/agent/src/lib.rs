@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `pool.rs`, `connect.rs` | maintains the connections that `mesh_proto::pool` requests; one attempt to connect |
+//! | `probe.rs` | measures the distance to a proxy |
 //! | `context.rs`, `lease.rs` | the state of the agent, and that of its pool |
 //! | `proxy_connection.rs`, `replacement.rs` | one connection, and its control stream; its replacement, for UDP or a new certificate |
 //! | `serve.rs`, `targets.rs`, `access.rs` | from a dial to a connected socket; the access log |
@@ -42,6 +43,7 @@ mod target_macro;
 
 mod access;
 pub mod applicant;
+mod clones;
 mod compat;
 mod connect;
 mod connections;
@@ -58,6 +60,7 @@ mod leave;
 #[doc(hidden)]
 pub mod metrics;
 mod pool;
+mod probe;
 mod proxy_connection;
 mod renewal;
 mod replacement;

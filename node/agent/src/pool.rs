@@ -15,7 +15,7 @@ use super::connect::{NewProxyConnection, connect};
 use super::failures::FailureKind;
 use super::lease::Lease;
 use super::metrics::ConnectResult;
-use super::{AgentContext, proxy_connection};
+use super::{AgentContext, probe, proxy_connection};
 
 const LOG_TARGET: &str = "node::agent::pool";
 
@@ -27,8 +27,11 @@ pub(super) async fn run(context: Arc<AgentContext>, shards: Vec<Handle>) {
     let mut config_changes = context.config.changes();
     let mut shards = shards.iter().cycle();
     while leaving.borrow_and_update().is_none() && !context.cut.is_cancelled() {
-        let (actions, wake_at) = pool.poll(context.config().rebalance);
+        let (actions, due_probe, wake_at) = pool.poll(context.config().rebalance);
         pool.update_metrics(&context.metrics);
+        if let Some(due) = due_probe {
+            tasks.spawn(probe::run(context.clone(), due));
+        }
         for action in actions {
             match action {
                 Action::Dial { lease, whom } => {

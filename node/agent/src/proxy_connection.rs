@@ -243,11 +243,12 @@ impl ProxyConnection<'_> {
             self.handle.close_idle_streams();
         }
         context.share.members(&members);
+        self.handle.clones.set(proxy, &members.clones());
         if let Some(replacement) = &self.replacement {
             replacement.members(&members);
         }
         if let Some(lease) = self.lease {
-            lease.members(&context.metrics, proxy, members, quic.rtt());
+            lease.members(&context.metrics, proxy, members, quic);
         }
     }
 

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use mesh_core::api::admin_api::{
-    AgentStatusFields, ConfiguredServiceFields, DenyMatches, Problem, ProblemKind, Status,
-    StatusFields, Traffic,
+    AgentStatusFields, ConfiguredServiceFields, DenyMatches, FAILED_OVER, Problem, ProblemKind,
+    Status, StatusFields, Traffic,
 };
 use mesh_core::config::{DenyEntry, InvalidDenyEntry};
 use mesh_core::link::denied::{self, AddEntryError};
 use mesh_core::observe::problems::{expiring_certificates, slow_readers};
+use mesh_proto::pool::Failover;
 use mesh_proto::transport_selection::PacketTransport;
 
 use super::{AgentContext, health};
@@ -129,6 +130,11 @@ impl Observer {
                 "the agent continues to try; check that the proxies run and that UDP or TCP reaches them, and read the log".into(),
             ));
         }
+        if !self.is_leaving() {
+            problems.extend(context.pool.failover().map(failover_problem));
+        }
+        let connections = context.connections.all();
+        problems.extend(connections.iter().find_map(|it| it.clones.problem()));
         problems.extend(health::problem(&context.health));
         problems.extend(slow_readers(&context.budget));
         let lifetimes = context.node_metrics.certificate_lifetimes();
@@ -139,4 +145,19 @@ impl Observer {
     fn is_leaving(&self) -> bool {
         self.context.leaving.borrow().is_some()
     }
+}
+
+fn failover_problem(Failover { from, to }: Failover) -> Problem {
+    Problem::named(
+        FAILED_OVER,
+        format!(
+            "failed over to another zone: the nearest connected proxy, {}, is {} ms away, and {} was {} ms away",
+            to.0,
+            to.1.as_millis(),
+            from.0,
+            from.1.as_millis()
+        ),
+        "check that the near proxies run and that the agent reaches them; it then returns by itself, unless rebalancing is off; \
+         if they were removed, restart the agent or wait a day".into(),
+    )
 }

@@ -160,6 +160,10 @@ fn a_move_breaks_no_stream_and_no_dial() -> Result {
 fn agents_stay_if_they_or_their_proxies_are_set_to() -> Result {
     seeds("agents_stay", 1, async |world| {
         let proxies = start_proxies(world, 2).await?;
+        // Only the shares of one zone are compared.
+        world
+            .net()
+            .set_path(proxies[0], proxies[1], Link::latency(MS));
         let first = world.quic_addr(proxies[0]);
         let agents = start_agents(world, (20, 1), first, stay).await?;
         world.run_for(2 * MINUTE).await;

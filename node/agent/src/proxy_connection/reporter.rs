@@ -19,7 +19,7 @@ const QUALITY_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) struct ConnectionReporter {
     steps: Watcher,
-    last_sent: Option<(u32, u32)>,
+    last_sent: Option<(u32, u32, bool)>,
     counts_due_at: Option<Instant>,
     quality_due_at: Option<Instant>,
 }
@@ -60,15 +60,20 @@ impl ConnectionReporter {
             self.steps.mark_unchanged();
             let counts = pool.counts();
             let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-            let counts = (number(counts.desired), number(counts.connected));
+            let counts = (
+                number(counts.desired),
+                number(counts.connected),
+                pool.failover().is_some(),
+            );
             if self.last_sent.replace(counts) != Some(counts) || quality != LinkQuality::default() {
-                let (desired, connected) = counts;
+                let (desired, connected, has_failed_over) = counts;
                 let frame = Connections {
                     desired,
                     connected,
                     ext: Vec::new(),
                 };
-                return AgentFrame::Connections(frame.with_quality(quality));
+                let frame = frame.with_quality(quality).with_failover(has_failed_over);
+                return AgentFrame::Connections(frame);
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Connections of `mesh doctor`, which checks on the host of an agent or a proxy whether this proxy would accept
-//! the node there, and which packet sizes the path carries. Such a connection is not registered.
+//! the node there, and which packet sizes the path carries. Such a connection is not registered. Agents use the same
+//! kind to measure their distance to this proxy.
 
 use std::time::Duration;
 
@@ -44,6 +45,11 @@ pub(crate) async fn serve_if_requested(
 /// Keeps the connection open until the other side closes it, but at most [`DURATION_MAX`].
 pub(crate) async fn keep_open(connection: &Connection) {
     tracing::info!(target: LOG_TARGET, remote = %connection.remote_address(), "a node has checked its path to this proxy");
+    keep_open_quietly(connection).await;
+}
+
+/// The same for a probe, which each agent of a fleet may make.
+pub(crate) async fn keep_open_quietly(connection: &Connection) {
     if tokio::time::timeout(DURATION_MAX, connection.closed())
         .await
         .is_err()

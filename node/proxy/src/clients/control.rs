@@ -1,5 +1,6 @@
 //! Serves the control stream of one agent, from the hello to the end of the connection.
 
+mod clones;
 mod error;
 mod hello;
 mod members;
@@ -52,6 +53,8 @@ struct ControlStream {
     sent_wait: Option<CertificateWait>,
     /// A share learns its URL when that has a certificate.
     site_certificates: Watcher,
+    /// Boxed, because few connections have it.
+    cloned: Option<Box<clones::Cloned>>,
 }
 
 /// Serves the connections of agents, and those of the proxies of other clusters.
@@ -78,6 +81,7 @@ impl AgentServer {
         let (control, mut registration) = match hellos {
             Ok(hellos) => hellos,
             Err(HelloError::CheckOnly) => return check::keep_open(&quic).await,
+            Err(HelloError::Probe) => return check::keep_open_quietly(&quic).await,
             Err(error) => {
                 let (code, refusal) = error.classify();
                 self.env.metrics.refused(refusal);

@@ -17,7 +17,7 @@ use mesh_proto::wire::Service;
 use mesh_proto::wire::measured::{AgentLink, LinkQuality};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prometheus::IntGauge;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::context::disconnect::DisconnectReason;
@@ -53,6 +53,8 @@ pub struct AgentConnection {
     failing: Mutex<Vec<(ServiceName, GaugeGuard)>>,
     /// The desired and the open connections of the agent, as it reported last.
     connections: Mutex<Option<(u32, u32)>>,
+    /// The agent has reported that it lost its near proxies.
+    failed_over: AtomicBool,
     reported_quality: Mutex<Option<(Instant, LinkQuality)>>,
     certificate_lifetime: Mutex<Option<Lifetime>>,
     leaving: AtomicBool,
@@ -60,8 +62,8 @@ pub struct AgentConnection {
     released: AtomicBool,
     /// The agent has replaced the connection, which only finishes its streams.
     replaced: AtomicBool,
-    /// Another process of the same name has been connected for a while.
-    cloned: AtomicBool,
+    /// Another connection has found that the agent has several processes.
+    pub(crate) clone_suspected: Notify,
     /// How and why this proxy ended it, if it did.
     ended: OnceLock<(DisconnectReason, String)>,
 }
@@ -128,6 +130,14 @@ impl AgentConnection {
         *self.connections.lock() = Some((desired, connected));
     }
 
+    pub(crate) fn has_failed_over(&self) -> bool {
+        self.failed_over.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_failed_over(&self, failed_over: bool) {
+        self.failed_over.store(failed_over, Ordering::Relaxed);
+    }
+
     pub(crate) fn set_reported_quality(&self, quality: LinkQuality) {
         *self.reported_quality.lock() = Some((Instant::now(), quality));
     }
@@ -173,16 +183,6 @@ impl AgentConnection {
     /// Whether the agent has replaced the connection. It then does not count as a connection of the agent.
     pub(crate) fn is_replaced(&self) -> bool {
         self.replaced.load(Ordering::Acquire)
-    }
-
-    /// Sets whether another process of the same name is connected for longer than a restart takes.
-    pub(crate) fn set_cloned(&self, cloned: bool) {
-        self.cloned.store(cloned, Ordering::Release);
-    }
-
-    /// The value that [`Self::set_cloned`] stored last.
-    pub(crate) fn is_cloned(&self) -> bool {
-        self.cloned.load(Ordering::Acquire)
     }
 
     /// Ends the connection because the agent is no longer trusted. The agent receives the reason.
@@ -271,11 +271,12 @@ impl AgentConnections {
             services: Mutex::new(new.services),
             failing: Mutex::default(),
             connections: Mutex::default(),
+            failed_over: AtomicBool::new(false),
             reported_quality: Mutex::default(),
             leaving: AtomicBool::new(false),
             released: AtomicBool::new(false),
             replaced: AtomicBool::new(false),
-            cloned: AtomicBool::new(false),
+            clone_suspected: Notify::new(),
             ended: OnceLock::new(),
         });
         self.by_agent

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mesh_core::api::admin_api::PeerFailure;
@@ -19,7 +20,9 @@ use parking_lot::{Mutex, MutexGuard};
 use prometheus::IntGauge;
 use tokio::time::Instant;
 
+use super::clones::CloneList;
 use super::failing_services::FailingServices;
+use super::round_trips::RoundTrips;
 use super::silent_agents::SilentAgents;
 
 const LOG_TARGET: &str = "node::proxy::peers::links";
@@ -57,6 +60,8 @@ pub(crate) struct PeerLink {
     pub(crate) since: Instant,
     pub(crate) silent_agents: SilentAgents,
     pub(crate) failing_services: Mutex<FailingServices>,
+    pub(crate) round_trips: RoundTrips,
+    pub(crate) clones: CloneList,
     /// Set if this proxy has dialled it.
     pub(crate) dialled: Option<HandshakeCertificates>,
     /// The digest of the peer's deny list. Earlier versions report none.
@@ -183,6 +188,8 @@ impl PeerLinks {
             since: Instant::now(),
             silent_agents: SilentAgents::new(),
             failing_services: Mutex::default(),
+            round_trips: RoundTrips::new(),
+            clones: CloneList::default(),
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
         });
         let mut by_name = self.lock();
@@ -257,6 +264,14 @@ impl PeerLinks {
         let by_name = self.lock();
         let names = by_name.names();
         names.filter_map(|name| best(by_name.get(name))).collect()
+    }
+
+    /// The shortest round trip to each connected peer, in the order of their names.
+    pub(crate) fn round_trips(&self) -> Vec<(NodeName, Duration)> {
+        let links = self.all().into_iter();
+        links
+            .map(|link| (link.name.clone(), link.connection.min_rtt()))
+            .collect()
     }
 
     /// All connections to a peer, oldest first.

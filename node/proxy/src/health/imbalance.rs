@@ -1,4 +1,5 @@
-//! Detects that the proxies hold uneven shares of the agents for longer than the agents need to move.
+//! Detects that the proxies hold uneven shares of the agents for longer than the agents need to move. Agents
+//! prefer near proxies, so each proxy compares only the shares of its own zone.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use mesh_core::api::admin_api::{IMBALANCE, Problem};
 use mesh_core::observe::problems::listed;
 use mesh_io::live::Live;
+use mesh_proto::distance::is_near;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::pool::rank;
 use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
@@ -19,6 +21,7 @@ use crate::context::settings::ProxySettings;
 use crate::context::spread::spread_ms;
 use crate::directory::AgentDirectory;
 use crate::directory::members::Mesh;
+use crate::directory::peer_links::PeerLinks;
 
 /// The interval between checks, while there are several proxies.
 const INTERVAL: Duration = Duration::from_secs(15);
@@ -41,7 +44,8 @@ pub(crate) struct ImbalanceMonitor {
     pub(crate) settings: Arc<ProxySettings>,
     pub(crate) mesh: Arc<Mesh>,
     pub(crate) directory: Arc<AgentDirectory>,
-    /// The share of this proxy divided by the mean.
+    pub(crate) links: Arc<PeerLinks>,
+    /// The share of this proxy divided by the mean of all proxies.
     pub(crate) ratio: Gauge,
     pub(crate) problem: Arc<Live<Option<Problem>>>,
 }
@@ -52,11 +56,14 @@ impl ImbalanceMonitor {
         let mut changes = self.mesh.changes();
         // The proxies with their epochs, and since when their shares have been uneven.
         let mut uneven: Option<(SortedMap<NodeName, u64>, Instant)> = None;
+        let mut near = SortedSet::new();
         loop {
-            let proxies = desired_proxies(&self.mesh.view());
+            let mut proxies = desired_proxies(&self.mesh.view());
             let is_alone = proxies.len() < 2;
+            self.set_ratio(self.shares(&proxies).as_ref());
+            near = self.near_peers(&near);
+            proxies.retain(|name, _| *name == self.settings.name || near.contains(name));
             let shares = self.shares(&proxies);
-            self.set_ratio(shares.as_ref());
             let earlier = uneven.take().filter(|(earlier, _)| *earlier == proxies);
             let mut problem = None;
             if let Some(shares) = shares.filter(|shares| self.is_uneven(shares)) {
@@ -75,6 +82,21 @@ impl ImbalanceMonitor {
                 tokio::time::sleep(INTERVAL).await;
             }
         }
+    }
+
+    /// The connected peers that are near this proxy and each other. Between two of them, the distances add up.
+    fn near_peers(&self, earlier: &SortedSet<NodeName>) -> SortedSet<NodeName> {
+        let peers = self.links.round_trips().into_iter();
+        peers
+            .filter(|(name, time)| {
+                is_near(
+                    time.saturating_mul(2),
+                    Duration::ZERO,
+                    earlier.contains(name),
+                )
+            })
+            .map(|(name, _)| name)
+            .collect()
     }
 
     /// `None` if the routes of one of the proxies are not known.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{Problem, ProblemKind};
+use mesh_core::api::admin_api::{FAILED_OVER, Problem, ProblemKind};
 use mesh_core::api::expiry::Lifetime;
 use mesh_core::observe::problems::{expiring_certificates, listed, slow_readers};
 use mesh_proto::Generation;
@@ -98,16 +98,28 @@ impl Observer {
             proxies.order_by_key(|proxy| proxy.name);
             problems.extend(generation_problems(&proxies));
         }
+        problems.extend(self.failed_over_agents());
         problems.extend(Option::clone(&self.imbalance.now()));
         if let Some(tunnels) = &self.tunnels {
             problems.extend(tunnels.problems());
         }
-        problems.extend(self.clones().into_iter().map(|(agent, instances)| Problem::new(
-            ProblemKind::AgentsCloned,
-            format!("{instances} live processes have the identity of the agent {agent}"),
-            "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one".into(),
-        )));
+        problems.extend(self.clone_problems());
         problems
+    }
+
+    fn failed_over_agents(&self) -> Option<Problem> {
+        let connections = self.directory.connections.all();
+        let mut agents: Vec<&AgentName> = connections
+            .iter()
+            .filter(|connection| connection.has_failed_over() && !connection.is_leaving())
+            .map(|connection| &connection.agent)
+            .collect();
+        agents.dedup();
+        Some(Problem::named(
+            FAILED_OVER,
+            format!("agents have failed over from another zone: {}", listed(&agents)?),
+            "check the proxies near them, which `mesh status` on an agent names; the agents return by themselves, unless rebalancing is off".into(),
+        ))
     }
 
     fn expired_agents(&self) -> Option<Problem> {
@@ -211,22 +223,19 @@ impl Observer {
         lifetimes
     }
 
-    /// The agents of this proxy that have had more than one process for a while, here or at peers, with the number
-    /// of processes.
-    fn clones(&self) -> SortedMap<AgentName, usize> {
-        let connections = self.directory.connections.all();
-        let cloned = connections
-            .iter()
-            .filter(|connection| connection.is_cloned());
-        cloned
-            .map(|connection| {
-                (
-                    connection.agent.clone(),
-                    self.directory.instances(&connection.agent).len(),
-                )
-            })
-            .filter(|(_, instances)| *instances > 1)
-            .collect()
+    /// The agents of this proxy that have had more than one process for a while, here or at peers.
+    fn clone_problems(&self) -> Vec<Problem> {
+        let problem = |agent: AgentName| {
+            let processes = self.directory.processes(&agent, &self.links);
+            let (count, addresses) = (processes.len(), listed(&processes)?);
+            (count > 1).then(|| Problem::new(
+                ProblemKind::AgentsCloned,
+                format!("{count} live processes have the identity of the agent {agent}, at {addresses}"),
+                "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one".into(),
+            ))
+        };
+        let agents = self.directory.clones.agents();
+        agents.into_iter().filter_map(problem).collect()
     }
 }
 

@@ -27,6 +27,9 @@ pub(crate) const SLOW_READERS: &str = "slow_readers";
 /// The kind for proxies that hold uneven shares of the agents.
 pub const IMBALANCE: &str = "imbalance";
 
+/// The kind for agents that have lost their near proxies, and use far ones.
+pub const FAILED_OVER: &str = "failed_over";
+
 /// The kind for proxies whose deny lists have different entries.
 pub const DENY_LISTS_DIFFER: &str = "deny_lists_differ";
 
@@ -56,6 +59,12 @@ pub const PORTS_UNAVAILABLE: &str = "ports_unavailable";
 
 /// The kind for `tcp` and `udp` ingresses most of whose connections fail.
 pub const PORTS_FAILING: &str = "ports_failing";
+
+/// The kind for sites and ports whose traffic goes to a standby agent.
+pub const STANDBY_IN_USE: &str = "standby_in_use";
+
+/// The kind for sites and ports none of whose standby agents is healthy.
+pub const STANDBY_MISSING: &str = "standby_missing";
 
 /// The kind for services that fail their health checks.
 pub(crate) const HEALTH_CHECKS: &str = "health_checks";
@@ -94,11 +103,13 @@ impl Problem {
             .chain([
                 SLOW_READERS,
                 IMBALANCE,
+                FAILED_OVER,
                 RESTART_PENDING,
                 RELOAD_DELAYED,
                 DENY_LISTS_DIFFER,
                 DEFAULT_ACCESS,
             ])
+            .chain([STANDBY_IN_USE, STANDBY_MISSING])
             .chain([SITES_UNAVAILABLE, SITES_FAILING, HEALTH_CHECKS])
             .chain([PORTS_UNAVAILABLE, PORTS_FAILING, FILE_OVERDUE, ACME_LIMIT])
     }

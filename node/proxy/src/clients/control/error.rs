@@ -18,6 +18,8 @@ pub(super) enum HelloError {
     NotControl,
     #[error("it only checks whether it would be accepted")]
     CheckOnly,
+    #[error("it only measures its distance")]
+    Probe,
     #[error("another process is connected under its name (proxy.duplicate_names)")]
     Duplicate,
     #[error("it is a share, and another process is connected under its name")]
@@ -44,7 +46,7 @@ impl HelloError {
         match self {
             Self::Timeout(_) => (CloseCode::HandshakeTimeout, HandshakeRefusal::Timeout),
             // Not counted: the caller handles it first.
-            Self::CheckOnly => (CloseCode::Done, HandshakeRefusal::Abandoned),
+            Self::CheckOnly | Self::Probe => (CloseCode::Done, HandshakeRefusal::Abandoned),
             // This proxy closes all connections at the end of its drain.
             Self::Connection(error) if CloseReason::of(error) == CloseReason::Local => {
                 (CloseCode::Draining, HandshakeRefusal::Overloaded)

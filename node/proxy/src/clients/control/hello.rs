@@ -30,6 +30,12 @@ impl AgentServer {
         let Open::Control(open) = reader.next(&mut recv).await? else {
             return Err(HelloError::NotControl);
         };
+        if open.is_probe() {
+            let opened = Opened::default().with_round_trips(&self.router.links.round_trips());
+            let answer = self.env.hooks.encode(&Answer::Opened(opened))?;
+            send.write_all(&answer).await?;
+            return Err(HelloError::Probe);
+        }
         if open.is_check_only() {
             send.write_all(&check::answer(&self.env)?).await?;
             return Err(HelloError::CheckOnly);
@@ -98,6 +104,7 @@ impl AgentServer {
         let sent_certificate = self.settings.fingerprint();
         let site_certificates = self.acme.changes();
         let members = self.members(quic, sent_members.clone(), share.as_ref(), sent_certificate);
+        let members = members.with_round_trips(&self.router.links.round_trips());
         let sent_wait = members.certificate_wait();
         answer.extend(self.env.hooks.encode(&ProxyFrame::Members(members))?);
         send.write_all(&answer).await?;
@@ -114,6 +121,7 @@ impl AgentServer {
             route: Some(route),
             share,
             sent_wait,
+            cloned: None,
             site_certificates,
         };
         Ok((control, registration))

@@ -24,14 +24,20 @@ impl AgentServer {
         };
         control.sent_members = all;
         control.sent_certificate = self.settings.fingerprint();
-        let members = self.members(
+        let mut members = self.members(
             quic,
             updates,
             control.share.as_ref(),
             control.sent_certificate,
         );
+        if is_refresh {
+            members = members.with_round_trips(&self.router.links.round_trips());
+        }
         control.sent_wait = members.certificate_wait();
-        members
+        match &control.cloned {
+            Some(cloned) => members.with_clones(&cloned.addresses),
+            None => members,
+        }
     }
 
     /// Encodes `members` for agents, with the settings that agents receive beside them.

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use mesh_core::link::quic::frames::FrameError;
 use mesh_core::link::quic::{Connection, ReadError, SendStream};
-use mesh_core::observe::metrics::GaugeGuard;
 use mesh_io::tasks::Tasks;
 use mesh_proto::wire::{AgentFrame, Leaving, ProxyFrame, Released};
 use rand::Rng as _;
 use tokio::time::Instant;
 
+use super::clones::RECHECK_INTERVAL;
 use super::error::HelloError;
 use super::members::slowness;
 use super::{AgentServer, ControlStream};
@@ -54,9 +54,9 @@ impl AgentServer {
                 .map_or(own.idle_timeout, |it| it.idle_timeout);
             tokio::time::sleep(idle_timeout + own.keepalive)
         };
+        let first_check_at = clone_check.deadline();
         tokio::pin!(clone_check);
         let mut clones_checked = false;
-        let mut cloned = None;
         loop {
             if !is_drain_sent && matches!(*phase.borrow_and_update(), Phase::Draining) {
                 is_drain_sent = true;
@@ -110,7 +110,6 @@ impl AgentServer {
                         refresh = Instant::now() + refresh_interval;
                     }
                     connection.quic.count_packets(&self.env.node_metrics);
-                    self.recheck_clones(connection, &mut cloned);
                     let members = self.next_members(quic, &mut control, is_refresh);
                     if self.send(&mut control.send, &ProxyFrame::Members(members)).await.is_err() {
                         return write_failure(quic);
@@ -122,9 +121,20 @@ impl AgentServer {
                         return write_failure(quic);
                     }
                 },
+                () = connection.clone_suspected.notified() => {
+                    clones_checked = false;
+                    clone_check.as_mut().reset(Instant::now());
+                }
                 () = &mut clone_check, if !clones_checked && connection.proxy.is_none() => {
-                    clones_checked = true;
-                    cloned = self.check_clones(connection);
+                    if self.check_clones(connection, &mut control) {
+                        notify_at = Some(Instant::now());
+                    }
+                    clones_checked = control.cloned.is_none() && Instant::now() >= first_check_at;
+                    let next = match control.cloned {
+                        Some(_) => Instant::now() + RECHECK_INTERVAL,
+                        None => first_check_at,
+                    };
+                    clone_check.as_mut().reset(next);
                 }
                 changed = phase.changed(), if !is_drain_sent => {
                     // The sender lives as long as the proxy, which then closes the connection.
@@ -158,6 +168,7 @@ impl AgentServer {
             }
             Ok(AgentFrame::Connections(connections)) => {
                 connection.set_connections(connections.desired, connections.connected);
+                connection.set_failed_over(connections.has_failed_over());
                 if let Some(quality) = connections.quality() {
                     connection.set_reported_quality(quality);
                 }
@@ -207,30 +218,6 @@ impl AgentServer {
         control.route = None;
         self.directory.changes.notify(&connection.agent);
         (!accepts_dials).then(|| ProxyFrame::Released(Released::default()))
-    }
-
-    /// Warns if several processes have the agent's identity, and returns the guard that counts the connection as cloned.
-    fn check_clones(&self, connection: &AgentConnection) -> Option<GaugeGuard> {
-        let instances = self.directory.instances(&connection.agent).len();
-        if instances < 2 {
-            return None;
-        }
-        connection.set_cloned(true);
-        self.env.metrics.clones.inc();
-        let cloned = GaugeGuard::new(&self.env.metrics.cloned);
-        tracing::warn!(
-            target: LOG_TARGET, agent = %connection.agent, session = connection.id, remote = %connection.remote, instances,
-            "several live processes have one agent's identity: issue each its own certificate, or stop the wrong one; the newest session is dialled"
-        );
-        Some(cloned)
-    }
-
-    /// Drops the guard of [`Self::check_clones`] when the other processes have disconnected.
-    fn recheck_clones(&self, connection: &AgentConnection, cloned: &mut Option<GaugeGuard>) {
-        if cloned.is_some() && self.directory.instances(&connection.agent).len() < 2 {
-            connection.set_cloned(false);
-            *cloned = None;
-        }
     }
 
     async fn send(&self, stream: &mut SendStream, frame: &ProxyFrame) -> Result<(), HelloError> {

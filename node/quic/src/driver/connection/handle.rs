@@ -209,6 +209,13 @@ impl Connection {
         self.state().proto.rtt()
     }
 
+    /// Returns the shortest round-trip time on the current path, which load and jitter do not change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn min_rtt(&self) -> Duration {
+        self.state().proto.min_rtt()
+    }
+
     /// Returns the recent loss and rate towards the peer. Over a WebSocket, both are unknown.
     #[doc(hidden)]
     #[must_use]

@@ -1,0 +1,129 @@
+//! Probes: short connections that measure a proxy whose [distance](super::distances) is unknown.
+//!
+//! An agent makes one at a time, and only while it has all its connections. Each covers a zone, so an agent makes at
+//! most one for each zone, and repeats it once a day, or twice more if the result is doubtful.
+
+use std::time::Duration;
+
+use super::{Pool, RoundTrips, rendezvous};
+use crate::backoff::Backoff;
+use crate::name::NodeName;
+use crate::time::Time;
+
+/// The bound of an agent's own delay before its first probe, unless the fleet needs a longer one.
+const DELAY_BOUND_MIN: Duration = Duration::from_secs(10);
+
+/// The waits after a probe, by the number of failures in a row.
+const WAITS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_hours(1));
+
+/// A request to measure a proxy. It must end in one call of [`Pool::probed`].
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Probe {
+    /// The proxy's name.
+    pub proxy: NodeName,
+    /// Its advertised addresses.
+    pub addresses: Vec<String>,
+    /// A configured address to try beside them, for any proxy. It may be a load balancer, and the only way to proxies.
+    pub fallback: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Probing {
+    /// The proxy to probe next, and when.
+    next: Option<(NodeName, Time)>,
+    is_running: bool,
+    /// Whether a distance is unknown, and not only to be confirmed.
+    has_unknown: bool,
+    /// The end of the wait after the last probe, while proxies remain to be measured.
+    resume_at: Option<Time>,
+    failures: u32,
+    /// These proxies wait until the others have been tried.
+    failed: Vec<NodeName>,
+}
+
+impl Probing {
+    pub(super) fn due_at(&self) -> Option<Time> {
+        self.next.as_ref().map(|(_, at)| *at)
+    }
+
+    /// Whether moves wait for the result, which may change their destination.
+    pub(super) fn delays_moves(&self) -> bool {
+        self.failures == 0 && self.has_unknown
+    }
+}
+
+impl Pool {
+    /// Returns a probe that is due. Call it after [`Pool::poll`].
+    #[doc(hidden)]
+    pub fn poll_probe(&mut self, now: Time) -> Option<Probe> {
+        if self.probing.due_at()? > now || !self.is_at_rest(now) {
+            return None;
+        }
+        let (proxy, _) = self.probing.next.take()?;
+        let addresses = self.members.get(&proxy)?.addresses.clone();
+        self.probing.is_running = true;
+        let fallback = self.addresses.get(self.next_address).cloned();
+        let fallback = fallback.filter(|_| self.probing.failures > 0 && self.search_dials() > 0);
+        Some(Probe {
+            proxy,
+            addresses,
+            fallback,
+        })
+    }
+
+    /// Handles the end of a probe of `proxy`, with the proxy that has answered. A failure does not affect dials.
+    #[doc(hidden)]
+    pub fn probed(&mut self, now: Time, proxy: &NodeName, result: Option<(NodeName, RoundTrips)>) {
+        let mut has_succeeded = false;
+        if let Some((reached, round_trips)) = result {
+            // The answer of an earlier version covers no zone, and that proxy logs it, so such probes must be rare too.
+            has_succeeded = reached == *proxy && !round_trips.peers.is_empty();
+            self.record_round_trips(now, &reached, round_trips, false);
+        }
+        if has_succeeded {
+            self.probing.failures = 0;
+        } else {
+            self.probing.failures = self.probing.failures.saturating_add(1);
+            self.probing.failed.push(proxy.clone());
+        }
+        self.probing.is_running = false;
+        self.probing.resume_at = Some(now + WAITS.delay(self.probing.failures));
+    }
+
+    /// Chooses the next probe.
+    pub(super) fn update_probes(&mut self, now: Time) {
+        if self.probing.is_running {
+            return;
+        }
+        let (want, desired) = (self.tracker.want(), self.tracker.desired().count());
+        let can_be_probed = |name: &&NodeName| {
+            let known = self.members.get(*name);
+            known.is_some_and(|known| known.is_alive() && !known.addresses.is_empty())
+                && !self.is_connected(name)
+        };
+        let mut missing: Vec<NodeName> = Vec::new();
+        if self.rebalances() && want < desired {
+            let all = self.distances.missing(now, |name| self.is_better(name));
+            missing.extend(all.filter(can_be_probed).cloned());
+        }
+        let state = &mut self.probing;
+        state.failed.retain(|name| missing.contains(name));
+        if state.failed.len() == missing.len() {
+            state.failed.clear();
+        }
+        let untried = missing.iter().filter(|name| !state.failed.contains(*name));
+        let Some(proxy) = untried.max_by_key(|name| rendezvous::rank(&self.agent, name)) else {
+            *state = Probing::default();
+            return;
+        };
+        // The spread is for the agents of one proxy, but the whole fleet may probe the only proxy of a new zone.
+        let shares = u32::try_from(desired.div_ceil(want.max(1))).unwrap_or(u32::MAX);
+        let bound = self.spread.saturating_mul(shares);
+        let bound = bound.min(self.limits.spread_max).max(DELAY_BOUND_MIN);
+        let at = state.due_at().or(state.resume_at);
+        let at = at.unwrap_or_else(|| now + rendezvous::own_delay(&self.agent, bound));
+        state.has_unknown = missing.iter().any(|name| self.distances.is_unknown(name));
+        state.next = Some((proxy.clone(), at));
+    }
+}
