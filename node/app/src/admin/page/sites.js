@@ -88,7 +88,7 @@ export function showSites(fleet) {
     more.hidden = sites.length <= SITES_SHOWN;
     const longer = total > sites.length ? `Show ${sites.length} of ${count(total)}` : `Show all ${total}`;
     setText(more, showsAll ? "Show fewer" : longer);
-    const key = (/** @type {Site} */ site) => `${site.site} ${site.proxies?.[0] ?? ""}`;
+    const key = (/** @type {Site} */ site) => (site.proxies ? `${site.site} ${site.proxies[0]}` : site.site);
     list(byId(rowsId), showsAll ? sites : sites.slice(0, SITES_SHOWN), key, () => createRow(rowsId), updateRow);
   }
 }
