@@ -2,4 +2,5 @@
 
 mod balance;
 mod bandwidth;
+mod ranking;
 mod timing;

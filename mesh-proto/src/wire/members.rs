@@ -1,6 +1,8 @@
 //! Lists of members that proxies send to agents: the full list after the hello, changes as they occur, and
 //! a refresh well before the shortest TTL ends.
 
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::frame::Ext;
@@ -40,6 +42,12 @@ const CLOSE_IDLE: u16 = 4;
 /// The tag of a [`Members`] that leaves out a URL of the receiver's share. Its value is a [`CertificateWait`].
 const CERTIFICATE_WAIT: u16 = 5;
 
+/// The tag of a [`Members`] for a cloned agent: the receiver's address, and those of the other processes.
+const CLONES: u16 = 6;
+
+/// The most addresses of an agent's processes in one frame.
+pub(super) const CLONES_MAX: usize = 8;
+
 /// Why the URL of a share has no certificate yet. A released code never changes.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +63,24 @@ pub enum CertificateWait {
 }
 
 impl Members {
+    /// Reports that other processes have the receiver's identity. The first address is the receiver's own, and the
+    /// others are those that the sender knows. An empty list reports nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_clones(mut self, addresses: &[SocketAddr]) -> Self {
+        let words = Vec::from_iter(addresses.iter().take(CLONES_MAX).map(ToString::to_string));
+        ext::set_words(&mut self.ext, CLONES, words.iter().map(String::as_str));
+        self
+    }
+
+    /// See [`Self::with_clones`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clones(&self) -> Vec<SocketAddr> {
+        let words = ext::get_words(&self.ext, CLONES).take(CLONES_MAX);
+        words.filter_map(|word| word.parse().ok()).collect()
+    }
+
     /// Adds the reason for which a URL of the receiver's share is left out.
     #[doc(hidden)]
     #[must_use]

@@ -1,11 +1,13 @@
 //! The control stream between two proxies, on which each sends its profile.
 
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::gossip::Profile;
 use super::limits::{CONTROL_BYTES_MAX, SERVICES_MAX};
-use super::members::MemberState;
+use super::members::{CLONES_MAX, MemberState};
 use super::{codec, ext};
 use crate::name::{AgentName, ServiceName};
 
@@ -15,6 +17,8 @@ const PEER_TAKEN_FOR_DEAD: u16 = 0x0403;
 
 /// The tag of the start's state in a [`TakenForDead`]. Its value is the state's code, as a big-endian u16.
 const STATE: u16 = 1;
+
+type ProcessAddress = ([u8; 16], SocketAddr);
 
 /// A frame from one proxy to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +92,15 @@ const DENY_PART: u16 = 8;
 
 /// The tag of a [`PeerHello`] whose sender accepts the certificates of single sign-on. Its value is empty.
 const ACCEPTS_SSO: u16 = 9;
+
+/// The tag in a [`PeerChanged`] of a byte that is 1 if the sender needs [`ROUND_TRIPS`], and otherwise 0.
+const WANTS_ROUND_TRIPS: u16 = 10;
+
+/// The tag in a [`PeerChanged`] of words `agent=milliseconds`.
+const ROUND_TRIPS: u16 = 11;
+
+/// The tag in a [`PeerChanged`] of a cloned agent's name, followed by words `instance=address`.
+const CLONES: u16 = 12;
 
 /// Declares the methods for the digests that both [`PeerHello`] and [`PeerChanged`] carry.
 macro_rules! digest_accessors {
@@ -177,6 +190,65 @@ impl PeerHello {
 
 impl PeerChanged {
     digest_accessors!();
+
+    /// Asks the receiver to begin or end its reports of [round trips](Self::of_round_trips).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wanting_round_trips(profile: Profile, is_wanted: bool) -> Self {
+        let ext = vec![(WANTS_ROUND_TRIPS, vec![u8::from(is_wanted)])];
+        Self { profile, ext }
+    }
+
+    /// See [`Self::wanting_round_trips`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wants_round_trips(&self) -> Option<bool> {
+        ext::get_array(&self.ext, WANTS_ROUND_TRIPS).map(|[byte]| byte == 1)
+    }
+
+    /// Reports the shortest round trips from the sender to agents, in milliseconds. 0 withdraws one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_round_trips(profile: Profile, agents: &[(AgentName, u16)]) -> Self {
+        let words = Vec::from_iter(agents.iter().map(|(agent, ms)| format!("{agent}={ms}")));
+        let mut ext = Ext::new();
+        ext::set_words(&mut ext, ROUND_TRIPS, words.iter().map(String::as_str));
+        Self { profile, ext }
+    }
+
+    /// See [`Self::of_round_trips`]. Invalid words are skipped.
+    #[doc(hidden)]
+    pub fn round_trips(&self) -> impl Iterator<Item = (AgentName, u16)> {
+        ext::get_words(&self.ext, ROUND_TRIPS).filter_map(|word| {
+            let (agent, ms) = word.split_once('=')?;
+            Some((agent.parse().ok()?, ms.parse().ok()?))
+        })
+    }
+
+    /// Reports the instance and the address of a cloned agent's processes at the sender. An empty list withdraws them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_clones(profile: Profile, agent: &AgentName, processes: &[ProcessAddress]) -> Self {
+        let words = processes.iter().take(CLONES_MAX);
+        let words = words.map(|(id, address)| format!(" {:x}={address}", u128::from_be_bytes(*id)));
+        let text = agent.to_string() + &words.collect::<String>();
+        let ext = vec![(CLONES, text.into_bytes())];
+        Self { profile, ext }
+    }
+
+    /// See [`Self::of_clones`]. Invalid words are skipped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clones(&self) -> Option<(AgentName, Vec<ProcessAddress>)> {
+        let mut words = ext::get_words(&self.ext, CLONES);
+        let agent = words.next()?.parse().ok()?;
+        let processes = words.take(CLONES_MAX).filter_map(|word| {
+            let (id, address) = word.split_once('=')?;
+            let id = u128::from_str_radix(id, 16).ok()?;
+            Some((id.to_be_bytes(), address.parse().ok()?))
+        });
+        Some((agent, processes.collect()))
+    }
 
     /// Reports all services of an agent that fail their health checks. An empty list withdraws an earlier one.
     #[must_use]

@@ -216,6 +216,54 @@ fn failing_services_at_a_peer() {
 }
 
 #[test]
+fn round_trips_at_a_peer() {
+    let request = PeerChanged::wanting_round_trips(leaving_profile(), true);
+    assert_eq!(request.wants_round_trips(), Some(true));
+    pinned(
+        &PeerFrame::Changed(request),
+        &["00000025 0402", LEAVING_PROFILE, "01 0a 01 01"],
+    );
+    let agents = [("a1".parse().unwrap(), 120), ("a2".parse().unwrap(), 0)];
+    let report = PeerChanged::of_round_trips(leaving_profile(), &agents);
+    assert_eq!(Vec::from_iter(report.round_trips()), agents);
+    pinned(
+        &PeerFrame::Changed(report),
+        &[
+            "0000002f 0402",
+            LEAVING_PROFILE,
+            "01 0b 0b 61313d3132302061323d30",
+        ],
+    );
+}
+
+#[test]
+fn addresses_of_clones() {
+    let addresses = ["1.1.1.1:1", "[::1]:2"].map(|it| it.parse().unwrap());
+    let agent = "a1".parse().unwrap();
+    let processes = vec![(0x1f_u128.to_be_bytes(), addresses[0])];
+    let report = PeerChanged::of_clones(leaving_profile(), &agent, &processes);
+    assert_eq!(report.clones(), Some((agent, processes)));
+    pinned(
+        &PeerFrame::Changed(report),
+        &[
+            "00000033 0402",
+            LEAVING_PROFILE,
+            "01 0c 0f 61312031663d312e312e312e313a31",
+        ],
+    );
+    let frame = members(Ext::new()).with_clones(&addresses);
+    assert_eq!(frame.clones(), addresses);
+    pinned(
+        &ProxyFrame::Members(frame),
+        &[
+            "00000017 0304",
+            "00 00 00",
+            "01 06 11 312e312e312e313a31205b3a3a315d3a32",
+        ],
+    );
+}
+
+#[test]
 fn share_urls() {
     let urls = ["http://a".to_owned(), "http://b".to_owned()];
     let frame = members(Ext::new()).with_share_urls(&urls);

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use crate::clones::CloneReport;
 use crate::leave::Leave;
 
 /// All connections whose hello has arrived.
@@ -57,6 +58,7 @@ impl ProxyConnections {
             timed_out: AtomicBool::new(false),
             is_counted: AtomicBool::new(true),
             has_resumable: AtomicBool::new(false),
+            clones: CloneReport::default(),
         });
         self.lock().by_proxy.insert(proxy, connection.clone());
         self.count.send_modify(|count| *count += 1);
@@ -139,6 +141,7 @@ pub(super) struct ProxyConnectionHandle {
     is_counted: AtomicBool,
     /// It has carried a resumable stream, so that its proxy knows the close code `EXITED`.
     pub(super) has_resumable: AtomicBool,
+    pub(super) clones: CloneReport,
 }
 
 impl ProxyConnectionHandle {

@@ -100,6 +100,7 @@ pub use secret::TokenTable;
 pub use sections::RoleBase;
 pub use sections::acme::AcmeSettings;
 pub use sections::agent::{AgentBase, AgentKeys};
+pub use sections::agent_choice::{AgentChoice, Preference};
 pub use sections::auth::{AuthFile, AuthSpec};
 pub use sections::authorities::Authorities;
 pub use sections::backend::{AgentSelector, Backend, ProxyVersion};

@@ -8,13 +8,17 @@
 //! | `agent_changes.rs` | the events that can change the result of a dial to an agent |
 //! | `members.rs`, `peer_links.rs` | the members of the mesh; the open connections to them |
 //! | `silent_agents.rs`, `failing_services.rs` | what a peer learns about the state of the agents here |
+//! | `round_trips.rs` | how far the agents are from a peer |
+//! | `clones.rs` | the addresses of processes that share an identity |
 
 pub(crate) mod absent;
 pub(crate) mod agent_changes;
 pub(crate) mod agent_connection;
+pub(crate) mod clones;
 pub(crate) mod failing_services;
 pub(crate) mod members;
 pub(crate) mod peer_links;
+pub(crate) mod round_trips;
 pub(crate) mod route_tables;
 pub(crate) mod silent_agents;
 
@@ -28,6 +32,7 @@ use mesh_proto::sorted::SortedSet;
 use self::absent::{AbsentAgents, DisconnectCause};
 use self::agent_changes::AgentChanges;
 use self::agent_connection::AgentConnections;
+use self::clones::OwnClones;
 use self::route_tables::{RouteKind, RouteTable};
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::ProxyMetrics;
@@ -43,6 +48,7 @@ pub(super) struct AgentDirectory {
     cluster_routes: Arc<RouteTable>,
     pub(super) absent: AbsentAgents,
     pub(super) changes: AgentChanges,
+    pub(super) clones: Arc<OwnClones>,
 }
 
 impl AgentDirectory {
@@ -57,6 +63,7 @@ impl AgentDirectory {
             cluster_routes: Arc::new(RouteTable::new(epoch, RouteKind::Clusters)),
             absent: AbsentAgents::new(expected),
             changes: AgentChanges::new(),
+            clones: Arc::default(),
         }
     }
 

@@ -15,6 +15,7 @@
 //! | `open_streams.rs`, `refusals.rs` | the lists of open and of refused dials |
 //! | `balance.rs` | tries the agents of a backend one after the other |
 //! | `candidates.rs` | the agents that match a pattern, and the choice among them |
+//! | `near.rs` | the distances of those agents |
 //! | `usage.rs` | the load and the pauses of those agents |
 //! | `destination.rs` | resolves an agent name, and authorizes the dial |
 //! | `signer.rs` | dials for the renewal of certificates |
@@ -45,6 +46,7 @@ mod flow;
 mod hop;
 mod inbound;
 mod journal;
+mod near;
 mod notice;
 pub(crate) mod open_streams;
 mod record;
@@ -80,6 +82,7 @@ use self::find::PeerLookups;
 pub(super) use self::hop::NextHop;
 pub(super) use self::inbound::InboundStream;
 pub(super) use self::journal::{Journal, JournalEntry};
+use self::near::DistanceCache;
 use self::notice::NoticeLimits;
 use self::open_streams::Streams;
 use self::refusals::Refusals;
@@ -119,10 +122,11 @@ pub(super) struct Router {
     lifecycle: Arc<Lifecycle>,
     directory: Arc<AgentDirectory>,
     mesh: Arc<Mesh>,
-    links: Arc<PeerLinks>,
+    pub(super) links: Arc<PeerLinks>,
     lookups: PeerLookups,
     notices: NoticeLimits,
     chooser: Chooser,
+    distances: DistanceCache,
     usage: Arc<AgentUsage>,
     pub(super) budget: Arc<StallBudget>,
     pub(super) stream_waits: Arc<StreamWaits>,
@@ -150,6 +154,7 @@ impl Router {
             lookups: PeerLookups::new(),
             notices: NoticeLimits::new(),
             chooser: Chooser::default(),
+            distances: DistanceCache::default(),
             usage: Arc::default(),
             budget,
             stream_waits: Arc::default(),

@@ -166,6 +166,41 @@ fn clones_are_refused_if_configured() -> Result {
 }
 
 #[test]
+fn a_displaced_process_and_its_proxy_report_both_addresses() -> Result {
+    let name = "a_displaced_process_and_its_proxy_report_both_addresses";
+    for second_home in 0..2 {
+        run(name, 1, async |world| {
+            let proxies = mesh(world, 2).await?;
+            let (twins, _echo) = twins(world, [proxies[0], proxies[second_home]]).await?;
+            // Rebalancing would move both to one proxy.
+            world.cut(twins[0], proxies[1]);
+            world.cut(twins[1], proxies[1 - second_home]);
+            // The first process has passed its own check when the second one connects.
+            world.stop(twins[1]).await?;
+            world.run_for(60 * SECOND).await;
+            world.restart(twins[1]).await?;
+            world.run_for(40 * SECOND).await;
+            let addresses = twins.map(|it| format!("{}:", world.net().ip(it)));
+            let reports = |world: &World| -> Result<Vec<String>> {
+                let mut problems = world.proxy(proxies[0])?.observer().problems();
+                let agent = world.bound(twins[0])?.agent();
+                problems.extend(agent.into_iter().flat_map(|it| it.observer().problems()));
+                problems.retain(|it| it.kind_name() == "agents_cloned");
+                Ok(problems.into_iter().map(|it| it.what).collect())
+            };
+            let found = reports(world)?;
+            let has_both = |text: &String| addresses.iter().all(|it| text.contains(it));
+            ensure!(found.len() == 2 && found.iter().all(has_both), "{found:?}");
+            world.stop(twins[1]).await?;
+            world.run_for(5 * SECOND).await;
+            assert_eq!(reports(world)?, [""; 0]);
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
 fn cloned_agents_are_named() -> Result {
     run("cloned_agents_are_named", 1, async |world| {
         let proxies = mesh(world, 2).await?;

@@ -17,13 +17,18 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Two proxies with an ingress for `a-*`. The agents are connected to the first one only.
-struct Balanced {
-    fleet: Fleet,
+pub(super) struct Balanced {
+    pub(super) fleet: Fleet,
 }
 
 impl Balanced {
     /// `ingress` and `check` are further lines of the ingress and of each agent's service.
-    async fn start(world: &mut World, agents: usize, ingress: &str, check: &str) -> Result<Self> {
+    pub(super) async fn start(
+        world: &mut World,
+        agents: usize,
+        ingress: &str,
+        check: &str,
+    ) -> Result<Self> {
         let of_proxy = settings(
             world,
             Kind::Proxy,
@@ -54,11 +59,11 @@ impl Balanced {
         Ok(Self { fleet })
     }
 
-    fn serve(&self, world: &mut World, agent: usize) -> Result<Running> {
+    pub(super) fn serve(&self, world: &mut World, agent: usize) -> Result<Running> {
         world.serve_loopback(self.fleet.agents[agent], 7, Service::Echo)
     }
 
-    fn serve_all(&self, world: &mut World) -> Result<Vec<Running>> {
+    pub(super) fn serve_all(&self, world: &mut World) -> Result<Vec<Running>> {
         (0..self.fleet.agents.len())
             .map(|agent| self.serve(world, agent))
             .collect()
@@ -69,7 +74,7 @@ impl Balanced {
     }
 
     /// Sends one byte over each of `connections`, one after the other.
-    async fn echo(&self, world: &World, proxy: usize, connections: usize) -> Result {
+    pub(super) async fn echo(&self, world: &World, proxy: usize, connections: usize) -> Result {
         for _ in 0..connections {
             echoes(
                 world
@@ -82,7 +87,7 @@ impl Balanced {
         Ok(())
     }
 
-    fn failovers(&self, world: &World, proxy: usize) -> Result<f64> {
+    pub(super) fn failovers(&self, world: &World, proxy: usize) -> Result<f64> {
         Ok(world
             .metrics(self.fleet.proxies[proxy])?
             .sum("mesh_ingress_failovers_total"))

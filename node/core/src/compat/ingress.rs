@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 
 use crate::config::{
     AgentSelector, AuthSpec, Authorities, ClientNetworks, IngressAuth, IngressCertificate,
-    IngressProtocol, IngressSpec, IngressTls, KindKeys, ListenerKeys, PortSpec,
+    IngressProtocol, IngressSpec, IngressTls, KindKeys, ListenerKeys, PortSpec, Preference,
 };
 
 /// A listener for users on a proxy.
@@ -73,6 +73,8 @@ impl From<IngressConfig> for IngressSpec {
                     agents: AgentSelector::One(agent),
                     targets: IpProtocol::Tcp.to(&target).into(),
                     is_monitored: true,
+                    standby: None,
+                    prefer: Preference::Any,
                     sticky: false,
                     send_proxy: None,
                 };

@@ -4,6 +4,7 @@
 pub(super) mod acme;
 pub(super) mod admin;
 pub(super) mod agent;
+pub(super) mod agent_choice;
 pub(super) mod auth;
 pub(super) mod authorities;
 pub(super) mod backend;
@@ -348,7 +349,7 @@ fn read_proxy(
         if let IngressProtocol::Tcp(ports) | IngressProtocol::Udp(UdpSpec { ports, .. }) =
             &ingress.protocol
         {
-            clusters?.check_agents(check, table, &ports.agents);
+            clusters?.check_choice(check, table, ports.choice());
         }
         if let Some(agents) = ingress.protocol.gateway().and_then(|it| it.agents.as_ref()) {
             clusters?.check_agents(check, table, agents);

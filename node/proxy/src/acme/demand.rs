@@ -135,15 +135,18 @@ impl OnDemandSites {
 }
 
 fn selectable_agents(site: &Site, connections: &AgentConnections, own: &Cluster) -> Vec<NodeName> {
-    match site.fixed_parts().0 {
-        None => connections.names(),
-        Some(AgentSelector::One(agent)) => Vec::from_iter(agent.local_name(own)),
-        Some(AgentSelector::Pattern(pattern)) => {
+    let Some(choice) = site.choice() else {
+        return connections.names();
+    };
+    let selected = choice.selectors().flat_map(|selector| match selector {
+        AgentSelector::One(agent) => Vec::from_iter(agent.local_name(own)),
+        AgentSelector::Pattern(pattern) => {
             let mut names = connections.names();
             names.retain(|name| pattern.covers(DialScope::Agent(name), own));
             names
         }
-    }
+    });
+    selected.collect()
 }
 
 /// Returns the text that turns a target such as `service:web-{}` into this service, if its length allows one. The

@@ -29,6 +29,15 @@ pub(super) fn export(gauges: &HealthMetrics, previous: &[SiteHealth], sites: &[S
             let _ = gauge.remove_label_values(&[removed.label.as_str(), state]);
         }
     }
+    let standby = || {
+        sites
+            .iter()
+            .filter_map(|it| Some((it.label.as_str(), it.standby?)))
+    };
+    let healthy = standby().map(|(label, it)| (label, gauge_value(it.healthy)));
+    metrics::set_series(&gauges.standby_agents, &healthy.collect());
+    let in_use = standby().map(|(label, it)| (label, i64::from(it.is_in_use)));
+    metrics::set_series(&gauges.standby_in_use, &in_use.collect());
     let failing = sites.iter().filter_map(|site| {
         let seconds = gauge_value(site.failing_for?.as_secs());
         Some((site.label.as_str(), seconds))

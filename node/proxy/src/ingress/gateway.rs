@@ -280,10 +280,8 @@ impl Gateway for GatewayClient {
             (keys.is_some_and(|keys| keys.sticky), config.has_tls())
         };
         let backend = Backend {
-            agents,
-            target,
             sticky,
-            send_proxy: None,
+            ..Backend::new(agents, target)
         };
         let client = peer.map(|peer| peer.ip().to_canonical());
         let application = backend.application(None, context.router.cluster());

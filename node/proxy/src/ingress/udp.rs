@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{AgentSelector, IngressProtocol, UdpSpec};
+use mesh_core::config::{IngressProtocol, UdpSpec};
 use mesh_core::link::flow::{self, FlowEnd, FlowOrigin};
 use mesh_io::net::UdpPath;
 use mesh_io::tasks::Tasks;
@@ -100,11 +100,7 @@ impl Origin {
         let Some(UdpSpec { ports, .. }) = spec_of(&settings) else {
             return false;
         };
-        let has_agent = match &ports.agents {
-            AgentSelector::One(agent) => *agent == dial.agent,
-            AgentSelector::Pattern(pattern) => pattern.matches(&dial.agent, router.cluster()),
-        };
-        has_agent
+        ports.choice().includes(&dial.agent, router.cluster())
             && ports.targets.at(self.offset).target == dial.target
             && settings.config.allow_from.admits(Some(path.remote.ip()))
     }

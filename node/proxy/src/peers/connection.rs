@@ -19,9 +19,11 @@ use super::Peers;
 use super::denials::DenySender;
 use super::hello::{OwnDigests, PeerError, PeerHandshake};
 use crate::clients::trusted;
+use crate::directory::clones::{CloneChanges, CloneReporter};
 use crate::directory::failing_services::HealthReporter;
 use crate::directory::members::Start;
 use crate::directory::peer_links::{LinkGuard, PeerLink};
+use crate::directory::round_trips::RoundTripReporter;
 use crate::directory::route_tables;
 use crate::directory::silent_agents::SilenceReporter;
 
@@ -36,6 +38,9 @@ const END_GRACE: Duration = Duration::from_secs(1);
 /// How long a superseded proxy waits for a peer to report the later start. A peer that does not report it has
 /// forgotten it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The most agents in one report of round trips, so that it fits into a frame.
+const ROUND_TRIPS_PER_FRAME: usize = 128;
 
 /// The epoch and revision of the peer that this proxy considers dead, and must report to the peer.
 type DeadReport = Option<(u64, u32)>;
@@ -181,6 +186,13 @@ impl Peers {
         let (mut reporter, mut silences) = (SilenceReporter::new(&self.directory), Vec::new());
         let mut health = HealthReporter::new(&self.directory.connections);
         let mut failing = health.changes_of(&[]);
+        let mut distances = RoundTripReporter::new(&self.directory.connections, &link.round_trips);
+        let (mut round_trips, mut wants_round_trips) = (Vec::<(AgentName, u16)>::new(), false);
+        let (mut clones, mut cloned) = (
+            CloneReporter::new(&self.directory.clones),
+            CloneChanges::new(),
+        );
+        let mut is_config_new = true;
         let mut denials = DenySender::after_hello(sent_digests.has_denials());
         loop {
             changes.mark_unchanged();
@@ -205,6 +217,25 @@ impl Peers {
                 let changed =
                     PeerFrame::Changed(PeerChanged::of_silence(own.clone(), &agent, is_silent));
                 bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
+            }
+            let mut reports = Vec::new();
+            if std::mem::take(&mut is_config_new)
+                && self.settings.config().prefers_near_agents() != wants_round_trips
+            {
+                wants_round_trips = !wants_round_trips;
+                reports.push(PeerChanged::wanting_round_trips(
+                    own.clone(),
+                    wants_round_trips,
+                ));
+            }
+            for part in std::mem::take(&mut round_trips).chunks(ROUND_TRIPS_PER_FRAME) {
+                reports.push(PeerChanged::of_round_trips(own.clone(), part));
+            }
+            for (agent, addresses) in std::mem::take(&mut cloned) {
+                reports.push(PeerChanged::of_clones(own.clone(), &agent, &addresses));
+            }
+            for report in reports.into_iter().map(PeerFrame::Changed) {
+                bytes.extend(self.env.hooks.encode(&report).unwrap_or_default());
             }
             for part in denials.frames(&self.settings.config().deny, &own) {
                 bytes.extend(self.env.hooks.encode(&part).unwrap_or_default());
@@ -246,10 +277,12 @@ impl Peers {
                 biased;
                 _ = link.connection.closed() => break,
                 () = changes.changed() => {}
-                () = config_changes.changed() => {}
+                () = config_changes.changed() => is_config_new = true,
                 changed = dead.changed() => if changed.is_err() { break },
                 changed = reporter.next() => silences = changed,
                 changed = health.next() => failing = changed,
+                changed = distances.next() => round_trips = changed,
+                changed = clones.next() => cloned = changed,
                 agent = reconfigured.recv() => agents = Some(match agent {
                     Ok(agent) => vec![agent],
                     // Too many changes: an empty list means any agent.
@@ -356,6 +389,19 @@ impl Peers {
         }
         if let Some((agent, services)) = changed.failing() {
             link.failing_services.lock().set(agent, services);
+        }
+        if let Some(is_wanted) = changed.wants_round_trips() {
+            link.round_trips.set_wanted(is_wanted);
+        }
+        for (agent, ms) in changed.round_trips() {
+            link.round_trips.set(agent, ms);
+        }
+        if let Some((agent, addresses)) = changed.clones() {
+            let is_cloned = !addresses.is_empty();
+            link.clones.set(agent.clone(), addresses);
+            if is_cloned {
+                self.directory.suspect_clones(&agent);
+            }
         }
         match changed.reconfigured_agents() {
             Some(agents) if agents.is_empty() => self.directory.changes.notify_all(),

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use http::Uri;
 use mesh_core::api::admin_api::StepState;
 use mesh_core::config::{
-    AuthSpec, Authorities, Backend, IngressSpec, Site, SiteScheme, TargetIdentity,
+    AgentChoice, AuthSpec, Authorities, Backend, IngressSpec, Preference, Site, SiteScheme,
+    TargetIdentity,
 };
 use mesh_proto::actor::Actor;
-use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::SortedMap;
+use mesh_proto::sorted::{Sort as _, SortedMap};
 
 use super::Observer;
 use super::steps::Steps;
@@ -96,7 +96,7 @@ impl Observer {
             steps.add("site", StepState::Blocked, found, Some(remedy.into()));
             return None;
         };
-        let (label, target, agents) = (&site.label, &backend.target, &backend.agents);
+        let (label, target, agents) = (&site.label, &backend.target, backend.choice());
         steps.ok("site", format!("{label} leads to {target} of {agents}"));
         let (address, ingress) = self.explain_ingress(steps, url, &site)?;
         let auth = site.auth_at(&ingress);
@@ -179,32 +179,72 @@ impl Observer {
         Some((address, ingress))
     }
 
+    /// Lists `agents`, with their distances if these matter.
+    fn list_for(&self, choice: AgentChoice<'_>, agents: &[NodeName]) -> String {
+        if choice.prefer == Preference::Any {
+            return list(agents);
+        }
+        let mut measured = Vec::from_iter(agents.iter().map(|it| (self.router.distance(it), it)));
+        measured.order_by_key(|(distance, _)| (distance.is_none(), *distance));
+        let texts = measured.iter().map(|(distance, agent)| match distance {
+            Some(distance) => format!("{agent} ({} ms)", distance.as_millis()),
+            None => agent.to_string(),
+        });
+        format!("the nearest of {}", list(&Vec::from_iter(texts)))
+    }
+
     /// Reports the candidates from which the agent of `request` was chosen.
     pub(super) fn explain_candidates(
         &self,
         steps: &mut Steps,
-        pattern: &AgentPattern,
+        choice: AgentChoice<'_>,
         request: &DialRequest,
         names_target: bool,
     ) {
         let (agent, target) = (&request.agent, &request.target);
         let candidates = self
             .router
-            .matching(pattern, request.protocol, target, &request.actor());
-        if candidates.allowed.is_empty() {
-            // The step `grant` follows with the remedy.
-            let found = format!("the grants allow no agent that matches {pattern}");
+            .matching(choice, &request.dial_target(), &request.actor());
+        let all = [&candidates.allowed[..], &candidates.standby[..]].concat();
+        if all.is_empty() {
+            // The following steps have the remedy.
+            let found = match candidates.denied {
+                Some(_) => format!("the grants allow no agent that matches {choice}"),
+                None => format!("no agent that matches {choice} is connected"),
+            };
             return steps.add("agent", StepState::Warning, found, None);
         }
-        let all = list(&candidates.allowed);
-        steps.ok("agent", format!("{agent}, chosen from {all}"));
+        if choice.is_standby(agent, self.router.cluster()) {
+            let all = self.list_for(choice, &candidates.standby);
+            let found = format!("the standby is in use: {agent}, chosen from {all}");
+            let remedy = format!(
+                "`mesh explain '{}' {target}` shows what the main agents lack",
+                choice.agents
+            );
+            steps.add("agent", StepState::Warning, found, Some(remedy));
+        } else {
+            if !candidates.allowed.is_empty() {
+                let all = self.list_for(choice, &candidates.allowed);
+                steps.ok("agent", format!("{agent}, chosen from {all}"));
+            }
+            match choice.standby {
+                Some(standby) if candidates.standby.is_empty() => {
+                    let found = format!(
+                        "the standby is missing: {standby} is not connected, or has no grant"
+                    );
+                    steps.add("agent", StepState::Warning, found, None);
+                }
+                Some(_) => steps.ok("agent", format!("standby: {}", list(&candidates.standby))),
+                None => {}
+            }
+        }
         if let Some(denied) = &candidates.denied {
             let found = format!("agents without a grant get no traffic, such as {denied}");
             let remedy = format!("`mesh explain {denied} {target}` shows the missing grant");
             steps.add("agent", StepState::Warning, found, Some(remedy));
         }
         let mut by_condition: SortedMap<_, Vec<_>> = SortedMap::new();
-        for name in &candidates.allowed {
+        for name in &all {
             let condition = self.router.condition(name, &request.dial_target());
             by_condition
                 .entry(condition)
@@ -227,7 +267,7 @@ impl Observer {
 }
 
 /// Returns "a, b and c".
-fn list(names: &[NodeName]) -> String {
+fn list(names: &[impl ToString]) -> String {
     let mut parts: Vec<_> = names
         .iter()
         .take(NAMED_MAX)

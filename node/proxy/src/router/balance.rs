@@ -7,18 +7,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{AgentSelector, Backend};
+use mesh_core::config::{AgentChoice, AgentSelector, Backend, Preference};
 use mesh_core::link::dial::EarlyBytes;
 use mesh_io::slots::{Application, ApplicationId};
 use mesh_proto::actor::Actor;
 use mesh_proto::diagnosis::Diagnosis;
-use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::{IpProtocol, Target};
+use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use mesh_proto::wire::TraceContext;
 use tokio::time::Instant;
 
+use super::candidates::{Candidates, Condition};
 use super::flow::DialledFlow;
 use super::stream::Stream;
 use super::usage::LoadGuard;
@@ -31,11 +31,17 @@ const LOG_TARGET: &str = "node::proxy::router::balance";
 /// The maximum number of agents that are tried for one connection or request.
 const ATTEMPTS_MAX: usize = 3;
 
+/// The same with a standby, whose turn comes only after all healthy main agents.
+const ATTEMPTS_WITH_STANDBY_MAX: usize = 16;
+
+/// The consecutive connections that a target must close without a response before its standby takes over.
+const DROPS_BEFORE_STANDBY: u32 = 3;
+
 /// The attempts for one connection or request of a client.
 #[derive(Debug)]
 pub(crate) struct Attempts<'a> {
     router: &'a Router,
-    agents: &'a AgentSelector,
+    choice: AgentChoice<'a>,
     target: &'a Target,
     protocol: IpProtocol,
     actor: &'a Actor,
@@ -47,7 +53,11 @@ pub(crate) struct Attempts<'a> {
     is_probe: bool,
     /// The part of the deadline that earlier attempts have not used.
     time_left: Duration,
+    /// The whole deadline.
+    time_max: Duration,
     tried: Vec<NodeName>,
+    /// A main agent has refused this client, and still serves others.
+    has_healthy_main: bool,
     /// The error of the last attempt, and whether another agent may be tried after it.
     failure: Option<(FailedDial, bool)>,
 }
@@ -63,17 +73,18 @@ pub(crate) struct Attempt {
 }
 
 impl Router {
-    /// Begins the attempts at `agents`. With `sticky`, that client address determines their order.
+    /// Begins the attempts at the agents of `choice`. With `sticky`, that client address determines their order.
     pub(crate) fn candidates<'a>(
         &'a self,
-        agents: &'a AgentSelector,
+        choice: AgentChoice<'a>,
         target: &'a Target,
         actor: &'a Actor,
         sticky: Option<IpAddr>,
     ) -> Attempts<'a> {
+        let time_max = self.settings.config().dial_deadline;
         Attempts {
             router: self,
-            agents,
+            choice,
             target,
             actor,
             protocol: IpProtocol::Tcp,
@@ -83,8 +94,10 @@ impl Router {
             application: None,
             trace: None,
             is_probe: false,
-            time_left: self.settings.config().dial_deadline,
+            time_left: time_max,
+            time_max,
             tried: Vec::new(),
+            has_healthy_main: false,
             failure: None,
         }
     }
@@ -101,7 +114,7 @@ impl Router {
     ) -> Result<(Stream, TraceContext), FailedDial> {
         let sticky = client.filter(|_| backend.sticky);
         let mut attempts = self
-            .candidates(&backend.agents, &backend.target, &actor, sticky)
+            .candidates(backend.choice(), &backend.target, &actor, sticky)
             .with_application(application)
             .with_client(client, entry);
         loop {
@@ -136,7 +149,7 @@ impl Router {
     ) -> Result<(DialledFlow, DialRequest), FailedDial> {
         let sticky = backend.sticky.then_some(client);
         let mut attempts = self
-            .candidates(&backend.agents, &backend.target, actor, sticky)
+            .candidates(backend.choice(), &backend.target, actor, sticky)
             .with_client(Some(client), entry)
             .with_protocol(IpProtocol::Udp);
         loop {
@@ -149,11 +162,7 @@ impl Router {
                 Ok(flow) => {
                     let flow = flow.balanced(attempt.load, attempt.request.dial_target());
                     return Ok((
-                        flow.movable(
-                            self.clone(),
-                            attempt.request.clone(),
-                            backend.agents.clone(),
-                        ),
+                        flow.movable(self.clone(), attempt.request.clone(), backend.clone()),
                         attempt.request,
                     ));
                 }
@@ -193,6 +202,7 @@ impl Attempts<'_> {
     pub(crate) fn probing(mut self, deadline_max: Duration) -> Self {
         self.is_probe = true;
         self.time_left = self.time_left.min(deadline_max);
+        self.time_max = self.time_left;
         self
     }
 
@@ -202,21 +212,19 @@ impl Attempts<'_> {
             Some((error, false)) => return Err(error),
             failure => failure.map(|(error, _)| error),
         };
-        let pattern = match self.agents {
-            AgentSelector::One(agent) => return Ok(self.attempt(agent.clone())),
-            AgentSelector::Pattern(pattern) => pattern,
-        };
-        let router = self.router;
-        let matching = router.matching(pattern, self.protocol, self.target, self.actor);
-        let mut untried: Vec<_> = matching.allowed.iter().collect();
-        untried.retain(|agent| !self.tried.contains(agent));
-        let Some(agent) = router.choose(&mut untried, &self.protocol.to(self.target), self.sticky)
-        else {
-            return match (failure, &matching.denied) {
-                (Some(error), _) => Err(error),
+        if let Some(agent) = self.choice.only_agent() {
+            return Ok(self.attempt(agent.clone()));
+        }
+        let (router, target) = (self.router, self.protocol.to(self.target));
+        let matching = router.matching(self.choice, &target, self.actor);
+        let Some(agent) = self.choose(&matching, &target) else {
+            return match (failure, &matching.denied, self.choice.agents) {
+                (Some(error), ..) => Err(error),
                 // The refusal of this dial names the missing grant.
-                (None, Some(denied)) => Ok(self.attempt(denied.clone().into())),
-                (None, None) => Err(self.no_agent(pattern)),
+                (None, Some(denied), _) => Ok(self.attempt(denied.clone().into())),
+                // A peer may hold it without claiming it.
+                (None, None, AgentSelector::One(agent)) => Ok(self.attempt(agent.clone())),
+                (None, None, AgentSelector::Pattern(_)) => Err(self.no_agent()),
             };
         };
         if let Some(error) = failure.filter(|_| !self.is_probe) {
@@ -224,13 +232,59 @@ impl Attempts<'_> {
         }
         self.tried.push(agent.clone());
         let mut attempt = self.attempt(agent.clone().into());
-        if untried.len() > 1 && self.tried.len() < ATTEMPTS_MAX {
+        let attempts_max = match matching.standby.len() {
+            0 => ATTEMPTS_MAX,
+            _ => ATTEMPTS_WITH_STANDBY_MAX.min(matching.allowed.len() + ATTEMPTS_MAX),
+        };
+        let mut all = matching.allowed.iter().chain(&matching.standby);
+        if self.tried.len() < attempts_max && all.any(|it| !self.tried.contains(it)) {
             attempt.request.has_alternatives = true;
             // A target that drops packets must leave time for the others.
             attempt.request.deadline /= 2;
         }
         attempt.load = (!self.is_probe).then(|| router.usage.add_load(agent));
         Ok(attempt)
+    }
+
+    /// Chooses a main agent, or a standby if that is in a better condition.
+    fn choose<'c>(&self, candidates: &'c Candidates, target: &DialTarget) -> Option<&'c NodeName> {
+        let router = self.router;
+        let main = self.choose_among(&candidates.allowed, "", target);
+        if candidates.standby.is_empty() || self.has_healthy_main {
+            return main;
+        }
+        // After two timeouts, further main agents would leave too little time for any agent.
+        let has_time = self.time_left > self.time_max / 3;
+        let condition = main
+            .filter(|_| has_time)
+            .map(|agent| router.condition(agent, target));
+        // A healthy main agent counts even if this client has no grant for it.
+        if condition == Some(Condition::Ready)
+            || router.is_any_ready(&candidates.denied_main, target)
+        {
+            return main;
+        }
+        self.choose_among(&candidates.standby, "standby of ", target)
+            .filter(|agent| condition.is_none_or(|main| router.condition(agent, target) < main))
+            .or(main)
+    }
+
+    /// Chooses one of `agents` that was not tried yet. `label` distinguishes the lists of one backend.
+    fn choose_among<'c>(
+        &self,
+        agents: &'c [NodeName],
+        label: &str,
+        target: &DialTarget,
+    ) -> Option<&'c NodeName> {
+        let router = self.router;
+        let mut untried: Vec<_> = agents.iter().collect();
+        untried.retain(|agent| !self.tried.contains(agent));
+        if self.choice.prefer == Preference::Near {
+            let list = format!("{label}{}", self.choice);
+            let distances = router.distances((list, target.clone(), self.actor.clone()), agents);
+            router.keep_near(&mut untried, &distances, target);
+        }
+        router.choose(&mut untried, target, self.sticky)
     }
 
     /// Reports that the target was reached. The agent counts as busy until the guard is dropped.
@@ -258,11 +312,37 @@ impl Attempts<'_> {
                 .usage
                 .pause(load.agent(), &request.dial_target())
         {
-            tracing::info!(target: LOG_TARGET, agents = %self.agents, %error, ?pause, "pausing an agent that failed");
+            tracing::info!(target: LOG_TARGET, agents = %self.choice, %error, ?pause, "pausing an agent that failed");
         }
-        let may_continue =
-            request.has_alternatives && !is_draining && error.reason != Reason::BadTarget;
+        if is_about_client && self.choice.standby.is_some() {
+            let (router, own) = (self.router, self.router.cluster());
+            let is_ready =
+                |name| router.condition(&name, &request.dial_target()) == Condition::Ready;
+            self.has_healthy_main |= !self.choice.is_standby(&request.agent, own)
+                && request.agent.local_name(own).is_some_and(is_ready);
+        }
+        // Only its refusal shows that an agent at a peer lacks the service.
+        let may_lack_service =
+            self.choice.standby.is_some() && matches!(self.target, Target::Service(_));
+        let may_continue = request.has_alternatives
+            && !is_draining
+            && (error.reason != Reason::BadTarget || may_lack_service);
         self.failure = Some((error, may_continue));
+    }
+
+    /// Reports that the target has closed a new connection without a response. That pauses the agent, unless one
+    /// request that the target drops on purpose could move all clients.
+    pub(crate) fn dropped(&mut self, attempt: Attempt, error: FailedDial, is_sticky: bool) {
+        let is_failure = match (self.choice.standby, &attempt.load) {
+            (Some(_), Some(load)) => {
+                let target = attempt.request.dial_target();
+                self.router.usage.count_drop(load.agent(), &target) >= DROPS_BEFORE_STANDBY
+            }
+            _ => !is_sticky,
+        };
+        if is_failure {
+            self.failed(attempt, error);
+        }
     }
 
     fn attempt(&mut self, agent: AgentRef) -> Attempt {
@@ -284,7 +364,8 @@ impl Attempts<'_> {
     }
 
     /// Records a refused dial under the name of the cluster, because a pattern is not a name.
-    fn no_agent(&mut self, pattern: &AgentPattern) -> FailedDial {
+    fn no_agent(&mut self) -> FailedDial {
+        let pattern = self.choice;
         let attempt = self.attempt(self.router.cluster().clone().into());
         let diagnosis = Diagnosis::new(
             format!("no agent that matches `{pattern}` is connected"),

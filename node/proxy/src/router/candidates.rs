@@ -5,11 +5,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use mesh_core::config::{AgentChoice, AgentSelector};
 use mesh_proto::actor::Actor;
-use mesh_proto::grant::{AgentPattern, DialScope};
-use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::grant::DialScope;
+use mesh_proto::name::{AgentName, AgentRef, NodeName};
 use mesh_proto::pool::sticky_score;
-use mesh_proto::target::{DialTarget, IpProtocol, Target};
+use mesh_proto::target::{DialTarget, Target};
 use parking_lot::{Mutex, MutexGuard};
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -20,15 +21,22 @@ use super::Router;
 const CANDIDATES_MAX: usize = 1024;
 
 /// The maximum number of cached lists of candidates.
-const LISTS_MAX: usize = 4096;
+pub(super) const LISTS_MAX: usize = 4096;
 
-/// The agents that match a pattern.
+/// Identifies a list of candidates. The text names its agents.
+pub(super) type ListKey = (String, DialTarget, Actor);
+
+/// The connected agents of a site or port, each list ordered by name.
 #[derive(Debug, Default)]
 pub(crate) struct Candidates {
-    /// Those that the grants allow, ordered by name.
+    /// The main agents that the grants allow.
     pub(crate) allowed: Vec<NodeName>,
+    /// The standby agents that the grants allow.
+    pub(crate) standby: Vec<NodeName>,
     /// The first of the others.
     pub(crate) denied: Option<NodeName>,
+    /// The main agents that the grants do not allow. Without a standby, only the first.
+    pub(super) denied_main: Vec<NodeName>,
 }
 
 /// The condition of a candidate, the best first. One is chosen only if no other has a better condition.
@@ -49,7 +57,7 @@ pub(super) struct Chooser(Mutex<ChooserState>);
 #[derive(Debug, Default)]
 struct ChooserState {
     version: u64,
-    lists: HashMap<(String, DialTarget, Actor), Arc<Candidates>>,
+    lists: HashMap<ListKey, Arc<Candidates>>,
     /// Created for the first choice.
     random: Option<StdRng>,
 }
@@ -61,29 +69,50 @@ impl Chooser {
 }
 
 impl Router {
-    /// Returns the connected agents that match `pattern`.
+    /// Returns the connected agents of `choice`.
     pub(crate) fn matching(
         &self,
-        pattern: &AgentPattern,
-        protocol: IpProtocol,
-        target: &Target,
+        choice: AgentChoice<'_>,
+        target: &DialTarget,
         actor: &Actor,
     ) -> Arc<Candidates> {
-        let key = (pattern.to_string(), protocol.to(target), actor.clone());
+        let key = (choice.to_string(), target.clone(), actor.clone());
         // Held during the search, so that concurrent requests search once.
         let mut cache = self.chooser.lock();
-        let version = self.settings.version() + self.directory.changes.version();
+        let version = self.candidates_version();
         if cache.version != version || cache.lists.len() > LISTS_MAX {
             cache.version = version;
             cache.lists.clear();
         }
         let list = cache.lists.entry(key);
-        list.or_insert_with(|| Arc::new(self.find_candidates(pattern, protocol, target, actor)))
+        list.or_insert_with(|| Arc::new(self.find_candidates(choice, target, actor)))
             .clone()
     }
 
-    /// Returns the agents at any proxy that match `pattern`, whatever the grants allow.
-    pub(crate) fn connected_agents(&self, pattern: &AgentPattern) -> BTreeSet<NodeName> {
+    pub(super) fn candidates_version(&self) -> u64 {
+        self.settings.version() + self.directory.changes.version()
+    }
+
+    /// Returns the main and the standby agents at any proxy, whatever the grants allow.
+    pub(crate) fn connected_agents(&self, choice: AgentChoice<'_>) -> [BTreeSet<NodeName>; 2] {
+        let mut main = self.selected_agents(choice.agents);
+        let mut standby = choice
+            .standby
+            .map_or_else(BTreeSet::new, |it| self.selected_agents(it));
+        standby.retain(|name| choice.is_standby(&name.clone().into(), self.cluster()));
+        main.retain(|name| !standby.contains(name));
+        [main, standby]
+    }
+
+    fn selected_agents(&self, selector: &AgentSelector) -> BTreeSet<NodeName> {
+        let pattern = match selector {
+            AgentSelector::Pattern(pattern) => pattern,
+            AgentSelector::One(agent) => {
+                let name = agent.local_name(self.cluster());
+                let name = name.filter(|it| self.directory.is_connected(&it.into()));
+                return name.into_iter().collect();
+            }
+        };
         let text = pattern.to_string();
         let prefix = text.split(['*', '.']).next().unwrap_or_default();
         let here = self.directory.connections.names_with_prefix(prefix);
@@ -96,25 +125,56 @@ impl Router {
 
     fn find_candidates(
         &self,
-        pattern: &AgentPattern,
-        protocol: IpProtocol,
-        target: &Target,
+        choice: AgentChoice<'_>,
+        DialTarget { protocol, target }: &DialTarget,
         actor: &Actor,
     ) -> Candidates {
         let policy = self.settings.policy();
         let permissions = policy.of(&actor.principal, &actor.attributes);
-        let mut candidates = Candidates::default();
-        for name in self.connected_agents(pattern) {
-            let (scope, agent) = (DialScope::Agent(&name), name.clone().into());
-            match permissions.find_dial_grant(scope, &agent, protocol, target) {
-                Ok(_) => candidates.allowed.push(name),
-                Err(_) => candidates.denied = candidates.denied.or(Some(name)),
+        let split = |names: BTreeSet<NodeName>, denied_max: usize| {
+            let (mut allowed, mut denied) = (Vec::new(), Vec::new());
+            for name in names {
+                let (scope, agent) = (DialScope::Agent(&name), name.clone().into());
+                match permissions.find_dial_grant(scope, &agent, *protocol, target) {
+                    Ok(_) => allowed.push(name),
+                    Err(_) if denied.len() < denied_max => denied.push(name),
+                    Err(_) => {}
+                }
+                if allowed.len() == CANDIDATES_MAX {
+                    break;
+                }
             }
-            if candidates.allowed.len() == CANDIDATES_MAX {
-                break;
-            }
+            (allowed, denied)
+        };
+        let [main, standby] = self.connected_agents(choice);
+        let denied_max = choice.standby.map_or(1, |_| CANDIDATES_MAX);
+        let ((allowed, denied_main), (standby, denied)) =
+            (split(main, denied_max), split(standby, 1));
+        Candidates {
+            allowed,
+            standby,
+            denied: denied_main.first().or(denied.first()).cloned(),
+            denied_main,
         }
-        candidates
+    }
+
+    /// Whether `agent` may get further requests of a client that is bound to it.
+    pub(crate) fn may_keep(
+        &self,
+        choice: AgentChoice<'_>,
+        agent: &AgentRef,
+        target: &DialTarget,
+        actor: &Actor,
+    ) -> bool {
+        if !choice.is_standby(agent, self.cluster()) {
+            return choice.includes(agent, self.cluster());
+        }
+        !self.is_any_ready(&self.matching(choice, target, actor).allowed, target)
+    }
+
+    pub(super) fn is_any_ready(&self, agents: &[NodeName], target: &DialTarget) -> bool {
+        let is_ready = |agent| self.condition(agent, target) == Condition::Ready;
+        agents.iter().any(is_ready)
     }
 
     /// Chooses among the agents in the best condition: the less loaded of two random ones, or the one that ranks highest
@@ -158,6 +218,12 @@ impl Router {
             return condition.max(Condition::Paused);
         }
         condition
+    }
+
+    /// Whether `agent` is ready, and has not failed its last attempt. The end of a pause alone shows no recovery.
+    pub(crate) fn is_working(&self, agent: &NodeName, target: &DialTarget) -> bool {
+        self.reported_condition(agent, &target.target) == Condition::Ready
+            && !self.usage.has_failed(agent, target)
     }
 
     /// The condition without pauses. Missing services are known only for agents that have a connection here.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use mesh_core::config::AgentSelector;
+use mesh_core::config::AgentChoice;
 use mesh_core::link::dial::DialFailure;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::silence::LOOK_INTERVAL;
@@ -33,7 +33,7 @@ impl Router {
         route: &StreamRoute,
         request: &DialRequest,
         scope: DialScope,
-        others: Option<&AgentSelector>,
+        others: Option<AgentChoice<'_>>,
     ) -> Option<FailedDial> {
         let Some((hop, agent)) = &route.hop else {
             return pending().await;
@@ -65,18 +65,18 @@ impl Router {
         agent: &AgentName,
         request: &DialRequest,
         scope: DialScope,
-        others: Option<&AgentSelector>,
+        others: Option<AgentChoice<'_>>,
     ) -> Option<AgentName> {
         let mut agents = vec![agent.clone()];
-        if let Some(AgentSelector::Pattern(pattern)) = others {
-            let matching =
-                self.matching(pattern, request.protocol, &request.target, &request.actor());
+        if let Some(choice) = others.filter(|it| it.only_agent().is_none()) {
+            let matching = self.matching(choice, &request.dial_target(), &request.actor());
             let is_reachable = |other: &&NodeName| {
                 self.reported_condition(other, &request.target) < Condition::Unreachable
             };
             let reachable = matching
                 .allowed
                 .iter()
+                .chain(&matching.standby)
                 .filter(is_reachable)
                 .map(AgentName::from);
             agents.extend(

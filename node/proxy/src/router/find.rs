@@ -75,7 +75,7 @@ impl PeerLookups {
 
 impl Router {
     /// The connected peers that claim an agent, in the order in which to try them: silent peers last, draining ones
-    /// before those, then by round-trip time, and round-robin among equals.
+    /// before those, then by round-trip time, including the reported one to the agent, and round-robin among equals.
     pub(crate) fn claimants(&self, agent: &AgentName) -> Vec<Arc<PeerLink>> {
         let holders = self.directory.routes_of(agent).holders(agent);
         let turn = self.lookups.turn.fetch_add(1, Ordering::Relaxed);
@@ -84,7 +84,8 @@ impl Router {
             .enumerate()
             .filter_map(|(index, name)| {
                 let link = self.links.best(name)?;
-                let distance = link.connection.rtt().as_nanos() / DISTANCE_STEP.as_nanos();
+                let round_trip = link.connection.rtt() + link.round_trips.of(agent);
+                let distance = round_trip.as_nanos() / DISTANCE_STEP.as_nanos();
                 let leaves = self.mesh.state(name) == Some(MemberState::Draining);
                 let in_turn = (index + turn) % holders.len().max(1);
                 Some(((link.is_silent_for(agent), leaves, distance, in_turn), link))

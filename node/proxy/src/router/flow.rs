@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mesh_core::config::AgentSelector;
+use mesh_core::config::Backend;
 use mesh_core::link::flow::{self, FlowAddresses, FlowEnd, FlowError};
 use mesh_core::observe::metrics::StreamMeter;
 use mesh_io::changes::Watcher;
@@ -34,12 +34,12 @@ impl DialledFlow {
         mut self,
         router: Arc<Router>,
         request: DialRequest,
-        agents: AgentSelector,
+        backend: Backend,
     ) -> Self {
         let route = std::mem::take(&mut self.route);
         self.end = flow::until(self.end, async move {
             router
-                .superseded(&route, &request, DialScope::Mesh, Some(&agents))
+                .superseded(&route, &request, DialScope::Mesh, Some(backend.choice()))
                 .await;
         });
         self

@@ -13,6 +13,9 @@ use tokio::time::Instant;
 /// How long an agent is skipped after consecutive failures.
 const PAUSES: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
 
+/// How long after its pause an agent without a success counts as failed in reports.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(300);
+
 /// The maximum number of stored pauses. Beyond it all are forgotten, which costs a failover for each.
 const PAUSES_MAX: usize = 16_384;
 
@@ -27,6 +30,8 @@ struct UsageTables {
     loads: HashMap<NodeName, usize>,
     /// The end of the last pause, and the lengths of further ones.
     pauses: HashMap<(NodeName, DialTarget), (Instant, Backoff)>,
+    /// The connections that a target with a standby has closed without a response since its last success.
+    drops: HashMap<(NodeName, DialTarget), u32>,
 }
 
 /// Counts as load of an agent until all its clones are dropped.
@@ -62,6 +67,24 @@ impl AgentUsage {
         pause.is_some_and(|(until, _)| Instant::now() < *until)
     }
 
+    /// Whether the last attempt has failed, and was recent.
+    pub(super) fn has_failed(&self, agent: &NodeName, target: &DialTarget) -> bool {
+        let tables = self.lock();
+        let pause = tables.pauses.get(&(agent.clone(), target.clone()));
+        pause.is_some_and(|(until, _)| until.elapsed() < FAILURE_AGE_MAX)
+    }
+
+    /// Returns the number of dropped connections since the last success, including this one.
+    pub(super) fn count_drop(&self, agent: &NodeName, target: &DialTarget) -> u32 {
+        let drops = &mut self.lock().drops;
+        if drops.len() >= PAUSES_MAX {
+            drops.clear();
+        }
+        let count = drops.entry((agent.clone(), target.clone())).or_default();
+        *count = count.saturating_add(1);
+        *count
+    }
+
     /// Begins a pause and returns its length. Returns `None` during a pause, so that concurrent failures count once.
     pub(super) fn pause(&self, agent: &NodeName, target: &DialTarget) -> Option<Duration> {
         let now = Instant::now();
@@ -78,7 +101,11 @@ impl AgentUsage {
 
     /// Ends a pause and forgets earlier failures.
     pub(super) fn resume(&self, agent: &NodeName, target: &DialTarget) {
-        self.lock().pauses.remove(&(agent.clone(), target.clone()));
+        let (mut tables, key) = (self.lock(), (agent.clone(), target.clone()));
+        tables.pauses.remove(&key);
+        if !tables.drops.is_empty() {
+            tables.drops.remove(&key);
+        }
     }
 }
 
@@ -122,6 +149,15 @@ mod tests {
         }
         usage.resume(&agent, &web);
         assert_eq!(usage.pause(&agent, &web), Some(Duration::from_secs(10)));
+    }
+
+    #[test]
+    fn a_success_ends_a_series_of_drops() {
+        let usage = AgentUsage::default();
+        let (agent, web) = ("a1".parse().unwrap(), "service:web".parse().unwrap());
+        assert_eq!([(); 2].map(|()| usage.count_drop(&agent, &web)), [1, 2]);
+        usage.resume(&agent, &web);
+        assert_eq!(usage.count_drop(&agent, &web), 1);
     }
 
     #[test]

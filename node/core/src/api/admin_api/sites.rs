@@ -39,6 +39,15 @@ pub struct SiteEntry {
     pub state: SiteState,
     /// The agent or the pattern in the config. Empty for a redirect.
     pub agent: String,
+    /// The standby agent or the pattern in the config.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub standby: Option<String>,
+    /// `in_use` or `missing`. Absent while a main agent and a standby are healthy.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub standby_state: Option<String>,
+    /// `near`, if the nearest agents get the traffic.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub prefer: Option<String>,
     /// The target in the config. Empty for a redirect.
     pub target: String,
     /// The URL to which the site redirects.
@@ -66,7 +75,7 @@ pub enum SiteState {
     Failing,
     /// Its certificate is missing, not issued yet, or expired.
     NoCertificate,
-    /// An agent is unhealthy, its certificate was not renewed, or it has begun to fail.
+    /// An agent is unhealthy, a standby is in use or missing, its certificate was not renewed, or it has begun to fail.
     Degraded,
     /// The proxy knows of no fault.
     Ok,

@@ -164,7 +164,21 @@ impl<'a> SiteGrants<'a> {
         site: &Site,
         ingress: &IngressSpec,
     ) -> Option<AccessEffect> {
-        let (agents, mut target) = site.fixed_parts();
+        let effect = self.effect_at(clients, site, ingress, site.fixed_parts().0);
+        effect.or_else(|| {
+            self.effect_at(clients, site, ingress, Some(site.standby.as_deref()?))?;
+            Some(AccessEffect::MayChange)
+        })
+    }
+
+    fn effect_at(
+        &self,
+        clients: &Clients,
+        site: &Site,
+        ingress: &IngressSpec,
+        agents: Option<&AgentSelector>,
+    ) -> Option<AccessEffect> {
+        let mut target = site.fixed_parts().1;
         if ingress.serves_http_target(site) {
             target = site.fixed_http_target();
         }

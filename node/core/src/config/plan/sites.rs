@@ -74,7 +74,10 @@ fn serving<'a>(spec: &'a ProxySpec, place: &'a Site) -> Option<&'a Site> {
 }
 
 fn entrance((site, ingress): (&Site, &IngressSpec)) -> Entrance {
-    let destination = site.destination() + site.target_path.as_deref().unwrap_or_default();
+    let mut destination = site.destination() + site.target_path.as_deref().unwrap_or_default();
+    if let Some(standby) = &site.standby {
+        destination += &format!(" (standby: {standby})");
+    }
     Entrance::new(site.auth_at(ingress), &site.allow_from, destination)
 }
 

@@ -3,10 +3,12 @@
 use std::fmt;
 use std::hash::Hash;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use mesh_io::slots::{Application, ApplicationId};
 use mesh_proto::{AgentPattern, AgentRef, Cluster, InvalidName, InvalidPattern, Target};
 
+use super::agent_choice::{AgentChoice, Preference};
 use super::trust::TrustConfig;
 use crate::config::checker::Checker;
 use crate::config::errors::quoted;
@@ -18,6 +20,8 @@ use crate::config::values::word;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backend {
     pub agents: AgentSelector,
+    pub standby: Option<Arc<AgentSelector>>,
+    pub prefer: Preference,
     pub target: Target,
     /// Whether one client address always reaches the same agent.
     pub sticky: bool,
@@ -26,6 +30,26 @@ pub struct Backend {
 }
 
 impl Backend {
+    /// Creates one with the defaults of all other keys.
+    pub fn new(agents: AgentSelector, target: Target) -> Self {
+        Self {
+            agents,
+            standby: None,
+            prefer: Preference::Any,
+            target,
+            sticky: false,
+            send_proxy: None,
+        }
+    }
+
+    pub fn choice(&self) -> AgentChoice<'_> {
+        AgentChoice {
+            agents: &self.agents,
+            standby: self.standby.as_deref(),
+            prefer: self.prefer,
+        }
+    }
+
     /// Identifies the application behind it. `site` is a label: the sites of one target, such as a web server with
     /// several names, can hang separately. Both names of an agent of the cluster `own` count as one.
     pub fn application(&self, site: Option<&str>, own: &Cluster) -> Application {
@@ -58,6 +82,19 @@ pub enum AgentSelector {
 pub enum ProxyVersion {
     V1,
     V2,
+}
+
+impl AgentSelector {
+    /// Whether it selects `agent`, at a proxy of the cluster `own`.
+    pub fn matches(&self, agent: &AgentRef, own: &Cluster) -> bool {
+        match self {
+            Self::One(one) => match one.local_name(own) {
+                Some(name) => agent.local_name(own) == Some(name),
+                None => one == agent,
+            },
+            Self::Pattern(pattern) => pattern.matches(agent, own),
+        }
+    }
 }
 
 impl FromStr for AgentSelector {
@@ -93,11 +130,15 @@ impl KnownClusters<'_> {
     /// Checks the key `agent` of `table`: one agent is of a known cluster, and a pattern covers a part
     /// of this cluster.
     pub(super) fn check_agents(self, check: &mut Checker<'_>, table: &str, agents: &AgentSelector) {
-        let (key, own) = (full_key(table, "agent"), self.own);
+        self.check_selector(check, &full_key(table, "agent"), agents);
+    }
+
+    pub(super) fn check_selector(self, check: &mut Checker<'_>, key: &str, agents: &AgentSelector) {
+        let own = self.own;
         match agents {
             AgentSelector::One(agent) if self.contains(agent) => {}
             AgentSelector::One(agent) => check.error(
-                &key,
+                key,
                 format!(
                     "\"{agent}\" is not an agent of this cluster, {own}, nor of one in a [[trust]]"
                 ),
@@ -109,11 +150,11 @@ impl KnownClusters<'_> {
                 if cluster != own.as_str() {
                     let what =
                         format!("{text:?} covers another cluster, whose agents are not known here");
-                    check.error(&key, what, "name one agent");
+                    check.error(key, what, "name one agent");
                 } else if name == "*" {
                     // Certificates prove the names of agents, but any agent may announce any service.
                     let what = format!("{text:?} would let any agent receive this traffic");
-                    check.error(&key, what, "write a narrower pattern, as in \"web-*\"");
+                    check.error(key, what, "write a narrower pattern, as in \"web-*\"");
                 }
             }
         }

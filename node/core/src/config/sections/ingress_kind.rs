@@ -1,13 +1,14 @@
 //! The kinds of ingresses. A new kind is a variant of [`IngressProtocol`], an entry of [`KINDS`], and its
 //! keys in [`KindSection`].
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use ipnet::IpNet;
 use mesh_proto::flow::{IDLE_TIMEOUT, IDLE_TIMEOUT_RANGE};
 use mesh_proto::target::TargetRange;
 
+use super::agent_choice::{Preference, preference, standby_agents};
 use super::authorities::Authorities;
 use super::backend::{AgentSelector, ProxyVersion, SEND_PROXY_REMEDY, parse_agents, proxy_version};
 use super::error_page::ErrorPage;
@@ -131,6 +132,14 @@ section! {
         ///
         /// Only for the kinds with `agent`.
         sticky: bool => flag().kinds(&["tcp", "udp", "socks5", "connect"]).live_for_new_connections(),
+        /// The agents that get connections only while none of `agent` is healthy.
+        ///
+        /// Only for `tcp` and `udp`. See [Standby agents](http.md#standby-agents).
+        standby: Option<Arc<AgentSelector>> => standby_agents().kinds(&["tcp", "udp"]).live_for_new_connections(),
+        /// Which healthy agents of a pattern get the connections.
+        ///
+        /// Only for `tcp` and `udp`. `near` selects [the nearest ones](http.md#near-agents).
+        prefer: Preference => preference().or(Preference::Any).kinds(&["tcp", "udp"]).live_for_new_connections(),
         /// Whether an outage of the port appears in `mesh status`, and causes alerts.
         ///
         /// Only for `tcp` and `udp`.

@@ -1,10 +1,12 @@
 //! The ingresses `tcp` and `udp`, each of whose ports leads to one target.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_proto::target::{TargetRange, UnequalPorts};
 use mesh_proto::{IpProtocol, Principal, Target};
 
+use super::agent_choice::{AgentChoice, Preference};
 use super::auth::AuthSpec;
 use super::backend::{AgentSelector, Backend, ProxyVersion};
 use super::ingress::ListenerSection;
@@ -42,6 +44,8 @@ pub struct PortSpec {
     /// One target, or one for each port.
     pub targets: TargetRange,
     pub is_monitored: bool,
+    pub(crate) standby: Option<Arc<AgentSelector>>,
+    pub(crate) prefer: Preference,
     pub(crate) sticky: bool,
     pub(crate) send_proxy: Option<ProxyVersion>,
 }
@@ -51,9 +55,19 @@ impl PortSpec {
     pub fn backend(&self, offset: u16) -> Backend {
         Backend {
             agents: self.agents.clone(),
+            standby: self.standby.clone(),
+            prefer: self.prefer,
             target: self.targets.at(offset).target,
             sticky: self.sticky,
             send_proxy: self.send_proxy,
+        }
+    }
+
+    pub fn choice(&self) -> AgentChoice<'_> {
+        AgentChoice {
+            agents: &self.agents,
+            standby: self.standby.as_deref(),
+            prefer: self.prefer,
         }
     }
 
@@ -66,6 +80,8 @@ impl PortSpec {
         let agents = KindSection::agent().read(check, table);
         let targets = read_targets(check, table, protocol);
         let sticky = KindSection::sticky().read(check, table);
+        let standby = KindSection::standby().read(check, table);
+        let prefer = KindSection::prefer().read(check, table);
         let is_monitored = KindSection::monitor().read(check, table);
         let send_proxy = match protocol {
             IpProtocol::Tcp => KindSection::send_proxy().read(check, table),
@@ -75,6 +91,8 @@ impl PortSpec {
             agents: agents?,
             targets: targets?,
             is_monitored: is_monitored?,
+            standby: standby?,
+            prefer: prefer?,
             sticky: sticky?,
             send_proxy: send_proxy?,
         })
@@ -85,6 +103,8 @@ impl PortSpec {
         KindSection::target().reload(&self.targets, &mut new.targets, table, report);
         KindSection::monitor().reload(&self.is_monitored, &mut new.is_monitored, table, report);
         KindSection::sticky().reload(&self.sticky, &mut new.sticky, table, report);
+        KindSection::standby().reload(&self.standby, &mut new.standby, table, report);
+        KindSection::prefer().reload(&self.prefer, &mut new.prefer, table, report);
         KindSection::send_proxy().reload(&self.send_proxy, &mut new.send_proxy, table, report);
     }
 }

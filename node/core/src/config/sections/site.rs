@@ -22,6 +22,7 @@ use self::parse::{parse_name, parse_path, parse_site_agents, parse_target};
 use self::redirect::RedirectUrl;
 pub use self::target_tls::{KeyPin, TargetIdentity, TargetTlsName};
 use self::target_tls::{key_pins, parse_tls_name, tls_name_of};
+use super::agent_choice::{AgentChoice, Preference, preference, standby_agents};
 use super::auth::{AuthMethod, AuthSpec, IngressAuthSection};
 use super::backend::{AgentSelector, Backend, KnownClusters, ProxyVersion, proxy_version};
 use super::clients::{ClientNetworks, allow_from};
@@ -216,6 +217,14 @@ section! {
             integer(1..=1_000_000).optional().if_absent("no limit").example("100").live(),
         /// Lead one client address always to the same agent of a pattern.
         sticky: bool = false => flag().live(),
+        /// The agents that get requests only while none of `agent` is healthy.
+        ///
+        /// See [Standby agents](http.md#standby-agents).
+        standby: Option<Arc<AgentSelector>> = None => standby_agents().live(),
+        /// Which healthy agents of a pattern get the requests.
+        ///
+        /// `near` selects [the nearest ones](http.md#near-agents).
+        prefer: Preference = Preference::Any => preference().live(),
         /// Order a certificate for each single name of a wildcard, while an agent announces its service.
         ///
         /// It needs `{}`, a service as the target, and [`tls.acme`](http.md#certificates-on-demand) in the ingress.
@@ -245,6 +254,8 @@ impl Site {
         let (agents, target) = self.parts()?;
         Some(Backend {
             agents: agents.fill(covered)?,
+            standby: self.standby.clone(),
+            prefer: self.prefer,
             target: target.fill(covered)?,
             sticky: self.sticky,
             send_proxy: self.send_proxy,
@@ -272,6 +283,15 @@ impl Site {
     pub fn fixed_parts(&self) -> (Option<&AgentSelector>, Option<&Target>) {
         self.parts().map_or((None, None), |(agents, target)| {
             (agents.fixed(), target.fixed())
+        })
+    }
+
+    /// Returns `None` if the host name selects the agent, or the site redirects.
+    pub fn choice(&self) -> Option<AgentChoice<'_>> {
+        Some(AgentChoice {
+            agents: self.fixed_parts().0?,
+            standby: self.standby.as_deref(),
+            prefer: self.prefer,
         })
     }
 
@@ -427,8 +447,21 @@ impl SiteSection {
         self.check_http_target(check, table);
         self.check_placeholders(check, table);
         self.check_on_demand(check, table, clusters);
-        if let (Some(Some(Templated::Fixed(agents))), Some(clusters)) = (&self.agent, clusters) {
-            clusters.check_agents(check, table, agents);
+        let standby = self.standby.as_ref().and_then(Option::as_deref);
+        match (&self.agent, clusters) {
+            (Some(Some(Templated::Fixed(agents))), Some(clusters)) => {
+                let choice = AgentChoice {
+                    standby,
+                    ..AgentChoice::from(agents)
+                };
+                clusters.check_choice(check, table, choice);
+            }
+            (Some(Some(Templated::Template(_))), _) if standby.is_some() => check.error(
+                &full_key(table, "standby"),
+                "cannot be used with agent = \"{}\", because it would answer for every name",
+                "remove it, or add a [[site]] for the name that needs a standby",
+            ),
+            _ => {}
         }
         Some(SiteDestination::Target {
             agents: self.agent.clone()??,

@@ -7,6 +7,8 @@ use prometheus::{IntGaugeVec, Registry};
 pub(crate) struct HealthMetrics {
     pub(crate) agents: IntGaugeVec,
     pub(crate) failing: IntGaugeVec,
+    pub(crate) standby_agents: IntGaugeVec,
+    pub(crate) standby_in_use: IntGaugeVec,
 }
 
 impl HealthMetrics {
@@ -20,6 +22,18 @@ impl HealthMetrics {
                     "Agents of a {noun}: healthy or unhealthy ones at this proxy, and remote ones, whatever their health."
                 ),
                 &[label, "state"],
+            )?,
+            standby_agents: metrics::gauge_vec(
+                registry,
+                &format!("mesh_{noun}_standby_agents"),
+                &format!("Healthy standby agents of a {noun}, at any proxy."),
+                &[label],
+            )?,
+            standby_in_use: metrics::gauge_vec(
+                registry,
+                &format!("mesh_{noun}_standby_in_use"),
+                &format!("1 while a standby gets the traffic of a {noun}, and otherwise 0."),
+                &[label],
             )?,
             failing: metrics::gauge_vec(
                 registry,

@@ -244,12 +244,7 @@ impl Lookup<'_> {
             PathError::Malformed(why) => ErrorResponse::bad_path(&why),
         })?;
         let client = self.client;
-        let backend = Backend {
-            agents: AgentSelector::One(path.agent),
-            target: path.target,
-            sticky: false,
-            send_proxy: None,
-        };
+        let backend = Backend::new(AgentSelector::One(path.agent), path.target);
         let route = Route {
             login: login
                 .map(|login| LoginQuery::new(login, request, &client, client.host()))

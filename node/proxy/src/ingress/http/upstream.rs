@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, Response, Version};
-use mesh_core::config::AgentSelector;
+use mesh_core::config::{AgentChoice, AgentSelector};
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::error::HttpError;
 use mesh_io::http::executor::TrackedExecutor;
@@ -74,7 +74,7 @@ struct Delivery<'a> {
     key: PoolKey,
     dial: &'a DialRequest,
     /// The agents that could take over.
-    others: Option<&'a AgentSelector>,
+    others: Option<AgentChoice<'a>>,
     reserved: Option<&'a ReservedConnections>,
     access: &'a Arc<AccessLogEntry>,
 }
@@ -167,7 +167,7 @@ impl Upstream {
         let bound = reserved
             .and_then(|reserved| reserved.agent_for(route, &self.router))
             .map(AgentSelector::One);
-        let agents = bound.as_ref().unwrap_or(&backend.agents);
+        let agents = bound.as_ref().map_or(backend.choice(), AgentChoice::from);
         let sticky = route.client.address.filter(|_| backend.sticky);
         let entry = DialEntry::Ingress {
             listen: self.ingress.name,
@@ -216,12 +216,10 @@ impl Upstream {
                     attempts.failed(attempt, error);
                     request = *unsent;
                 }
-                // Pauses an agent whose target accepts connections and closes them. Not with `sticky`, because one
-                // request that the target drops would move all clients.
-                Err(DeliveryError::NewConnection(error)) if !error.is_user() && !backend.sticky => {
+                Err(DeliveryError::NewConnection(error)) if !error.is_user() => {
                     let lost = attempt.request.error(Reason::Lost, error.to_string());
                     let agent = lost.agent.clone();
-                    attempts.failed(attempt, lost);
+                    attempts.dropped(attempt, lost, backend.sticky);
                     return Err(SendError::Http(agent, error.into()));
                 }
                 Err(DeliveryError::Http(error) | DeliveryError::NewConnection(error)) => {

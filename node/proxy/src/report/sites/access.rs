@@ -128,6 +128,9 @@ impl Catalog<'_> {
             conditions(ingress, auth, reads_http, &site.allow_from, &|| {
                 site.redirect().is_some()
                     || self.has_grant(ingress, agents, IpProtocol::Tcp, target)
+                    || site.standby.as_deref().is_some_and(|standby| {
+                        self.has_grant(ingress, Some(standby), IpProtocol::Tcp, target)
+                    })
             })
         };
         let (mut entrances, mut has_open_preflight) = (Entrances::default(), false);
@@ -162,7 +165,9 @@ impl Catalog<'_> {
         let has_grant = || {
             let mut targets = (0..ports.targets.count()).map(|offset| ports.targets.at(offset));
             targets.any(|it| {
-                self.has_grant(ingress, Some(&ports.agents), it.protocol, Some(&it.target))
+                ports.choice().selectors().any(|agents| {
+                    self.has_grant(ingress, Some(agents), it.protocol, Some(&it.target))
+                })
             })
         };
         let (auth, networks) = (&ingress.spec.auth, ClientNetworks::default());

@@ -7,14 +7,16 @@ use std::sync::Arc;
 use mesh_core::api::admin_api::{
     AccessLevel, SiteAccess, SiteEntry, SiteList, SiteState, SiteTls, SiteTlsState, SitesQuery,
 };
-use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, PortSpec, ProxySpec, Site};
+use mesh_core::config::{
+    IngressProtocol, IngressSpec, ListenRange, PortSpec, Preference, ProxySpec, Site,
+};
 use mesh_proto::grant::Policy;
 use mesh_proto::principal::Principal;
 use mesh_proto::sorted::Sort as _;
 use mesh_proto::target::IpProtocol;
 
 use super::{health_state, tls};
-use crate::health::sites::SiteHealth;
+use crate::health::sites::{SiteHealth, StandbyFault};
 use crate::report::Observer;
 
 /// The number of entries after which other tasks of the thread can run.
@@ -82,6 +84,9 @@ impl<'a> Catalog<'a> {
             path: Some(site.path.clone()),
             state: state(health, &access, certificate.as_ref()),
             agent: site.agent_text().unwrap_or_default(),
+            standby: site.standby.as_ref().map(ToString::to_string),
+            standby_state: standby_state(health),
+            prefer: preference(site.prefer),
             target: site.target_text().unwrap_or_default(),
             redirect_to: site.redirect().map(ToString::to_string),
             http_target: site.http_target_text(),
@@ -103,6 +108,9 @@ impl<'a> Catalog<'a> {
             path: None,
             state: state(health, &access, certificate.as_ref()),
             agent: ports.agents.to_string(),
+            standby: ports.choice().standby.map(ToString::to_string),
+            standby_state: standby_state(health),
+            prefer: preference(ports.choice().prefer),
             target: ports.targets.to_string(),
             redirect_to: None,
             http_target: None,
@@ -110,6 +118,17 @@ impl<'a> Catalog<'a> {
             certificate,
         }
     }
+}
+
+fn standby_state(health: Option<&SiteHealth>) -> Option<String> {
+    Some(match health?.standby?.fault()? {
+        StandbyFault::InUse => "in_use".into(),
+        StandbyFault::Missing => "missing".into(),
+    })
+}
+
+fn preference(prefer: Preference) -> Option<String> {
+    (prefer == Preference::Near).then(|| "near".into())
 }
 
 fn state(health: Option<&SiteHealth>, access: &SiteAccess, tls: Option<&SiteTls>) -> SiteState {

@@ -93,6 +93,7 @@ impl Site {
                 keys.requests_max.map(|count| count.to_string()),
             ),
             ("sticky", flag(keys.sticky)),
+            ("standby", keys.standby.as_ref().map(ToString::to_string)),
             ("monitor", flag(*is_monitored)),
             ("send_proxy", send_proxy),
             ("suspended", flag(*awaits_restart)),

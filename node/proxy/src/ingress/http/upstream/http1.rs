@@ -10,14 +10,13 @@ use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http1::SendRequest;
 use hyper::rt::Executor as _;
-use mesh_core::config::AgentSelector;
 use mesh_core::observe::metrics::StreamMeter;
 use mesh_io::http::idle::IdleTimer;
 use mesh_io::http::target_io::RequestLine;
 use mesh_io::http::{client, hop_by_hop, request_target};
-use mesh_proto::grant::DialScope;
 use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
+use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::TraceContext;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -90,13 +89,14 @@ impl ReservedConnections {
 
     /// Returns the agent of a pattern through which the user has logged in.
     pub(super) fn agent_for(&self, route: &Route, router: &Router) -> Option<AgentRef> {
-        let AgentSelector::Pattern(pattern) = &route.backend.agents else {
+        let choice = route.backend.choice();
+        if choice.only_agent().is_some() {
             return None;
-        };
-        // A reload may have changed the pattern.
+        }
+        // A reload may have changed the pattern, or a main agent has returned.
         let is_covered = |agent: &AgentRef| {
-            let name = agent.local_name(router.cluster());
-            name.is_some_and(|name| pattern.covers(DialScope::Agent(&name), router.cluster()))
+            let target = IpProtocol::Tcp.to(&route.backend.target);
+            router.may_keep(choice, agent, &target, &route.actor)
         };
         let connections = self.lock();
         let found = connections.iter().find(|reserved| {

@@ -1,0 +1,189 @@
+//! The addresses of the processes that share one agent's identity, here and at peers.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use mesh_io::changes::{Changes, Watcher};
+use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::sorted::SortedMap;
+use parking_lot::Mutex;
+
+use super::AgentDirectory;
+use super::agent_connection::AgentConnection;
+use super::peer_links::PeerLinks;
+
+/// The most cloned agents that one peer can list. The addresses of further ones are unknown.
+const AGENTS_MAX: usize = 10_000;
+
+/// The instance and the address of each process of an agent at one proxy.
+type Addresses = Vec<([u8; 16], SocketAddr)>;
+
+/// Agents, each with all its processes.
+pub(crate) type CloneChanges = Vec<(AgentName, Addresses)>;
+
+/// The cloned agents at one proxy.
+#[derive(Debug, Default)]
+pub(crate) struct CloneList(Mutex<SortedMap<AgentName, Addresses>>);
+
+impl CloneList {
+    /// Replaces the processes that a peer has reported.
+    pub(crate) fn set(&self, agent: AgentName, addresses: Addresses) {
+        let mut by_agent = self.0.lock();
+        by_agent.remove(&agent);
+        if !addresses.is_empty() && by_agent.len() < AGENTS_MAX {
+            by_agent.insert(agent, addresses);
+        }
+    }
+
+    fn address(&self, agent: &AgentName, instance: [u8; 16]) -> Option<SocketAddr> {
+        let by_agent = self.0.lock();
+        let found = by_agent.get(agent)?.iter().find(|it| it.0 == instance);
+        found.map(|(_, address)| *address)
+    }
+}
+
+/// The cloned agents at this proxy.
+#[derive(Debug, Default)]
+pub(crate) struct OwnClones {
+    list: CloneList,
+    changes: Changes,
+}
+
+impl OwnClones {
+    /// Lists a connection until the guard is dropped.
+    pub(crate) fn add(self: &Arc<Self>, connection: &AgentConnection) -> CloneGuard {
+        let (agent, process) = (&connection.agent, (connection.instance, connection.remote));
+        let mut by_agent = self.list.0.lock();
+        by_agent.entry(agent.clone()).or_default().push(process);
+        drop(by_agent);
+        self.changes.notify();
+        CloneGuard {
+            clones: self.clone(),
+            agent: agent.clone(),
+            process,
+        }
+    }
+
+    pub(crate) fn agents(&self) -> Vec<AgentName> {
+        self.list.0.lock().keys().cloned().collect()
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct CloneGuard {
+    clones: Arc<OwnClones>,
+    agent: AgentName,
+    process: ([u8; 16], SocketAddr),
+}
+
+impl Drop for CloneGuard {
+    fn drop(&mut self) {
+        let mut by_agent = self.clones.list.0.lock();
+        let mut addresses = by_agent.remove(&self.agent).unwrap_or_default();
+        if let Some(index) = addresses.iter().position(|it| *it == self.process) {
+            addresses.remove(index);
+        }
+        if !addresses.is_empty() {
+            by_agent.insert(self.agent.clone(), addresses);
+        }
+        drop(by_agent);
+        self.clones.changes.notify();
+    }
+}
+
+/// The clones that this proxy has reported to one peer.
+pub(crate) struct CloneReporter<'a> {
+    clones: &'a OwnClones,
+    changes: Watcher,
+    reported: SortedMap<AgentName, Addresses>,
+    is_due: bool,
+}
+
+impl<'a> CloneReporter<'a> {
+    pub(crate) fn new(clones: &'a OwnClones) -> Self {
+        Self {
+            clones,
+            changes: clones.changes.watch(),
+            reported: SortedMap::new(),
+            is_due: true,
+        }
+    }
+
+    /// Returns the next agents whose processes have changed. Cancel safe.
+    pub(crate) async fn next(&mut self) -> CloneChanges {
+        if !std::mem::take(&mut self.is_due) {
+            self.changes.changed().await;
+        }
+        let current = self.clones.list.0.lock().clone();
+        let ended = self.reported.keys().filter(|it| current.get(*it).is_none());
+        let mut changes = Vec::from_iter(ended.map(|agent| (agent.clone(), Vec::new())));
+        for (agent, addresses) in current.iter() {
+            if self.reported.get(agent) != Some(addresses) {
+                changes.push((agent.clone(), addresses.clone()));
+            }
+        }
+        self.reported = current;
+        changes
+    }
+}
+
+/// A connected process of an agent.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Process {
+    pub(crate) instance: [u8; 16],
+    /// `None` until its peer has reported it, which version 0.3.0 never does.
+    pub(crate) address: Option<SocketAddr>,
+    /// `None` if it is connected here.
+    peer: Option<NodeName>,
+}
+
+impl std::fmt::Display for Process {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.address {
+            Some(address) => address.fmt(f)?,
+            None => f.write_str("an unknown address")?,
+        }
+        match &self.peer {
+            Some(peer) => write!(f, " (through {peer})"),
+            None => Ok(()),
+        }
+    }
+}
+
+impl AgentDirectory {
+    /// The connected processes of an agent, here and at peers.
+    pub(crate) fn processes(&self, agent: &AgentName, links: &PeerLinks) -> Vec<Process> {
+        let here = self.connections.live(agent).into_iter().map(|it| Process {
+            instance: it.instance,
+            address: Some(it.remote),
+            peer: None,
+        });
+        let there = self.routes_of(agent).instances(agent).into_iter();
+        let there = there.map(|(peer, instance)| Process {
+            instance,
+            address: links
+                .best(&peer)
+                .and_then(|link| link.clones.address(agent, instance)),
+            peer: Some(peer),
+        });
+        let mut processes: Vec<Process> = Vec::new();
+        for process in here.chain(there) {
+            match processes
+                .iter_mut()
+                .find(|it| it.instance == process.instance)
+            {
+                Some(known) if known.address.is_none() => *known = process,
+                Some(_) => {}
+                None => processes.push(process),
+            }
+        }
+        processes
+    }
+
+    /// Lets the connections of `agent` here check for clones now.
+    pub(crate) fn suspect_clones(&self, agent: &AgentName) {
+        for connection in self.connections.live(agent) {
+            connection.clone_suspected.notify_one();
+        }
+    }
+}

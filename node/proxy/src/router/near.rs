@@ -1,0 +1,140 @@
+//! Narrows the candidates of a site or port with `prefer = "near"` to the nearest ones.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::distance::is_near;
+use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::target::DialTarget;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::candidates::{LISTS_MAX, ListKey};
+use super::{Condition, Router};
+
+/// How long distances are reused while no agent changes. Reading one locks its connection.
+const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// The last distances of each list of candidates.
+#[derive(Debug, Default)]
+pub(super) struct DistanceCache(Mutex<HashMap<ListKey, Measurement>>);
+
+#[derive(Debug)]
+struct Measurement {
+    at: Instant,
+    version: u64,
+    distances: Arc<Distances>,
+}
+
+/// The round trip to each agent, and whether it is near.
+#[derive(Debug, Default)]
+pub(super) struct Distances(HashMap<NodeName, (Duration, bool)>);
+
+impl Distances {
+    fn of(&self, agent: &NodeName) -> (Duration, bool) {
+        self.0.get(agent).copied().unwrap_or((Duration::MAX, false))
+    }
+
+    /// Returns the distances that follow these.
+    fn updated(&self, round_trips: Vec<(NodeName, Duration)>) -> Self {
+        let Some((first, nearest)) = round_trips.iter().min_by_key(|(_, it)| *it) else {
+            return Self::default();
+        };
+        // Agents that were near only during the absence of a nearer one do not keep the wider margin.
+        let (nearest, has_memory) = (*nearest, self.of(first).1);
+        let entries = round_trips.into_iter().map(|(agent, round_trip)| {
+            let is_near = is_near(round_trip, nearest, has_memory && self.of(&agent).1);
+            (agent, (round_trip, is_near))
+        });
+        Self(entries.collect())
+    }
+}
+
+impl Router {
+    /// Returns the shortest round trip on the path that a dial of `agent` takes. A peer of version 0.3.0 does not
+    /// report its part.
+    pub(crate) fn distance(&self, agent: &NodeName) -> Option<Duration> {
+        let name = AgentName::from(agent);
+        let here = self.directory.connections.live(&name);
+        if let Some(connection) = here.first().filter(|it| !it.quic.is_silent()) {
+            return Some(connection.quic.min_rtt());
+        }
+        let holders = self.directory.agent_routes.holders(&name);
+        let links = holders.iter().filter_map(|peer| self.links.best(peer));
+        links
+            .filter(|link| !link.is_silent_for(&name))
+            .map(|link| link.connection.min_rtt() + link.round_trips.of(&name))
+            .min()
+    }
+
+    /// Returns the recent distances of `agents`, which are the list of `key`.
+    pub(super) fn distances(&self, key: ListKey, agents: &[NodeName]) -> Arc<Distances> {
+        let version = self.candidates_version();
+        // Held during the measurement, so that concurrent requests measure once.
+        let mut cache = self.distances.0.lock();
+        let earlier = match cache.get(&key) {
+            Some(last) if last.version == version && last.at.elapsed() < MEASUREMENT_AGE_MAX => {
+                return last.distances.clone();
+            }
+            last => last.map(|it| it.distances.clone()).unwrap_or_default(),
+        };
+        let measure = |agent: &NodeName| Some((agent.clone(), self.distance(agent)?));
+        let distances = Arc::new(earlier.updated(agents.iter().filter_map(measure).collect()));
+        if cache.len() > LISTS_MAX {
+            cache.clear();
+        }
+        let measurement = Measurement {
+            at: Instant::now(),
+            version,
+            distances: distances.clone(),
+        };
+        cache.insert(key, measurement);
+        distances
+    }
+
+    /// Removes the agents that are farther than the nearest one in the best condition.
+    pub(super) fn keep_near(
+        &self,
+        agents: &mut Vec<&NodeName>,
+        distances: &Distances,
+        target: &DialTarget,
+    ) {
+        let mut best = (Condition::LacksService, Duration::MAX);
+        for agent in agents.iter() {
+            let (round_trip, _) = distances.of(agent);
+            if (Condition::Ready, round_trip) < best {
+                best = best.min((self.condition(agent, target), round_trip));
+            }
+        }
+        agents.retain(|agent| {
+            let (round_trip, was_near) = distances.of(agent);
+            is_near(round_trip, best.1, was_near)
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wider_margin_does_not_outlast_a_failover() {
+        let [a, b]: [NodeName; 2] = ["a", "b"].map(|it| it.parse().unwrap());
+        let mut distances = Distances::default();
+        for (to_a, to_b, expected) in [
+            (Some(4), 19, true),
+            (Some(4), 25, true),
+            (Some(4), 40, false),
+            (Some(4), 25, false),
+            (None, 25, true),
+            (Some(4), 25, false),
+        ] {
+            let measured = [(&a, to_a), (&b, Some(to_b))].into_iter();
+            let measured =
+                measured.filter_map(|(it, ms)| Some((it.clone(), Duration::from_millis(ms?))));
+            distances = distances.updated(measured.collect());
+            assert_eq!(distances.of(&b).1, expected, "{to_a:?} {to_b}");
+        }
+    }
+}
