@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_budget_share_the_budget() {
+    async fn only_large_answers_share_the_budget() {
         let bytes = vec![b' '; 4 * SMALL_ANSWER_BYTES_MAX];
         let budget = Semaphore::new(bytes.len());
         let first = read_body(&mut &bytes[..], &budget).await.unwrap();
