@@ -154,16 +154,15 @@ async fn other_sites_cannot_use_basic_credentials() -> Result {
         .expect(403)
         .body;
     // Therefore this text proves that the browser has sent the password.
-    assert_ne!(refusal, mesh.curl(&bank, &[])?.expect(401).body);
+    let cause = "a password is not accepted from a page of another site";
+    assert!(refusal.contains(cause), "{refusal}");
+    assert!(!mesh.curl(&bank, &[])?.expect(401).body.contains(cause));
 
     let mut browser = start_browser(&mesh).await?;
     browser
         .visit(&bank.replace("://", &format!("://{login}@")))
         .await?;
-    for (page, event, response) in [
-        (&bank, "load", "POST bank"),
-        (&other, "error", refusal.trim()),
-    ] {
+    for (page, event, response) in [(&bank, "load", "POST bank"), (&other, "error", cause)] {
         browser.visit(page).await?;
         for tag in ["img", "script"] {
             let load = format!("new Promise(done => document.body.append(Object.assign(document.createElement('{tag}'),
@@ -173,7 +172,7 @@ async fn other_sites_cannot_use_basic_credentials() -> Result {
         browser.value(&format!("document.body.innerHTML = '<form method=post action={bank}></form>'; document.forms[0].submit()")).await?;
         browser
             .until(&format!(
-                "document.body.innerText.includes({})",
+                "document.body.textContent.includes({})",
                 json!(response)
             ))
             .await?;
