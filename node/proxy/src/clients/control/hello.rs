@@ -104,7 +104,7 @@ impl AgentServer {
         let sent_certificate = self.settings.fingerprint();
         let site_certificates = self.acme.changes();
         let members = self.members(quic, sent_members.clone(), share.as_ref(), sent_certificate);
-        let members = members.with_round_trips(&self.router.links.round_trips());
+        let members = self.with_round_trips(members, &sent_members);
         let sent_wait = members.certificate_wait();
         answer.extend(self.env.hooks.encode(&ProxyFrame::Members(members))?);
         send.write_all(&answer).await?;

@@ -31,12 +31,21 @@ impl AgentServer {
             control.sent_certificate,
         );
         if is_refresh {
-            members = members.with_round_trips(&self.router.links.round_trips());
+            members = self.with_round_trips(members, &control.sent_members);
         }
         control.sent_wait = members.certificate_wait();
         match &control.cloned {
             Some(cloned) => members.with_clones(&cloned.addresses),
             None => members,
+        }
+    }
+
+    /// Adds the round trips to the peers, unless this proxy is the only one of `all`. Agents then have no choice.
+    pub(super) fn with_round_trips(&self, members: Members, all: &[Member]) -> Members {
+        if all.len() > 1 {
+            members.with_round_trips(&self.router.links.round_trips())
+        } else {
+            members
         }
     }
 
