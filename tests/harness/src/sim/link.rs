@@ -18,7 +18,8 @@ const BURST_GAP: Duration = Duration::from_millis(100);
 
 /// The properties of the link between two hosts, in one direction.
 ///
-/// Only [`Link::reorder`] changes the order of packets. Jitter also delays the packets behind a late one.
+/// Only [`Link::reorder`] and [`Link::second_line_delay`] change the order of packets.
+/// Jitter also delays the packets behind a late one.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Link {
     /// The one-way latency.
@@ -35,6 +36,8 @@ pub struct Link {
     pub reorder: f64,
     /// The maximum of the random delay of these packets.
     pub reorder_delay: Duration,
+    /// The further delay of every second datagram, as on two bonded lines.
+    pub second_line_delay: Duration,
     /// The fraction of datagrams that arrive twice, from 0 to 1.
     pub duplicate: f64,
     /// The maximum UDP payload, in bytes. Larger datagrams are lost.
@@ -64,6 +67,7 @@ impl Default for Link {
             loss_burst: 1,
             reorder: 0.0,
             reorder_delay: Duration::from_millis(20),
+            second_line_delay: Duration::ZERO,
             duplicate: 0.0,
             // An Ethernet frame's 1,500 bytes, less the headers of IPv4 and UDP.
             datagram_bytes_max: 1472,
@@ -124,6 +128,24 @@ impl Link {
         Self { reorder, ..self }
     }
 
+    /// Sets the maximum delay of reordered packets.
+    #[must_use]
+    pub fn late_by(self, reorder_delay: Duration) -> Self {
+        Self {
+            reorder_delay,
+            ..self
+        }
+    }
+
+    /// Sends datagrams alternately over two lines, of which the second takes longer by this time.
+    #[must_use]
+    pub fn bonded(self, second_line_delay: Duration) -> Self {
+        Self {
+            second_line_delay,
+            ..self
+        }
+    }
+
     /// Sets the fraction of datagrams that arrive twice.
     #[must_use]
     pub fn duplicating(self, duplicate: f64) -> Self {
@@ -181,6 +203,8 @@ pub struct LinkState {
     is_losing: bool,
     /// The time at which the last datagram was sent.
     last_sent: u64,
+    /// Whether the last datagram took the second of two bonded lines.
+    is_second_line: bool,
 }
 
 impl LinkState {
@@ -199,6 +223,7 @@ impl LinkState {
             batch_until: 0,
             is_losing: false,
             last_sent: 0,
+            is_second_line: false,
         }
     }
 
@@ -226,6 +251,10 @@ impl LinkState {
         } else {
             arrival = arrival.max(self.last_arrival);
             self.last_arrival = arrival;
+        }
+        self.is_second_line = !self.is_second_line;
+        if self.is_second_line {
+            arrival += nanos(link.second_line_delay);
         }
         let duplicate = self
             .chance(link.duplicate)
@@ -336,6 +365,13 @@ mod tests {
         assert_eq!(queued, [Some(26_000), Some(27_000), Some(28_000), None]);
         let policed = arrivals(&line().policed(8_000_000, 2_000), 4, 0);
         assert_eq!(policed, [Some(25_000), Some(25_000), Some(25_000), None]);
+    }
+
+    #[test]
+    fn bonded_lines_take_turns() {
+        let link = Link::latency(15 * MS).bonded(10 * MS);
+        let expected = [25_000, 16_000, 27_000, 18_000].map(Some);
+        assert_eq!(arrivals(&link, 4, 1_000), expected);
     }
 
     #[test]

@@ -24,8 +24,6 @@ impl Profile {
     /// Returns all profiles.
     #[must_use]
     pub fn all() -> Vec<Self> {
-        let mut reordering = line(50, 200, 1_250).reordering(0.02);
-        reordering.reorder_delay = 20 * MS;
         vec![
             Self::steady("radio", line(40, 50, 800).batching(30 * MS).lossy(0.005)),
             Self::steady("wifi", line(4, 100, 300).batching(8 * MS).lossy(0.01)),
@@ -43,7 +41,16 @@ impl Profile {
             ),
             Self::steady("satellite", line(600, 20, 1_500).lossy(0.005)),
             Self::steady("bursts", line(40, 50, 250).lossy(0.01).in_bursts(10)),
-            Self::steady("reordering", reordering),
+            Self::steady("reordering", line(50, 200, 1_250).reordering(0.02)),
+            Self::steady("bonded", line(30, 10, 125).bonded(10 * MS)),
+            Self::steady(
+                "scattered",
+                line(30, 50, 400).reordering(1.0).late_by(10 * MS),
+            ),
+            Self::steady(
+                "stragglers",
+                line(30, 50, 400).reordering(0.01).late_by(200 * MS),
+            ),
             Self {
                 name: "slowed",
                 first: line(20, 50, 600),
@@ -51,6 +58,7 @@ impl Profile {
             },
             Self::steady("lossy", line(50, 200, 1_250).lossy(0.03)),
             Self::steady("short-queue", line(40, 50, 60)),
+            Self::steady("short-jitter", line(40, 50, 60).batching(2 * MS)),
             Self::steady("campus", line(4, 500, 250)),
         ]
     }
