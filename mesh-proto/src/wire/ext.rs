@@ -25,8 +25,13 @@ pub(super) fn get_words(ext: &Ext, tag: u16) -> impl Iterator<Item = &str> {
 
 /// Adds or replaces the entry with this tag.
 pub(super) fn set(ext: &mut Ext, tag: u16, value: &[u8]) {
+    set_owned(ext, tag, value.to_vec());
+}
+
+/// Like [`set`], without a copy.
+pub(super) fn set_owned(ext: &mut Ext, tag: u16, value: Vec<u8>) {
     ext.retain(|entry| entry.0 != tag);
-    ext.push((tag, value.to_vec()));
+    ext.push((tag, value));
 }
 
 /// Replaces the entry with this tag by the words, with spaces between them. Without words, there is no entry.
@@ -40,7 +45,8 @@ pub(super) fn set_words<'a>(ext: &mut Ext, tag: u16, words: impl Iterator<Item =
 
 pub(super) fn serialize<S: Serializer>(ext: &Ext, serializer: S) -> Result<S::Ok, S::Error> {
     let entries = ext.iter().map(|(tag, value)| ExtEntry(*tag, value));
-    list::serialize(&entries.collect::<Vec<_>>(), serializer)
+    list::check_count::<ExtEntry<'_>>(ext.len()).map_err(serde::ser::Error::custom)?;
+    serializer.collect_seq(entries)
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ext, D::Error> {

@@ -49,7 +49,7 @@ impl<'de, T: Entry + Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
     }
 }
 
-fn check_count<T: Entry>(count: usize) -> Result<(), String> {
+pub(super) fn check_count<T: Entry>(count: usize) -> Result<(), String> {
     let (entries, max) = (T::PLURAL, T::COUNT_MAX);
     if count > max {
         return Err(format!(

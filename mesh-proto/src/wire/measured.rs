@@ -132,7 +132,7 @@ impl Connections {
 
 fn set_numbers(entries: &mut Ext, tag: u16, numbers: &[u32]) {
     let bytes: Vec<u8> = numbers.iter().flat_map(|it| it.to_be_bytes()).collect();
-    ext::set(entries, tag, &bytes);
+    ext::set_owned(entries, tag, bytes);
 }
 
 /// Ignores further bytes, so that a later version can append numbers.

@@ -122,8 +122,8 @@ pub struct StreamMeter {
     blocked: AtomicBool,
     cut: OnceLock<&'static str>,
     on_end: OnceLock<OnEnd>,
-    /// Boxed, because only the dialling end has it.
-    dial: OnceLock<Box<(Duration, DialReport)>>,
+    /// Only the dialling end has it.
+    dial: OnceLock<(Duration, DialReport)>,
     client: Mutex<Option<Weak<dyn StreamClient>>>,
 }
 
@@ -160,14 +160,14 @@ impl StreamMeter {
     /// Stores the time from the request of the stream's dial to its answer, and the measurements in that answer.
     #[doc(hidden)]
     pub fn set_dial(&self, took: Duration, report: DialReport) {
-        let _ = self.dial.set(Box::new((took, report)));
+        let _ = self.dial.set((took, report));
     }
 
     /// Returns the arguments of [`Self::set_dial`].
     #[doc(hidden)]
     #[must_use]
     pub fn dial(&self) -> (Duration, DialReport) {
-        self.dial.get().map(|dial| **dial).unwrap_or_default()
+        self.dial.get().copied().unwrap_or_default()
     }
 
     /// Sets the client that the stream serves from now on. The meter does not keep it alive.
