@@ -17,6 +17,7 @@
 //! - **Small writes do not wait behind bulk data** for space in the connection (`room`), and are sent before it
 //!   on a fast path (`schedule`).
 //! - **Packets leave at the rate of the congestion controller** (`pacer`).
+//! - **Packets that overtake others wait for them** (`order`).
 //! - **A fast stream on a long path gets several windows** (`lanes`).
 //! - **Datagrams of UDP flows do not starve streams** (`flows`).
 //!
@@ -27,6 +28,7 @@ mod drive;
 mod endpoint;
 mod flows;
 mod lanes;
+mod order;
 mod pacer;
 mod queue;
 mod recv;

@@ -13,8 +13,8 @@ pub use crate::connection_id::Shard;
 use crate::connection_id::SignedConnectionIds;
 use crate::driver::{Endpoint, ServerConfigs};
 use crate::keys::EndpointKeys;
-use crate::padding::WithPadding;
 use crate::random::Random;
+use crate::session::Watched;
 use crate::transport::{Limits, transport};
 
 /// UDP payload that each QUIC path supports, in bytes (RFC 9000, section 14).
@@ -97,7 +97,7 @@ pub fn server_config(
         mtu_max: limits.mtu_max.min(MTU_OTHER_HOSTS_MAX),
         ..*limits
     };
-    let crypto = WithPadding::new(QuicServerConfig::try_from(tls)?);
+    let crypto = Watched::new(QuicServerConfig::try_from(tls)?);
     let token_key =
         aws_lc_rs::hkdf::Salt::new(aws_lc_rs::hkdf::HKDF_SHA256, &[]).extract(&keys.token);
     let mut server = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(token_key));
@@ -124,7 +124,7 @@ pub fn client_config(
     limits: &Limits,
     random: &Random,
 ) -> Result<ClientConfig, NoInitialCipherSuite> {
-    let crypto = WithPadding::new(QuicClientConfig::try_from(tls)?);
+    let crypto = Watched::new(QuicClientConfig::try_from(tls)?);
     let mut client = ClientConfig::new(Arc::new(crypto));
     client.transport_config(Arc::new(transport(limits)));
     let random = random.clone();

@@ -39,6 +39,7 @@ pub mod meter;
 pub mod open;
 mod padding;
 pub mod random;
+mod session;
 pub mod stall;
 pub mod stream;
 pub mod timers;

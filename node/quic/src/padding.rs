@@ -14,7 +14,6 @@
 //! them, into a chunk that is large enough to keep the average above a 1,024th.
 
 mod packet;
-mod session;
 
 use std::collections::HashMap;
 
@@ -22,7 +21,6 @@ use bytes::BytesMut;
 use rustc_hash::FxBuildHasher;
 
 use self::packet::{StreamFrame, next_stream_frame, probe_bytes};
-pub(crate) use self::session::WithPadding;
 use crate::transport::STREAM_WINDOW_BYTES_MAX;
 
 /// The most chunks that quinn-proto accepts in a stream.
@@ -52,7 +50,7 @@ const FILLER: [u8; 9] = [0x10, 0xc0, 0, 0, 0, 0, 0, 0, 0];
 
 /// Pads the packets of one connection.
 #[derive(Debug, Default)]
-struct Padder {
+pub(crate) struct Padder {
     /// By the id of their stream.
     series: HashMap<u64, Series, FxBuildHasher>,
 }
@@ -67,7 +65,7 @@ struct Series {
 
 impl Padder {
     /// Pads the decrypted `payload` of a packet if it needs that.
-    fn pad(&mut self, payload: &mut BytesMut) {
+    pub(crate) fn pad(&mut self, payload: &mut BytesMut) {
         // quinn-proto would parse each byte of a probe's padding as a frame. With large packets, the probes of a new
         // connection would cost more than its handshake.
         if let Some(bytes) = probe_bytes(payload) {

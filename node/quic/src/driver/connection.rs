@@ -2,6 +2,7 @@
 
 mod connecting;
 mod handle;
+mod receive;
 mod streams;
 
 use std::collections::HashMap;
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::clean_message;
 use quinn::{ConnectionError, Runtime, StreamId, VarInt};
-use quinn_proto::{ConnectionHandle, Event, StreamEvent};
+use quinn_proto::{ConnectionEvent, ConnectionHandle, Event, StreamEvent};
 use rustc_hash::FxBuildHasher;
 use tokio::sync::Notify;
 
@@ -23,6 +24,7 @@ pub use self::handle::Connection;
 pub(crate) use self::handle::WeakConnection;
 use super::flows::Flows;
 use super::lanes::Lanes;
+use super::order::Sequencer;
 use super::pacer::Pacer;
 use super::queue::{Queue, Queued};
 use super::room::{BlockedWriter, SendRoom};
@@ -30,6 +32,7 @@ use super::schedule::SendSchedule;
 use super::silence::{Silence, carries_traffic};
 use super::tail::{Tail, reason};
 use super::transmit::Unsent;
+use crate::session::PacketNumbers;
 
 /// A value for each stream.
 pub(super) type PerStream<T> = HashMap<StreamId, T, FxBuildHasher>;
@@ -85,6 +88,8 @@ pub(super) struct State {
     pub(super) room: Option<SendRoom>,
     pub(super) schedule: SendSchedule,
     pub(super) pacer: Pacer,
+    numbers: Arc<PacketNumbers>,
+    pub(super) order: Sequencer<ConnectionEvent>,
     /// When the last packet arrived.
     pub(super) last_received: Instant,
     pub(super) silence: Silence,
@@ -102,6 +107,7 @@ impl ConnectionInner {
     pub(super) fn new(
         handle: ConnectionHandle,
         proto: quinn_proto::Connection,
+        numbers: Arc<PacketNumbers>,
         queue: Arc<Queue>,
         runtime: Arc<dyn Runtime>,
         transport: PacketTransport,
@@ -128,6 +134,8 @@ impl ConnectionInner {
                 room: None,
                 schedule: SendSchedule::new(runtime.now()),
                 pacer: Pacer::new(runtime.now()),
+                numbers,
+                order: Sequencer::new(),
                 last_received: runtime.now(),
                 silence,
                 scheduled: None,

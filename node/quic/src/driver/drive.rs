@@ -23,6 +23,7 @@ use super::endpoint::{EndpointGuard, EndpointInner};
 use super::transmit::{Sent, respond, send, send_probe};
 use super::{PATH_ENDED, PATH_REPLACED};
 use crate::congestion;
+use crate::session::Head;
 
 pub(super) const LOG_TARGET: &str = "node::quic::driver::drive";
 
@@ -165,6 +166,9 @@ impl Driver {
     fn serve(&mut self, connection: &Arc<ConnectionInner>, packets: &mut Vec<u8>) {
         let now = self.shared.runtime.now();
         let mut state = connection.lock();
+        if state.release(now) {
+            after_packets(connection, &mut state);
+        }
         if state.is_broken {
             drop(state);
             return self.discard_broken(connection);
@@ -253,7 +257,11 @@ impl Driver {
         let held = state.schedule.collects_until.max(state.pacer.due());
         let held = held.filter(|_| !state.is_blocked);
         let due = state.proto.poll_timeout().into_iter();
-        let due = due.chain(silence).chain(held).min();
+        let due = due
+            .chain(silence)
+            .chain(held)
+            .chain(state.order.due())
+            .min();
         if let (Some(noted), Some(due)) = (state.scheduled, due)
             && noted <= due
         {
@@ -339,6 +347,7 @@ impl Driver {
             let mut piece = BytesMut::from(piece);
             while !piece.is_empty() {
                 let packet = piece.split_to(meta.stride.clamp(1, piece.len()));
+                let head = Head::of(&packet);
                 let ecn = meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8));
                 let event =
                     endpoint
@@ -357,16 +366,8 @@ impl Driver {
                                 (handle.0, &**connection, connection.lock())
                             });
                         }
-                        if let Some((.., state)) = &mut current
-                            && !state.is_broken
-                        {
-                            let handled = catch_panic(|| state.proto.handle_event(event));
-                            state.is_broken = handled.is_none();
-                            state.last_received = now;
-                            let State { flows, proto, .. } = &mut **state;
-                            if let Some(flows) = flows {
-                                flows.receive(proto);
-                            }
+                        if let Some((.., state)) = &mut current {
+                            state.receive(now, head, event);
                         }
                     }
                     Some(DatagramEvent::NewConnection(incoming)) => {
@@ -422,7 +423,7 @@ fn is_answerable(meta: &RecvMeta) -> bool {
 }
 
 /// Returns the result of `work`, or `None` if it panics.
-fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
+pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
     // The connection that `work` used is discarded after a panic.
     catch_unwind(AssertUnwindSafe(work)).ok()
 }
@@ -438,12 +439,16 @@ fn internal_error(why: &str) -> ConnectionError {
 
 fn finish_events(served: Option<(usize, &ConnectionInner, MutexGuard<'_, State>)>) {
     if let Some((_, connection, mut state)) = served {
-        let (now, is_closed) = (state.last_received, state.proto.is_closed());
-        state
-            .silence
-            .received(now, is_closed, &connection.path_changed);
-        connection.forward_events(&mut state);
+        after_packets(connection, &mut state);
     }
+}
+
+fn after_packets(connection: &ConnectionInner, state: &mut State) {
+    let (now, is_closed) = (state.last_received, state.proto.is_closed());
+    state
+        .silence
+        .received(now, is_closed, &connection.path_changed);
+    connection.forward_events(state);
 }
 
 impl Future for Driver {

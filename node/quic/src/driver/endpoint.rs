@@ -21,6 +21,7 @@ use super::drive::Driver;
 use super::queue::Queue;
 use super::transmit::respond;
 use crate::endpoint::mtu_max;
+use crate::session::PacketNumbers;
 use crate::transport::{Limits, transport};
 
 /// State shared by the handles of an endpoint and its task.
@@ -135,10 +136,12 @@ impl EndpointInner {
         state: &mut State,
         handle: ConnectionHandle,
         proto: quinn_proto::Connection,
+        numbers: Arc<PacketNumbers>,
     ) -> Connecting {
         let connection = ConnectionInner::new(
             handle,
             proto,
+            numbers,
             self.queue.clone(),
             self.runtime.clone(),
             self.transport,
@@ -293,8 +296,10 @@ impl Endpoint {
             return Err(ConnectError::EndpointStopping);
         }
         let now = shared.runtime.now();
-        let (handle, proto) = state.proto.connect(now, config, address, server_name)?;
-        Ok(shared.adopt(&mut state, handle, proto))
+        let connect = || state.proto.connect(now, config, address, server_name);
+        let (connected, numbers) = PacketNumbers::of_new_session(connect);
+        let (handle, proto) = connected?;
+        Ok(shared.adopt(&mut state, handle, proto, numbers))
     }
 
     /// Replaces the server configuration for new connections. Existing connections keep theirs.
@@ -402,8 +407,15 @@ impl Incoming {
         if let Some((config, limits)) = config.as_mut().zip(limits) {
             Arc::make_mut(config).transport_config(Arc::new(transport(&limits)));
         }
-        match state.proto.accept(*proto, now, &mut answer, config) {
-            Ok((handle, proto)) => Ok(shared.adopt(&mut state, handle, proto)),
+        let accept = || {
+            state
+                .proto
+                .accept(*proto, now, &mut answer, config)
+                .map_err(Box::new)
+        };
+        let (accepted, numbers) = PacketNumbers::of_new_session(accept);
+        match accepted {
+            Ok((handle, proto)) => Ok(shared.adopt(&mut state, handle, proto, numbers)),
             Err(error) => {
                 drop(state);
                 if let Some(transmit) = error.response {

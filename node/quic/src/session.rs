@@ -1,5 +1,7 @@
-//! Attaches a [`Padder`] to the keys of a connection, the only place where quinn-proto shows a decrypted packet.
-//! Everything else is passed on unchanged.
+//! Wraps the keys of a connection, the only place where quinn-proto shows a decrypted packet. The wrapper pads it
+//! ([`Padder`]) and records its number ([`PacketNumbers`]). Everything else is passed on unchanged.
+
+mod numbers;
 
 use std::any::Any;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,18 +14,19 @@ use quinn_proto::crypto::{
 use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{ConnectError, ConnectionId, Side, TransportError};
 
-use super::Padder;
+pub(crate) use self::numbers::{Head, PacketNumbers};
+use crate::padding::Padder;
 
-/// A TLS configuration whose connections pad their received packets.
-pub(crate) struct WithPadding<T>(Arc<T>);
+/// A TLS configuration whose connections show their received packets.
+pub(crate) struct Watched<T>(Arc<T>);
 
-impl<T> WithPadding<T> {
+impl<T> Watched<T> {
     pub(crate) fn new(config: T) -> Self {
         Self(Arc::new(config))
     }
 }
 
-impl<T: ClientConfig> ClientConfig for WithPadding<T> {
+impl<T: ClientConfig> ClientConfig for Watched<T> {
     fn start_session(
         self: Arc<Self>,
         version: u32,
@@ -31,18 +34,18 @@ impl<T: ClientConfig> ClientConfig for WithPadding<T> {
         parameters: &TransportParameters,
     ) -> Result<Box<dyn Session>, ConnectError> {
         let session = T::start_session(self.0.clone(), version, server_name, parameters)?;
-        Ok(Box::new(PaddingSession(session)))
+        Ok(Box::new(WatchedSession(session, PacketNumbers::start())))
     }
 }
 
-impl<T: ServerConfig> ServerConfig for WithPadding<T> {
+impl<T: ServerConfig> ServerConfig for Watched<T> {
     fn start_session(
         self: Arc<Self>,
         version: u32,
         parameters: &TransportParameters,
     ) -> Box<dyn Session> {
         let session = T::start_session(self.0.clone(), version, parameters);
-        Box::new(PaddingSession(session))
+        Box::new(WatchedSession(session, PacketNumbers::start()))
     }
 
     fn initial_keys(&self, version: u32, id: &ConnectionId) -> Result<Keys, UnsupportedVersion> {
@@ -54,17 +57,18 @@ impl<T: ServerConfig> ServerConfig for WithPadding<T> {
     }
 }
 
-struct PaddingSession(Box<dyn Session>);
+struct WatchedSession(Box<dyn Session>, Arc<PacketNumbers>);
 
-impl Session for PaddingSession {
+impl Session for WatchedSession {
     fn write_handshake(&mut self, buffer: &mut Vec<u8>) -> Option<Keys> {
         let mut keys = self.0.write_handshake(buffer)?;
-        keys.packet = with_padder(keys.packet);
+        keys.header.remote = self.1.share(keys.header.remote);
+        keys.packet = watched(keys.packet, &self.1);
         Some(keys)
     }
 
     fn next_1rtt_keys(&mut self) -> Option<KeyPair<Box<dyn PacketKey>>> {
-        self.0.next_1rtt_keys().map(with_padder)
+        Some(watched(self.0.next_1rtt_keys()?, &self.1))
     }
 
     fn initial_keys(&self, id: &ConnectionId, side: Side) -> Keys {
@@ -113,21 +117,26 @@ impl Session for PaddingSession {
     }
 }
 
-fn with_padder(mut keys: KeyPair<Box<dyn PacketKey>>) -> KeyPair<Box<dyn PacketKey>> {
-    keys.remote = Box::new(PaddingKey {
+fn watched(
+    mut keys: KeyPair<Box<dyn PacketKey>>,
+    numbers: &Arc<PacketNumbers>,
+) -> KeyPair<Box<dyn PacketKey>> {
+    keys.remote = Box::new(WatchedKey {
         key: keys.remote,
+        numbers: numbers.clone(),
         padder: Mutex::default(),
     });
     keys
 }
 
-struct PaddingKey {
+struct WatchedKey {
     key: Box<dyn PacketKey>,
+    numbers: Arc<PacketNumbers>,
     /// Only used under the lock of the connection, so it never waits.
     padder: Mutex<Padder>,
 }
 
-impl PacketKey for PaddingKey {
+impl PacketKey for WatchedKey {
     fn decrypt(
         &self,
         number: u64,
@@ -135,6 +144,7 @@ impl PacketKey for PaddingKey {
         payload: &mut BytesMut,
     ) -> Result<(), CryptoError> {
         self.key.decrypt(number, header, payload)?;
+        self.numbers.record(number, header);
         let mut padder = self.padder.lock().unwrap_or_else(PoisonError::into_inner);
         padder.pad(payload);
         Ok(())
