@@ -12,6 +12,7 @@
 //! | [`distance`] | one download fills a long path, without a queue for small requests |
 //! | [`congestion`] | both controllers get through loss, reordering and tiny queues |
 //! | [`links`] | `bbr` fills the links that agents have, keeps their queues short, and shares them |
+//! | [`reordering`] | late packets cost little rate, and are not sent again |
 //!
 //! Stalled streams are in `streams/pressure.rs`, the memory of an idle stream is in `cost`.
 
@@ -22,4 +23,5 @@ mod gaps;
 mod limits;
 mod links;
 mod packets;
+mod reordering;
 mod sharing;

@@ -24,7 +24,7 @@ fn profile(name: &str) -> Result<Profile> {
 }
 
 /// Returns the part of `link` that `bytes` take in `time`.
-fn share(link: &Link, bytes: u64, time: Duration) -> f64 {
+pub(super) fn share(link: &Link, bytes: u64, time: Duration) -> f64 {
     let bits_per_second = link.bandwidth.map_or(0, |limit| limit.bits_per_second);
     bytes as f64 * 8.0 / time.as_secs_f64() / bits_per_second as f64
 }
@@ -34,8 +34,16 @@ fn dropped(world: &World) -> u64 {
     world.net().count(Transport::Udp, Action::QueueFull)
 }
 
-/// Checks the part of the link that a download takes, the median of small requests beside it, and its dropped packets.
-async fn fills(
+/// Returns the packets that the agent has declared lost. It counts them when a stream opens.
+async fn declared_lost(world: &World, path: &Path) -> Result<f64> {
+    world.dial(path.proxy, path.agent, "127.0.0.1:7").await?;
+    let metrics = world.metrics(path.agent)?;
+    metrics.get("mesh_quic_lost_packets_total")
+}
+
+/// Checks the part of the link that a download takes, the median of small requests beside it, and the packets that are
+/// dropped, or sent again for any reason.
+pub(super) async fn fills(
     world: &mut World,
     profile: &Profile,
     share_min: f64,
@@ -47,6 +55,7 @@ async fn fills(
     world.run_for(Profile::CHANGES_AFTER).await;
     world.net().set_default_link(profile.then.clone());
     world.run_for((3 * SECOND).max(20 * rtt)).await;
+    let lost_before = declared_lost(world, &path).await?;
     let (began, dropped_before) = (world.elapsed(), dropped(world));
     arrived.store(0, Ordering::Relaxed);
     let latencies = path.latencies(world, (4 * SECOND).max(30 * rtt)).await?;
@@ -54,14 +63,15 @@ async fn fills(
     let share = share(&profile.then, bytes, world.elapsed() - began);
     let median = latencies[latencies.len() / 2];
     let dropped = (dropped(world) - dropped_before) as f64 * PACKET_BYTES / bytes as f64;
+    let lost = (declared_lost(world, &path).await? - lost_before) * PACKET_BYTES / bytes as f64;
     ensure!(
-        share >= share_min && median <= median_max && dropped <= 0.13,
-        "{share:.2} of the link, {median:?}, {dropped:.2} dropped: {profile:?}"
+        share >= share_min && median <= median_max && dropped <= 0.13 && lost <= 0.15,
+        "{share:.2} of the link, {median:?}, {dropped:.2} dropped, {lost:.2} lost: {profile:?}"
     );
     Ok(())
 }
 
-fn fills_each(test: &str, rows: &[(&str, f64, u32)]) -> Result {
+pub(super) fn fills_each(test: &str, rows: &[(&str, f64, u32)]) -> Result {
     for (name, share_min, median_millis_max) in rows {
         run(test, 1, async |world| {
             fills(world, &profile(name)?, *share_min, *median_millis_max * MS).await
@@ -203,20 +213,28 @@ fn both_directions_fill_at_once() -> Result {
     Ok(())
 }
 
-/// Draws a link whose queue holds between half a round trip and eight.
+/// Draws a link whose queue holds between half a round trip and eight. The seeds take turns with three ways to reorder
+/// packets, and with none.
 fn random_link(seed: u64) -> Link {
     let mut random = StdRng::seed_from_u64(seed);
     let mut between = |low: f64, high: f64| random.random_range(low.ln()..high.ln()).exp();
     let (bytes_per_milli, rtt_millis) = (125.0 * between(1.0, 200.0), between(2.0, 600.0));
     let (jitter_millis, loss) = (between(0.1, 30.0), between(0.000_1, 0.02));
     let queue_bytes = bytes_per_milli * (rtt_millis + 2.0 * jitter_millis) * between(0.5, 8.0);
-    Link::latency(MS.mul_f64(rtt_millis / 2.0))
+    let link = Link::latency(MS.mul_f64(rtt_millis / 2.0))
         .limited(
             bytes_per_milli as u64 * 8_000,
             (queue_bytes as usize).max(30_000),
         )
         .batching(MS.mul_f64(jitter_millis))
-        .lossy(loss)
+        .lossy(loss);
+    let late = MS.mul_f64(between(0.05, 0.4) * rtt_millis).min(30 * MS);
+    match seed % 4 {
+        0 => link,
+        1 => link.bonded(late),
+        2 => link.reordering(1.0).late_by(late),
+        _ => link.reordering(between(0.001, 0.01)).late_by(10 * late),
+    }
 }
 
 #[test]
@@ -224,7 +242,9 @@ fn random_links_are_filled_with_a_bounded_delay() -> Result {
     for seed in 1..=depth(4, 30) {
         let link = random_link(seed);
         let ten_packets = SECOND.mul_f64(share(&link, 15_000, SECOND));
-        let median_max = 3 * link.latency + 3 * link.batch_delay + ten_packets + 10 * MS;
+        // A few late packets must not delay the others.
+        let late = link.second_line_delay + link.reorder_delay * link.reorder as u32;
+        let median_max = 3 * link.latency + 3 * link.batch_delay + 4 * late + ten_packets + 10 * MS;
         let profile = Profile::steady("random", link);
         run(
             "random_links_are_filled_with_a_bounded_delay",
@@ -240,14 +260,8 @@ fn two_downloads_share_a_link() -> Result {
     let deep = profile("home")?.then;
     let short = Link::latency(10 * MS).limited(20_000_000, 20_000);
     let one_round_trip = Link::latency(20 * MS).limited(20_000_000, 100_000);
-    let with_jitter = profile("short-queue")?.then.batching(2 * MS);
-    // With jitter, CUBIC gets about a quarter, and only a fifth with some seeds.
-    for (link, share_min) in [
-        (deep, 0.25),
-        (one_round_trip, 0.25),
-        (short, 0.25),
-        (with_jitter, 0.18),
-    ] {
+    let with_jitter = profile("short-jitter")?.then;
+    for link in [deep, one_round_trip, short, with_jitter] {
         for neighbour in [Congestion::Cubic, Congestion::Tolerant] {
             run("two_downloads_share_a_link", 1, async |world| {
                 let mut first = Path::start(world, link.clone()).await?;
@@ -265,7 +279,7 @@ fn two_downloads_share_a_link() -> Result {
                 let [own, other] =
                     counters.map(|bytes| share(&link, bytes.load(Ordering::Relaxed), time));
                 ensure!(
-                    own.min(other) >= share_min && own + other <= 1.05,
+                    own.min(other) >= 0.25 && own + other <= 1.05,
                     "{own:.2} beside {other:.2} of {neighbour:?}: {link:?}"
                 );
                 Ok(())

@@ -12,7 +12,7 @@
 //!
 //! - Without a queue, it is random, and lowers nothing.
 //! - Behind a queue, it is an overflow. The window gets a [`ceiling`], which leaves room for other senders. While
-//!   that is low, it is the only limit.
+//!   that is low, it is the only limit. It also falls if the overflows keep hitting only others.
 //! - Heavy loss lowers the rate, because a policer or a tiny buffer shows no queue. So do ECN marks.
 //!
 //! At the start, and when the path has changed, a *search* grows the window exponentially, without a pace. It ends when
@@ -66,6 +66,9 @@ const CALM_ROUNDS: u8 = 2 * CYCLE_ROUNDS + 2;
 /// A ceiling is low below this part of the window.
 const LOW_CEILING: f64 = 0.8;
 
+/// This sender yields without a loss of its own after others have yielded so many times.
+const NEIGHBOUR_YIELDS_MAX: u8 = 2;
+
 /// Timers are coarse, so a path with a shorter round trip is paced only after congestion.
 const PACED_RTT_MIN: Duration = Duration::from_millis(3);
 
@@ -115,6 +118,8 @@ pub(super) struct Bbr {
     cycle_rounds: u8,
     calm_rounds: u8,
     ceiling: Ceiling,
+    /// See [`Self::is_turn_to_yield`].
+    neighbour_yields: u8,
     /// The recently lost bytes above [`HEAVY_SHARE`].
     excess_loss: f64,
     /// Whether heavy loss or a mark has lowered the rate. A search clears it, and so does a long calm.
@@ -158,6 +163,7 @@ impl Bbr {
             cycle_rounds: 0,
             calm_rounds: CALM_ROUNDS,
             ceiling: Ceiling::new(now),
+            neighbour_yields: 0,
             excess_loss: 0.0,
             had_heavy_loss: false,
             backed_off_at: now,
@@ -197,9 +203,8 @@ impl Bbr {
 
     fn is_paced(&self) -> bool {
         // In a full queue, paced packets leave most losses to the bursts of other senders, and only those would yield.
-        let competes = self.has_low_ceiling() && !self.is_noisy();
         let is_short = self.path.base() < PACED_RTT_MIN && self.is_calm();
-        self.search.is_none() && !competes && !is_short
+        self.search.is_none() && !self.competes() && !is_short
     }
 
     /// Begins a drain if the lowest round trip has expired, or if the whole model is outdated.
@@ -320,7 +325,8 @@ impl Bbr {
         // A short response that meets a burst of losses has not tested the rate.
         let has_tested = self.is_busy || lost + round.delivered as f64 > self.capacity() / 8.0;
         let is_heavy = has_tested && self.excess_loss > HEAVY_PACKETS_MIN * self.mtu;
-        let has_overflowed = lost > 0.0 && self.is_large(round) && self.path.has_standing_queue();
+        let has_overflowed = self.is_large(round)
+            && ((lost > 0.0 && self.path.has_standing_queue()) || self.is_turn_to_yield());
 
         self.had_heavy_loss &= self.search.is_none() && self.calm_rounds < u8::MAX;
         if is_heavy || is_marked {
@@ -346,6 +352,23 @@ impl Bbr {
         } else {
             self.calm_rounds = self.calm_rounds.saturating_add(1);
         }
+    }
+
+    /// Counts the overflows that have hit only other senders, and returns whether there were enough. Among senders that
+    /// take turns at a queue, the same one can lose every time. This one would then take more and more of the link.
+    fn is_turn_to_yield(&mut self) -> bool {
+        // The queue also collapses soon after this sender has yielded.
+        if self.calm_rounds < CYCLE_ROUNDS || !self.competes() {
+            self.neighbour_yields = 0;
+        } else if self.path.has_queue_collapsed() {
+            self.neighbour_yields += 1;
+        }
+        self.neighbour_yields >= NEIGHBOUR_YIELDS_MAX
+    }
+
+    /// Returns whether a short queue limits the window, and the losses there are not random.
+    fn competes(&self) -> bool {
+        self.has_low_ceiling() && !self.is_noisy()
     }
 
     /// Returns whether random losses often look like overflows.

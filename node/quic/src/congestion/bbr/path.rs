@@ -26,6 +26,9 @@ const DRAIN_TIME_MIN: Duration = Duration::from_millis(10);
 /// Delays below this are the noise of timers, and no queue.
 const NOISE: Duration = Duration::from_millis(2);
 
+/// A queue has stood for long after so many rounds.
+const LONG_QUEUE_ROUNDS: u8 = 8;
+
 /// Jitter is high above this time, and above a third of the round trip.
 const HIGH_JITTER_MIN: Duration = Duration::from_millis(10);
 
@@ -36,11 +39,17 @@ pub(super) struct PathModel {
     rates: [f64; RATE_ROUNDS],
     /// The differences between the slowest and the quickest packet of the last rounds.
     spreads: [Duration; JITTER_ROUNDS],
+    /// The same difference in the last drain, if it was large. Behind bonded lines, only a packet that travels almost
+    /// alone is as quick as `base`, so busy rounds show a small spread.
+    drained_spread: Duration,
     /// The round-trip time without a queue of this connection, and when it was measured.
     base: Duration,
     base_at: Instant,
     /// The rounds since the last one without a queue.
     queued_rounds: u8,
+    /// The delay of the last round's queue, and whether that has collapsed.
+    queue: Duration,
+    has_queue_collapsed: bool,
     drain: Option<Drain>,
     /// When the last drain ended.
     drained_at: Instant,
@@ -51,12 +60,15 @@ pub(super) struct PathModel {
 struct Drain {
     /// The part of the capacity that stays in flight.
     share: f64,
+    began: Instant,
     /// The window is small until a packet that was sent after this time is acknowledged.
     holds_past: Instant,
     /// When that happened. The drain ends with the packets that were in flight then.
     released_at: Option<Instant>,
     /// The lowest round-trip time so far, and when it was measured.
     quickest: (Duration, Instant),
+    /// The highest round-trip time of the packets that were sent with the small window.
+    slowest: Duration,
 }
 
 impl PathModel {
@@ -65,9 +77,12 @@ impl PathModel {
         Self {
             rates: [0.0; RATE_ROUNDS],
             spreads: [Duration::ZERO; JITTER_ROUNDS],
+            drained_spread: Duration::ZERO,
             base: BASE_UNKNOWN,
             base_at: now,
             queued_rounds: 0,
+            queue: Duration::ZERO,
+            has_queue_collapsed: false,
             drain: None,
             drained_at: now,
         }
@@ -87,7 +102,7 @@ impl PathModel {
     pub(super) fn jitter(&self) -> Duration {
         let mut spreads = self.spreads;
         spreads.sort_unstable();
-        spreads[1]
+        spreads[1].max(self.drained_spread)
     }
 
     pub(super) fn has_high_jitter(&self) -> bool {
@@ -111,7 +126,16 @@ impl PathModel {
         self.queued_rounds >= 2
     }
 
+    /// Returns whether a queue that had stood for long has lost half of its length in the last round.
+    pub(super) const fn has_queue_collapsed(&self) -> bool {
+        self.has_queue_collapsed
+    }
+
     pub(super) fn add_quickest(&mut self, quickest: Duration) {
+        let queue = quickest.saturating_sub(self.base);
+        self.has_queue_collapsed =
+            self.queued_rounds >= LONG_QUEUE_ROUNDS && queue + NOISE.max(queue) < self.queue;
+        self.queue = queue;
         self.queued_rounds = if self.has_queue(quickest) {
             self.queued_rounds.saturating_add(1)
         } else {
@@ -144,9 +168,15 @@ impl PathModel {
             return;
         };
         drain.quickest = drain.quickest.min((rtt, now));
+        if sent > drain.began && drain.released_at.is_none_or(|at| sent < at) {
+            drain.slowest = drain.slowest.max(rtt);
+        }
         if sent > drain.holds_past && sent >= *drain.released_at.get_or_insert(now) {
             // Connections with one bottleneck see the lowest time together, so they also drain together the next time.
             (self.base, self.base_at) = drain.quickest;
+            let spread = drain.slowest.saturating_sub(self.base);
+            let is_large = spread > self.base.max(HIGH_JITTER_MIN);
+            self.drained_spread = if is_large { spread } else { Duration::ZERO };
             (self.drain, self.drained_at) = (None, now);
         }
     }
@@ -175,9 +205,11 @@ impl PathModel {
     fn drain_to(&mut self, now: Instant, share: f64) {
         self.drain = Some(Drain {
             share,
+            began: now,
             holds_past: now + DRAIN_TIME_MIN + 2 * self.jitter(),
             released_at: None,
             quickest: (Duration::MAX, now),
+            slowest: Duration::ZERO,
         });
     }
 
@@ -236,6 +268,33 @@ mod tests {
         assert_eq!((path.base(), path.is_base_expired(now)), (20 * MS, true));
         drain(&mut path, &mut now, 80 * MS);
         assert_eq!((path.base(), path.is_base_expired(now)), (80 * MS, false));
+    }
+
+    #[test]
+    fn only_a_large_spread_in_a_drain_counts_as_jitter() {
+        for (slow, jitter) in [(35, 0), (70, 50)] {
+            let (mut path, mut now) = path();
+            path.begin_drain(now);
+            for rtt in [20, slow].into_iter().cycle().take(400) {
+                now += MS;
+                path.acknowledged(now, now - rtt * MS, false);
+            }
+            assert_eq!(path.jitter(), jitter * MS);
+            drain(&mut path, &mut now, 20 * MS);
+            assert_eq!(path.jitter(), Duration::ZERO);
+        }
+    }
+
+    #[test]
+    fn only_a_long_standing_queue_can_collapse() {
+        for (rounds, then, expected) in [(8, 22, true), (7, 22, false), (8, 26, false)] {
+            let (mut path, _) = path();
+            for _ in 0..rounds {
+                path.add_quickest(30 * MS);
+            }
+            path.add_quickest(then * MS);
+            assert_eq!(path.has_queue_collapsed(), expected, "{rounds}, {then}");
+        }
     }
 
     #[test]
