@@ -97,6 +97,14 @@ pub(super) fn pacing_rate(controller: &dyn Controller) -> Option<f64> {
     Some(bits_per_second as f64 / 8.0)
 }
 
+/// Returns the bytes that certainly fit into the window. With [`Unlimited`], they are unknown, and it returns 0.
+pub(super) fn window_room(controller: &dyn Controller) -> u64 {
+    signals(controller).map_or(0, |signals| {
+        let in_flight = signals.in_flight.load(Ordering::Relaxed);
+        controller.window().saturating_sub(in_flight)
+    })
+}
+
 /// Shows why `poll_transmit` returned no packet. quinn-proto asks for the window only if it has something to send.
 pub(super) struct Demand(Option<Arc<Signals>>);
 
@@ -161,6 +169,8 @@ struct Signals {
     is_lifted: AtomicBool,
     small_writes: AtomicU8,
     acknowledgements: AtomicU64,
+    /// The bytes in flight at the last ACK frame, and all that were sent since.
+    in_flight: AtomicU64,
     /// See [`Demand`].
     was_asked: AtomicBool,
 }
@@ -268,6 +278,7 @@ impl Governor {
 
 impl Controller for Governor {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
+        self.signals.in_flight.fetch_add(bytes, Ordering::Relaxed);
         self.inner.on_sent(now, bytes, last_packet_number);
     }
 
@@ -299,6 +310,7 @@ impl Controller for Governor {
         self.signals
             .acknowledgements
             .fetch_add(1, Ordering::Relaxed);
+        self.signals.in_flight.store(in_flight, Ordering::Relaxed);
         self.quality.end_acks(now, in_flight, app_limited);
         self.inner
             .on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);

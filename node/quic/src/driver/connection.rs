@@ -25,7 +25,7 @@ pub(crate) use self::handle::WeakConnection;
 use super::flows::Flows;
 use super::lanes::Lanes;
 use super::order::Sequencer;
-use super::pacer::Pacer;
+use super::pacer::{Arrears, Pacer};
 use super::queue::{Queue, Queued};
 use super::room::{BlockedWriter, SendRoom};
 use super::schedule::SendSchedule;
@@ -90,6 +90,7 @@ pub(super) struct State {
     pub(super) pacer: Pacer,
     numbers: Arc<PacketNumbers>,
     pub(super) order: Sequencer<ConnectionEvent>,
+    pub(super) arrears: Arrears,
     /// When the last packet arrived.
     pub(super) last_received: Instant,
     pub(super) silence: Silence,
@@ -136,6 +137,7 @@ impl ConnectionInner {
                 pacer: Pacer::new(runtime.now()),
                 numbers,
                 order: Sequencer::new(),
+                arrears: Arrears::default(),
                 last_received: runtime.now(),
                 silence,
                 scheduled: None,

@@ -2,16 +2,27 @@
 //!
 //! quinn-proto derives its own pace from the window, and sends ten packets or more at once. That overflows short queues.
 //! It also sends no acknowledgement while the window holds data back, so a full window slows the other direction down.
+//!
+//! Nor does it make up for a late turn: it keeps the data of 2 ms at most. A thread that often waits for a CPU could then
+//! never exceed its present rate. [`Arrears`] are the bytes that pass it after such a wait.
 
 use std::time::{Duration, Instant};
 
-use crate::congestion::PACING_WAIT_MAX;
+use quinn_proto::Connection;
+
+use crate::congestion::{PACING_WAIT_MAX, window_room};
 
 /// After a pause, the data of this time may leave at once. Timers have a resolution of a millisecond.
 const BURST_TIME: Duration = Duration::from_millis(1);
 
 /// A late turn makes up for at most this time.
 const CATCH_UP_MAX: Duration = Duration::from_millis(25);
+
+/// A turn is late if a timer has been due for longer than this.
+const LATE_MIN: Duration = Duration::from_millis(2);
+
+/// The windows that quinn-proto's pacer passes in a round trip.
+const WINDOWS_PER_RTT: f64 = 1.25;
 
 /// Shorter packets cause no wait, because most are acknowledgements for the other direction. Only the window limits
 /// those with data.
@@ -68,6 +79,42 @@ impl Pacer {
     /// Returns when the connection must continue, if it waits.
     pub(super) fn due(&self) -> Option<Instant> {
         self.is_waiting.then_some(self.next)
+    }
+}
+
+/// The bytes that quinn-proto's pacer would have passed while the thread did not run.
+#[derive(Debug, Default)]
+pub(super) struct Arrears {
+    bytes: u64,
+}
+
+impl Arrears {
+    /// Begins a turn that comes `delay` after its timer.
+    pub(super) fn begin_turn(&mut self, delay: Duration, proto: &Connection) {
+        if delay > LATE_MIN {
+            let rtt = proto.rtt().max(delay);
+            let windows = WINDOWS_PER_RTT * delay.min(CATCH_UP_MAX).div_duration_f64(rtt);
+            self.bytes = (windows * proto.congestion_state().window() as f64) as u64;
+        }
+        if self.bytes > 0 {
+            self.bytes = self.bytes.min(window_room(proto.congestion_state()));
+        }
+    }
+
+    /// Takes a batch of up to `packets` from the arrears, and returns its size. It fits into the window.
+    pub(super) fn take(&mut self, packets: usize, mtu: u16) -> Option<usize> {
+        let mtu = u64::from(mtu).max(1);
+        let packets = (self.bytes / mtu).min(packets as u64);
+        self.bytes -= packets * mtu;
+        if packets == 0 {
+            self.clear();
+        }
+        (packets > 0).then_some(packets as usize)
+    }
+
+    /// Ends the arrears, because the sender has caught up.
+    pub(super) const fn clear(&mut self) {
+        self.bytes = 0;
     }
 }
 

@@ -4,6 +4,7 @@
 mod flows;
 mod gaps;
 mod lanes;
+mod late;
 mod path;
 mod paused;
 mod room;

@@ -59,11 +59,16 @@ pub(super) fn send(
         .then(|| congestion::Demand::of(state.proto.congestion_state()));
     let rate = congestion::pacing_rate(state.proto.congestion_state());
     let rate = rate.filter(|_| !state.proto.is_closed());
+    let timers = state.proto.poll_timeout().into_iter();
+    let due = timers.chain(state.pacer.due()).min().unwrap_or(now);
+    let delay = now.saturating_duration_since(due);
+    state.arrears.begin_turn(delay, &state.proto);
     let mut sent = 0;
     while sent < BYTES_PER_TURN {
         let mtu = state.proto.current_mtu();
         let paced = state.pacer.packets(now, rate, mtu);
         if paced == 0 {
+            state.arrears.clear();
             return Sent::All;
         }
         let segments = (DATAGRAM_BYTES_MAX / usize::from(mtu).max(1))
@@ -77,7 +82,8 @@ pub(super) fn send(
         if let Some(demand) = &demand {
             demand.clear();
         }
-        let Some(transmit) = state.proto.poll_transmit(now, segments.max(1), packets) else {
+        let Some(transmit) = poll_transmit(state, now, segments.max(1), packets) else {
+            state.arrears.clear();
             state.pacer.sent(0, rate);
             let is_idle = demand.is_some_and(|demand| !demand.exists());
             return if is_idle && use_idle_path(state, now) {
@@ -104,6 +110,22 @@ pub(super) fn send(
         }
     }
     Sent::More
+}
+
+/// Fills `packets` with a batch. Arrears pass quinn-proto's pacer, which a lifted window turns off.
+fn poll_transmit(
+    state: &mut State,
+    now: Instant,
+    segments: usize,
+    packets: &mut Vec<u8>,
+) -> Option<Transmit> {
+    let Some(segments) = state.arrears.take(segments, state.proto.current_mtu()) else {
+        return state.proto.poll_transmit(now, segments, packets);
+    };
+    congestion::lift_window(state.proto.congestion_state(), true);
+    let transmit = state.proto.poll_transmit(now, segments, packets);
+    congestion::lift_window(state.proto.congestion_state(), false);
+    transmit
 }
 
 /// Returns whether the connection has more to send, now that quinn-proto has nothing.
