@@ -37,7 +37,7 @@ pub(crate) struct CompareArgs {
     /// Runs only one short round.
     #[arg(long)]
     quick: bool,
-    /// The maximum number of rounds. The time limit can end the run earlier.
+    /// The maximum number of rounds. The time limit can end the run earlier. Without it, `distance` has one round.
     #[arg(long, value_name = "N")]
     rounds: Option<usize>,
     /// Measures only these loads.
@@ -57,7 +57,7 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_name = "NAME")]
     subject: Vec<String>,
     /// Also measures another tunnel, given by its binary: rathole=PATH, frp=PATH/frps or frp-quic=PATH/frps; or another
-    /// build of `node`: node=PATH.
+    /// build of `node`: node=PATH, or node-LABEL=PATH for each of several.
     #[arg(long, value_name = "NAME=PATH")]
     peer: Vec<Peer>,
     /// The number of idle agents at one proxy. The default is 1,000, or 100 with --quick.

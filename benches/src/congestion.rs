@@ -27,6 +27,9 @@ pub(crate) const KERNEL_CUBIC: &str = "kernel CUBIC";
 pub(crate) const KERNEL_BBR: &str = "kernel BBR";
 pub(crate) const NODE: &str = "node";
 
+/// The name of the build of `--other`.
+const OTHER: &str = "other node";
+
 /// Options of `congestion`.
 #[derive(Debug, Args)]
 pub(crate) struct CongestionArgs {
@@ -48,6 +51,12 @@ pub(crate) struct CongestionArgs {
     /// The number of transfers during the small requests.
     #[arg(long, value_name = "N", default_value_t = 1)]
     streams: usize,
+    /// The number of small requests in a second. A 99th percentile needs a thousand or more in total.
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=500))]
+    requests: u32,
+    /// The duration of each measurement, without its warm-up. The default is 10, or 30 for two competing downloads.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..=3600))]
+    seconds: Option<u64>,
     /// Skips the loads with two competing downloads.
     #[arg(long)]
     alone: bool,
@@ -90,8 +99,8 @@ fn candidates(args: &CongestionArgs) -> anyhow::Result<Vec<Candidate>> {
         candidate("node, cubic", Box::new(node.congestion("cubic")), "cubic"),
     ];
     if let Some(binary) = &args.other {
-        let other = Node::other(std::path::absolute(binary)?, &args.set);
-        all.push(candidate("other node", Box::new(other), "cubic"));
+        let other = Node::other(OTHER, std::path::absolute(binary)?, &args.set);
+        all.push(candidate(OTHER, Box::new(other), "cubic"));
     }
     let names = Vec::from_iter(all.iter().map(|candidate| candidate.name));
     for name in &args.subject {
@@ -126,10 +135,20 @@ async fn measure(args: &CongestionArgs, machine: Machine) -> anyhow::Result<()> 
             let mut row = vec![profile.name.to_owned()];
             let name = load.name_on(profile.name);
             for candidate in &candidates {
-                match load::measure(load, profile, candidate, &service, args.streams).await {
-                    Ok(measured) => {
+                match load::measure(load, profile, candidate, &service, args).await {
+                    Ok(mut measured) => {
+                        measured.values.extend(measured.health.values());
                         report.add(0, candidate.name, &name, &measured.values);
-                        row.push(measured.text);
+                        let note = measured
+                            .health
+                            .disturbance(&format!("{}, {name}", candidate.name));
+                        row.push(match note {
+                            Some(note) => {
+                                report.note(note);
+                                format!("{} (disturbed)", measured.text)
+                            }
+                            None => measured.text,
+                        });
                     }
                     Err(error) => {
                         report.abort(candidate.name, &name, error);

@@ -3,13 +3,31 @@
 //! [`Wire`] holds the packets of one direction. [`tun`] has two of them between two network namespaces, and [`udp`]
 //! between two sockets.
 
+pub(crate) mod health;
 pub(crate) mod tun;
 pub(crate) mod udp;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use mesh_harness::sim::{HEADER_BYTES, Link, LinkState};
+use mesh_harness::sim::{Action, HEADER_BYTES, Link, LinkState};
+
+/// A packet is late if it leaves the emulator this long after its time. Timers have a resolution of a millisecond.
+const LATE: Duration = Duration::from_millis(5);
+
+/// The packets of a [`Wire`] so far.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct WireCounts {
+    /// The bytes of all packets that were sent, whether they arrived or not.
+    pub(crate) sent_bytes: u64,
+    /// Packets that the queue or the policer has dropped.
+    pub(crate) queue_drops: u64,
+    /// Packets that have left the wire, and those of them that were [`LATE`].
+    pub(crate) delivered: u64,
+    pub(crate) late: u64,
+    /// Packets that the receiving device did not accept.
+    pub(crate) refused: u64,
+}
 
 /// One direction of a link. It does not read the clock; times are passed as arguments.
 #[derive(Debug)]
@@ -18,6 +36,7 @@ pub(crate) struct Wire {
     /// When the first packet was sent.
     began: Option<Instant>,
     in_transit: VecDeque<(Instant, Vec<u8>)>,
+    pub(crate) counts: WireCounts,
 }
 
 impl Wire {
@@ -26,6 +45,7 @@ impl Wire {
             state: LinkState::new(seed, 0, 1),
             began: None,
             in_transit: VecDeque::new(),
+            counts: WireCounts::default(),
         }
     }
 
@@ -34,8 +54,13 @@ impl Wire {
         let began = *self.began.get_or_insert(now);
         let nanos = (now - began).as_nanos() as u64;
         let bytes = packet.len().saturating_sub(HEADER_BYTES);
-        let Ok((arrival, _)) = self.state.datagram(link, nanos, bytes) else {
-            return;
+        self.counts.sent_bytes += packet.len() as u64;
+        let arrival = match self.state.datagram(link, nanos, bytes) {
+            Ok((arrival, _)) => arrival,
+            Err(action) => {
+                self.counts.queue_drops += u64::from(matches!(action, Action::QueueFull));
+                return;
+            }
         };
         let arrives_at = began + Duration::from_nanos(arrival);
         // Packets are usually appended. Late ones are inserted where they arrive.
@@ -52,9 +77,9 @@ impl Wire {
 
     /// Returns the next packet, if it has arrived.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<Vec<u8>> {
-        if self.next_at()? > now {
-            return None;
-        }
+        let delay = now.checked_duration_since(self.next_at()?)?;
+        self.counts.delivered += 1;
+        self.counts.late += u64::from(delay > LATE);
         self.in_transit.pop_front().map(|(_, packet)| packet)
     }
 }
@@ -79,6 +104,25 @@ mod tests {
         assert_eq!(wire.pop(first), Some(vec![1; 1000]));
         assert_eq!(wire.pop(first), None);
         assert_eq!(wire.next_at(), Some(first + Duration::from_millis(1)));
+    }
+
+    #[test]
+    fn drops_and_late_deliveries_are_counted() {
+        let link = link().limited(8_000_000, 2_000);
+        let (mut wire, now) = (Wire::new(1), Instant::now());
+        for _ in 0..4 {
+            wire.push(&link, now, &[0; 1000]);
+        }
+        // They are due after 26, 27 and 28 ms.
+        while wire.pop(now + Duration::from_millis(32)).is_some() {}
+        let counts = WireCounts {
+            sent_bytes: 4_000,
+            queue_drops: 1,
+            delivered: 3,
+            late: 1,
+            refused: 0,
+        };
+        assert_eq!(wire.counts, counts);
     }
 
     #[test]

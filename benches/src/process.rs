@@ -7,6 +7,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+/// An instrumented program writes its counters to the file in this variable, but only if it exits by itself.
+const PROFILE_VARIABLE: &str = "LLVM_PROFILE_FILE";
+
+/// The time that such a program has to exit.
+const EXIT_PATIENCE: Duration = Duration::from_secs(20);
 
 /// A child process, which is killed when dropped.
 #[derive(Debug)]
@@ -72,10 +80,26 @@ impl Process {
         }
         Ok(())
     }
+
+    /// Sends SIGTERM until the process has exited. The second signal ends the drain of a node.
+    fn terminate(&mut self) -> anyhow::Result<()> {
+        let (pid, started) = (Pid::from_raw(self.id().try_into()?), Instant::now());
+        while self.child.try_wait()?.is_none() {
+            ensure!(started.elapsed() < EXIT_PATIENCE, "it ignores SIGTERM");
+            kill(pid, Signal::SIGTERM)?;
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        Ok(())
+    }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
+        if std::env::var_os(PROFILE_VARIABLE).is_some()
+            && let Err(error) = self.terminate()
+        {
+            eprintln!("{} has written no profile: {error:#}", self.name);
+        }
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -242,6 +266,19 @@ mod tests {
         let after = threads(&[("a", 101), ("b", 11), ("new", 1)]);
         let used = CpuUse::between(&before, &after, Duration::from_secs(4));
         assert_eq!((used.cores, used.busiest_share), (2.0, 0.75));
+    }
+
+    #[tokio::test]
+    async fn a_terminated_process_exits_by_itself_after_the_second_signal() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = Command::new("sh");
+        let script =
+            "trap 'trap \"echo exits; exit\" TERM' TERM; echo ready; while :; do sleep 0.01; done";
+        command.args(["-c", script]);
+        let mut process = Process::start(command, dir.path(), "shell").unwrap();
+        process.logged("ready", EXIT_PATIENCE).await.unwrap();
+        process.terminate().unwrap();
+        assert!(process.log().contains("exits"));
     }
 
     #[test]

@@ -158,6 +158,11 @@ impl Report {
 
     /// The median of the ratios to another subject in the same round.
     fn ratio_to(&self, other: &str, subject: &str, load: &str, metric: &str) -> Option<f64> {
+        median(self.ratios(other, subject, load, metric))
+    }
+
+    /// The ratio to another subject in each round.
+    fn ratios(&self, other: &str, subject: &str, load: &str, metric: &str) -> Vec<f64> {
         let ratios = self
             .values(subject, load, metric)
             .filter_map(|(round, value)| {
@@ -166,7 +171,7 @@ impl Report {
                     .find(|(of, _)| *of == round)?;
                 (base > 0.0).then(|| value / base)
             });
-        median(ratios.collect())
+        ratios.collect()
     }
 
     /// The report as JSON.

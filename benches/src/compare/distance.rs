@@ -7,6 +7,7 @@ use mesh_harness::sim::Link;
 
 use super::CompareArgs;
 use super::phases::Bench;
+use crate::link::health::LinkReading;
 use crate::link::tun::TunLink;
 use crate::loads::bulk::{Bulk, Direction};
 use crate::loads::latency::{Requests, Schedule};
@@ -33,9 +34,6 @@ const CONNECTIONS: u32 = 8;
 
 /// The round trips between two requests of a connection. A full queue makes a request take two.
 const ROUND_TRIPS: u32 = 3;
-
-/// If the link's thread is busy for more than this part of the time, it may limit the rate.
-const EMULATOR_BUSY_MAX: f64 = 0.9;
 
 /// A link and the transfers over it.
 #[derive(Debug, Clone, Copy)]
@@ -106,14 +104,20 @@ pub(super) fn requirements() -> anyhow::Result<()> {
 }
 
 impl Bench {
-    /// Measures each case once, because the link limits the rate, not the machine.
+    /// Without `--rounds`, measures each case once, because the link limits the rate, not the machine.
     pub(super) async fn distance(&mut self, args: &CompareArgs) {
         for case in CASES.iter().filter(|case| args.wants_case(case.name)) {
-            for subject in args.tunnels() {
-                match self.transfer(case, &*subject).await {
-                    Ok(values) => self.report.add(0, subject.name(), case.name, &values),
-                    Err(error) => self.report.abort(subject.name(), case.name, error),
+            for round in 0..args.rounds.unwrap_or(1) {
+                for subject in args.tunnels() {
+                    if self.report.is_aborted(subject.name(), case.name) {
+                        continue;
+                    }
+                    match self.transfer(case, &*subject).await {
+                        Ok(values) => self.report.add(round, subject.name(), case.name, &values),
+                        Err(error) => self.report.abort(subject.name(), case.name, error),
+                    }
                 }
+                self.report.rounds = self.report.rounds.max(round + 1);
             }
         }
     }
@@ -122,7 +126,7 @@ impl Bench {
         &mut self,
         case: &Case,
         subject: &dyn Subject,
-    ) -> anyhow::Result<[(&'static str, f64); 5]> {
+    ) -> anyhow::Result<Vec<(&'static str, f64)>> {
         let link = TunLink::new(case.link(), "bbr")?;
         let running = Running::start(subject, &between(&link, &self.service)?).await?;
         let schedule = Schedule {
@@ -133,34 +137,34 @@ impl Bench {
         let requests = Requests::open(running.entry(), schedule).await?;
         let counters = self.service.counters();
         let mut bulk = Bulk::start(running.entry(), case.direction, case.streams, counters).await?;
+        let pids = running.pids();
+        // A loss during the warm-up lowers the rate for seconds.
+        let before = LinkReading::new(&link, &pids)?;
         tokio::time::sleep(self.times.distance_warm_up).await;
-        let (busy, pids) = (link.busy(), running.pids());
         // Late responses must not extend the time for which the rate is measured.
         let window = async {
             tokio::time::sleep(schedule.time).await;
-            link.busy().saturating_sub(busy)
+            LinkReading::new(&link, &pids)
         };
-        let ((moved, busy), latencies) =
+        let ((moved, after), latencies) =
             tokio::try_join!(bulk.during(&pids, window), requests.run())?;
         // Without the tunnel, the stream ends at once instead of after its buffers have crossed the link.
         drop(running);
         bulk.end().await;
-        let busy = busy.div_duration_f64(moved.time);
-        if busy > EMULATOR_BUSY_MAX {
-            self.report.note(format!(
-                "{}, {}: the link's emulator was always busy and may have limited the rate; use a faster machine.",
-                subject.name(),
-                case.name
-            ));
+        let health = after?.since(&before);
+        if let Some(note) = health.disturbance(&format!("{}, {}", subject.name(), case.name)) {
+            self.report.note(note);
         }
         let mbit_per_s = moved.gbit_per_s() * 1e3;
-        Ok([
+        let mut values = vec![
             ("mbit_per_s", mbit_per_s),
             ("percent", mbit_per_s * 100.0 / f64::from(case.mbit_per_s)),
             ("p50_ms", latencies.micros(0.5) / 1e3),
             ("p99_ms", latencies.micros(0.99) / 1e3),
-            ("emulator_percent", busy * 100.0),
-        ])
+            ("cores", moved.cpu.div_duration_f64(moved.time)),
+        ];
+        values.extend(health.values());
+        Ok(values)
     }
 }
 

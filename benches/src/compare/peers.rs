@@ -17,12 +17,13 @@ pub(crate) struct Peer {
     binary: PathBuf,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 enum Kind {
     Rathole,
     Frp,
     FrpQuic,
-    Node,
+    /// Another build, with its name in the tables.
+    Node(String),
 }
 
 impl FromStr for Peer {
@@ -34,8 +35,9 @@ impl FromStr for Peer {
             "rathole" => Kind::Rathole,
             "frp" => Kind::Frp,
             "frp-quic" => Kind::FrpQuic,
-            "node" => Kind::Node,
-            _ => bail!("{name:?} is unknown: use rathole, frp, frp-quic or node"),
+            "node" => Kind::Node("other node, MTU 1500".into()),
+            _ if name.starts_with("node-") => Kind::Node(name.into()),
+            _ => bail!("{name:?} is unknown: use rathole, frp, frp-quic, node or node-LABEL"),
         };
         // The processes run in other directories.
         let binary = std::path::absolute(path)?;
@@ -47,7 +49,10 @@ impl FromStr for Peer {
 impl Peer {
     /// The subject, if this is another build of `node`.
     pub(crate) fn node(&self, settings: &[String]) -> Option<Node> {
-        matches!(self.kind, Kind::Node).then(|| Node::other(self.binary.clone(), settings))
+        match &self.kind {
+            Kind::Node(name) => Some(Node::other(name, self.binary.clone(), settings)),
+            Kind::Rathole | Kind::Frp | Kind::FrpQuic => None,
+        }
     }
 
     /// The subject, if this is rathole.
@@ -59,14 +64,30 @@ impl Peer {
     /// Creates the subject. `settings` apply only to `node`.
     pub(crate) fn subject(&self, settings: &[String]) -> Box<dyn Subject> {
         let binary = self.binary.clone();
-        match self.kind {
+        match &self.kind {
             Kind::Rathole => Box::new(Rathole { binary }),
             Kind::Frp => Box::new(Frp {
                 binary,
                 quic: false,
             }),
             Kind::FrpQuic => Box::new(Frp { binary, quic: true }),
-            Kind::Node => Box::new(Node::other(binary, settings)),
+            Kind::Node(name) => Box::new(Node::other(name, binary, settings)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn builds_with_labels_have_their_own_names() {
+        let name = |name: &str| {
+            let peer: Peer = format!("{name}=/bin/sh").parse()?;
+            anyhow::Ok(peer.subject(&[]).name().to_owned())
+        };
+        assert_eq!(name("node").unwrap(), "other node, MTU 1500");
+        assert_eq!(name("node-0.3.0").unwrap(), "node-0.3.0");
+        assert!(name("nodes").is_err());
     }
 }

@@ -8,7 +8,8 @@ use mesh_harness::sim::Profile;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{sleep, timeout};
 
-use super::Candidate;
+use super::{Candidate, CongestionArgs};
+use crate::link::health::{LinkHealth, LinkReading};
 use crate::link::tun::TunLink;
 use crate::loads::bulk::{Bulk, Direction};
 use crate::loads::latency::{Requests, Schedule};
@@ -18,15 +19,12 @@ use crate::service::{Mode, Service};
 use crate::subjects::Running;
 use crate::subjects::relay::Relay;
 
-/// A transfer is measured after this time, for the time of [`REQUESTS`].
+/// A transfer is measured after this time, for the time of [`ALONE`].
 const WARM_UP: Duration = Duration::from_secs(5);
+const ALONE: Duration = Duration::from_secs(10);
 
-/// Five small requests a second, on so many connections that none waits for its previous response.
-const REQUESTS: Schedule = Schedule {
-    connections: 10,
-    interval: Duration::from_secs(2),
-    time: Duration::from_secs(10),
-};
+/// The seconds between two small requests of a connection, so that none waits for its previous response.
+const REQUEST_INTERVAL_SECONDS: u32 = 2;
 
 /// Two downloads that share a link are measured for longer, because CUBIC's cycle can take many seconds.
 const SHARED: Duration = Duration::from_secs(30);
@@ -47,6 +45,8 @@ pub(crate) enum Load {
     Up,
     /// A download and an upload through one tunnel, beside small requests.
     Both,
+    /// Small requests without a transfer.
+    Requests,
     /// 100 kB and 2 MB, each after a minute's pause.
     Pause,
     /// A download beside one with the kernel's CUBIC.
@@ -66,8 +66,9 @@ impl Load {
             Self::Down => "down: Mbit/s, p50/p99 of small requests in ms, bytes sent for each",
             Self::Up => "up: Mbit/s, p50/p99 of small requests in ms, bytes sent for each",
             Self::Both => "both: Mbit/s down and up, p50 of small requests in ms",
+            Self::Requests => "p50/p99 of small requests in ms, and their number",
             Self::Pause => "ms for 100 kB and 2 MB after a pause",
-            Self::Cubic => "Mbit/s of each, beside kernel CUBIC",
+            Self::Cubic => "Mbit/s of the subject : of kernel CUBIC beside it",
             Self::Twin => "Mbit/s of each, beside the same",
         }
     }
@@ -79,6 +80,7 @@ pub(super) struct Measurement {
     pub(super) text: String,
     /// The metrics for the report.
     pub(super) values: Vec<(&'static str, f64)>,
+    pub(super) health: LinkHealth,
 }
 
 /// Measures one load with a new link and a new tunnel.
@@ -87,7 +89,7 @@ pub(super) async fn measure(
     profile: &Profile,
     candidate: &Candidate,
     service: &Service,
-    streams: usize,
+    args: &CongestionArgs,
 ) -> anyhow::Result<Measurement> {
     let link = TunLink::new(profile.first.clone(), candidate.kernel)?;
     let place = between(&link, service)?;
@@ -98,6 +100,16 @@ pub(super) async fn measure(
         link.set(profile.then.clone());
         sleep(WARM_UP - Profile::CHANGES_AFTER).await;
     };
+    let streams = args.streams;
+    let time_or = |default| args.seconds.map_or(default, Duration::from_secs);
+    let schedule = Schedule {
+        connections: args.requests * REQUEST_INTERVAL_SECONDS,
+        interval: Duration::from_secs(REQUEST_INTERVAL_SECONDS.into()),
+        time: time_or(ALONE),
+    };
+    let first_reading = LinkReading::new(&link, &pids)?;
+    // This needs the tunnel's processes.
+    let health = || anyhow::Ok(LinkReading::new(&link, &pids)?.since(&first_reading));
     match load {
         Load::Down | Load::Up => {
             let direction = if load == Load::Up {
@@ -105,17 +117,18 @@ pub(super) async fn measure(
             } else {
                 Direction::Down
             };
-            let requests = Requests::open(own.entry(), REQUESTS).await?;
+            let requests = Requests::open(own.entry(), schedule).await?;
             let mut bulk = Bulk::start(own.entry(), direction, streams, counters).await?;
             warm_up().await;
-            let before = link.sent_bytes();
+            let before = link.counts().sent_bytes;
             // Late responses must not extend the time for which the rate is measured.
             let window = async {
-                sleep(REQUESTS.time).await;
-                link.sent_bytes() - before
+                sleep(schedule.time).await;
+                link.counts().sent_bytes - before
             };
             let ((moved, sent), latencies) =
                 tokio::try_join!(bulk.during(&pids, window), requests.run())?;
+            let health = health()?;
             drop(own);
             bulk.end().await;
             let [p50, p99] = [0.5, 0.99].map(|quantile| latencies.micros(quantile) / 1e3);
@@ -129,18 +142,20 @@ pub(super) async fn measure(
                     ("p99_ms", p99),
                     ("sent_per_byte", cost),
                 ],
+                health,
             })
         }
         Load::Both => {
-            let requests = Requests::open(own.entry(), REQUESTS).await?;
+            let requests = Requests::open(own.entry(), schedule).await?;
             let mut down = Bulk::start(own.entry(), Direction::Down, streams, counters).await?;
             let mut up = Bulk::start(own.entry(), Direction::Up, streams, counters).await?;
             warm_up().await;
             let (down_moved, up_moved, latencies) = tokio::try_join!(
-                down.during(&pids, sleep(REQUESTS.time)),
-                up.during(&pids, sleep(REQUESTS.time)),
+                down.during(&pids, sleep(schedule.time)),
+                up.during(&pids, sleep(schedule.time)),
                 requests.run(),
             )?;
+            let health = health()?;
             drop(own);
             tokio::join!(down.end(), up.end());
             let rates = [down_moved.0, up_moved.0].map(|moved| moved.gbit_per_s() * 1e3);
@@ -152,6 +167,19 @@ pub(super) async fn measure(
                     ("up_mbit_per_s", rates[1]),
                     ("p50_ms", p50),
                 ],
+                health,
+            })
+        }
+        Load::Requests => {
+            let requests = Requests::open(own.entry(), schedule).await?;
+            link.set(profile.then.clone());
+            let latencies = requests.run().await?;
+            let [p50, p99] = [0.5, 0.99].map(|quantile| latencies.micros(quantile) / 1e3);
+            let count = latencies.count();
+            Ok(Measurement {
+                text: format!("{p50:.0}/{p99:.0}, {count}"),
+                values: vec![("p50_ms", p50), ("p99_ms", p99), ("requests", count as f64)],
+                health: health()?,
             })
         }
         Load::Pause => {
@@ -165,6 +193,7 @@ pub(super) async fn measure(
             Ok(Measurement {
                 text: format!("{:.0}, {:.0}", times[0], times[1]),
                 values: vec![("small_ms", times[0]), ("large_ms", times[1])],
+                health: health()?,
             })
         }
         Load::Cubic | Load::Twin => {
@@ -180,15 +209,17 @@ pub(super) async fn measure(
             let mut second = Bulk::start(other.entry(), Direction::Down, 1, counters).await?;
             sleep(WARM_UP).await;
             let (own_moved, other_moved) = tokio::try_join!(
-                first.during(&pids, sleep(SHARED)),
-                second.during(&pids, sleep(SHARED)),
+                first.during(&pids, sleep(time_or(SHARED))),
+                second.during(&pids, sleep(time_or(SHARED))),
             )?;
+            let health = health()?;
             drop((own, other));
             tokio::join!(first.end(), second.end());
             let rates = [own_moved.0, other_moved.0].map(|moved| moved.gbit_per_s() * 1e3);
             Ok(Measurement {
                 text: format!("{:.1} : {:.1}", rates[0], rates[1]),
                 values: vec![("mbit_per_s", rates[0]), ("other_mbit_per_s", rates[1])],
+                health,
             })
         }
     }

@@ -7,7 +7,7 @@
 use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,12 +17,15 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio_tun::Tun;
 
-use super::Wire;
+use super::{Wire, WireCounts};
 use crate::machine::Machine;
 use crate::process::run;
 
 /// The maximum size of an IP packet on the link, in bytes.
 pub(crate) const MTU: usize = 1500;
+
+/// The most packets that are read from a device before others are delivered.
+const BATCH_PACKETS: usize = 64;
 
 /// The address at which users enter the near namespace.
 pub(crate) const ENTRY: Ipv4Addr = Ipv4Addr::new(10, 98, 1, 2);
@@ -44,8 +47,8 @@ pub(crate) struct TunLink {
 #[derive(Debug)]
 struct Shared {
     link: Mutex<Link>,
-    /// The bytes of all packets that were sent, whether they arrived or not.
-    sent_bytes: AtomicU64,
+    /// The counts of each direction.
+    counts: Mutex<[WireCounts; 2]>,
 }
 
 impl TunLink {
@@ -53,7 +56,7 @@ impl TunLink {
     pub(crate) fn new(link: Link, congestion: &str) -> anyhow::Result<Self> {
         let shared = Arc::new(Shared {
             link: Mutex::new(link),
-            sent_bytes: AtomicU64::new(0),
+            counts: Mutex::default(),
         });
         let mut namespaces = [Namespace::new("near")?, Namespace::new("far")?];
         let [near, far] = &mut namespaces;
@@ -71,8 +74,8 @@ impl TunLink {
                 far.tun(FAR, NEAR, congestion)?,
             ];
             let (a, b) = (Arc::new(a), Arc::new(b));
-            runtime.spawn(forward(a.clone(), b.clone(), Wire::new(1), shared.clone()));
-            runtime.spawn(forward(b, a, Wire::new(2), shared.clone()));
+            runtime.spawn(forward(a.clone(), b.clone(), 0, shared.clone()));
+            runtime.spawn(forward(b, a, 1, shared.clone()));
         }
         Ok(Self {
             namespaces,
@@ -86,9 +89,21 @@ impl TunLink {
         *self.shared.link.lock() = link;
     }
 
-    /// The bytes that both ends have sent so far, with headers.
-    pub(crate) fn sent_bytes(&self) -> u64 {
-        self.shared.sent_bytes.load(Ordering::Relaxed)
+    /// The packets of both directions so far.
+    pub(crate) fn counts(&self) -> WireCounts {
+        let [a, b] = *self.shared.counts.lock();
+        WireCounts {
+            sent_bytes: a.sent_bytes + b.sent_bytes,
+            queue_drops: a.queue_drops + b.queue_drops,
+            delivered: a.delivered + b.delivered,
+            late: a.late + b.late,
+            refused: a.refused + b.refused,
+        }
+    }
+
+    /// The names of the TUN devices in both namespaces.
+    pub(super) fn devices(&self) -> [String; 2] {
+        self.namespaces.each_ref().map(Namespace::tun_name)
     }
 
     /// Sets the congestion control of new TCP connections over the link.
@@ -104,7 +119,7 @@ impl TunLink {
     }
 
     /// How long the link's thread has worked so far, including its waits for a CPU.
-    pub(crate) fn busy(&self) -> Duration {
+    pub(super) fn busy(&self) -> Duration {
         let runtime = self.runtime.as_ref();
         runtime.map_or(Duration::ZERO, |runtime| {
             runtime.metrics().worker_total_busy_duration(0)
@@ -126,7 +141,9 @@ impl Drop for TunLink {
     }
 }
 
-async fn forward(from: Arc<Tun>, to: Arc<Tun>, mut wire: Wire, shared: Arc<Shared>) {
+/// Forwards the packets of one direction.
+async fn forward(from: Arc<Tun>, to: Arc<Tun>, direction: usize, shared: Arc<Shared>) {
+    let mut wire = Wire::new(direction as u64 + 1);
     let mut packet = [0; MTU];
     loop {
         let next_at = wire.next_at();
@@ -139,15 +156,19 @@ async fn forward(from: Arc<Tun>, to: Arc<Tun>, mut wire: Wire, shared: Arc<Share
         tokio::select! {
             biased;
             () = arrival => {
-                // If the device accepts no packet, it is lost, as on a real link.
                 while let Some(packet) = wire.pop(Instant::now()) {
-                    let _ = to.try_send(&packet);
+                    wire.counts.refused += u64::from(to.try_send(&packet).is_err());
                 }
             }
             received = from.recv(&mut packet) => match received {
                 Ok(bytes) => {
-                    shared.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-                    wire.push(&shared.link.lock(), Instant::now(), &packet[..bytes]);
+                    let link = shared.link.lock();
+                    wire.push(&link, Instant::now(), &packet[..bytes]);
+                    // A turn of this loop for each packet would cost more than the packet.
+                    for _ in 1..BATCH_PACKETS {
+                        let Ok(bytes) = from.try_recv(&mut packet) else { break };
+                        wire.push(&link, Instant::now(), &packet[..bytes]);
+                    }
                 }
                 Err(error) => {
                     eprintln!("the link has failed: {error}");
@@ -155,6 +176,7 @@ async fn forward(from: Arc<Tun>, to: Arc<Tun>, mut wire: Wire, shared: Arc<Share
                 }
             },
         }
+        shared.counts.lock()[direction] = wire.counts;
     }
 }
 

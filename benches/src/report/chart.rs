@@ -169,6 +169,7 @@ fn panels() -> [Panel; 5] {
                 "shallow",
                 "policer",
                 "satellite",
+                "bonded",
             ]),
             metric: "percent",
             full: 100.0,
@@ -411,7 +412,7 @@ mod tests {
     #[test]
     fn all_links_of_the_chart_exist() {
         let [rates, times, ..] = panels();
-        assert_eq!((rates.rows.len(), times.rows.len()), (6, 3));
+        assert_eq!((rates.rows.len(), times.rows.len()), (7, 3));
     }
 
     #[test]

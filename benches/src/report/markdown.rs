@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use comfy_table::{Table, presets};
 
-use super::Report;
+use super::{Report, median};
 use crate::compare::{distance, interactive, udp};
 use crate::loads::https;
 use crate::subjects::fronts::{NGINX_RATHOLE, TWO_NGINX};
@@ -19,6 +19,8 @@ struct Column {
     ratio: bool,
     /// The subject to which the ratio refers, if it is not the baseline.
     reference: Option<&'static str>,
+    /// Whether it shows the lowest value and the lowest ratio of the rounds, instead of the medians.
+    is_lowest: bool,
 }
 
 fn column(heading: &str, load: &str, metric: &'static str, decimals: usize, ratio: bool) -> Column {
@@ -29,6 +31,7 @@ fn column(heading: &str, load: &str, metric: &'static str, decimals: usize, rati
         decimals,
         ratio,
         reference: None,
+        is_lowest: false,
     }
 }
 
@@ -37,6 +40,13 @@ impl Column {
         Self {
             ratio: true,
             reference: Some(subject),
+            ..self
+        }
+    }
+
+    fn lowest(self) -> Self {
+        Self {
+            is_lowest: true,
             ..self
         }
     }
@@ -133,12 +143,20 @@ impl Report {
         if self.is_aborted(subject, &column.load) {
             return "failed".into();
         }
-        let Some(median) = self.median(subject, &column.load, column.metric) else {
+        let summary = |values: Vec<f64>| {
+            if column.is_lowest {
+                values.into_iter().reduce(f64::min)
+            } else {
+                median(values)
+            }
+        };
+        let values = self.values(subject, &column.load, column.metric);
+        let Some(value) = summary(values.map(|(_, value)| value).collect()) else {
             return "–".into();
         };
-        let value = format!("{median:.*}", column.decimals);
+        let value = format!("{value:.*}", column.decimals);
         let reference = column.reference.unwrap_or(&self.baseline);
-        match self.ratio_to(reference, subject, &column.load, column.metric) {
+        match summary(self.ratios(reference, subject, &column.load, column.metric)) {
             Some(ratio) if column.ratio => {
                 let decimals = if ratio < 0.01 { 4 } else { 2 };
                 format!("{value} ({ratio:.decimals$})")
@@ -326,10 +344,15 @@ fn distance_tables() -> impl Iterator<Item = (String, Vec<Column>)> {
             format!("{} ({load}); ratio to rathole", case.title()),
             vec![
                 column("Mbit/s", load, "mbit_per_s", 0, true).relative_to(RATHOLE),
+                column("lowest round", load, "mbit_per_s", 0, true)
+                    .relative_to(RATHOLE)
+                    .lowest(),
                 column("% of the link", load, "percent", 1, false),
                 column("small requests p50, ms", load, "p50_ms", 0, false),
                 column("p99, ms", load, "p99_ms", 0, false),
+                column("cores", load, "cores", 2, false),
                 column("emulator busy, %", load, "emulator_percent", 0, false),
+                column("late, %", load, "late_percent", 0, false),
             ],
         )
     })
@@ -370,6 +393,19 @@ fn https_tables() -> [(String, Vec<Column>); 5] {
 #[cfg(test)]
 mod tests {
     use super::super::tests::report;
+    use super::RATHOLE;
+
+    #[test]
+    fn a_distance_shows_its_worst_round() {
+        let mut report = report();
+        let rounds = [[360.0, 360.0], [200.0, 400.0], [380.0, 190.0]];
+        for (round, [node, rathole]) in rounds.into_iter().enumerate() {
+            report.add(round, "node", "four-down", &[("mbit_per_s", node)]);
+            report.add(round, RATHOLE, "four-down", &[("mbit_per_s", rathole)]);
+        }
+        let text = report.markdown();
+        assert!(text.contains("| 360 (1.00) | 200 (0.50) "), "{text}");
+    }
 
     #[test]
     fn tables_have_only_measured_columns() {

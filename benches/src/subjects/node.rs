@@ -73,10 +73,10 @@ impl Node {
     }
 
     /// Another build, with packets for a path MTU of 1500 bytes.
-    pub(crate) fn other(binary: PathBuf, settings: &[String]) -> Self {
+    pub(crate) fn other(name: &str, binary: PathBuf, settings: &[String]) -> Self {
         Self {
             binary: Some(binary),
-            ..Self::mtu_1500(settings).called("other node, MTU 1500")
+            ..Self::mtu_1500(settings).called(name)
         }
     }
 
