@@ -360,7 +360,7 @@ impl Bbr {
         // The queue also collapses soon after this sender has yielded.
         if self.calm_rounds < CYCLE_ROUNDS || !self.competes() {
             self.neighbour_yields = 0;
-        } else if self.path.has_queue_collapsed() {
+        } else if self.path.take_collapse() {
             self.neighbour_yields += 1;
         }
         self.neighbour_yields >= NEIGHBOUR_YIELDS_MAX

@@ -32,14 +32,17 @@ const PACKET_BYTES_MIN: usize = 1200;
 /// The most gaps that are remembered. They are a sample if there are more.
 const GAPS_MAX: usize = 128;
 
+/// A quiet connection has too few packets to lower its patience, so that also ends after this time without a late one.
+const PATIENCE_LIFETIME: Duration = Duration::from_secs(60);
+
 /// Puts the packets `T` of one connection in order.
 #[derive(Debug)]
 pub(super) struct Sequencer<T> {
     /// One more than the highest number of an authentic packet that has passed.
     next: u64,
-    /// When that packet arrived.
-    last_arrived: Option<Instant>,
     patience: Duration,
+    /// When a packet was last late. Without that, there is no patience.
+    late_at: Option<Instant>,
     /// In the order of their numbers.
     waiting: VecDeque<Waiting<T>>,
     waiting_bytes: usize,
@@ -50,19 +53,38 @@ pub(super) struct Sequencer<T> {
 #[derive(Debug)]
 struct Waiting<T> {
     number: u64,
-    arrived: Instant,
+    arrival: Arrival,
     /// When the first packet with this number or a higher one arrived.
     since: Instant,
     bytes: usize,
     packet: T,
 }
 
+/// How a packet has arrived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Arrival {
+    at: Instant,
+    /// The packets just before it that arrived while it waited, and how much later the last one did.
+    overtaken: u8,
+    lead: Duration,
+}
+
+impl Arrival {
+    pub(super) const fn at(at: Instant) -> Self {
+        Self {
+            at,
+            overtaken: 0,
+            lead: Duration::ZERO,
+        }
+    }
+}
+
 impl<T> Sequencer<T> {
     pub(super) const fn new() -> Self {
         Self {
             next: 0,
-            last_arrived: None,
             patience: Duration::ZERO,
+            late_at: None,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             gaps: VecDeque::new(),
@@ -76,13 +98,25 @@ impl<T> Sequencer<T> {
 
     /// Adds a packet that claims `number`. Call [`Self::pop`] next.
     pub(super) fn insert(&mut self, now: Instant, number: u64, bytes: usize, packet: T) {
-        let index = self.waiting.partition_point(|other| other.number < number);
-        let since = self.waiting.get(index).map_or(now, |later| later.since);
+        let index = self.waiting.partition_point(|other| other.number <= number);
+        let before = index
+            .checked_sub(1)
+            .and_then(|index| self.waiting.get(index));
+        let is_new = number >= self.next && before.is_none_or(|other| other.number < number);
+        let mut since = now;
+        if let Some(later) = self.waiting.get_mut(index) {
+            since = later.since;
+            if is_new {
+                let arrival = &mut later.arrival;
+                arrival.overtaken = arrival.overtaken.saturating_add(1);
+                arrival.lead = now.saturating_duration_since(arrival.at);
+            }
+        }
         let bytes = bytes.max(PACKET_BYTES_MIN);
         self.waiting_bytes += bytes;
         let waiting = Waiting {
             number,
-            arrived: now,
+            arrival: Arrival::at(now),
             since,
             bytes,
             packet,
@@ -90,47 +124,42 @@ impl<T> Sequencer<T> {
         self.waiting.insert(index, waiting);
     }
 
-    /// Returns a packet that may pass, and when it arrived.
-    pub(super) fn pop(&mut self, now: Instant) -> Option<(T, Instant)> {
+    /// Returns a packet that may pass.
+    pub(super) fn pop(&mut self, now: Instant) -> Option<(T, Arrival)> {
         let first = self.waiting.pop_front_if(|first| {
             first.number <= self.next
                 || now >= first.since + self.patience
                 || self.waiting_bytes > WAITING_BYTES_MAX
         })?;
         self.waiting_bytes -= first.bytes;
-        Some((first.packet, first.arrived))
+        Some((first.packet, first.arrival))
     }
 
-    /// Records an authentic packet that has passed, and when it arrived. Others must not change the patience: even a
-    /// very late packet can seem to have a high number, because it carries only the last bytes of its own.
-    pub(super) fn passed(&mut self, arrived: Instant, number: u64) {
-        if !self.patience.is_zero() {
-            self.patience -= self.patience / DECAY_DIVISOR;
-            if self.patience < STEP / 2 {
-                self.patience = Duration::ZERO;
-                self.waiting.shrink_to_fit();
-            }
+    /// Records an authentic packet that has passed. Others must not change the patience: even a very late packet can
+    /// seem to have a high number, because it carries only the last bytes of its own.
+    pub(super) fn passed(&mut self, number: u64, arrival: Arrival) {
+        let now = arrival.at;
+        self.lower_patience(now);
+        if number != self.next {
+            let is_old = |gap: &mut (_, Instant)| gap.1 + PATIENCE_MAX < now;
+            while self.gaps.pop_front_if(is_old).is_some() {}
         }
         if number < self.next {
             let index = self.gaps.partition_point(|(gap, _)| gap.end <= number);
-            if let Some((gap, since)) = self.gaps.get(index)
+            if let Some((gap, since)) = self.gaps.get_mut(index)
                 && gap.contains(&number)
             {
-                self.was_late(arrived.saturating_duration_since(*since));
+                gap.start = number + 1;
+                let delay = now.saturating_duration_since(*since);
+                self.raise_patience(now, delay);
             }
             return;
         }
-        if number > self.next {
-            let is_old = |gap: &mut (_, Instant)| gap.1 + PATIENCE_MAX < arrived;
-            while self.gaps.pop_front_if(is_old).is_some() {}
-            if self.gaps.len() < GAPS_MAX {
-                self.gaps.push_back((self.next..number, arrived));
-            }
+        if number > self.next && self.gaps.len() < GAPS_MAX {
+            self.gaps.push_back((self.next..number, now));
         }
-        if let Some(previous) = self.last_arrived.replace(arrived)
-            && previous > arrived
-        {
-            self.was_late(previous - arrived);
+        for _ in 0..arrival.overtaken {
+            self.raise_patience(now, arrival.lead);
         }
         self.next = number + 1;
     }
@@ -140,10 +169,22 @@ impl<T> Sequencer<T> {
         Some(self.waiting.front()?.since + self.patience)
     }
 
-    fn was_late(&mut self, delay: Duration) {
+    fn raise_patience(&mut self, now: Instant, delay: Duration) {
         let wanted = (delay + delay / 4 + MARGIN).min(PATIENCE_MAX);
         let allowed = self.patience + self.patience / GROWTH_DIVISOR + STEP;
         self.patience = wanted.min(allowed).max(self.patience);
+        self.late_at = Some(now);
+    }
+
+    fn lower_patience(&mut self, now: Instant) {
+        let Some(late_at) = self.late_at else {
+            return;
+        };
+        self.patience -= self.patience / DECAY_DIVISOR;
+        if self.patience < STEP / 2 || now > late_at + PATIENCE_LIFETIME {
+            (self.patience, self.late_at) = (Duration::ZERO, None);
+            self.waiting.shrink_to_fit();
+        }
     }
 }
 

@@ -69,6 +69,8 @@ struct Drain {
     quickest: (Duration, Instant),
     /// The highest round-trip time of the packets that were sent with the small window.
     slowest: Duration,
+    /// The usual highest one before the drain. Only a pause of the thread or the link explains more.
+    usual: Duration,
 }
 
 impl PathModel {
@@ -97,12 +99,16 @@ impl PathModel {
         self.base
     }
 
-    /// Returns how much longer than `base` packets take without a queue. It is the second lowest spread, because a
-    /// queue that grows or shrinks also spreads the packets of a round.
+    /// Returns how much longer than `base` packets take without a queue.
     pub(super) fn jitter(&self) -> Duration {
+        self.busy_spread().max(self.drained_spread)
+    }
+
+    /// Returns the second lowest spread, because a queue that grows or shrinks also spreads the packets of a round.
+    fn busy_spread(&self) -> Duration {
         let mut spreads = self.spreads;
         spreads.sort_unstable();
-        spreads[1].max(self.drained_spread)
+        spreads[1]
     }
 
     pub(super) fn has_high_jitter(&self) -> bool {
@@ -126,9 +132,9 @@ impl PathModel {
         self.queued_rounds >= 2
     }
 
-    /// Returns whether a queue that had stood for long has lost half of its length in the last round.
-    pub(super) const fn has_queue_collapsed(&self) -> bool {
-        self.has_queue_collapsed
+    /// Returns whether a queue that had stood for long has lost half of its length since the last call.
+    pub(super) fn take_collapse(&mut self) -> bool {
+        std::mem::take(&mut self.has_queue_collapsed)
     }
 
     pub(super) fn add_quickest(&mut self, quickest: Duration) {
@@ -174,7 +180,7 @@ impl PathModel {
         if sent > drain.holds_past && sent >= *drain.released_at.get_or_insert(now) {
             // Connections with one bottleneck see the lowest time together, so they also drain together the next time.
             (self.base, self.base_at) = drain.quickest;
-            let spread = drain.slowest.saturating_sub(self.base);
+            let spread = drain.slowest.min(drain.usual).saturating_sub(self.base);
             let is_large = spread > self.base.max(HIGH_JITTER_MIN);
             self.drained_spread = if is_large { spread } else { Duration::ZERO };
             (self.drain, self.drained_at) = (None, now);
@@ -210,6 +216,7 @@ impl PathModel {
             released_at: None,
             quickest: (Duration::MAX, now),
             slowest: Duration::ZERO,
+            usual: self.base + std::mem::take(&mut self.queue) + self.busy_spread(),
         });
     }
 
@@ -271,9 +278,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_large_spread_in_a_drain_counts_as_jitter() {
-        for (slow, jitter) in [(35, 0), (70, 50)] {
+    fn only_a_large_and_usual_spread_in_a_drain_counts_as_jitter() {
+        for (usual, slow, jitter) in [(35, 35, 0), (70, 70, 50), (25, 200, 0)] {
             let (mut path, mut now) = path();
+            path.add_quickest(usual * MS);
             path.begin_drain(now);
             for rtt in [20, slow].into_iter().cycle().take(400) {
                 now += MS;
@@ -293,7 +301,7 @@ mod tests {
                 path.add_quickest(30 * MS);
             }
             path.add_quickest(then * MS);
-            assert_eq!(path.has_queue_collapsed(), expected, "{rounds}, {then}");
+            assert_eq!(path.take_collapse(), expected, "{rounds}, {then}");
         }
     }
 

@@ -27,8 +27,8 @@ impl Receiver {
     }
 
     fn release(&mut self) {
-        while let Some((number, arrived)) = self.order.pop(self.now) {
-            self.order.passed(arrived, number);
+        while let Some((number, arrival)) = self.order.pop(self.now) {
+            self.order.passed(number, arrival);
             self.passed.push((number, self.now));
         }
     }
@@ -58,7 +58,7 @@ impl Receiver {
                 self.order.insert(at, number, 1400, number);
                 self.release();
             } else {
-                self.order.passed(at, number);
+                self.order.passed(number, Arrival::at(at));
                 self.passed.push((number, at));
             }
         }
@@ -133,7 +133,7 @@ fn forged_numbers_take_bounded_memory_and_do_not_move_the_order() {
         assert!(order.waiting.len() <= WAITING_BYTES_MAX / PACKET_BYTES_MIN);
     }
     order.insert(now, 100, 1400, 100);
-    assert_eq!(order.pop(now), Some((100, now)));
+    assert_eq!(order.pop(now), Some((100, Arrival::at(now))));
     let patience = order.patience;
     order.insert(now + patience, 999, 1400, 999);
     assert_eq!(order.patience, patience);
@@ -142,10 +142,35 @@ fn forged_numbers_take_bounded_memory_and_do_not_move_the_order() {
 }
 
 #[test]
+fn whole_batches_may_take_the_second_line() {
+    let batches = |index| vec![index / 40 % 2 * 60];
+    let mut receiver = Receiver::new();
+    receiver.run(400, batches);
+    assert_eq!(receiver.run(8_000, batches), (0, 60 * MS));
+}
+
+#[test]
+fn copies_of_a_late_packet_count_once() {
+    let mut receiver = Receiver::new();
+    receiver.run(3, |index| {
+        Vec::from_iter(if index == 1 { 5..100 } else { 0..1 })
+    });
+    assert!(receiver.order.patience <= STEP, "{:?}", receiver.order);
+}
+
+#[test]
+fn the_patience_of_a_quiet_connection_ends() {
+    let mut receiver = Receiver::new();
+    receiver.run(100, bonded);
+    receiver.now += PATIENCE_LIFETIME;
+    assert_eq!(receiver.run(20, lossy), (0, Duration::ZERO));
+}
+
+#[test]
 fn gaps_take_bounded_memory() {
     let (mut order, now) = (Sequencer::<()>::new(), Receiver::new().now);
     for number in (0..10_000).step_by(2) {
-        order.passed(now, number);
+        order.passed(number, Arrival::at(now));
     }
     assert_eq!(order.gaps.len(), GAPS_MAX);
 }
