@@ -52,6 +52,9 @@ const YIELDING_SLACK_BYTES_MIN: u64 = 32_000;
 /// thread serves it on each side.
 const BYTES_PER_MICRO: u64 = 1_500;
 
+/// While bulk data yields, the assumed capacity is this multiple of the measured rate. With less, the rate could not rise.
+const YIELDING_RATE_GAIN: u64 = 2;
+
 /// The longest wait between two paced packets. With those of Ethernet, it is a rate of 46 kbit/s.
 pub(super) const PACING_WAIT_MAX: Duration = Duration::from_millis(250);
 
@@ -262,16 +265,24 @@ impl Governor {
         self.min_rtt.map_or(u64::MAX, |min_rtt| {
             let micros = u64::try_from(min_rtt.as_micros()).unwrap_or(u64::MAX);
             let per_milli = self.rate.per_milli();
-            let slack = match self.signals.small_writes.load(Ordering::Relaxed) {
-                0 => per_milli
-                    .saturating_mul(SLACK_MILLIS)
-                    .clamp(SLACK_BYTES_MIN, SLACK_BYTES_MAX),
+            let (per_micro, slack) = match self.signals.small_writes.load(Ordering::Relaxed) {
+                0 => {
+                    let slack = per_milli.saturating_mul(SLACK_MILLIS);
+                    (
+                        BYTES_PER_MICRO,
+                        slack.clamp(SLACK_BYTES_MIN, SLACK_BYTES_MAX),
+                    )
+                }
                 writes => {
-                    (per_milli.saturating_mul(YIELDING_SLACK_MICROS) / 1000 / u64::from(writes))
-                        .clamp(YIELDING_SLACK_BYTES_MIN, SLACK_BYTES_MAX)
+                    let slack = per_milli.saturating_mul(YIELDING_SLACK_MICROS) / 1000;
+                    let slack = slack / u64::from(writes);
+                    (
+                        BYTES_PER_MICRO.min(per_milli.saturating_mul(YIELDING_RATE_GAIN) / 1000),
+                        slack.clamp(YIELDING_SLACK_BYTES_MIN, SLACK_BYTES_MAX),
+                    )
                 }
             };
-            micros.saturating_mul(BYTES_PER_MICRO).saturating_add(slack)
+            micros.saturating_mul(per_micro).saturating_add(slack)
         })
     }
 }
@@ -472,6 +483,9 @@ mod tests {
             set_yielding(&governor, writes);
             assert_eq!(governor.window_max(), slack, "{writes}");
         }
+        governor.min_rtt = Some(Duration::from_micros(100));
+        set_yielding(&governor, 32);
+        assert_eq!(governor.window_max(), 2 * 50_000 + 32_000);
     }
 
     #[test]

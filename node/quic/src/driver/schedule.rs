@@ -141,6 +141,12 @@ impl SendSchedule {
         self.yields_to > 0
     }
 
+    /// Returns how many of `packets` may leave in one call. A small write waits until both ends have handled the batch
+    /// before it, so each one makes batches a packet shorter.
+    pub(super) fn batch(&self, packets: usize) -> usize {
+        packets.saturating_sub(self.yields_to.into()).max(1)
+    }
+
     /// Begins a turn of sending. Returns the number of small writes to which bulk data yields, if that changes.
     pub(super) fn begin_turn(&mut self, now: Instant, min_rtt: Duration) -> Option<u8> {
         let elapsed = now.saturating_duration_since(self.period_since);
@@ -285,6 +291,7 @@ mod tests {
                     millis < 100 || expected.contains(&found),
                     "{interval_millis}: {found}"
                 );
+                assert_eq!(schedule.batch(42) + usize::from(found), 42);
             }
         }
     }

@@ -72,7 +72,7 @@ pub(super) fn send(
             return Sent::All;
         }
         let segments = (DATAGRAM_BYTES_MAX / usize::from(mtu).max(1))
-            .min(PACKETS_MAX)
+            .min(state.schedule.batch(PACKETS_MAX))
             .min(socket.max_transmit_segments())
             .min(paced);
         packets.clear();
