@@ -283,10 +283,10 @@ mod tests {
             let (mut path, mut now) = path();
             path.add_quickest(usual * MS);
             path.begin_drain(now);
-            for rtt in [20, slow].into_iter().cycle().take(400) {
-                now += MS;
-                path.acknowledged(now, now - rtt * MS, false);
+            for (sent, rtt) in [(11, 20), (12, slow), (300, slow)] {
+                path.acknowledged(now + (sent + rtt) * MS, now + sent * MS, false);
             }
+            now += 1_000 * MS;
             assert_eq!(path.jitter(), jitter * MS);
             drain(&mut path, &mut now, 20 * MS);
             assert_eq!(path.jitter(), Duration::ZERO);
