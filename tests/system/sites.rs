@@ -26,6 +26,7 @@ mod pages;
 mod pins;
 mod redirects;
 mod reloads;
+mod reuse;
 mod shards;
 mod share;
 pub(crate) mod support;

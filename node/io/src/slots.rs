@@ -146,6 +146,27 @@ impl Slots {
     }
 }
 
+impl Slot {
+    /// Lets the slot count for another site of its target, unless that site would have to wait for a new one. Returns
+    /// whether it does.
+    pub fn move_to(&mut self, site: ApplicationId, limit: SlotLimit) -> bool {
+        if self.application.site == site {
+            return true;
+        }
+        let mut table = self.table.lock();
+        if table.queues.contains_key(&site) || table.is_used_up(Share::Site(site), limit) {
+            return false;
+        }
+        table.held.entry(Share::Site(site)).or_default().count += 1;
+        let previous = std::mem::replace(&mut self.application.site, site);
+        table.release(Share::Site(previous));
+        if let Some((queue, _)) = table.queues.get(&previous) {
+            queue.freed.notify_one();
+        }
+        true
+    }
+}
+
 impl SlotTable {
     /// Counts another slot if the limit permits it.
     fn add(&mut self, application: Application, limit: SlotLimit) -> bool {
@@ -158,6 +179,15 @@ impl SlotTable {
         }
         self.total += 1;
         true
+    }
+
+    fn release(&mut self, share: Share) {
+        if let Entry::Occupied(mut held) = self.held.entry(share) {
+            held.get_mut().count -= 1;
+            if held.get().count == 0 {
+                held.remove();
+            }
+        }
     }
 
     fn is_used_up(&self, share: Share, limit: SlotLimit) -> bool {
@@ -243,12 +273,7 @@ impl Drop for Slot {
         let mut table = self.table.lock();
         table.total -= 1;
         for share in self.application.shares() {
-            if let Entry::Occupied(mut held) = table.held.entry(share) {
-                held.get_mut().count -= 1;
-                if held.get().count == 0 {
-                    held.remove();
-                }
-            }
+            table.release(share);
         }
         // A free slot raises the limit of every application.
         for (queue, _) in table.queues.values() {
@@ -313,6 +338,26 @@ mod tests {
         let _own = fill(&slots, WEB, SHARED);
         let (slot, ()) = tokio::join!(slots.take(WEB, SHARED), async { drop(other) });
         assert!(slot.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slot_moves_only_to_a_site_with_room() {
+        let (slots, other) = (Slots::default(), application(2, 1));
+        let mut held = fill(&slots, WEB, SHARED);
+        let mut spare = slots.take(other, SHARED).await.unwrap();
+        assert!(!spare.move_to(WEB.site, SHARED));
+        assert!(held[0].move_to(WEB.site, SHARED));
+
+        let (slot, ()) = tokio::join!(slots.take(WEB, SHARED), async {
+            for slot in &mut held[..20] {
+                assert!(slot.move_to(other.site, SHARED));
+            }
+            // The waiting request comes first.
+            assert!(!spare.move_to(WEB.site, SHARED));
+        });
+        assert!(slot.is_some() && spare.move_to(WEB.site, SHARED));
+        drop((held, spare, slot));
+        assert!(slots.0.lock().held.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

@@ -53,7 +53,7 @@ struct HungSite {
     /// The ingress that clients use.
     address: SocketAddr,
     hung: Running,
-    _healthy: Running,
+    healthy: Running,
 }
 
 /// `ingress` and `sites` are further keys.
@@ -92,7 +92,7 @@ impl HungSite {
             .await?;
         Ok(Self {
             hung: world.serve_loopback(fleet.agents[0], 1, Service::Silent)?,
-            _healthy: world.serve_loopback(fleet.agents[0], 2, Service::HttpEcho)?,
+            healthy: world.serve_loopback(fleet.agents[0], 2, Service::HttpEcho)?,
             address: fleet.address(world, 0, 80),
             fleet,
         })
@@ -263,6 +263,65 @@ fn patient_clients_leave_streams_of_an_agent() -> Result {
                 Ok(())
             },
         )?;
+    }
+    Ok(())
+}
+
+const NEIGHBOUR: &str = "GET / HTTP/1.1\r\nHost: neighbour\r\n\r\n";
+
+#[test]
+fn a_site_takes_idle_connections_only_within_its_share() -> Result {
+    let name = "a_site_takes_idle_connections_only_within_its_share";
+    let post = |site| format!("POST / HTTP/1.1\r\nHost: {site}\r\nContent-Length: 1\r\n\r\n");
+    run(name, 1, async |world| {
+        let scene = HungSite::start(world, config(world, &SITES, "", "")?, 80).await?;
+        let mut finished = scene.crowd(world, &post("healthy"), 20).await?;
+        for client in &mut finished {
+            client.write_all(b"a").await?;
+        }
+        sleep(SECOND / 10).await;
+        let _waiting = scene.crowd(world, &post("neighbour"), 63).await?;
+        assert_eq!(scene.healthy.stats.accepted(), 63);
+        assert_eq!(scene.ask(world, SITES.healthy).await?, "200");
+        assert_eq!(scene.ask(world, NEIGHBOUR).await?, "waits");
+        assert_eq!(scene.ask(world, SITES.healthy).await?, "200");
+        assert_eq!(scene.healthy.stats.accepted(), 64);
+        Ok(())
+    })
+}
+
+#[test]
+fn sites_share_connections_only_at_the_proxy_of_their_agent() -> Result {
+    let name = "sites_share_connections_only_at_the_proxy_of_their_agent";
+    let upload = "PUT / HTTP/1.1\r\nHost: neighbour\r\nContent-Length: 5000\r\n\r\n";
+    let upload = upload.to_owned() + &"a".repeat(5000);
+    for (proxy, dials) in [(0, 1), (1, 2)] {
+        run(name, 1, async |world| {
+            let mut scene = HungSite::start(world, config(world, &SITES, "", "")?, 4096).await?;
+            let proxy = scene.fleet.proxies[proxy];
+            scene.address.set_ip(world.net().ip(proxy));
+            let mut clients = Vec::new();
+            for request in [SITES.healthy, &upload, SITES.healthy, NEIGHBOUR] {
+                let mut client = scene.send(world, request).await?;
+                assert_eq!(status(&mut client).await, "200");
+                clients.push(client);
+                sleep(SECOND / 10).await;
+            }
+            assert_eq!(scene.healthy.stats.accepted(), dials);
+            sleep(15 * SECOND).await;
+            let metrics = world.metrics(proxy)?;
+            for (site, bytes) in [("healthy", 100.0..1000.0), ("neighbour", 5100.0..6000.0)] {
+                for direction in ["to_target", "from_target"] {
+                    let labels = format!("direction=\"{direction}\",site=\"{site}/\"");
+                    let counted = metrics.get(&format!("mesh_site_bytes_total{{{labels}}}"))?;
+                    assert!(bytes.contains(&counted), "{labels}: {counted}");
+                }
+            }
+            let [sites, ingresses] =
+                ["site", "ingress"].map(|it| metrics.sum(&format!("mesh_{it}_bytes_total")));
+            assert_eq!(sites, ingresses);
+            Ok(())
+        })?;
     }
     Ok(())
 }

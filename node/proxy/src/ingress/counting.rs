@@ -14,7 +14,7 @@ impl Ingress {
     pub(super) fn entry(&self, site: Option<&str>) -> DialEntry {
         DialEntry::Ingress {
             listen: self.name,
-            site: site.map(str::to_owned),
+            site: site.map(Into::into),
             is_pooled: false,
         }
     }

@@ -98,7 +98,7 @@ impl Observer {
             report: report(id, stream),
             resumption: Some(resumption(stream).into()),
             client: request.client_address().map(|it| it.to_string()),
-            site: request.ingress_and_site().1.map(str::to_owned),
+            site: stream.site().as_deref().map(str::to_owned),
             sent_bytes_per_second: Some(sent),
             received_bytes_per_second: Some(received),
             proxy: None,

@@ -82,7 +82,7 @@ impl Router {
 
     /// Lists a stream until it ends, and logs it then.
     fn add_direct(&self, request: &DialRequest, meter: &Arc<StreamMeter>) {
-        let open = self.streams.add(request, StreamPath::Direct, meter);
+        let open = self.streams.add(request, StreamPath::Direct, meter, None);
         meter.on_end(Box::new(move |totals| {
             record_end(&open, Path::Local, totals);
         }));

@@ -135,9 +135,9 @@ impl NextHop {
             site: request.application.unwrap_or_default(),
             target: ApplicationId::of((agent, first_label, &request.target)),
         };
-        let slot = connection
-            .slots
-            .take(application, self.stream_limit(router, request, until));
+        let wait = until.saturating_duration_since(Instant::now());
+        let limit = self.stream_limit(router, request, wait);
+        let slot = connection.slots.take(application, limit);
         let slot = router.stream_waits.during(slot).await;
         let slot = slot.ok_or(DialFailure::ApplicationLimit)?;
         let opening = PendingDial::open(connection, until, &router.env.node_metrics, early);
@@ -154,16 +154,23 @@ impl NextHop {
         let stream = pending
             .request(dial, until, silence, &router.budget)
             .await?;
-        let open = router.streams.add(request, self.stream_path(), &meter);
+        let open = router
+            .streams
+            .add(request, self.stream_path(), &meter, Some(slot));
         let path = self.path();
         meter.on_end(Box::new(move |totals| {
-            drop((in_use, slot));
+            drop(in_use);
             record_end(&open, path, totals);
         }));
         Ok(Stream::Tunnel(stream))
     }
 
-    fn stream_limit(&self, router: &Router, request: &DialRequest, until: Instant) -> SlotLimit {
+    pub(super) fn stream_limit(
+        &self,
+        router: &Router,
+        request: &DialRequest,
+        wait: Duration,
+    ) -> SlotLimit {
         let streams_max = match self {
             Self::Agent(connection) => connection.streams_max,
             Self::Peer(_) => Some(router.settings.config().common.quic.streams_max),
@@ -174,7 +181,7 @@ impl NextHop {
             // quinn allows new streams only when more than an eighth of its limit have ended.
             Some(max) => SlotLimit::Shared {
                 capacity: (max - max / 8) as usize,
-                wait: until.saturating_duration_since(Instant::now()),
+                wait,
             },
             None => SlotLimit::Unlimited,
         }

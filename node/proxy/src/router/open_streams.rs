@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use mesh_core::link::drain::{DrainGate, Work};
 use mesh_core::link::quic::stall::StreamClient;
 use mesh_core::observe::metrics::{StreamMeter, StreamTotals};
+use mesh_io::slots::{Slot, SlotLimit};
 use mesh_proto::name::{AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::sorted::SortedMap;
@@ -44,21 +45,35 @@ pub(crate) struct OpenStream {
     meter: Weak<StreamMeter>,
     /// The agent's name in the ledger.
     agent: AgentRef,
-    /// The bytes that the ledger has.
-    settled: Mutex<SampledCounts>,
+    usage: Mutex<StreamUsage>,
     lines: OpenLines,
 }
 
+/// What a stream counts for. A connection to an HTTP target can pass from one site to another.
+#[derive(Debug)]
+struct StreamUsage {
+    site: Option<Arc<str>>,
+    /// Its part of the streams of its QUIC connection. A socket of this proxy has none.
+    slot: Option<Slot>,
+    /// The bytes that the ledger has.
+    settled: SampledCounts,
+    is_closed: bool,
+}
+
 impl OpenStream {
-    fn accounts(&self) -> StreamAccounts<'_> {
-        let (ingress, site) = self.request.ingress_and_site();
+    fn accounts<'a>(&'a self, site: Option<&'a str>) -> StreamAccounts<'a> {
         StreamAccounts {
             agent: &self.agent,
             principal: (!self.request.is_probe).then_some(&self.request.principal),
-            ingress,
+            ingress: self.request.ingress_and_site().0,
             site,
             is_from_peer: self.is_from_peer(),
         }
+    }
+
+    /// The site that uses the stream, or has used it last.
+    pub(crate) fn site(&self) -> Option<Arc<str>> {
+        self.usage.lock().site.clone()
     }
 
     /// Whether a peer has forwarded the dial, and so lists the stream too.
@@ -124,6 +139,7 @@ impl Streams {
         request: &DialRequest,
         path: StreamPath,
         meter: &Arc<StreamMeter>,
+        slot: Option<Slot>,
     ) -> StreamGuard {
         let id = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         let stream = Arc::new(OpenStream {
@@ -132,11 +148,17 @@ impl Streams {
             since: Instant::now(),
             meter: Arc::downgrade(meter),
             agent: self.short_name(&request.agent),
-            settled: Mutex::default(),
+            usage: Mutex::new(StreamUsage {
+                site: request.site().cloned(),
+                slot,
+                settled: SampledCounts::default(),
+                is_closed: false,
+            }),
             lines: OpenLines::default(),
         });
         let counts_as_dial = !request.is_probe && request.resume().is_none();
-        self.ledger.open(stream.accounts(), counts_as_dial);
+        let accounts = stream.accounts(request.ingress_and_site().1);
+        self.ledger.open(accounts, counts_as_dial);
         meter.set_client(&stream);
         self.open().insert(id, stream.clone());
         StreamGuard {
@@ -145,6 +167,42 @@ impl Streams {
             stream,
             _work: (request.protocol == IpProtocol::Tcp).then(|| self.gate.continued()),
         }
+    }
+
+    /// Returns the stream of `meter`. The search begins with the newest streams, so call it soon after the dial.
+    pub(crate) fn find(&self, meter: &Arc<StreamMeter>) -> Option<Arc<OpenStream>> {
+        let has_meter = |stream: &&Arc<OpenStream>| stream.meter.as_ptr() == Arc::as_ptr(meter);
+        self.open().values().rfind(has_meter).cloned()
+    }
+
+    /// Lets an idle stream count for the site of `request`. Returns `false` if that site has used up its share.
+    pub(super) fn move_to_site(
+        &self,
+        stream: &OpenStream,
+        request: &DialRequest,
+        limit: impl FnOnce() -> SlotLimit,
+    ) -> bool {
+        if stream.usage.lock().site.as_ref() == request.site() {
+            return true;
+        }
+        // Read before the lock, which the end of the stream takes if this is the last reference to its meter.
+        let Some(totals) = stream.totals() else {
+            return true;
+        };
+        let usage = &mut *stream.usage.lock();
+        if usage.is_closed {
+            return true;
+        }
+        if let (Some(slot), Some(site)) = (&mut usage.slot, request.application)
+            && !slot.move_to(site, limit())
+        {
+            return false;
+        }
+        let previous = std::mem::replace(&mut usage.site, request.site().cloned());
+        let accounts = stream.accounts(previous.as_deref());
+        self.ledger
+            .move_to_site(accounts, &mut usage.settled, &totals, usage.site.as_deref());
+        true
     }
 
     /// Counts a refused dial. `was_found`: its agent is connected.
@@ -179,7 +237,7 @@ impl Streams {
 
     /// The bytes per second to and from the target.
     pub(crate) fn rates(&self, stream: &OpenStream) -> [u64; 2] {
-        self.ledger.rates(&stream.settled.lock())
+        self.ledger.rates(&stream.usage.lock().settled)
     }
 
     /// Counts the bytes of open streams as they flow, and logs the long ones. Never completes.
@@ -202,12 +260,13 @@ impl Streams {
     }
 
     fn settle(&self, stream: &OpenStream, totals: &StreamTotals, is_closed: bool) {
-        self.ledger.settle(
-            stream.accounts(),
-            &mut stream.settled.lock(),
-            totals,
-            is_closed,
-        );
+        let usage = &mut *stream.usage.lock();
+        let accounts = stream.accounts(usage.site.as_deref());
+        self.ledger
+            .settle(accounts, &mut usage.settled, totals, is_closed);
+        if is_closed {
+            (usage.slot, usage.is_closed) = (None, true);
+        }
     }
 
     fn log_open(&self, stream: &OpenStream, now: Instant) {

@@ -37,7 +37,7 @@ pub(crate) enum DialEntry {
     Node(IpAddr),
     Ingress {
         listen: ListenRange,
-        site: Option<String>,
+        site: Option<Arc<str>>,
         /// The stream carries the HTTP requests of several clients, which have their own lines in the log.
         is_pooled: bool,
     },
@@ -154,6 +154,13 @@ impl DialRequest {
         match &self.entry {
             DialEntry::Ingress { listen, site, .. } => (Some(*listen), site.as_deref()),
             DialEntry::Process | DialEntry::Peer | DialEntry::Node(_) => (None, None),
+        }
+    }
+
+    pub(crate) fn site(&self) -> Option<&Arc<str>> {
+        match &self.entry {
+            DialEntry::Ingress { site, .. } => site.as_ref(),
+            DialEntry::Process | DialEntry::Peer | DialEntry::Node(_) => None,
         }
     }
 

@@ -1,13 +1,16 @@
 //! The route of an open stream: whether it is silent, and how long data takes between this proxy and the agent.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_io::slots::SlotLimit;
 use mesh_proto::name::AgentName;
 use mesh_proto::silence::LOOK_INTERVAL;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::measured::{DialReport, OnwardPath};
 use tokio::time::{sleep, timeout};
 
+use super::open_streams::OpenStream;
 use super::stream::Stream;
 use super::{DialRequest, NextHop, Router};
 
@@ -52,6 +55,30 @@ impl Router {
                 .onward
                 .and_then(|it| it.link.to_agent.bytes_per_second),
         }
+    }
+
+    /// Returns the entry of a new stream if it can pass to other sites. Behind another proxy it cannot, because that
+    /// proxy counts it for the site of its dial until it ends.
+    pub(crate) fn movable(&self, stream: &Stream, route: &StreamRoute) -> Option<Arc<OpenStream>> {
+        let is_movable = match stream {
+            Stream::Tunnel(_) => route.first_hop().is_some_and(|hop| !hop.leads_to_proxy()),
+            Stream::Direct(_) => true,
+        };
+        is_movable.then(|| self.streams.find(stream.meter()))?
+    }
+
+    /// Lets an idle stream count for the site of `request`. Returns `false` if that site has used up its share.
+    pub(crate) fn move_to_site(
+        &self,
+        stream: &OpenStream,
+        route: &StreamRoute,
+        request: &DialRequest,
+    ) -> bool {
+        let limit = || match route.first_hop() {
+            Some(hop) => hop.stream_limit(self, request, Duration::ZERO),
+            None => SlotLimit::Unlimited,
+        };
+        self.streams.move_to_site(stream, request, limit)
     }
 }
 

@@ -152,6 +152,30 @@ impl TrafficLedger {
         books.add(accounts, counts, -i64::from(is_closed));
     }
 
+    /// Settles an open stream, which counts for `site` from now on.
+    pub(crate) fn move_to_site(
+        &self,
+        accounts: StreamAccounts<'_>,
+        settled: &mut SampledCounts,
+        totals: &StreamTotals,
+        site: Option<&str>,
+    ) {
+        let counts = settled.missing_from(totals);
+        let mut books = self.books.lock();
+        let clock = books.clock;
+        settled.add(counts, clock);
+        let others = StreamAccounts {
+            site: None,
+            ..accounts
+        };
+        books.add(others, counts, 0);
+        for (site, counts, opened) in [(accounts.site, counts, -1), (site, Counts::default(), 1)] {
+            if let Some(site) = site {
+                books.sites.add(site, counts, opened, clock);
+            }
+        }
+    }
+
     /// Counts a refused dial. An agent gets no account unless it `was_found`, because clients can invent names.
     pub(crate) fn refused(
         &self,

@@ -59,7 +59,7 @@ pub(super) struct AccessLogEntry {
     /// The address that a trusted proxy has reported.
     client: OnceLock<IpAddr>,
     /// The name and path of the site, as in the config.
-    site: OnceLock<String>,
+    site: OnceLock<Arc<str>>,
     destination: Mutex<Option<(AgentRef, Target)>>,
     load: OnceLock<LoadGuard>,
     pub(super) ingress_slot: OnceLock<Arc<Slot>>,
@@ -156,7 +156,7 @@ impl AccessLogEntry {
                 claimed: None,
                 client: self.client_address(),
                 listen: Some(self.ingress.name),
-                site: self.site.get().map(String::as_str),
+                site: self.site(),
                 is_resumed: false,
                 probe_by: None,
                 claimed_probe_by: None,
@@ -173,7 +173,7 @@ impl AccessLogEntry {
             secret,
             client: self.client_address(),
             listen: &self.ingress.name,
-            site: self.site.get().map(String::as_str),
+            site: self.site(),
             trace: Some(self.trace.id()),
         }
     }
@@ -197,8 +197,12 @@ impl AccessLogEntry {
         }
     }
 
-    pub(super) fn set_site(&self, label: &str) {
-        let _ = self.site.set(label.to_owned());
+    pub(super) fn set_site(&self, label: Arc<str>) {
+        let _ = self.site.set(label);
+    }
+
+    fn site(&self) -> Option<&str> {
+        self.site.get().map(Arc::as_ref)
     }
 
     /// Sets the agent and target. After a failover, the last agent is logged.
@@ -239,8 +243,9 @@ impl AccessLogEntry {
         self.status.store(status, Ordering::Relaxed);
         if let Some(reason) = reason {
             let _ = self.reason.set(reason);
-            let site = self.site.get().map(String::as_str);
-            self.metrics().traffic.failed(self.ingress.name, site);
+            self.metrics()
+                .traffic
+                .failed(self.ingress.name, self.site());
         }
         self.metrics().http_request(kind, status);
         self.stop_timer(reason.is_none());
@@ -394,7 +399,7 @@ impl Drop for AccessLogEntry {
         tracing::info!(
             target: "access",
             kind = "http",
-            site = self.site.get(),
+            site = self.site(),
             method = %self.method,
             agent = destination.map(|(agent, _)| agent.as_str()),
             target = destination.map(|(_, target)| text(target)),

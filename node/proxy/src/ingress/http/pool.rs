@@ -40,11 +40,19 @@ pub(super) struct PoolKey {
     pub(super) target_identity: TargetIdentity,
     /// With its groups, because another certificate of the same user can have other rights.
     pub(super) actor: Actor,
-    /// A stream counts for the site that has dialled it, so no other site may use it.
-    pub(super) site: Option<String>,
+    /// Set for a connection that counts for one site until it ends.
+    pub(super) site: Option<Arc<str>>,
 }
 
 impl PoolKey {
+    /// Returns the key of the connections that only `site` may use.
+    pub(super) fn only_for(&self, site: Option<&Arc<str>>) -> Self {
+        Self {
+            site: site.cloned(),
+            ..self.clone()
+        }
+    }
+
     /// Clients choose the requested names, so the connections of all names count as those of one key.
     fn without_requested_name(&self) -> Self {
         let mut key = self.clone();
@@ -195,8 +203,8 @@ impl<C> Pool<C> {
         None
     }
 
-    /// Removes and returns the connection that became idle last, if `may_serve` accepts it. Closes those that are too
-    /// old on the way.
+    /// Removes and returns the first connection that `may_serve` accepts, beginning with the one that became idle last.
+    /// Closes those at that end that are too old.
     pub(super) fn take(
         &mut self,
         key: &PoolKey,
@@ -211,7 +219,8 @@ impl<C> Pool<C> {
             list.closed -= 1;
             list.limit += 1;
         }
-        let taken = list.idle.pop_back_if(|idle| may_serve(&idle.connection))?;
+        let is_taken = |idle: &Idle<C>| !idle.is_too_old(now) && may_serve(&idle.connection);
+        let taken = list.idle.remove(list.idle.iter().rposition(is_taken)?)?;
         self.count -= 1;
         Some(taken.connection)
     }

@@ -48,7 +48,7 @@ pub(super) struct Route {
     pub(super) cookie: Option<HeaderValue>,
     pub(super) identity_fields: IdentityFields,
     /// The name and path of the site, as in the config.
-    pub(super) site: Option<String>,
+    pub(super) site: Option<Arc<str>>,
     pub(super) backend: Backend,
     pub(super) application: Application,
     pub(super) requests_max: Option<u32>,

@@ -5,6 +5,8 @@
 //! the agent's connection and its config (`DialVersion`). It serves one principal. After a user has
 //! authenticated it, it serves only that connection of the user ([`ReservedConnections`]), and survives
 //! reloads of the proxy that still permit its dial.
+//!
+//! An idle HTTP/1 connection can pass to another site, and then counts for the share and the traffic of that site.
 
 mod http1;
 mod http2;
@@ -71,6 +73,7 @@ pub(super) enum SendError {
 
 /// The attempt to send a request through one agent.
 struct Delivery<'a> {
+    /// Without a site.
     key: PoolKey,
     dial: &'a DialRequest,
     /// The agents that could take over.
@@ -117,20 +120,32 @@ impl IdleConnections {
         self.pools.get(self.shards.current()).lock()
     }
 
-    /// A shard that rarely needs `key` takes a connection of another one, which saves a round trip to the agent. A
+    /// A shard that rarely needs the key takes a connection of another one, which saves a round trip to the agent. A
     /// shard that needs it often dials its own.
-    fn take(&self, key: &PoolKey, is_repeatable: bool) -> Option<Connection> {
+    fn take(
+        &self,
+        delivery: &Delivery<'_>,
+        router: &Router,
+        is_repeatable: bool,
+    ) -> Option<Connection> {
+        let (key, dial) = (&delivery.key, delivery.dial);
         let (mut own, now) = (self.lock(), Instant::now());
-        let may_serve = |connection: &Connection| is_repeatable || connection.idle.is_safe(now);
-        let connection = match own.take(key, may_serve, now) {
-            Some(connection) => connection,
-            None if own.knows(key) => return None,
-            None => {
-                drop(own);
-                let mut pools = self.pools.iter();
-                pools.find_map(|pool| pool.lock().give(key, may_serve, now))?
-            }
+        let claim = |connection: &Connection| {
+            (is_repeatable || connection.idle.is_safe(now)) && connection.move_to_site(router, dial)
         };
+        let connection = own.take(key, claim, now).or_else(|| {
+            let of_site = key.only_for(dial.site());
+            let taken = own.take(&of_site, claim, now);
+            if taken.is_some() || own.knows(key) || own.knows(&of_site) {
+                return taken;
+            }
+            drop(own);
+            self.pools.iter().find_map(|pool| {
+                let mut pool = pool.lock();
+                pool.give(key, claim, now)
+                    .or_else(|| pool.give(&of_site, claim, now))
+            })
+        })?;
         shards::set_home(connection.home);
         Some(connection)
     }
@@ -189,7 +204,7 @@ impl Upstream {
                 scheme: route.scheme,
                 target_identity: route.target_identity.clone(),
                 actor: route.actor.clone(),
-                site: route.site.clone(),
+                site: None,
             });
             attempt.request.agent = key.agent.clone();
             let delivery = Delivery {

@@ -1,5 +1,7 @@
 //! The route of a request to a `sites` ingress.
 
+use std::sync::Arc;
+
 use http::header::LOCATION;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Request};
@@ -61,17 +63,17 @@ impl Lookup<'_> {
             return Err(self.redirect(site, name, requested(request)));
         }
         let is_http_target = config.serves_http_target(site);
-        let (backend, label) = if is_http_target {
+        let (backend, label): (_, Arc<str>) = if is_http_target {
             // Its own label keeps it out of the site's health, because the port may be open only during a challenge.
             (
                 site.http_backend(found.covered),
-                format!("http://{}", site.label),
+                format!("http://{}", site.label).into(),
             )
         } else {
-            (site.backend(found.covered), site.label.clone())
+            (site.backend(found.covered), site.label.as_str().into())
         };
         let backend = backend.ok_or_else(|| ErrorResponse::no_site(name))?;
-        self.access.set_site(&label);
+        self.access.set_site(label.clone());
         if !site.allow_from.admits(self.client.address) {
             return Err(ErrorResponse::not_admitted(self.client.address, "site"));
         }
@@ -158,7 +160,7 @@ impl Lookup<'_> {
         let Some(location) = site.location(name, &request_target::encoded(requested)) else {
             return ErrorResponse::no_site(name);
         };
-        self.access.set_site(&site.label);
+        self.access.set_site(site.label.as_str().into());
         if !site.allow_from.admits(self.client.address) {
             return ErrorResponse::not_admitted(self.client.address, "site");
         }

@@ -26,6 +26,7 @@ use super::{
     Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route, Upstream, is_repeatable,
     repetition, stream_of,
 };
+use crate::router::open_streams::OpenStream;
 use crate::router::{DialRequest, DialVersion, FailedDial, Router, StreamRoute};
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::upstream::http1";
@@ -44,6 +45,8 @@ pub(super) struct Connection {
     /// The shard of its QUIC connection.
     pub(super) home: Option<usize>,
     key: PoolKey,
+    /// Set if it can pass to other sites.
+    movable: Option<Arc<OpenStream>>,
     dial_version: DialVersion,
     route: StreamRoute,
     opened: Instant,
@@ -61,6 +64,12 @@ impl Connection {
             && !self.route.is_silent()
             && !self.sender.is_closed()
             && router.dial_version(&self.key.agent) == self.dial_version
+    }
+
+    /// Lets it count for the site of `request`. Returns `false` if that site has used up its share.
+    pub(super) fn move_to_site(&self, router: &Router, request: &DialRequest) -> bool {
+        let movable = self.movable.as_ref();
+        movable.is_none_or(|stream| router.move_to_site(stream, &self.route, request))
     }
 
     /// Like [`Self::is_usable`], but ignores unrelated reloads, because a new connection needs a new login.
@@ -109,15 +118,17 @@ impl ReservedConnections {
         found.map(|reserved| reserved.key.agent.clone())
     }
 
-    fn take(&self, key: &PoolKey) -> Option<Connection> {
+    fn take(&self, key: &PoolKey, site: Option<&Arc<str>>) -> Option<Connection> {
         let mut connections = self.lock();
         let at = connections
             .iter()
-            .position(|reserved| reserved.key == *key)?;
+            .position(|reserved| reserved.key == key.only_for(site))?;
         Some(connections.remove(at))
     }
 
-    fn keep(&self, connection: Connection) {
+    /// A login is valid only for its `site`.
+    fn keep(&self, mut connection: Connection, site: Option<&Arc<str>>) {
+        connection.key.site = site.cloned();
         let mut connections = self.lock();
         if connections.len() >= RESERVED_CONNECTIONS_MAX {
             connections.remove(0);
@@ -216,11 +227,14 @@ impl Upstream {
         } = delivery;
         loop {
             let (mut connection, is_reserved) =
-                match reserved.and_then(|reserved| reserved.take(key)) {
+                match reserved.and_then(|reserved| reserved.take(key, dial.site())) {
                     Some(connection) => (connection, true),
                     // The target might close a pooled connection between two messages of the authentication.
                     None if authenticates => return None,
-                    None => (self.idle.take(key, is_repeatable)?, false),
+                    None => (
+                        self.idle.take(delivery, &self.router, is_repeatable)?,
+                        false,
+                    ),
                 };
             let is_usable = if is_reserved {
                 connection.keeps_login(&self.router)
@@ -280,7 +294,7 @@ impl Upstream {
         connection.idle.answered(response.headers(), sent_at);
         if is_reserved {
             if let Some(reserved) = delivery.reserved {
-                reserved.keep(connection);
+                reserved.keep(connection, delivery.dial.site());
             }
         } else if connection.is_single_use {
             // The connection ends after this response.
@@ -311,6 +325,7 @@ impl Upstream {
             .dial(delivery, &[b"http/1.1"], opened + dial.deadline)
             .await?;
         let route = self.router.route_of(dial, stream_of(&transport));
+        let movable = self.router.movable(stream_of(&transport), &route);
         let is_single_use = stream_of(&transport).is_single_use();
         let meter = Arc::downgrade(stream_of(&transport).meter());
         let home = self.idle.shards.home_of(stream_of(&transport));
@@ -329,7 +344,8 @@ impl Upstream {
             cut,
             meter,
             home,
-            key: key.clone(),
+            key: key.only_for(dial.site().filter(|_| movable.is_none())),
+            movable,
             dial_version,
             route,
             opened,

@@ -1,4 +1,4 @@
-//! Requests to targets over HTTP/2. Concurrent requests share a connection.
+//! Requests to targets over HTTP/2. Concurrent requests of one site share a connection.
 
 use std::sync::Arc;
 
@@ -160,8 +160,9 @@ impl Upstream {
         request: &Request<RequestBody>,
     ) -> Http2Handle {
         let (mut pool, now) = (self.http2_pool(), Instant::now());
+        let key = delivery.key.only_for(delivery.dial.site());
         let mut waiting_max = REQUESTS_MAX as usize;
-        for handle in pool.shared(&delivery.key, now) {
+        for handle in pool.shared(&key, now) {
             if handle.has_room(request) && handle.is_usable(&self.router) {
                 return handle.clone();
             }
@@ -170,7 +171,7 @@ impl Upstream {
                 .map_or(handle.0.waiting_max, Http2Sender::requests_max);
         }
         let handle = self.new_handle(delivery, waiting_max);
-        pool.put(delivery.key.clone(), handle.clone(), now, now);
+        pool.put(key, handle.clone(), now, now);
         self.idle.filled.notify_one();
         handle
     }
