@@ -242,11 +242,18 @@ async fn serve<S: ServeConnection>(
     let leaving = ingress.leaving();
     tokio::pin!(leaving);
     loop {
+        // A task that ends restarts the accept only if that has to look for room again, because it allocates.
+        let reaping = async {
+            tasks.reap().await;
+            while !ingress.was_nearly_full() {
+                tasks.reap().await;
+            }
+        };
         let accepted = tokio::select! {
             biased;
             () = &mut leaving => break,
             () = cut.cancelled() => break,
-            () = tasks.reap() => continue,
+            () = reaping => continue,
             () = reloads.changed() => continue,
             // Without room, further connections stay in the kernel's queue, which slows
             // clients down.

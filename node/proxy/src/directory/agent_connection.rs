@@ -322,8 +322,10 @@ impl AgentConnections {
         agent: &AgentName,
         wanted: fn(&AgentConnection) -> bool,
     ) -> Vec<Arc<AgentConnection>> {
-        let mut live = self.of(agent);
-        live.retain(|connection| wanted(connection));
+        let by_agent = self.read();
+        let all = by_agent.get(agent).iter().rev();
+        let mut live: Vec<_> = all.filter(|it| wanted(it)).cloned().collect();
+        drop(by_agent);
         if agent.is_cluster() && !live.is_empty() {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) % live.len();
             live.rotate_left(turn);

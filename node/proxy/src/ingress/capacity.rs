@@ -68,10 +68,15 @@ impl Ingress {
         self.capacity.open.load(Ordering::Acquire) > max - max / 10
     }
 
+    /// Like [`Self::is_nearly_full`], at the last call of [`Self::wait_for_room`].
+    pub(super) fn was_nearly_full(&self) -> bool {
+        self.capacity.was_nearly_full.load(Ordering::Acquire)
+    }
+
     /// Completes when the ingress has become nearly full.
     pub(super) async fn nearly_full(&self) {
         let mut changes = self.capacity.became_nearly_full.watch();
-        while !self.capacity.was_nearly_full.load(Ordering::Acquire) {
+        while !self.was_nearly_full() {
             changes.changed().await;
         }
     }

@@ -302,7 +302,7 @@ impl Gateway for GatewayClient {
             .dial_backend(
                 &backend,
                 application,
-                actor,
+                &actor,
                 client,
                 ingress.entry(None),
                 EarlyBytes::default(),

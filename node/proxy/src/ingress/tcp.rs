@@ -161,7 +161,7 @@ pub(super) async fn forward_to(
         }
     };
     let (actor, client) = (
-        ingress.actor(identity),
+        identity.unwrap_or(&ingress.anonymous),
         peer.map(|peer| peer.ip().to_canonical()),
     );
     let started = Instant::now();

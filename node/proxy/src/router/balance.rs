@@ -107,14 +107,14 @@ impl Router {
         &self,
         backend: &Backend,
         application: Application,
-        actor: Actor,
+        actor: &Actor,
         client: Option<IpAddr>,
         entry: DialEntry,
         mut early: EarlyBytes<'_>,
     ) -> Result<(Stream, TraceContext), FailedDial> {
         let sticky = client.filter(|_| backend.sticky);
         let mut attempts = self
-            .candidates(backend.choice(), &backend.target, &actor, sticky)
+            .candidates(backend.choice(), &backend.target, actor, sticky)
             .with_application(application)
             .with_client(client, entry);
         loop {
