@@ -13,6 +13,7 @@
 //! | `slots.rs` | divides connections, streams and requests among applications |
 //! | `throttle.rs` | limits how often a repeated failure is logged |
 //! | `escape.rs` | keeps others' text from controlling a terminal |
+//! | `digits.rs` | writes numbers and addresses quickly |
 //! | `message.rs` | bounds the size of errors, and formats remedies for pasting |
 //!
 //! This crate is a part of `node`, and only what `node` re-exports is stable.
@@ -29,6 +30,7 @@ mod target_macro;
 
 pub mod changes;
 pub mod clock;
+pub mod digits;
 pub mod disk;
 pub mod dns;
 pub mod escape;

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::executor::TrackedExecutor;
 use super::target_io::{RequestLine, TargetIo};
+use crate::tasks::when_woken;
 
 /// The limit of hyper's buffer for a connection, in bytes. The head of a response must fit.
 pub(super) const BUFFER_BYTES_MAX: usize = 256 << 10;
@@ -53,7 +54,7 @@ where
         let served = tokio::select! {
             biased;
             served = connection.with_upgrades() => served,
-            () = cut.cancelled() => return,
+            () = when_woken(cut.cancelled()) => return,
         };
         if let Err(error) = served {
             tracing::debug!(target: "node::http::client", %error, "a connection to a target failed");

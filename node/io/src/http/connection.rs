@@ -46,6 +46,8 @@ pub struct UserIo {
     /// Written to the socket before other data.
     write_first: Bytes,
     wait: Option<Wait>,
+    /// The number of requests that hyper had passed on at the last read.
+    dispatched: u64,
     ended: bool,
     /// Whether a read waits for the socket, and so would report a reset.
     is_reading: bool,
@@ -80,6 +82,7 @@ impl UserIo {
             read_first,
             write_first: Bytes::new(),
             wait: None,
+            dispatched: 0,
             ended: false,
             is_reading: false,
             failure: Some(FailureWatch::default()),
@@ -129,6 +132,7 @@ impl UserIo {
         if !self.state.is_http1() || self.state.is_answering() {
             return;
         }
+        self.dispatched = self.state.dispatched.load(Ordering::Acquire);
         let head = Awaited::Head(self.state.begun.load(Ordering::Acquire));
         if self.wait.as_ref().is_none_or(|wait| wait.what != head) {
             self.wait = Some(Wait {
@@ -152,7 +156,12 @@ impl UserIo {
         else {
             return Poll::Pending;
         };
-        if *begun != self.state.begun.load(Ordering::Acquire) || !self.state.is_http1() {
+        // hyper reads again before the request begins, and that must not cost a timer.
+        let is_complete = self.dispatched != self.state.dispatched.load(Ordering::Acquire);
+        if is_complete
+            || *begun != self.state.begun.load(Ordering::Acquire)
+            || !self.state.is_http1()
+        {
             self.wait = None;
             return Poll::Pending;
         }

@@ -35,8 +35,8 @@ pub fn to_target(
         headers.insert(TE, HeaderValue::from_static("trailers"));
         connection.push("te");
     }
-    if let Ok(value) = HeaderValue::from_str(&connection.join(", "))
-        && !connection.is_empty()
+    if !connection.is_empty()
+        && let Ok(value) = HeaderValue::from_str(&connection.join(", "))
     {
         headers.insert(CONNECTION, value);
     }
@@ -181,6 +181,16 @@ pub fn is_grpc(headers: &HeaderMap, version: Version) -> bool {
 
 /// Removes hop-by-hop fields, including those that `Connection` lists.
 fn strip_hop_by_hop(headers: &mut HeaderMap) {
+    // Most messages have at most `Connection: keep-alive`, and one pass costs less than a search for each name.
+    let is_usual = |(name, value): (&HeaderName, &HeaderValue)| match name.as_str() {
+        "connection" => value.as_bytes().eq_ignore_ascii_case(b"keep-alive"),
+        "keep-alive" | "te" | "transfer-encoding" | "upgrade" => false,
+        name => !name.starts_with("proxy-"),
+    };
+    if headers.iter().all(is_usual) {
+        headers.remove(CONNECTION);
+        return;
+    }
     remove_overridden_length(headers);
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)

@@ -53,6 +53,7 @@ mod upgrade;
 mod upstream;
 mod webdav;
 
+use std::pin::Pin;
 use std::sync::Arc;
 
 use http_body_util::Either;
@@ -200,7 +201,7 @@ impl Server {
         let (server, user) = (self.clone(), user.clone());
         service_fn(move |mut request| {
             let (server, user) = (server.clone(), user.clone());
-            Box::pin(shards::in_connection(async move {
+            shards::in_connection(pin_in_place(|| async move {
                 // A client can delay the end of an HTTP/2 connection, and a removed ingress gets no new `auth`.
                 if server.ingress.removed.is_cancelled() && !user.state.is_http1() {
                     return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
@@ -235,6 +236,12 @@ impl Server {
         }
         tracing::debug!(target: LOG_TARGET, listen = %self.ingress.address, peer = ?user.peer, %error, "a connection of a user failed");
     }
+}
+
+/// Like [`Box::pin`], for the large futures of each request. It allocates first, so that the compiler can build the future
+/// in its place. Each caller that awaits a future without a box would copy it.
+fn pin_in_place<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), create()))
 }
 
 impl ServeConnection for Server {
@@ -273,14 +280,14 @@ impl ServeConnection for Server {
     }
 
     async fn background(self: Arc<Self>) {
-        let mut logging = std::pin::pin!(self.open_requests.log());
+        let mut watching = std::pin::pin!(self.open_requests.watch());
         tokio::select! {
             () = self.ingress.leaving() => {}
             () = self.upstream.sweep() => {}
-            never = &mut logging => match never {},
+            never = &mut watching => match never {},
         }
         self.upstream.close();
-        match logging.await {}
+        match watching.await {}
     }
 
     async fn finish(self: Arc<Self>) {

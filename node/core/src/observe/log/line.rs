@@ -3,11 +3,12 @@
 //! Clients choose parts of many values. The subscriber's default format writes them as they are, so that they could
 //! add fields and lines, or control a terminal.
 
+use std::borrow::Cow;
 use std::fmt::{self, Write as _};
 use std::time::UNIX_EPOCH;
 
 use anstyle::Style;
-use mesh_io::escape;
+use mesh_io::{digits, escape};
 use tracing::field::{Field, Visit};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
@@ -17,8 +18,8 @@ use tracing_subscriber::fmt::time::FormatTime;
 /// The field that is written without its name.
 const MESSAGE: &str = "message";
 
-/// The first capacity of the buffer for a value, in bytes.
-const VALUE_BYTES_USUAL: usize = 128;
+/// The first capacity of the buffer for the fields of a line, in bytes.
+const FIELDS_BYTES_USUAL: usize = 512;
 
 /// The current time in UTC in RFC 3339 format, with microseconds.
 #[derive(Debug, Clone, Copy)]
@@ -41,86 +42,103 @@ impl FormatTime for Utc {
 pub(super) struct TextFields;
 
 impl<'line> FormatFields<'line> for TextFields {
-    fn format_fields<R: RecordFields>(&self, line: Writer<'line>, fields: R) -> fmt::Result {
+    fn format_fields<R: RecordFields>(&self, mut line: Writer<'line>, fields: R) -> fmt::Result {
         let mut visitor = FieldWriter {
-            line,
-            value: String::with_capacity(VALUE_BYTES_USUAL),
-            is_empty: true,
+            text: String::with_capacity(FIELDS_BYTES_USUAL),
+            has_styles: line.has_ansi_escapes(),
             result: Ok(()),
         };
         fields.record(&mut visitor);
-        visitor.result
+        visitor.result?;
+        line.write_str(&visitor.text)
     }
 }
 
-struct FieldWriter<'line> {
-    line: Writer<'line>,
-    /// The text of the current value. All fields of a line share the buffer.
-    value: String,
-    is_empty: bool,
+/// Collects the fields, because each write to the line passes several layers.
+struct FieldWriter {
+    text: String,
+    has_styles: bool,
     result: fmt::Result,
 }
 
-impl FieldWriter<'_> {
-    /// Writes a field, whose value `write_value` writes.
-    fn write(&mut self, field: &Field, write_value: impl FnOnce(&mut Self) -> fmt::Result) {
+impl FieldWriter {
+    /// Writes a field. `write_value` also receives whether it is the message.
+    fn write(&mut self, field: &Field, write_value: impl FnOnce(&mut String, bool) -> fmt::Result) {
+        let name = field.name();
         // The metadata of lines from the crate `log`, which the subscriber writes itself.
-        if self.result.is_ok() && !field.name().starts_with("log.") {
-            self.result = self
-                .write_name(field.name())
-                .and_then(|()| write_value(self));
+        if self.result.is_err() || matches!(name.as_bytes(), [b'l', b'o', b'g', b'.', ..]) {
+            return;
         }
+        if !self.text.is_empty() {
+            self.text.push(' ');
+        }
+        let is_message = name == MESSAGE;
+        if !is_message {
+            self.write_name(name);
+        }
+        self.result = write_value(&mut self.text, is_message);
     }
 
-    fn write_name(&mut self, name: &str) -> fmt::Result {
-        if !std::mem::take(&mut self.is_empty) {
-            self.line.write_char(' ')?;
-        }
-        if name == MESSAGE {
-            return Ok(());
-        }
-        let name = name.strip_prefix("r#").unwrap_or(name);
-        if self.line.has_ansi_escapes() {
+    fn write_name(&mut self, name: &str) {
+        let name = match name.as_bytes() {
+            [b'r', b'#', ..] => &name[2..],
+            _ => name,
+        };
+        if self.has_styles {
             let style = Style::new().italic();
-            write!(self.line, "{style}{name}{style:#}")?;
+            // Writing to a string cannot fail.
+            let _ = write!(self.text, "{style}{name}{style:#}");
         } else {
-            self.line.write_str(name)?;
+            self.text.push_str(name);
         }
-        self.line.write_char('=')
+        self.text.push('=');
     }
 }
 
-impl Visit for FieldWriter<'_> {
+impl Visit for FieldWriter {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.write(field, |this| {
-            this.value.clear();
-            write!(this.value, "{value:?}")?;
-            if field.name() == MESSAGE {
-                this.line.write_str(&escape::line(&this.value))
-            } else if is_word(&this.value) || is_quoted(&this.value) {
-                this.line.write_str(&this.value)
-            } else {
-                write!(this.line, "{:?}", this.value)
+        self.write(field, |text, is_message| {
+            let start = text.len();
+            write!(text, "{value:?}")?;
+            let value = &text[start..];
+            if is_message {
+                if let Cow::Owned(escaped) = escape::line(value) {
+                    text.replace_range(start.., &escaped);
+                }
+            } else if !is_word(value) && !is_quoted(value) {
+                let value = text.split_off(start);
+                write!(text, "{value:?}")?;
             }
+            Ok(())
         });
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.write(field, |this| {
-            if field.name() == MESSAGE {
-                this.line.write_str(&escape::line(value))
+        self.write(field, |text, is_message| {
+            if is_message {
+                text.push_str(&escape::line(value));
             } else if is_word(value) {
-                this.line.write_char('"')?;
-                this.line.write_str(value)?;
-                this.line.write_char('"')
+                text.push('"');
+                text.push_str(value);
+                text.push('"');
             } else {
-                write!(this.line, "{value:?}")
+                write!(text, "{value:?}")?;
             }
+            Ok(())
         });
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.write(field, |this| write!(this.line, "{value}"));
+        self.write(field, |text, _| {
+            digits::push_number(text, value);
+            Ok(())
+        });
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.write(field, |text, _| {
+            text.write_str(if value { "true" } else { "false" })
+        });
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
@@ -132,9 +150,19 @@ impl Visit for FieldWriter<'_> {
 
 /// Whether a value needs no quotes. Braces delimit the fields of a span.
 fn is_word(value: &str) -> bool {
-    let is_plain =
-        |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\' | b'=' | b'{' | b'}');
-    !value.is_empty() && escape::has_only(value, is_plain)
+    static IS_PLAIN: [bool; 256] = {
+        let (mut table, mut byte) = ([false; 256], b'!');
+        while byte <= b'~' {
+            table[byte as usize] = !matches!(byte, b'"' | b'\\' | b'=' | b'{' | b'}');
+            byte += 1;
+        }
+        table
+    };
+    !value.is_empty()
+        && value
+            .as_bytes()
+            .iter()
+            .all(|byte| IS_PLAIN[usize::from(*byte)])
 }
 
 /// Whether a value is exactly one quoted and escaped text, as `Debug` writes strings and paths.

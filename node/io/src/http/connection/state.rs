@@ -18,6 +18,8 @@ pub struct ConnectionState {
     completed: AtomicU64,
     /// hyper has a request whose future it may not have polled yet, so the other fields may be those of the previous one.
     pub(super) has_new_request: AtomicBool,
+    /// The number of HTTP/1 requests that hyper has passed to its service.
+    pub(super) dispatched: AtomicU64,
     pub(super) request_ended: AtomicBool,
     pub(super) is_body_unread: AtomicBool,
     pub(super) response_ended: AtomicBool,
@@ -43,6 +45,7 @@ impl ConnectionState {
             begun: AtomicU64::new(0),
             completed: AtomicU64::new(0),
             has_new_request: AtomicBool::new(false),
+            dispatched: AtomicU64::new(0),
             request_ended: AtomicBool::new(true),
             is_body_unread: AtomicBool::new(false),
             response_ended: AtomicBool::new(true),
@@ -60,6 +63,7 @@ impl ConnectionState {
     /// hyper has passed an HTTP/1 request to its service. It reads again before it polls the service's future.
     pub(in crate::http) fn request_dispatched(&self) {
         self.has_new_request.store(true, Ordering::Release);
+        self.dispatched.fetch_add(1, Ordering::AcqRel);
     }
 
     /// The head of a request was received; with `bodyless`, that is the whole request.

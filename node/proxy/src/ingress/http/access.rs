@@ -1,7 +1,6 @@
 //! The access log: one line for each request, after its end, and others while a long one is open.
 
-use std::convert::Infallible;
-use std::fmt::{Display, Write as _};
+use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,6 +11,7 @@ use http::Method;
 use mesh_core::link::quic::StreamError;
 use mesh_core::link::quic::stall::StreamClient;
 use mesh_io::clock::whole_ms;
+use mesh_io::digits;
 use mesh_io::http::connection::ConnectionState;
 use mesh_io::http::{executor, request_target};
 use mesh_io::slots::Slot;
@@ -290,13 +290,11 @@ impl AccessLogEntry {
         }
     }
 
-    /// Runs beside the wait for the target's response, because an application that hangs returns no error. Never completes.
-    pub(super) async fn watch_for_hang(&self) -> Infallible {
-        if self.site.get().is_some() {
-            tokio::time::sleep(UNANSWERED_AFTER).await;
+    /// Call it regularly while the request is open, because an application that hangs returns no error.
+    pub(super) fn check_for_hang(&self) {
+        if self.status.load(Ordering::Relaxed) == 0 && self.started.elapsed() >= UNANSWERED_AFTER {
             self.count_as_unanswered();
         }
-        std::future::pending().await
     }
 
     fn count_as_unanswered(&self) {
@@ -368,12 +366,23 @@ impl StreamClient for AccessLogEntry {
     }
 }
 
-/// Like `to_string`, which would grow its buffer several times for an address.
-fn text(value: &impl Display) -> String {
+/// Returns what `push` writes. `to_string` would grow its buffer several times.
+fn text<T>(value: T, push: impl FnOnce(&mut String, T)) -> String {
     let mut text = String::with_capacity(64);
-    // Writing to a string cannot fail.
-    let _ = write!(text, "{value}");
+    push(&mut text, value);
     text
+}
+
+fn push_actor(text: &mut String, actor: &Actor) {
+    // Writing to a string cannot fail.
+    let _ = write!(text, "{actor}");
+}
+
+fn target_text(target: &Target) -> String {
+    match target {
+        Target::Address(address) => text(*address, digits::push_address),
+        Target::Host { .. } | Target::Unix(_) | Target::Service(_) => target.to_string(),
+    }
 }
 
 impl Drop for AccessLogEntry {
@@ -395,15 +404,15 @@ impl Drop for AccessLogEntry {
             &self.ingress.context.settings.cluster,
         );
         let destination = self.destination.get_mut().as_ref();
-        let client = || self.client.get().map(text);
+        let client = || self.client.get().map(|ip| text(*ip, digits::push_ip));
         tracing::info!(
             target: "access",
             kind = "http",
-            site = self.site(),
+            site = self.site.get().map(Arc::as_ref),
             method = %self.method,
             agent = destination.map(|(agent, _)| agent.as_str()),
-            target = destination.map(|(_, target)| text(target)),
-            principal = self.actor.get().map(text),
+            target = destination.map(|(_, target)| target_text(target)),
+            principal = self.actor.get().map(|actor| text(actor, push_actor)),
             path = %self.path,
             // None if the user disconnected before there was a response.
             status = (status > 0).then_some(status),
@@ -412,13 +421,13 @@ impl Drop for AccessLogEntry {
             duration_ms = whole_ms(self.started.elapsed()),
             sent_bytes = self.sent_bytes.load(Ordering::Relaxed),
             received_bytes = self.received_bytes.load(Ordering::Relaxed),
-            peer = client().or_else(|| self.peer.as_ref().map(text)),
+            peer = client().or_else(|| self.peer.map(|peer| text(peer, digits::push_address))),
             complete = self.complete.load(Ordering::Relaxed),
             cut = self.cut.get(),
             trace = %self.trace.id(),
             dial_trace = self.dialled_by.get().map(|trace| display(trace.id())),
             agent_fqdn = destination.map(|(agent, _)| display(FullName(agent, own))),
-            client = address.map(display),
+            client = address.map(|ip| display(text(ip, digits::push_ip))),
             wait_ms = whole_ms(times.wait),
             tunnel_ms = divided_ms(times.tunnel),
             app_ms = divided_ms(times.app),

@@ -31,7 +31,7 @@ use super::respond::ErrorResponse;
 use super::route::Route;
 use super::upgrade::{AfterHttp, Upgrade};
 use super::upstream::ReservedConnections;
-use super::{Server, path, preflight};
+use super::{Server, path, pin_in_place, preflight};
 use crate::ingress::tls::ClientTls;
 use crate::listen::websocket;
 
@@ -169,12 +169,10 @@ impl Server {
             Ok(route) => match self.admit(connection, &route, &access).await {
                 Ok(LoginResult::Accepted(identity, renewed)) => {
                     cookies.extend(renewed.into_iter().chain(route.cookie.clone()));
-                    let exchanged = tokio::select! {
-                        biased;
-                        result = self.exchange(connection, request, &route, identity, is_grpc, &access) => result,
-                        never = access.watch_for_hang() => match never {},
-                    };
-                    match exchanged {
+                    match self
+                        .exchange(connection, request, &route, identity, is_grpc, &access)
+                        .await
+                    {
                         Ok(response) => Ok(response),
                         Err(ExchangeError::Unprocessed(error)) if is_http2 => {
                             access.answered(self.kind, error.status.as_u16(), error.reason);
@@ -309,9 +307,10 @@ impl Server {
         let request = Request::from_parts(head, RequestBody::new(body));
         let reserved = (version < Version::HTTP_2).then_some(&connection.reserved);
         let target = &route.backend.target;
+        let sending = pin_in_place(|| self.upstream.send(route, request, reserved, access));
         let mut response = tokio::select! {
             biased;
-            sent = self.upstream.send(route, request, reserved, access) => sent.map_err(|error| failure(&error, target))?,
+            sent = sending => sent.map_err(|error| failure(&error, target))?,
             error = limits::response_timeout(route, access) => return Err(error.into()),
         };
         route

@@ -1,10 +1,10 @@
 //! The client of a request, which may be behind trusted proxies, and the header fields that describe it to the target.
 
-use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 
 use http::header::{FORWARDED, HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
+use mesh_io::digits;
 
 use super::headers::append;
 use super::path::Scheme;
@@ -173,8 +173,7 @@ fn address_value(address: Option<IpAddr>) -> HeaderValue {
         return UNKNOWN;
     };
     let mut text = String::with_capacity(ELEMENT_BYTES_USUAL);
-    // Writing to a string cannot fail.
-    let _ = write!(text, "{address}");
+    digits::push_ip(&mut text, address);
     field_value(text)
 }
 
@@ -185,12 +184,15 @@ fn field_value(text: String) -> HeaderValue {
 
 /// CGI and its successors do not distinguish `_` from `-` in names.
 fn is_forwarded_field(name: &HeaderName) -> bool {
-    name == FORWARDED
-        || name
-            .as_str()
-            .split(['-', '_'])
-            .take(2)
-            .eq(["x", "forwarded"])
+    match name.as_str().as_bytes() {
+        [b'x', b'-' | b'_', rest @ ..] => {
+            matches!(
+                rest.strip_prefix(b"forwarded"),
+                Some([] | [b'-' | b'_', ..])
+            )
+        }
+        name => name == b"forwarded",
+    }
 }
 
 /// Returns the elements of a list. Quotes are ignored, so that an open quote of a client cannot hide later elements.
@@ -221,12 +223,16 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 /// Formats an element of `Forwarded` (RFC 7239, section 4).
 pub(super) fn element(peer: Option<IpAddr>, scheme: Scheme, host: Option<&str>) -> String {
     let mut element = String::with_capacity(ELEMENT_BYTES_USUAL);
-    // Writing to a string cannot fail.
-    let _ = match peer {
-        Some(IpAddr::V4(ip)) => write!(element, "for={ip}"),
-        Some(IpAddr::V6(ip)) => write!(element, "for=\"[{ip}]\""),
-        None => element.write_str("for=unknown"),
+    let [before, after] = match peer {
+        Some(IpAddr::V4(_)) => ["for=", ""],
+        Some(IpAddr::V6(_)) => ["for=\"[", "]\""],
+        None => ["for=unknown", ""],
     };
+    element.push_str(before);
+    if let Some(peer) = peer {
+        digits::push_ip(&mut element, peer);
+    }
+    element.push_str(after);
     if let Some(host) = host {
         element.push_str(";host=");
         if !host.is_empty() && host.bytes().all(is_tchar) {

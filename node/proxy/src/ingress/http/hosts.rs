@@ -98,6 +98,10 @@ pub(super) fn foreign_origin(
 
 /// Returns the normalized name in `host[:port]`, or `None` for any other text.
 pub(super) fn name_of(authority: &str) -> Option<String> {
+    let (name, port) = authority.split_once(':').unwrap_or((authority, ""));
+    if is_normalized_name(name) && port.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Some(name.to_owned());
+    }
     let parsed: Authority = authority.parse().ok()?;
     let port = authority.strip_prefix(parsed.host())?;
     let is_valid = !parsed.host().is_empty()
@@ -105,6 +109,13 @@ pub(super) fn name_of(authority: &str) -> Option<String> {
             .bytes()
             .all(|byte| byte == b':' || byte.is_ascii_digit());
     is_valid.then(|| normalize(parsed.host()))
+}
+
+/// Recognizes the usual names, which need no parser.
+fn is_normalized_name(name: &str) -> bool {
+    let is_plain = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-');
+    matches!(name.as_bytes(), [b'a'..=b'z', .., last] if *last != b'.')
+        && name.bytes().all(is_plain)
 }
 
 /// Returns the host of a request, from the request line, HTTP/2's `:authority` or `Host`.

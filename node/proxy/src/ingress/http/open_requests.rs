@@ -37,8 +37,8 @@ impl OpenRequests {
         list.push(Arc::downgrade(request));
     }
 
-    /// Writes the lines of open requests when they are due.
-    pub(super) async fn log(&self) -> Infallible {
+    /// Writes the lines of open requests when they are due, and counts those that hang.
+    pub(super) async fn watch(&self) -> Infallible {
         loop {
             self.filled.notified().await;
             while self.lists.iter().any(|list| !list.lock().is_empty()) {
@@ -49,6 +49,7 @@ impl OpenRequests {
                     for request in open {
                         if let Some(request) = request.upgrade() {
                             request.log_open();
+                            request.check_for_hang();
                         }
                         tokio::task::consume_budget().await;
                     }

@@ -4,7 +4,9 @@
 //! [`PER_KEY_MIN`] only while its requests use them: its limit grows when a request finds no connection although one
 //! was just closed, and shrinks when connections stay idle.
 
+use std::borrow::Borrow;
 use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -13,6 +15,7 @@ use mesh_core::config::{TargetIdentity, TargetTlsName};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::AgentRef;
 use mesh_proto::target::Target;
+use rustc_hash::FxSeededState;
 use tokio::time::Instant;
 
 use super::path::Scheme;
@@ -131,7 +134,7 @@ pub(super) type KeptCounts = HashMap<PoolKey, usize>;
 /// Idle connections by key. The caller has to close the returned connections.
 #[derive(Debug)]
 pub(super) struct Pool<C> {
-    by_key: HashMap<PoolKey, IdleList<C>>,
+    by_key: HashMap<PoolKey, IdleList<C>, FxSeededState>,
     count: usize,
     /// Its part of [`CONNECTIONS_MAX`]: the largest count since the last sweep.
     reserved: usize,
@@ -142,8 +145,10 @@ pub(super) struct Pool<C> {
 
 impl<C> Pool<C> {
     pub(super) fn new(limits: Arc<PoolLimits>) -> Self {
+        // Clients choose parts of a key, so the hash needs a secret.
+        let seed = RandomState::new().hash_one(()) as usize;
         Self {
-            by_key: HashMap::new(),
+            by_key: HashMap::with_hasher(FxSeededState::with_seed(seed)),
             count: 0,
             reserved: 0,
             limits,
@@ -164,7 +169,7 @@ impl<C> Pool<C> {
     /// Adds a connection that has just become idle. If there are too many, returns one that must be closed.
     pub(super) fn put(
         &mut self,
-        key: PoolKey,
+        key: impl Borrow<PoolKey>,
         connection: C,
         opened: Instant,
         now: Instant,
@@ -179,12 +184,15 @@ impl<C> Pool<C> {
             }
             self.reserved += 1;
         }
-        let list = self.by_key.entry(key).or_insert_with(|| IdleList {
-            idle: VecDeque::new(),
-            limit: PER_KEY_MIN,
-            closed: 0,
-            created: now,
-        });
+        let list = match self.by_key.get_mut(key.borrow()) {
+            Some(list) => list,
+            None => self.by_key.entry(key.borrow().clone()).or_insert(IdleList {
+                idle: VecDeque::new(),
+                limit: PER_KEY_MIN,
+                closed: 0,
+                created: now,
+            }),
+        };
         let is_needed =
             self.limits.stream_waits.any() && list.idle.len() >= self.limits.per_key_share;
         if is_needed || age >= list.age_max(opened) {

@@ -237,7 +237,7 @@ fn replace_prefix(path: &str, from: &str, to: &str) -> Option<String> {
     } else {
         ""
     };
-    (rest.is_empty() || rest.starts_with(['/', '?', '#'])).then(|| format!("{to}{root}{rest}"))
+    (rest.is_empty() || rest.starts_with(['/', '?', '#'])).then(|| [to, root, rest].concat())
 }
 
 /// Replaces the values of a field for which `map` returns a new one.

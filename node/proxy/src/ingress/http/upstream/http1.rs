@@ -44,7 +44,7 @@ pub(super) struct Connection {
     meter: Weak<StreamMeter>,
     /// The shard of its QUIC connection.
     pub(super) home: Option<usize>,
-    key: PoolKey,
+    key: Arc<PoolKey>,
     /// Set if it can pass to other sites.
     movable: Option<Arc<OpenStream>>,
     dial_version: DialVersion,
@@ -74,7 +74,7 @@ impl Connection {
 
     /// Like [`Self::is_usable`], but ignores unrelated reloads, because a new connection needs a new login.
     fn keeps_login(&self, router: &Router) -> bool {
-        let key = self.key.clone();
+        let key = PoolKey::clone(&self.key);
         let dial = DialRequest::of_actor(
             key.agent,
             key.target,
@@ -122,13 +122,13 @@ impl ReservedConnections {
         let mut connections = self.lock();
         let at = connections
             .iter()
-            .position(|reserved| reserved.key == key.only_for(site))?;
+            .position(|reserved| *reserved.key == key.only_for(site))?;
         Some(connections.remove(at))
     }
 
     /// A login is valid only for its `site`.
     fn keep(&self, mut connection: Connection, site: Option<&Arc<str>>) {
-        connection.key.site = site.cloned();
+        connection.key = Arc::new(connection.key.only_for(site));
         let mut connections = self.lock();
         if connections.len() >= RESERVED_CONNECTIONS_MAX {
             connections.remove(0);
@@ -192,6 +192,16 @@ impl Upstream {
                 },
             }
         }
+        // Boxed, so that requests on a pooled connection reserve no memory for a dial.
+        Box::pin(self.send_over_new(request, is_reserved || authenticates, delivery)).await
+    }
+
+    async fn send_over_new(
+        &self,
+        mut request: Request<RequestBody>,
+        is_reserved: bool,
+        delivery: &Delivery<'_>,
+    ) -> Result<Response<Incoming>, DeliveryError> {
         loop {
             let connection = match Box::pin(self.connect_http1(delivery)).await {
                 Ok(connection) => connection,
@@ -203,7 +213,7 @@ impl Upstream {
             );
             request = tokio::select! {
                 biased;
-                sent = self.send_over(connection, request, is_reserved || authenticates, delivery) => {
+                sent = self.send_over(connection, request, is_reserved, delivery) => {
                     return sent.map_err(|failed| DeliveryError::NewConnection(failed.into_error()));
                 }
                 again = self.rerouted(delivery, &route, &mut repeated) => again?,
@@ -274,17 +284,19 @@ impl Upstream {
         let sent_at = Instant::now();
         let mut sent = pin!(connection.sender.try_send_request(request));
         let response = tokio::select! {
-                   biased;
-                   sent = &mut sent => sent.inspect_err(|error| {
-        if !error.error().is_user() { connection.idle.failed(sent_at); }
-        })?,
-                   // A task that ends on another thread can miss a request in its channel, which then waits as long as the
-                   // sender exists.
-                   _ = &mut connection.ended => {
-                       drop(connection);
-                       return sent.await;
-                   }
-               };
+            biased;
+            sent = &mut sent => sent.inspect_err(|error| {
+                if !error.error().is_user() {
+                    connection.idle.failed(sent_at);
+                }
+            })?,
+            // A task that ends on another thread can miss a request in its channel, which then waits as long as the
+            // sender exists.
+            _ = &mut connection.ended => {
+                drop(connection);
+                return sent.await;
+            }
+        };
         if let Some(upload) = upload {
             upload.disarm();
         }
@@ -344,7 +356,7 @@ impl Upstream {
             cut,
             meter,
             home,
-            key: key.only_for(dial.site().filter(|_| movable.is_none())),
+            key: Arc::new(key.only_for(dial.site().filter(|_| movable.is_none()))),
             movable,
             dial_version,
             route,
