@@ -2,11 +2,13 @@
 //!
 //! ```toml
 //! [system_calls]
-//! "proxy, per MiB down" = { value = 150.2, tolerance = 0.3 }
+//! "proxy, per MiB down" = { value = 150.2, tolerance = 0.3, ceiling = 180 }
 //! ```
 //!
 //! A number may exceed its value by the tolerance, which is a fraction of the value. A number that is lower by more
 //! than the tolerance is reported but does not fail the test; accepting it protects the improvement.
+//!
+//! No number may exceed its ceiling, so that accepted steps cannot add up. Only a release sets the ceilings.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,11 +17,15 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail, ensure};
 use mesh_harness::Result;
 
-/// If this variable is set, the measured numbers replace the baseline.
+/// If this variable is set, the measured numbers replace the baseline. With the value `release`, they also set the ceilings.
 const ACCEPT_VARIABLE: &str = "MESH_COST_ACCEPT";
 
 /// Printed after a failure.
 const HOW: &str = "if the change is worth the cost, accept the numbers: tests/cost --accept";
+
+/// Printed after a number above its ceiling.
+const HOW_AT_CEILING: &str =
+    "tests/cost --accept cannot raise a ceiling: lower this cost, or another part of it";
 
 /// Tolerance of a number without a baseline.
 const TOLERANCE: f64 = 0.25;
@@ -38,6 +44,7 @@ impl Measured {
 struct Entry {
     value: f64,
     tolerance: f64,
+    ceiling: f64,
 }
 
 /// The baseline file.
@@ -46,15 +53,19 @@ pub(crate) struct Baseline {
     text: String,
     /// The file to write the measured numbers to, if they are accepted.
     accept_at: Option<PathBuf>,
+    /// Whether accepted numbers get new ceilings.
+    is_release: bool,
 }
 
 impl Baseline {
     /// Reads the file of the repository.
     pub(crate) fn committed() -> Result<Self> {
         let path = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../cost.toml"));
+        let accept = std::env::var_os(ACCEPT_VARIABLE);
         Ok(Self {
+            is_release: accept.as_ref().is_some_and(|value| value == "release"),
             text: std::fs::read_to_string(&path).with_context(|| path.display().to_string())?,
-            accept_at: std::env::var_os(ACCEPT_VARIABLE).map(|_| path),
+            accept_at: accept.map(|_| path),
         })
     }
 
@@ -71,6 +82,12 @@ impl Baseline {
                 shown(*value)
             );
         }
+        let above = above_ceilings(&entries, measured);
+        ensure!(
+            above.is_empty(),
+            "{group}: {}\n{HOW_AT_CEILING}",
+            above.join("\n")
+        );
         if let Some(path) = &self.accept_at {
             return Ok(std::fs::write(path, self.accepting(group, measured)?)?);
         }
@@ -103,6 +120,7 @@ impl Baseline {
             let entry = Entry {
                 value: number("value")?,
                 tolerance: number("tolerance")?,
+                ceiling: number("ceiling")?,
             };
             entries.insert(what.clone(), entry);
         }
@@ -115,10 +133,13 @@ impl Baseline {
         let mut lines = String::new();
         for (what, (value, _)) in &measured.0 {
             let tolerance = entries.get(what).map_or(TOLERANCE, |entry| entry.tolerance);
+            let kept = entries.get(what).filter(|_| !self.is_release);
+            let ceiling = kept.map_or(value * (1.0 + tolerance), |entry| entry.ceiling);
             writeln!(
                 lines,
-                "{what:?} = {{ value = {}, tolerance = {tolerance} }}",
-                shown(*value)
+                "{what:?} = {{ value = {}, tolerance = {tolerance}, ceiling = {} }}",
+                shown(*value),
+                shown(ceiling)
             )?;
         }
         let header = format!("[{group}]");
@@ -149,6 +170,16 @@ impl Baseline {
         }
         Ok(text)
     }
+}
+
+fn above_ceilings(entries: &BTreeMap<String, Entry>, measured: &Measured) -> Vec<String> {
+    let above = measured.0.iter().filter_map(|(what, (value, _))| {
+        let ceiling = entries.get(what)?.ceiling;
+        let (now, most) = (shown(*value), shown(ceiling));
+        (value.is_nan() || *value > ceiling)
+            .then(|| format!("{what}: {now} is above the ceiling of this release, {most}"))
+    });
+    above.collect()
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -210,14 +241,15 @@ fn shown(value: f64) -> String {
 mod tests {
     use super::*;
 
-    const FILE: &str = "# What the numbers are.\n\n[other]\n\"x\" = { value = 1, tolerance = 0.5 }\n\n\
-        [here]\n\"a\" = { value = 100.0, tolerance = 0.2 }\n\"b\" = { value = 4, tolerance = 0 }\n\n\
+    const FILE: &str = "# What the numbers are.\n\n[other]\n\"x\" = { value = 1, tolerance = 0.5, ceiling = 2 }\n\n\
+        [here]\n\"a\" = { value = 100.0, tolerance = 0.2, ceiling = 140 }\n\"b\" = { value = 4, tolerance = 0, ceiling = 4 }\n\n\
         # Behind.\n";
 
     fn file() -> Baseline {
         Baseline {
             text: FILE.into(),
             accept_at: None,
+            is_release: false,
         }
     }
 
@@ -282,32 +314,57 @@ mod tests {
     #[test]
     fn accepting_changes_the_numbers_of_one_group() {
         let text = file()
-            .accepting("here", &measured(&[("a", 130.0), ("c", 5000.4)]))
+            .accepting("here", &measured(&[("a", 130.0), ("c", 5000.2)]))
             .unwrap();
-        let expected = "# What the numbers are.\n\n[other]\n\"x\" = { value = 1, tolerance = 0.5 }\n\n\
-            [here]\n\"a\" = { value = 130.00, tolerance = 0.2 }\n\"c\" = { value = 5000, tolerance = 0.25 }\n\n\
+        let expected = "# What the numbers are.\n\n[other]\n\"x\" = { value = 1, tolerance = 0.5, ceiling = 2 }\n\n\
+            [here]\n\"a\" = { value = 130.00, tolerance = 0.2, ceiling = 140.00 }\n\
+            \"c\" = { value = 5000, tolerance = 0.25, ceiling = 6250 }\n\n\
             # Behind.\n";
         assert_eq!(text, expected);
-        let accepted = Baseline {
-            text,
-            accept_at: None,
-        };
+        let accepted = Baseline { text, ..file() };
         let entries = accepted.entries("here").unwrap();
         let again = compare(&entries, &measured(&[("a", 130.0), ("c", 5000.4)]));
         assert_eq!(again, Verdict::default());
         let text = file().accepting("new", &measured(&[("n", 1.5)])).unwrap();
         assert!(text.starts_with(FILE), "{text}");
-        let new = Baseline {
-            text,
-            accept_at: None,
-        }
-        .entries("new")
-        .unwrap();
+        let new = Baseline { text, ..file() }.entries("new").unwrap();
         let entry = Entry {
             value: 1.5,
             tolerance: TOLERANCE,
+            ceiling: 1.88,
         };
         assert_eq!(new.get("n"), Some(&entry));
+    }
+
+    #[test]
+    fn accepted_steps_end_at_the_ceiling_until_a_release() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cost.toml");
+        std::fs::write(&path, FILE).unwrap();
+        let check = |a: f64, accepts: bool, is_release: bool| {
+            let baseline = Baseline {
+                text: std::fs::read_to_string(&path).unwrap(),
+                accept_at: accepts.then(|| path.clone()),
+                is_release,
+            };
+            baseline.check("here", &measured(&[("a", a), ("b", 4.0)]))
+        };
+        check(125.0, true, false).unwrap();
+        check(140.0, true, false).unwrap();
+        let accepted = std::fs::read_to_string(&path).unwrap();
+        for (accepts, is_release) in [(false, false), (true, false), (true, true)] {
+            assert_eq!(
+                check(141.0, accepts, is_release).unwrap_err().to_string(),
+                format!(
+                    "here: a: 141.00 is above the ceiling of this release, 140.00\n{HOW_AT_CEILING}"
+                )
+            );
+        }
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), accepted);
+
+        check(50.0, true, true).unwrap();
+        check(60.0, true, false).unwrap();
+        assert!(check(61.0, true, false).is_err());
     }
 
     #[test]
@@ -315,12 +372,13 @@ mod tests {
         for (text, why) in [
             ("[here]\n\"a\" = { value = 1 }", "tolerance"),
             ("[here]\n\"a\" = { value = \"1\", tolerance = 1 }", "value"),
+            ("[here]\n\"a\" = { value = 1, tolerance = 1 }", "ceiling"),
             ("here = 1", "table"),
             ("[here", ""),
         ] {
             let file = Baseline {
                 text: text.into(),
-                accept_at: None,
+                ..file()
             };
             let error = file.entries("here").unwrap_err().to_string();
             assert!(error.contains(why), "{text}: {error}");
