@@ -20,7 +20,7 @@ pub fn utf8_lossy(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// Whether all bytes satisfy `is_plain`. Unlike [`Iterator::all`], it compiles to vector instructions.
-fn has_only(text: &str, is_plain: impl Fn(u8) -> bool) -> bool {
+pub fn has_only(text: &str, is_plain: impl Fn(u8) -> bool) -> bool {
     text.bytes().fold(true, |all, byte| all & is_plain(byte))
 }
 

@@ -147,14 +147,14 @@ impl Slots {
 }
 
 impl Slot {
-    /// Lets the slot count for another site of its target, unless that site would have to wait for a new one. Returns
+    /// Lets the slot count for another site of its target, unless that site has used up its share. Returns
     /// whether it does.
     pub fn move_to(&mut self, site: ApplicationId, limit: SlotLimit) -> bool {
         if self.application.site == site {
             return true;
         }
         let mut table = self.table.lock();
-        if table.queues.contains_key(&site) || table.is_used_up(Share::Site(site), limit) {
+        if table.is_used_up(Share::Site(site), limit) {
             return false;
         }
         table.held.entry(Share::Site(site)).or_default().count += 1;
@@ -352,10 +352,10 @@ mod tests {
             for slot in &mut held[..20] {
                 assert!(slot.move_to(other.site, SHARED));
             }
-            // The waiting request comes first.
-            assert!(!spare.move_to(WEB.site, SHARED));
+            // A waiting request must not keep its site from idle connections.
+            assert!(spare.move_to(WEB.site, SHARED));
         });
-        assert!(slot.is_some() && spare.move_to(WEB.site, SHARED));
+        assert!(slot.is_some());
         drop((held, spare, slot));
         assert!(slots.0.lock().held.is_empty());
     }

@@ -6,7 +6,6 @@
 
 use std::borrow::Borrow;
 use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -15,7 +14,6 @@ use mesh_core::config::{TargetIdentity, TargetTlsName};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::AgentRef;
 use mesh_proto::target::Target;
-use rustc_hash::FxSeededState;
 use tokio::time::Instant;
 
 use super::path::Scheme;
@@ -134,7 +132,7 @@ pub(super) type KeptCounts = HashMap<PoolKey, usize>;
 /// Idle connections by key. The caller has to close the returned connections.
 #[derive(Debug)]
 pub(super) struct Pool<C> {
-    by_key: HashMap<PoolKey, IdleList<C>, FxSeededState>,
+    by_key: HashMap<PoolKey, IdleList<C>>,
     count: usize,
     /// Its part of [`CONNECTIONS_MAX`]: the largest count since the last sweep.
     reserved: usize,
@@ -145,10 +143,8 @@ pub(super) struct Pool<C> {
 
 impl<C> Pool<C> {
     pub(super) fn new(limits: Arc<PoolLimits>) -> Self {
-        // Clients choose parts of a key, so the hash needs a secret.
-        let seed = RandomState::new().hash_one(()) as usize;
         Self {
-            by_key: HashMap::with_hasher(FxSeededState::with_seed(seed)),
+            by_key: HashMap::new(),
             count: 0,
             reserved: 0,
             limits,
