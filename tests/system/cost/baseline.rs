@@ -130,6 +130,13 @@ impl Baseline {
     /// Returns the file's text with the measured numbers. Comments, tolerances and other groups stay.
     fn accepting(&self, group: &str, measured: &Measured) -> Result<String> {
         let entries = self.entries(group)?;
+        // Otherwise a new name would get a new ceiling.
+        if let Some(what) = entries.keys().find(|what| !measured.0.contains_key(*what)) {
+            ensure!(
+                self.is_release,
+                "{group}: {what}: measured no more; rename or remove it in tests/cost.toml"
+            );
+        }
         let mut lines = String::new();
         for (what, (value, _)) in &measured.0 {
             let tolerance = entries.get(what).map_or(TOLERANCE, |entry| entry.tolerance);
@@ -314,16 +321,23 @@ mod tests {
     #[test]
     fn accepting_changes_the_numbers_of_one_group() {
         let text = file()
-            .accepting("here", &measured(&[("a", 130.0), ("c", 5000.2)]))
+            .accepting(
+                "here",
+                &measured(&[("a", 130.0), ("b", 4.0), ("c", 5000.2)]),
+            )
             .unwrap();
         let expected = "# What the numbers are.\n\n[other]\n\"x\" = { value = 1, tolerance = 0.5, ceiling = 2 }\n\n\
             [here]\n\"a\" = { value = 130.00, tolerance = 0.2, ceiling = 140.00 }\n\
+            \"b\" = { value = 4.00, tolerance = 0, ceiling = 4.00 }\n\
             \"c\" = { value = 5000, tolerance = 0.25, ceiling = 6250 }\n\n\
             # Behind.\n";
         assert_eq!(text, expected);
         let accepted = Baseline { text, ..file() };
         let entries = accepted.entries("here").unwrap();
-        let again = compare(&entries, &measured(&[("a", 130.0), ("c", 5000.4)]));
+        let again = compare(
+            &entries,
+            &measured(&[("a", 130.0), ("b", 4.0), ("c", 5000.4)]),
+        );
         assert_eq!(again, Verdict::default());
         let text = file().accepting("new", &measured(&[("n", 1.5)])).unwrap();
         assert!(text.starts_with(FILE), "{text}");
@@ -365,6 +379,13 @@ mod tests {
         check(50.0, true, true).unwrap();
         check(60.0, true, false).unwrap();
         assert!(check(61.0, true, false).is_err());
+    }
+
+    #[test]
+    fn a_new_name_does_not_escape_its_ceiling() {
+        let renamed = measured(&[("renamed", 999.0), ("b", 4.0)]);
+        let error = file().accepting("here", &renamed).unwrap_err().to_string();
+        assert!(error.starts_with("here: a: measured no more"), "{error}");
     }
 
     #[test]

@@ -17,6 +17,8 @@ async fn sites_share_a_connection_if_principal_and_settings_are_equal() -> Resul
         "ssl_certificate {dir}/web.pem; ssl_certificate_key {dir}/web.key; return 200 $connection;"
     );
     let nginx = Nginx::start(" ssl http2", "", &server)?;
+    // No key has this pin. That site and the one without TLS thus get errors, unless they use another's connection.
+    let pins = format!("target_pins = ['sha256//{}=']", "A".repeat(43));
     let https = |name, sni, more| {
         let keys = format!("scheme = 'https'\ntarget_tls_name = '{sni}.example.localhost'\n{more}");
         site(name, nginx.addr, &keys)
@@ -27,6 +29,8 @@ async fn sites_share_a_connection_if_principal_and_settings_are_equal() -> Resul
         https("first", "a", ""),
         https("equal", "a", ""),
         https("name", "b", ""),
+        https("pins", "a", &pins),
+        site("scheme", nginx.addr, ""),
         https("principal", "a", TOKEN_AUTH),
         https("agent", "a", "").replace("'a1'", "'a2'"),
         https("http2", "a", "target_http2 = true"),
@@ -57,11 +61,24 @@ async fn sites_share_a_connection_if_principal_and_settings_are_equal() -> Resul
     })
     .await?;
 
-    let mut seen = Vec::new();
-    for name in ["first", "name", "principal", "agent", "http2", "also-http2"] {
-        let connection = connection_of(name)?;
-        assert!(!seen.contains(&connection), "{name}");
-        seen.push(connection);
+    // The requests before and after each one show that the connection was available.
+    for (own, other) in [
+        ("first", "name"),
+        ("first", "pins"),
+        ("first", "scheme"),
+        ("first", "principal"),
+        ("first", "agent"),
+        ("first", "http2"),
+        ("http2", "also-http2"),
+    ] {
+        probe::eventually(other, || async {
+            let before = connection_of(own)?;
+            let between = mesh.curl(&mesh.http(other, "/"), &[&token])?.body;
+            assert_ne!(before, between, "{other}");
+            ensure!(connection_of(own)? == before);
+            Ok(())
+        })
+        .await?;
     }
     Ok(())
 }
