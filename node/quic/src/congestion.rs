@@ -42,8 +42,8 @@ const SLACK_BYTES_MAX: u64 = 1_800_000;
 const SLACK_BYTES_MIN: u64 = 600_000;
 
 /// Surplus while bulk data yields, as the data delivered in this time, divided by the number of recent small writes.
-/// One or two of them cost about a tenth of the rate.
-const YIELDING_SLACK_MICROS: u64 = 700;
+/// One or two of them cost up to a fifth of the rate. With half as much, they cost a third.
+const YIELDING_SLACK_MICROS: u64 = 350;
 
 /// Minimum surplus in bytes while bulk data yields. A much smaller window halves the rate.
 const YIELDING_SLACK_BYTES_MIN: u64 = 32_000;
@@ -479,7 +479,7 @@ mod tests {
         let second = Duration::from_secs(1);
         governor.rate.acknowledged(now + second, 500_000_000);
         governor.min_rtt = Some(Duration::ZERO);
-        for (writes, slack) in [(1, 350_000), (2, 175_000), (32, 32_000), (0, 1_500_000)] {
+        for (writes, slack) in [(1, 175_000), (2, 87_500), (32, 32_000), (0, 1_500_000)] {
             set_yielding(&governor, writes);
             assert_eq!(governor.window_max(), slack, "{writes}");
         }
