@@ -88,6 +88,11 @@ const MARKED_BACKOFF: f64 = 0.85;
 const HEAVY_SHARE: f64 = 0.1;
 const HEAVY_PACKETS_MIN: f64 = 3.0;
 
+/// A search ignores the losses of so many rounds, if those have at most so many packets. They may only be late: the
+/// receiver needs some late packets until it waits for them.
+const SPARED_ROUNDS: u8 = 3;
+const SPARED_PACKETS_MAX: f64 = 100.0;
+
 /// A packet is late if it takes this many times as long as the window explains.
 const LATE_FACTOR: f64 = 1.25;
 
@@ -122,6 +127,8 @@ pub(super) struct Bbr {
     neighbour_yields: u8,
     /// The recently lost bytes above [`HEAVY_SHARE`].
     excess_loss: f64,
+    /// What is left of [`SPARED_ROUNDS`].
+    spared_rounds: u8,
     /// Whether heavy loss or a mark has lowered the rate. A search clears it, and so does a long calm.
     had_heavy_loss: bool,
     /// Losses of packets that were sent before the last backoff cause no further one.
@@ -165,6 +172,7 @@ impl Bbr {
             ceiling: Ceiling::new(now),
             neighbour_yields: 0,
             excess_loss: 0.0,
+            spared_rounds: SPARED_ROUNDS,
             had_heavy_loss: false,
             backed_off_at: now,
         }
@@ -298,7 +306,17 @@ impl Bbr {
             }
             self.search = self.next_search(round, has_risen);
         }
-        self.respond_to_loss(now, round, rate);
+        if self.is_spared(round) {
+            self.spared_rounds -= 1;
+        } else {
+            self.respond_to_loss(now, round, rate);
+        }
+    }
+
+    fn is_spared(&self, round: &Round) -> bool {
+        let is_small = (round.delivered + round.lost) as f64 <= SPARED_PACKETS_MAX * self.mtu;
+        let may_be_late = round.lost > 0 && !round.is_marked;
+        self.search.is_some() && self.spared_rounds > 0 && is_small && may_be_late
     }
 
     /// Continues a search, or begins one if a probe has found a higher rate on a calm path.

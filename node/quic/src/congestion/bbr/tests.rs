@@ -51,6 +51,22 @@ fn settled() -> (Bbr, Instant) {
 }
 
 #[test]
+fn only_the_first_losses_of_a_small_search_may_be_late_packets() {
+    for (packets, expected) in [(20, [true, true, true, false]), (200, [false; 4])] {
+        let mut now = tokio::time::Instant::now().into_std();
+        let mut bbr = Bbr::new(now, MTU as f64);
+        let searches = [1, 2, 3, 4].map(|step| {
+            let (sent, delivered) = (now, step * packets / 2 * MTU);
+            now += RTT;
+            bbr.on_congestion_event(now, sent, false, delivered);
+            bbr.acknowledged(now, ack(delivered, sent), delivered as f64, false);
+            bbr.search.is_some()
+        });
+        assert_eq!(searches, expected, "{packets}");
+    }
+}
+
+#[test]
 fn keepalives_keep_the_window() {
     let (mut bbr, mut now) = settled();
     for _ in 0..100 {
