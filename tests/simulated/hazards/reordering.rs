@@ -35,7 +35,8 @@ fn hundreds_of_packets_may_overtake() -> Result {
     let link = Link::latency(30 * MS).limited(150_000_000, 2_000_000);
     let profile = Profile::steady("fast", link.bonded(15 * MS));
     run("hundreds_of_packets_may_overtake", 1, async |world| {
-        fills(world, &profile, 0.8, 140 * MS).await
+        // The window permits twice the round trip of the second line.
+        fills(world, &profile, 0.8, 180 * MS).await
     })
 }
 

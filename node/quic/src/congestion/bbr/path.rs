@@ -122,8 +122,10 @@ impl PathModel {
 
     /// Returns whether a round with this quickest packet has met a queue.
     pub(super) fn has_queue(&self, quickest: Duration) -> bool {
-        // With high jitter, a round has few batches, and even its quickest one is often late.
-        let jitter = self.jitter() / if self.has_high_jitter() { 2 } else { 4 };
+        // With much jitter, even the quickest packet of a round is often late: a radio sends few batches in it, and behind
+        // bonded lines each packet waits for another.
+        let jitter = self.jitter();
+        let jitter = jitter / if jitter > HIGH_JITTER_MIN { 1 } else { 4 };
         quickest > self.base + NOISE.max(self.base / 64).max(jitter)
     }
 
@@ -290,6 +292,17 @@ mod tests {
             assert_eq!(path.jitter(), jitter * MS);
             drain(&mut path, &mut now, 20 * MS);
             assert_eq!(path.jitter(), Duration::ZERO);
+        }
+    }
+
+    #[test]
+    fn a_delay_within_much_jitter_is_no_queue() {
+        for (jitter, quickest, expected) in [(30, 48, false), (30, 52, true), (8, 24, true)] {
+            let (mut path, _) = path();
+            for _ in 0..JITTER_ROUNDS {
+                path.add_spread(jitter * MS);
+            }
+            assert_eq!(path.has_queue(quickest * MS), expected, "{quickest}");
         }
     }
 
