@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use quinn_proto::Connection;
 
+use super::schedule::FAST_RTT_MAX;
 use crate::congestion::{PACING_WAIT_MAX, window_room};
 
 /// After a pause, the data of this time may leave at once. Timers have a resolution of a millisecond.
@@ -91,7 +92,8 @@ pub(super) struct Arrears {
 impl Arrears {
     /// Begins a turn that comes `delay` after its timer.
     pub(super) fn begin_turn(&mut self, delay: Duration, proto: &Connection) {
-        if delay > LATE_MIN {
+        // On a short path, the data of 2 ms is much of the window.
+        if delay > LATE_MIN && proto.min_rtt() > FAST_RTT_MAX {
             let rtt = proto.rtt().max(delay);
             let windows = WINDOWS_PER_RTT * delay.min(CATCH_UP_MAX).div_duration_f64(rtt);
             self.bytes = (windows * proto.congestion_state().window() as f64) as u64;
