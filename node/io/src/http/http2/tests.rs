@@ -277,6 +277,23 @@ async fn unread_uploads_block_others_only_without_a_budget() {
     }
 }
 
+/// A short burst lets the windows of all streams grow by more than the connection has delivered.
+#[tokio::test(start_paused = true)]
+async fn uploads_that_stall_after_a_burst_block_no_other() {
+    for round_trips in 1..=6 {
+        let mut path = Path::new(Direction::Upload, LONG, BUDGET_BYTES).await;
+        let mut stalled = Vec::new();
+        for _ in 0..20 {
+            stalled.push(path.open(FRAME_BYTES).await);
+        }
+        read_for(&mut stalled[0].0, round_trips * LONG).await;
+        sleep(5 * SECOND).await;
+        let other = path.send(full("text")).await;
+        let arrived = timeout(SECOND, other.collect()).await;
+        assert!(arrived.is_ok(), "{round_trips}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_connection_with_a_blocked_upload_has_no_room() {
     let mut path = Path::new(Direction::Upload, Duration::ZERO, BUDGET_BYTES).await;

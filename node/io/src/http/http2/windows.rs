@@ -4,7 +4,7 @@
 //! therefore small, and grows only while a reader takes a large part of it in each round trip. h2 has one size for all
 //! streams of a connection, so each open body counts with that size, against a limit for the connection and a budget
 //! for the process. The connection's window grows by the same amount, so that stalled streams leave the others as much
-//! room as before. It also grows by the data of many stalled streams with small windows, from the same budget.
+//! room as before. It also grows by the data of stalled streams that this does not cover, from the same budget.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -254,11 +254,12 @@ impl Windows {
         }
     }
 
-    /// Returns the growth of the connection's window that stalled streams need, apart from that of their own windows.
+    /// Returns the growth of the connection's window that stalled streams need, beyond [`State::earned_bytes`].
     fn missing_bytes(&self, state: &State) -> usize {
         let unread = state.bodies.values().map(|body| body.flow.used_capacity());
-        let unread: usize = unread.map(|bytes| bytes.min(BASE_BYTES)).sum();
-        (unread + FREE_BYTES_MIN).saturating_sub(self.connection_bytes as usize)
+        let covered = state.backlog_bytes().min(state.earned_bytes());
+        (unread.sum::<usize>() + FREE_BYTES_MIN)
+            .saturating_sub(self.connection_bytes as usize + covered)
     }
 
     /// Completes when a body was watched.
@@ -297,7 +298,7 @@ impl Windows {
                 .stalls
                 .fit(missing, state.delivered_bytes, self.budget);
             state.has_grown |= state.stalls.window_bytes > 0;
-            let extra = state.reserved_bytes.min(state.delivered_bytes) + state.stalls.window_bytes;
+            let extra = state.earned_bytes() + state.stalls.window_bytes;
             if std::mem::replace(&mut extra_bytes, extra) != extra {
                 set_connection(self.connection_bytes + u32::try_from(extra).unwrap_or_default());
             }
@@ -347,6 +348,17 @@ impl Drop for ReservationGuard<'_> {
 }
 
 impl State {
+    /// Returns the growth of the connection's window for the grown windows of its streams.
+    fn earned_bytes(&self) -> usize {
+        self.reserved_bytes.min(self.delivered_bytes)
+    }
+
+    /// Returns the unread bytes that only grown windows can hold.
+    fn backlog_bytes(&self) -> usize {
+        let unread = self.bodies.values().map(|body| body.flow.used_capacity());
+        unread.map(excess).sum()
+    }
+
     /// Returns the duration of the sample.
     fn begin_sample(&mut self) -> Duration {
         self.is_sampling = true;
@@ -368,10 +380,8 @@ impl State {
 
     /// Sets the window as close to `wanted` as the limits allow, and keeps as much of the budget as streams can fill.
     fn fit(&mut self, wanted: usize, budget: &WindowBudget, set_stream: impl Fn(u32) -> bool) {
-        let excess = |bytes: usize| bytes.saturating_sub(BASE_BYTES);
         let streams = self.bodies.len().max(1);
-        let unread = self.bodies.values().map(|body| body.flow.used_capacity());
-        let backlog: usize = unread.map(excess).sum();
+        let backlog = self.backlog_bytes();
         let growth = excess(wanted)
             .saturating_mul(streams)
             .saturating_add(backlog)
@@ -402,6 +412,10 @@ impl State {
         self.has_grown = fillable > 0;
         budget.adjust(&mut self.reserved_bytes, fillable);
     }
+}
+
+fn excess(bytes: usize) -> usize {
+    bytes.saturating_sub(BASE_BYTES)
 }
 
 /// Reports the reads of one body.
