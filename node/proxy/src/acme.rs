@@ -78,7 +78,7 @@ pub(crate) struct Acme {
     retries: RetryRequests,
     /// Cancelled when the stored certificates were read after the start.
     loaded: CancellationToken,
-    claim: Mutex<Option<Claim>>,
+    claims: Mutex<SortedMap<String, Claim>>,
     offers: Live<CertificateOffers>,
     sync_requested: Notify,
     /// Certificates that are served but not stored yet, by wanted name, each with the peer that sent it.
@@ -147,7 +147,7 @@ impl Acme {
             failed: Live::new(SortedMap::new()),
             retries: RetryRequests::default(),
             loaded: CancellationToken::new(),
-            claim: Mutex::default(),
+            claims: Mutex::default(),
             offers: Live::new(CertificateOffers::default()),
             sync_requested: Notify::new(),
             received: Mutex::default(),

@@ -23,6 +23,7 @@ const ISSUED: &str = "received a certificate through ACME";
 const FAILED: &str = "cannot order a certificate through ACME";
 const SUGGESTED: &str = "the ACME authority suggested a time for the renewal";
 const TRUST: &[&str] = &["--cacert", "root.pem"];
+const OTHER_HOST: &str = "127.0.0.9";
 const NINETY_DAYS: u32 = 90 * 86_400;
 
 /// Returns the key `ingresses`, without which no `.localhost` name is ordered.
@@ -129,7 +130,9 @@ impl Pebble {
     }
 
     fn change_dns(&self, mesh: &Websites, action: &str, name: &str) -> Result {
-        let body = json!({ "host": format!("{name}.example.localhost.") }).to_string();
+        // Only `add-a` reads the addresses.
+        let host = format!("{name}.example.localhost.");
+        let body = json!({ "host": host, "addresses": [OTHER_HOST] }).to_string();
         mesh.curl(
             &format!("http://{}/{action}", self.dns_control),
             &["--data", &body],
@@ -371,6 +374,36 @@ async fn failed_orders_are_not_repeated_at_once() -> Result {
 }
 
 #[tokio::test]
+async fn slow_validations_do_not_delay_other_names() -> Result {
+    let mut mesh = Websites::new()?;
+    let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
+    // It never answers the authority's handshakes.
+    let silent = std::net::TcpListener::bind((OTHER_HOST, mesh.secure.port()))?;
+    let names = ["bad-1", "bad-2", "bad-3", "bad-4", "good"];
+    for name in &names[..4] {
+        pebble.change_dns(&mesh, "add-a", name)?;
+    }
+    mesh.start_proxy(&pebble.tables(&mesh, &names))?;
+    mesh.nodes[0].wait_for_log(ISSUED)?;
+    assert_trusted(&mesh, "good");
+    let log = mesh.nodes[0].log();
+    assert!(
+        log.find(FAILED)
+            .is_none_or(|at| Some(at) > log.find(ISSUED)),
+        "{log}"
+    );
+
+    drop(silent);
+    mesh.nodes[0].wait_for_logs(FAILED, 4)?;
+    assert_eq!(pebble.requests(), [1, 5]);
+    assert_eq!(
+        read_json(&mesh, &state_file("bad-4", "wait"))?["early_failures"],
+        1
+    );
+    Ok(())
+}
+
+#[tokio::test]
 async fn certificates_are_kept_until_another_authority_replaces_them() -> Result {
     let mut mesh = Websites::new()?;
     let address = free_port()?;
@@ -404,6 +437,7 @@ async fn certificates_that_cannot_be_stored_are_served() -> Result {
     mesh.write("state/acme", "not a directory")?;
     mesh.start_proxy(&pebble.tables(&mesh, &["shop"]))?;
     mesh.start_agent("a1", "[quic]\ntransport = 'websocket'")?;
+    mesh.nodes[0].wait_for_log(ISSUED)?;
     wait_for_problems(&mesh, &["state_dir"]).await?;
     assert_trusted(&mesh, "shop");
 

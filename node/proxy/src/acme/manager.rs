@@ -1,6 +1,7 @@
-//! The task that orders and renews certificates, one at a time.
+//! The task that orders and renews certificates.
 
 mod on_demand;
+mod orders;
 mod publish;
 mod sharing;
 
@@ -15,12 +16,12 @@ use mesh_proto::wire::acme::AcmeSubject;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
+use self::orders::Validations;
 use self::publish::label;
-use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
+use super::failure::AcmeFailure;
 use super::files::StateFiles;
 use super::https::DirectoryClient;
 use super::offers::ClaimGuard;
-use super::order::OrderAttempt;
 use super::quota::Quotas;
 use super::renewal::RenewalEndpoint;
 use super::schedule::{self, AcmeTask, AuthorityPauses, Demand, NameState};
@@ -96,6 +97,7 @@ struct AcmeAuthority<'a> {
     client: Option<DirectoryClient>,
     renewal_endpoint: RenewalEndpoint,
     pauses: AuthorityPauses,
+    validations: Validations,
     rng: StdRng,
     /// The earliest repetition of failed writes, which would otherwise precede each query.
     next_save: Instant,
@@ -127,6 +129,7 @@ impl OrderManager {
                 client: None,
                 renewal_endpoint: RenewalEndpoint::default(),
                 pauses: AuthorityPauses::default(),
+                validations: Validations::default(),
                 rng: self.context.env.random.generator(),
                 next_save: Instant::now(),
             };
@@ -135,11 +138,15 @@ impl OrderManager {
                 tokio::select! {
                     biased;
                     () = changes.changed() => break,
+                    Some(ended) = authority.validations.next() => self.complete_order(&mut authority, ended).await,
                     () = demand.changed() => {}
                     () = acme.store_requested.notified() => {}
                     () = acme.retries.requested.notified() => {}
                     () = tokio::time::sleep(pause) => {}
                 }
+            }
+            while let Some(ended) = authority.validations.next().await {
+                self.complete_order(&mut authority, ended).await;
             }
         }
     }
@@ -217,12 +224,13 @@ impl OrderManager {
         let name = name.to_owned();
         match task {
             AcmeTask::Order if self.awaits_peers() => JOIN_INTERVAL,
+            AcmeTask::Order if authority.validations.is_full() => CHECK_INTERVAL,
             AcmeTask::Order => {
                 let demand = self.names.get(&name).map(|known| known.demand);
                 let is_new = demand == Some(Demand::New);
-                let _claim = ClaimGuard::new(self.context.acme.clone(), &name, is_new);
-                if self.take_turn(authority, &name).await {
-                    self.order(authority, &name).await;
+                let claim = ClaimGuard::new(self.context.acme.clone(), &name, is_new);
+                if self.take_turn(authority, &name, is_new).await {
+                    self.start_order(authority, claim).await;
                 }
                 Duration::ZERO
             }
@@ -239,6 +247,10 @@ impl OrderManager {
             let Some(known) = self.names.get_mut(name) else {
                 return false;
             };
+            // The open validation may have begun before the operator's correction.
+            if known.is_validating {
+                return true;
+            }
             let is_needed = known.demand != Demand::Absent
                 && known.needed_at(&authority.settings.directory) <= now;
             if is_needed && !known.is_requested {
@@ -248,110 +260,6 @@ impl OrderManager {
             known.is_requested = is_needed;
             is_needed
         });
-    }
-
-    async fn order(&mut self, authority: &mut AcmeAuthority<'_>, name: &str) {
-        let issued = self.attempt(authority, name).await;
-        let now = self.context.env.clock.unix_time();
-        let mut known = self.names.remove(name).unwrap_or_default();
-        let result = issued.and_then(|issued| {
-            let issued = known.replace(issued, now);
-            self.files
-                .queue(self.path(name, CERTIFICATE), Some(&issued.file));
-            let until = format_utc(issued.not_after);
-            // Without a wait, the proxy would order in a loop.
-            if issued.renewal.renew_at() <= now {
-                return Err(AcmeFailure::refusal(
-                    "the new certificate is already due for renewal: check this host's clock",
-                ));
-            }
-            known.wait = None;
-            Ok(until)
-        });
-        authority.pauses.record_order(result.as_ref().err(), now);
-        let failed_stage = result.as_ref().err().map(|failure| failure.stage);
-        if known.demand == Demand::New && failed_stage == Some(AttemptStage::NewOrder) {
-            authority.pauses.record_failed_new_name(now);
-        }
-        let order = known.order.clone();
-        let result = result.map_err(|failure| {
-            // The system may have new authorities at the next attempt.
-            authority
-                .client
-                .take_if(|_| failure.kind == AcmeFailureKind::Outage);
-            let wait = known.record_failure(&authority.settings.directory, &failure, now);
-            (wait.error.clone(), format_utc(wait.until))
-        });
-        if known.order != order {
-            self.files
-                .queue(self.path(name, ORDER), known.order.as_ref());
-        }
-        self.files.queue(self.path(name, WAIT), known.wait.as_ref());
-        let was_requested = std::mem::take(&mut known.is_requested);
-        self.names.insert(name.to_owned(), known);
-        self.save().await;
-        if was_requested {
-            self.context.acme.retries.retain(|other| other != name);
-        }
-        match result {
-            Ok(until) => {
-                tracing::info!(target: LOG_TARGET, site = %name, %until, "received a certificate through ACME");
-            }
-            Err((error, next_order)) => {
-                tracing::warn!(target: LOG_TARGET, site = %name, %error, %next_order, "cannot order a certificate through ACME: see `mesh status`");
-            }
-        }
-    }
-
-    async fn attempt(
-        &mut self,
-        authority: &mut AcmeAuthority<'_>,
-        name: &str,
-    ) -> Result<SiteCertificate, AcmeFailure> {
-        if self.accounts.is_none() {
-            self.accounts = self.files.read(&self.root.join(ACCOUNT)).await;
-        }
-        let (acme, settings) = (self.context.acme.clone(), authority.settings);
-        let (accounts, directory) = (self.accounts.as_ref(), &settings.directory);
-        let known = self.names.entry(name.to_owned()).or_default();
-        let mut attempt = OrderAttempt {
-            acme: &acme,
-            client: authority.client(&self.context)?,
-            settings,
-            name,
-            previous_serial: known.serial().map(str::to_owned),
-            replaces: known.replaces(directory),
-            account: accounts.and_then(|file| file.get(directory)).cloned(),
-            order: known.resumable_order(directory).cloned(),
-            started_at: self.context.env.clock.unix_time(),
-            stage: AttemptStage::Account,
-        };
-        let authorized = attempt.authorize().await;
-        self.record_progress(&attempt);
-        let (order, key) = authorized.map_err(|failure| failure.at(attempt.stage))?;
-        // The key is stored before its certificate exists, so that a restart cannot lose it.
-        self.files.save().await;
-        let issued = attempt.collect(order, &key).await;
-        self.record_progress(&attempt);
-        issued.map_err(|failure| failure.at(attempt.stage))
-    }
-
-    /// Queues only changes, so that an attempt does not restore an order that an operator has removed.
-    fn record_progress(&mut self, attempt: &OrderAttempt<'_>) {
-        if let Some(account) = attempt.account.clone() {
-            let accounts = Some(AccountFile::new(account, self.accounts.as_ref()));
-            if accounts != self.accounts {
-                self.files.queue(self.root.join(ACCOUNT), accounts.as_ref());
-                self.accounts = accounts;
-            }
-        }
-        if let Some(known) = self.names.get_mut(attempt.name)
-            && known.order != attempt.order
-        {
-            known.order.clone_from(&attempt.order);
-            self.files
-                .queue(self.path(attempt.name, ORDER), attempt.order.as_ref());
-        }
     }
 
     async fn query_renewal(&mut self, authority: &mut AcmeAuthority<'_>, name: &str) {

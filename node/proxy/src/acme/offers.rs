@@ -20,8 +20,8 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(360);
 /// The tag in an [`AcmeQuery`] whose sender retries the first failed validations early.
 pub(super) const RETRIES_EARLY: u16 = 1;
 
-/// The tag in an [`AcmeQuery`] whose sender is about to order a new name on demand. Proxies do that one at a time,
-/// and first fetch each other's certificates, so that they count the same names.
+/// The tag in an [`AcmeQuery`] whose sender is about to order a new name on demand. One proxy at a time does that,
+/// and they first fetch each other's certificates, so that they count the same names.
 pub(super) const ORDERS_NEW_NAME: u16 = 2;
 
 /// A copy of the manager's state, which can be read during an order.
@@ -114,31 +114,36 @@ impl CertificateOffers {
     }
 }
 
-/// The name that this proxy orders.
+/// An order that this proxy has begun.
 pub(super) struct Claim {
-    name: String,
     since: Instant,
     /// See [`ORDERS_NEW_NAME`].
     is_new_name: bool,
 }
 
 /// Keeps peers from ordering a name until it is dropped.
-pub(super) struct ClaimGuard(Arc<Acme>);
+pub(super) struct ClaimGuard {
+    acme: Arc<Acme>,
+    pub(super) name: String,
+    pub(super) is_new_name: bool,
+}
 
 impl ClaimGuard {
     pub(super) fn new(acme: Arc<Acme>, name: &str, is_new_name: bool) -> Self {
-        *acme.claim.lock() = Some(Claim {
-            name: name.to_owned(),
-            since: Instant::now(),
+        let (name, since) = (name.to_owned(), Instant::now());
+        let claim = Claim { since, is_new_name };
+        acme.claims.lock().insert(name.clone(), claim);
+        Self {
+            acme,
+            name,
             is_new_name,
-        });
-        Self(acme)
+        }
     }
 }
 
 impl Drop for ClaimGuard {
     fn drop(&mut self) {
-        *self.0.claim.lock() = None;
+        self.acme.claims.lock().remove(&self.name);
     }
 }
 
@@ -190,20 +195,20 @@ impl Acme {
     }
 
     pub(super) fn has_claimed(&self, name: &str) -> bool {
-        self.has_claim(&|claim| claim.name == name)
+        self.has_claim(&|claimed, _| claimed == name)
     }
 
     pub(super) fn has_claimed_new_name(&self) -> bool {
-        self.has_claim(&|claim| claim.is_new_name)
+        self.has_claim(&|_, claim| claim.is_new_name)
     }
 
-    fn has_claim(&self, matches: &dyn Fn(&Claim) -> bool) -> bool {
-        let claim = self.claim.lock();
-        let claim = claim.as_ref();
-        claim.is_some_and(|claim| matches(claim) && claim.since.elapsed() < CLAIM_TIMEOUT)
+    fn has_claim(&self, matches: &dyn Fn(&str, &Claim) -> bool) -> bool {
+        let claims = self.claims.lock();
+        let mut claims = claims.iter();
+        claims.any(|(name, claim)| matches(name, claim) && claim.since.elapsed() < CLAIM_TIMEOUT)
     }
 
-    /// The challenge of the running order is first.
+    /// The challenges of running orders are first.
     fn open_challenges(&self) -> Vec<NameReport> {
         let challenges = self.challenges.now();
         let mut names: Vec<_> = challenges
@@ -287,7 +292,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_names_are_ordered_one_at_a_time() {
+    async fn one_proxy_at_a_time_orders_new_names() {
         let (acme, peer) = (Arc::new(Acme::new()), "p1".parse::<NodeName>().unwrap());
         acme.loaded.cancel();
         acme.wanted.replace(WantedCertificates {

@@ -1,5 +1,6 @@
 //! One attempt to get a certificate: it creates or resumes an order, and the account that it needs.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use instant_acme::{
@@ -8,13 +9,14 @@ use instant_acme::{
 };
 use mesh_core::config::AcmeSettings;
 use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair};
+use tokio::time::Instant;
 
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
 use super::https::DirectoryClient;
 use super::state::{CertificateFile, OrderFile, SiteCertificate, StoredAccount};
 use super::{Acme, Challenge};
 
-/// The time limit of [`OrderAttempt::authorize`], and that of [`OrderAttempt::collect`].
+/// The time limit until the end of [`OrderAttempt::authorize`], and that of [`OrderAttempt::collect`].
 const PHASE_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// A slower order is resumed later, so that it does not block other names.
@@ -24,24 +26,26 @@ const POLLS: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
 const REPLICATION_SECS_MAX: u64 = 600;
 
 /// The caller stores `account` and `order` after each phase, also if it fails.
-pub(super) struct OrderAttempt<'a> {
-    pub(super) acme: &'a Acme,
+pub(super) struct OrderAttempt {
+    pub(super) acme: Arc<Acme>,
     pub(super) client: DirectoryClient,
-    pub(super) settings: &'a AcmeSettings,
-    pub(super) name: &'a str,
+    pub(super) settings: AcmeSettings,
+    pub(super) name: String,
     pub(super) previous_serial: Option<String>,
     pub(super) replaces: Option<CertificateIdentifier<'static>>,
     pub(super) account: Option<StoredAccount>,
     pub(super) order: Option<OrderFile>,
+    pub(super) started: Instant,
     /// In Unix seconds.
     pub(super) started_at: i64,
     pub(super) stage: AttemptStage,
 }
 
-impl OrderAttempt<'_> {
-    /// Returns an order whose name is validated, and the key for its certificate.
-    pub(super) async fn authorize(&mut self) -> Result<(Order, KeyPair), AcmeFailure> {
-        with_timeout(Box::pin(async {
+impl OrderAttempt {
+    /// Returns a new or resumed order, whose challenge is answered.
+    pub(super) async fn start(&mut self) -> Result<Order, AcmeFailure> {
+        let started = self.started;
+        let phase = Box::pin(async {
             let mut order = match self.open().await {
                 Err(failure) if failure.is_unknown_account => {
                     self.account = None;
@@ -49,29 +53,51 @@ impl OrderAttempt<'_> {
                 }
                 opened => opened?,
             };
-            let file = self.order.get_or_insert_with(|| OrderFile {
-                directory: self.settings.directory.clone(),
-                url: order.url().to_owned(),
-                created_at: self.started_at,
-                previous_serial: self.previous_serial.clone(),
-                key: None,
-                refusals: 0,
-            });
-            if let OrderStatus::Pending | OrderStatus::Invalid = order.state().status {
-                validate(self.acme, &mut order, self.name).await?;
+            self.file(&order);
+            if needs_validation(&mut order) {
+                answer_challenge(&self.acme, &mut order, &self.name).await?;
             }
-            let key = file
-                .key
-                .as_deref()
-                .map_or_else(KeyPair::generate, KeyPair::from_pem)
-                // The parser's message could quote the key.
-                .map_err(|_| AcmeFailure::refusal("the key of the order cannot be used"))?;
-            if file.key.replace(key.serialize_pem()).is_none() {
-                file.refusals = 0;
-            }
-            Ok((order, key))
-        }))
-        .await
+            Ok(order)
+        });
+        with_timeout(started, phase).await
+    }
+
+    /// Waits until the name is validated. Also returns the key for the certificate.
+    pub(super) async fn authorize(
+        &mut self,
+        mut order: Order,
+    ) -> Result<(Order, KeyPair), AcmeFailure> {
+        if needs_validation(&mut order) {
+            with_timeout(self.started, Box::pin(validation(&mut order))).await?;
+        }
+        let file = self.file(&order);
+        let key = file
+            .key
+            .as_deref()
+            .map_or_else(KeyPair::generate, KeyPair::from_pem)
+            // The parser's message could quote the key.
+            .map_err(|_| AcmeFailure::refusal("the key of the order cannot be used"))?;
+        if file.key.replace(key.serialize_pem()).is_none() {
+            file.refusals = 0;
+        }
+        Ok((order, key))
+    }
+
+    /// Whether the time for the validation is over, so that [`Self::collect`] could outlast the claim.
+    pub(super) fn is_late(&self) -> bool {
+        self.started.elapsed() > PHASE_TIMEOUT
+    }
+
+    /// Returns the file of the order, which it creates if the order is new.
+    fn file(&mut self, order: &Order) -> &mut OrderFile {
+        self.order.get_or_insert_with(|| OrderFile {
+            directory: self.settings.directory.clone(),
+            url: order.url().to_owned(),
+            created_at: self.started_at,
+            previous_serial: self.previous_serial.clone(),
+            key: None,
+            refusals: 0,
+        })
     }
 
     /// Finalizes the order unless an earlier attempt did, and downloads its certificate.
@@ -80,14 +106,14 @@ impl OrderAttempt<'_> {
         mut order: Order,
         key: &KeyPair,
     ) -> Result<SiteCertificate, AcmeFailure> {
-        let chain = with_timeout(Box::pin(async {
+        let phase = Box::pin(async {
             if order.state().status == OrderStatus::Ready {
-                let request = signing_request(self.name, key).map_err(AcmeFailure::refusal)?;
+                let request = signing_request(&self.name, key).map_err(AcmeFailure::refusal)?;
                 order.finalize_csr(request.der()).await?;
             }
             Ok(order.poll_certificate(&POLLS).await?)
-        }))
-        .await;
+        });
+        let chain = with_timeout(Instant::now(), phase).await;
         let status = order.state().status;
         let is_refused = matches!(&chain, Err(failure) if failure.kind == AcmeFailureKind::Refusal && !failure.is_not_found);
         if status == OrderStatus::Invalid || (status == OrderStatus::Ready && is_refused) {
@@ -99,7 +125,7 @@ impl OrderAttempt<'_> {
             chain: chain?,
             first_issued_at: None,
         };
-        let certificate = SiteCertificate::parse(file, self.name).map_err(|error| {
+        let certificate = SiteCertificate::parse(file, &self.name).map_err(|error| {
             AcmeFailure::refusal(error.context("the issued certificate cannot be used"))
         })?;
         self.order = None;
@@ -124,7 +150,7 @@ impl OrderAttempt<'_> {
             self.order = None;
         }
         self.stage = AttemptStage::NewOrder;
-        let identifiers = [Identifier::Dns(self.name.to_owned())];
+        let identifiers = [Identifier::Dns(self.name.clone())];
         if let Some(id) = self.replaces.clone() {
             let replacing = NewOrder::new(&identifiers).replaces(id);
             match account
@@ -141,7 +167,7 @@ impl OrderAttempt<'_> {
     }
 
     async fn open_account(&mut self) -> Result<Account, AcmeFailure> {
-        let settings = self.settings;
+        let settings = &self.settings;
         let builder = Account::builder_with_http(Box::new(self.client.clone()));
         let mailto = settings
             .contact
@@ -199,8 +225,15 @@ async fn resume(account: &Account, file: &OrderFile) -> Result<Option<Order>, Ac
     Ok(is_useful.then_some(order))
 }
 
+fn needs_validation(order: &mut Order) -> bool {
+    matches!(
+        order.state().status,
+        OrderStatus::Pending | OrderStatus::Invalid
+    )
+}
+
 /// Answers the challenge, unless the authority still accepts an earlier one.
-async fn validate(acme: &Acme, order: &mut Order, name: &str) -> Result<(), AcmeFailure> {
+async fn answer_challenge(acme: &Acme, order: &mut Order, name: &str) -> Result<(), AcmeFailure> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
@@ -220,6 +253,10 @@ async fn validate(acme: &Acme, order: &mut Order, name: &str) -> Result<(), Acme
             }
         }
     }
+    Ok(())
+}
+
+async fn validation(order: &mut Order) -> Result<(), AcmeFailure> {
     match order.poll_ready(&POLLS).await {
         Ok(OrderStatus::Ready) => return Ok(()),
         Ok(_) => {}
@@ -248,9 +285,10 @@ fn signing_request(name: &str, key: &KeyPair) -> Result<CertificateSigningReques
 }
 
 async fn with_timeout<T>(
+    since: Instant,
     phase: impl Future<Output = Result<T, AcmeFailure>>,
 ) -> Result<T, AcmeFailure> {
-    let result = tokio::time::timeout(PHASE_TIMEOUT, phase).await;
+    let result = tokio::time::timeout_at(since + PHASE_TIMEOUT, phase).await;
     result.map_err(|_| {
         let message = format!("the order was not complete within {PHASE_TIMEOUT:?}");
         AcmeFailure::new(AcmeFailureKind::Delay, message)

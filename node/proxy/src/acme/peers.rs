@@ -105,7 +105,7 @@ pub(super) fn is_behind(context: &AcmeContext, reports: &[(NodeName, NameReport)
     })
 }
 
-/// Serves a peer's certificate if it is valid and newer. The manager stores it when its running order has ended.
+/// Serves a peer's certificate if it is valid and newer. The manager stores it at its next step.
 pub(super) fn receive(
     context: &AcmeContext,
     peer: &NodeName,

@@ -90,7 +90,8 @@ pub(super) fn next<'a>(
 ) -> Option<(i64, AcmeTask, &'a str)> {
     let orders_at = plausible(pauses.all_until, now).max(now);
     let queries_at = plausible(pauses.queries_until, now).max(orders_at);
-    let needed = names.iter().filter(|(_, it)| it.demand != Demand::Absent);
+    let needed = names.iter();
+    let needed = needed.filter(|(_, it)| it.demand != Demand::Absent && !it.is_validating);
     let new_at = plausible(pauses.new_names_until, now).max(orders_at);
     let tasks = needed.flat_map(|(name, known)| {
         let due = known.order_due(directory, now);
@@ -125,6 +126,8 @@ pub(super) struct NameState {
     pub(super) linked_peers: Vec<NodeName>,
     /// An operator has requested the next attempt, so no wait after a failure delays it.
     pub(super) is_requested: bool,
+    /// Its order waits for the authority's validation.
+    pub(super) is_validating: bool,
 }
 
 impl NameState {
@@ -318,6 +321,10 @@ pub(super) struct AuthorityPauses {
 
 impl AuthorityPauses {
     pub(super) fn record_order(&mut self, failure: Option<&AcmeFailure>, now: i64) {
+        // The orders that were open at the start of an outage do not count as further ones.
+        if self.is_down(now) {
+            return;
+        }
         let outages = std::mem::take(&mut self.outages);
         let secs = failure.map_or(0, |failure| match failure.kind {
             AcmeFailureKind::Outage => {
@@ -327,7 +334,13 @@ impl AuthorityPauses {
             AcmeFailureKind::Delay => DELAY_PAUSE_SECS,
             AcmeFailureKind::Refusal => REFUSAL_PAUSE_SECS,
         });
-        self.all_until = now.saturating_add_unsigned(secs);
+        // An order that was already open must not end the pause that another one has caused.
+        self.all_until = plausible(self.all_until, now).max(now.saturating_add_unsigned(secs));
+    }
+
+    /// Whether the pause after an outage still lasts.
+    pub(super) fn is_down(&self, now: i64) -> bool {
+        self.outages > 0 && now < plausible(self.all_until, now)
     }
 
     pub(super) fn pause_new_names(&mut self, until: i64) {

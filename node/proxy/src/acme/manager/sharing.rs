@@ -30,6 +30,7 @@ impl OrderManager {
         &mut self,
         authority: &mut AcmeAuthority<'_>,
         name: &str,
+        is_new: bool,
     ) -> bool {
         let directory = authority.settings.directory.as_str();
         let context = self.context.clone();
@@ -40,7 +41,6 @@ impl OrderManager {
             peers::query_all(&context, directory, AcmeSubject::Name(name.to_owned())).await;
         let is_requested = self.names.get(name).is_some_and(|known| known.is_requested);
         let turn = turns::decide(&context.settings.name, &reports, is_requested);
-        let is_new = context.acme.has_claimed_new_name();
         let is_behind = is_new && peers::is_behind(&context, &reports);
         let linked_peers = reports.iter().map(|(peer, _)| peer.clone()).collect();
         for (peer, report) in reports {

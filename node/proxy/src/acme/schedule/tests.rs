@@ -51,9 +51,14 @@ fn waits_and_pauses_depend_on_the_failure() {
         (Refusal, None, 7200, 1),
     ] {
         let failure = failure(kind, retry_after);
-        pauses.record_order(Some(&failure), 0);
-        let until = known.record_failure("ca", &failure, 0).until;
-        assert_eq!((until, pauses.all_until), (wait, pause), "{failure:?}");
+        let now = pauses.all_until;
+        pauses.record_order(Some(&failure), now);
+        let until = known.record_failure("ca", &failure, now).until;
+        assert_eq!(
+            (until, pauses.all_until),
+            (now + wait, now + pause),
+            "{failure:?}"
+        );
     }
 }
 
@@ -145,8 +150,16 @@ fn many_names_take_turns_in_an_outage() {
         pauses.record_order(Some(&failure), now);
     }
     assert_eq!(attempts, 65);
+    // The results of orders that were open before the outage.
+    let until = pauses.all_until;
+    pauses.record_order(Some(&failure(Outage, None)), now + 1);
     pauses.record_order(None, now);
-    assert_eq!(next(&names, &pauses, "ca", now), Some((now, Order, "0065")));
+    assert_eq!(next(&names, &pauses, "ca", now).unwrap().0, until);
+    pauses.record_order(None, until);
+    assert_eq!(
+        next(&names, &pauses, "ca", until),
+        Some((until, Order, "0065"))
+    );
 }
 
 #[test]

@@ -1,0 +1,216 @@
+//! The manager's steps for an order. It makes one request at a time, but does not wait while the authority validates a
+//! name: that takes many seconds if the name leads to a host that never answers.
+
+use certs::format_utc;
+use instant_acme::Order;
+use rcgen::KeyPair;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::{ACCOUNT, AcmeAuthority, CERTIFICATE, LOG_TARGET, ORDER, OrderManager, WAIT};
+use crate::acme::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
+use crate::acme::offers::ClaimGuard;
+use crate::acme::order::OrderAttempt;
+use crate::acme::state::{AccountFile, SiteCertificate};
+
+/// The most orders that wait for their validation. Let's Encrypt allows an account 300.
+const VALIDATIONS_MAX: usize = 16;
+
+/// The tasks that wait for validations.
+#[derive(Default)]
+pub(super) struct Validations(JoinSet<Box<EndedValidation>>);
+
+pub(super) struct EndedValidation {
+    claim: ClaimGuard,
+    attempt: OrderAttempt,
+    result: Result<(Order, KeyPair), AcmeFailure>,
+}
+
+impl Validations {
+    pub(super) fn is_full(&self) -> bool {
+        self.0.len() >= VALIDATIONS_MAX
+    }
+
+    /// Returns `None` if none is open. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Box<EndedValidation>> {
+        let ended = self.0.join_next().await?;
+        // Only dropping the set cancels a task.
+        Some(ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())))
+    }
+}
+
+impl OrderManager {
+    /// Opens the order of a claimed name, and begins its validation.
+    pub(super) async fn start_order(
+        &mut self,
+        authority: &mut AcmeAuthority<'_>,
+        claim: ClaimGuard,
+    ) {
+        let name = claim.name.as_str();
+        let mut attempt = match self.new_attempt(authority, name).await {
+            Ok(attempt) => attempt,
+            Err(failure) => return self.record_result(authority, &claim, Err(failure)).await,
+        };
+        let started = attempt.start().await;
+        self.record_progress(&attempt);
+        let order = match started {
+            Ok(order) => order,
+            Err(failure) => {
+                let failure = failure.at(attempt.stage);
+                return self.record_result(authority, &claim, Err(failure)).await;
+            }
+        };
+        self.names.entry(name.to_owned()).or_default().is_validating = true;
+        authority.validations.0.spawn(Box::pin(async move {
+            let result = attempt.authorize(order).await;
+            Box::new(EndedValidation {
+                claim,
+                attempt,
+                result,
+            })
+        }));
+        self.files.save().await;
+    }
+
+    /// Collects the certificate if the name is validated.
+    pub(super) async fn complete_order(
+        &mut self,
+        authority: &mut AcmeAuthority<'_>,
+        ended: Box<EndedValidation>,
+    ) {
+        let EndedValidation {
+            claim,
+            mut attempt,
+            result,
+        } = *ended;
+        let Some(known) = self.names.get_mut(&attempt.name) else {
+            return;
+        };
+        known.is_validating = false;
+        // A peer's certificate has arrived meanwhile.
+        if known.serial() != attempt.previous_serial.as_deref() {
+            return;
+        }
+        self.record_order(&attempt);
+        let is_down = authority.pauses.is_down(self.context.env.clock.unix_time());
+        let issued = match result {
+            // The next attempt resumes the order, with a new claim.
+            Ok(_) if is_down || attempt.is_late() => return self.save().await,
+            Ok((order, key)) => {
+                // The key is stored before its certificate exists, so that a restart cannot lose it.
+                self.files.save().await;
+                attempt.collect(order, &key).await
+            }
+            Err(failure) => Err(failure),
+        };
+        self.record_order(&attempt);
+        let issued = issued.map_err(|failure| failure.at(attempt.stage));
+        self.record_result(authority, &claim, issued).await;
+    }
+
+    async fn new_attempt(
+        &mut self,
+        authority: &mut AcmeAuthority<'_>,
+        name: &str,
+    ) -> Result<OrderAttempt, AcmeFailure> {
+        if self.accounts.is_none() {
+            self.accounts = self.files.read(&self.root.join(ACCOUNT)).await;
+        }
+        let settings = authority.settings;
+        let (accounts, directory) = (self.accounts.as_ref(), &settings.directory);
+        let known = self.names.entry(name.to_owned()).or_default();
+        Ok(OrderAttempt {
+            acme: self.context.acme.clone(),
+            client: authority.client(&self.context)?,
+            settings: settings.clone(),
+            name: name.to_owned(),
+            previous_serial: known.serial().map(str::to_owned),
+            replaces: known.replaces(directory),
+            account: accounts.and_then(|file| file.get(directory)).cloned(),
+            order: known.resumable_order(directory).cloned(),
+            started: Instant::now(),
+            started_at: self.context.env.clock.unix_time(),
+            stage: AttemptStage::Account,
+        })
+    }
+
+    fn record_progress(&mut self, attempt: &OrderAttempt) {
+        if let Some(account) = attempt.account.clone() {
+            let accounts = Some(AccountFile::new(account, self.accounts.as_ref()));
+            if accounts != self.accounts {
+                self.files.queue(self.root.join(ACCOUNT), accounts.as_ref());
+                self.accounts = accounts;
+            }
+        }
+        self.record_order(attempt);
+    }
+
+    /// Queues only changes, so that an attempt does not restore an order that an operator has removed.
+    fn record_order(&mut self, attempt: &OrderAttempt) {
+        if let Some(known) = self.names.get_mut(&attempt.name)
+            && known.order != attempt.order
+        {
+            known.order.clone_from(&attempt.order);
+            self.files
+                .queue(self.path(&attempt.name, ORDER), attempt.order.as_ref());
+        }
+    }
+
+    async fn record_result(
+        &mut self,
+        authority: &mut AcmeAuthority<'_>,
+        claim: &ClaimGuard,
+        issued: Result<SiteCertificate, AcmeFailure>,
+    ) {
+        let name = claim.name.as_str();
+        let now = self.context.env.clock.unix_time();
+        let mut known = self.names.remove(name).unwrap_or_default();
+        let result = issued.and_then(|issued| {
+            let issued = known.replace(issued, now);
+            self.files
+                .queue(self.path(name, CERTIFICATE), Some(&issued.file));
+            let until = format_utc(issued.not_after);
+            // Without a wait, the proxy would order in a loop.
+            if issued.renewal.renew_at() <= now {
+                return Err(AcmeFailure::refusal(
+                    "the new certificate is already due for renewal: check this host's clock",
+                ));
+            }
+            known.wait = None;
+            Ok(until)
+        });
+        authority.pauses.record_order(result.as_ref().err(), now);
+        let failed_stage = result.as_ref().err().map(|failure| failure.stage);
+        if claim.is_new_name && failed_stage == Some(AttemptStage::NewOrder) {
+            authority.pauses.record_failed_new_name(now);
+        }
+        let order = known.order.clone();
+        let result = result.map_err(|failure| {
+            // The system may have new authorities at the next attempt.
+            authority
+                .client
+                .take_if(|_| failure.kind == AcmeFailureKind::Outage);
+            let wait = known.record_failure(&authority.settings.directory, &failure, now);
+            (wait.error.clone(), format_utc(wait.until))
+        });
+        if known.order != order {
+            self.files
+                .queue(self.path(name, ORDER), known.order.as_ref());
+        }
+        self.files.queue(self.path(name, WAIT), known.wait.as_ref());
+        let was_requested = std::mem::take(&mut known.is_requested);
+        self.names.insert(name.to_owned(), known);
+        self.save().await;
+        if was_requested {
+            self.context.acme.retries.retain(|other| other != name);
+        }
+        match result {
+            Ok(until) => {
+                tracing::info!(target: LOG_TARGET, site = %name, %until, "received a certificate through ACME");
+            }
+            Err((error, next_order)) => {
+                tracing::warn!(target: LOG_TARGET, site = %name, %error, %next_order, "cannot order a certificate through ACME: see `mesh status`");
+            }
+        }
+    }
+}
