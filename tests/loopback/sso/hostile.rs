@@ -73,7 +73,11 @@ fn relaying_the_start_to_the_real_signer_yields_no_code() -> Result {
         &real.provider.token(&json!({"aud": LOCAL_CLUSTER}))?,
     )?;
     let line = format!("{} {pin} --token-file token", hostile.login_line());
-    laptop.mesh(&line, 1, "not from the authority")?;
+    laptop.mesh(
+        &line,
+        1,
+        " (the server's certificate is not from the authority",
+    )?;
     assert_eq!(hostile.received("/finish"), [""; 0]);
     Ok(())
 }

@@ -24,7 +24,7 @@ use mesh_proto::name::Cluster;
 use rustls_pki_types::ServerName;
 use serde::de::DeserializeOwned;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::{CertificateError, ClientConfig};
 
 use super::address::LoginAddress;
 use super::site::{
@@ -212,9 +212,15 @@ impl Signer {
             ),
             None => "ask the operator for the address, and for the value of --ca".to_owned(),
         };
+        // rustls would add the names of its own types.
+        let why = if let CertificateError::Other(other) = rejected {
+            other.to_string()
+        } else {
+            error.to_string()
+        };
         RequestError::Failed(format!(
             "{address} is not trusted as the signer of {cluster} ({}): {remedy}",
-            foreign(&error.to_string())
+            foreign(&why)
         ))
     }
 }

@@ -249,7 +249,7 @@ async fn get(client: &WebClient, url: &str) -> Result<Bytes, String> {
     let response = send(client, Request::get(url), Bytes::new()).await?;
     let remedy = match response.status() {
         status if status.is_success() => return Ok(response.into_body()),
-        status if is_temporary(status) => "try again later",
+        status if is_temporary(status) => "it is busy or down",
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
             "make it public, or give a workload its keys in jwks_file"
         }
