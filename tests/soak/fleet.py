@@ -1,4 +1,4 @@
-"""Three proxies, three agents, a signer, the users' forwards, and the applications. The configs are those of 0.2.0."""
+"""Three proxies, three agents, a signer, the users' forwards, and the applications. The configs are those of 0.3.0."""
 
 import json
 import os
@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import network
@@ -32,7 +32,7 @@ PROXY = """
 join = "{name}.join"
 tls.deny = "denied"
 quic.listen = "{address}:7443"
-proxy.state_dir = "state"
+proxy.state_dir = "disk/state"
 site = [
   {{ name = "any.test", agent = "web-*", target = "service:web" }},
   {{ name = "*.one.test", agent = "{{}}", target = "service:web" }},
@@ -71,7 +71,10 @@ service = [
 
 NGINX = """
 daemon off; master_process off; user root; pid {name}.pid; events {{ worker_connections 2048; }}
-http {{ access_log off; client_body_temp_path {root}/../bodies; server {{ listen 127.0.0.1:{port}; root {root}; dav_methods PUT; }} }}
+http {{
+  access_log off; client_body_temp_path {root}/../bodies;
+  server {{ listen 127.0.0.1:{port}; root {root}; dav_methods PUT; location = /host {{ return 200 {host}; }} }}
+}}
 """
 
 
@@ -103,6 +106,14 @@ def spawn(host, log, *command):
         return subprocess.Popen([*network.on(host), *command], **options)
 
 
+def mount_disk(name):
+    for directory in "backing", "disk":
+        os.mkdir(f"{name}/{directory}")
+    server = spawn("laptop", f"{name}/disk", "bindfs", "-f", f"{name}/backing", f"{name}/disk")
+    until(f"{name} has its disk", lambda: os.path.ismount(f"{name}/disk"))
+    return server
+
+
 class Fleet:
     """Works in the current directory, in which each node and user has a directory."""
 
@@ -116,6 +127,8 @@ class Fleet:
         # The admin port of each node, which changes so that two processes of an agent can overlap.
         self.admin_ports = dict.fromkeys([*PROXIES, *AGENTS], 7480)
         self.write_files()
+        # The server of the file system under each proxy's state directory.
+        self.disks = {name: mount_disk(name) for name in PROXIES}
 
     def write_files(self):
         run("faketime", "-f", "-2d", self.released, "certs", "init", "--cluster", "example.com")
@@ -135,8 +148,9 @@ class Fleet:
         os.mkdir("www")
         for name, size in ("small", 1_000), ("large", 200_000):
             Path("www", name).write_bytes(os.urandom(size))
-        for name, port in ("web", 8000), ("fragile", 8001):
-            replace(f"{name}.conf", NGINX.format(name=name, port=port, root=Path("www").resolve()))
+        for host in "web-1", "web-2":
+            for name, port in ("web", 8000), ("fragile", 8001):
+                replace(f"{host}/{name}.conf", NGINX.format(name=name, host=host, port=port, root=Path("www").resolve()))
         os.mkdir("/run/sshd")
         run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "ssh-key")
 
@@ -157,7 +171,7 @@ class Fleet:
         commands = {}
         if name.startswith("web"):
             for site in "web", "fragile":
-                commands[site] = ["nginx", "-e", "stderr", "-p", here, "-c", f"{site}.conf"]
+                commands[site] = ["nginx", "-e", "stderr", "-p", f"{here}/{name}", "-c", f"{site}.conf"]
         if name == "db":
             commands["echo"] = [sys.executable, Path(__file__).with_name("echo.py")]
             options = ["-oStrictModes=no", "-oPidFile=none", f"-oAuthorizedKeysFile={here}/ssh-key.pub"]
@@ -202,6 +216,18 @@ class Fleet:
         network.set_connected(host, True)
         self.boot(host)
 
+    @contextmanager
+    def hung_disk(self, name):
+        self.disks[name].send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.disks[name].send_signal(signal.SIGCONT)
+
+    def add_site(self, site):
+        for name in PROXIES:
+            self.rewrite(name, "node.toml", "site = [\n", f"site = [\n  {site},\n")
+
     def rewrite(self, name, file, old, new):
         """Changes a file of a node, and waits until the node has applied it."""
         log, path = Path(name, "mesh.log"), Path(name, file)
@@ -239,10 +265,9 @@ class Fleet:
                 lambda name=name, count=count: self.metric(name, "mesh_agent_connected_proxies") == count,
             )
 
-    def proxy_of(self, agent):
-        """Returns a proxy to which an agent is connected."""
+    def proxies_of(self, agent):
         holders = json.loads(self.admin("p1", f"/api/v1/routes/{agent}"))["holders"]
-        return next(holder["proxy"] for holder in holders if holder["reachable"])
+        return {holder["proxy"] for holder in holders if holder["reachable"]}
 
     def usage(self):
         """Returns each process's own memory in KiB, and the number of its descriptors."""

@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from time import monotonic
 
+import login
 import network
 import traffic
 from fleet import (
@@ -33,22 +34,28 @@ from verdict import Fault, growth, judge_attempt
 # Longer than quic.idle_timeout, and than a stream waits for a new path.
 OUTAGE_S = 30
 HUNG_REQUESTS = 300
+NEAR_REQUESTS = 10
 # A proxy's memory rises during its first three or four peaks of requests, and no further during the next eight.
 WARM_UP_PEAKS = 4
 PEAK_S = 6
 REPLACEMENT_S = 14
 # The remaining life of the certificates that the nodes must renew.
 EXPIRY_S = 90
+# The life of the logins that end during the run, and the time for which the person then has none.
+LOGIN_S = 40
+LOGGED_OUT_S = 15
 # The time without traffic in which the nodes close idle connections and UDP flows.
 QUIET_S = 80
 COMPLAINTS_MAX = 50
+
+NEAR_SITE = '{ name = "near.test", agent = "web-*", target = "service:web", prefer = "near" }'
 
 
 class Soak:
     def __init__(self, released):
         self.began, self.began_utc = monotonic(), time.time()
         self.fleet = Fleet(released)
-        self.clients = list(traffic.clients())
+        self.clients = []
         self.faults = []
         self.has_traffic = threading.Event()
 
@@ -57,12 +64,24 @@ class Soak:
         return time.strftime("%T", time.gmtime(self.began_utc + moment - self.began))
 
     def start(self):
+        login.start_provider()
         self.fleet.start()
         self.fleet.until_connected()
         with self.fault("the fleet starts", *PROXIES, *USERS):
             self.has_traffic.set()
-            for client in self.clients:
-                threading.Thread(target=client.run, args=(self.has_traffic,), daemon=True).start()
+            self.add_clients(traffic.clients())
+
+    def add_clients(self, clients):
+        for client in clients:
+            self.clients.append(client)
+            threading.Thread(target=client.run, args=(self.has_traffic,), daemon=True).start()
+
+    def use_new_keys(self):
+        """Adds what the released version rejects."""
+        with self.fault("single sign-on and a near site are added", "the login"):
+            self.fleet.add_site(NEAR_SITE)
+            login.set_up(self.fleet)
+            self.add_clients(traffic.login_clients())
 
     @contextmanager
     def fault(self, name, *victims, **kind):
@@ -90,14 +109,14 @@ class Soak:
                 self.fleet.switch(name, binary)
 
     def kill_host(self, host):
-        with self.fault(f"{host} dies", host, is_abrupt=True):
+        with self.fault(f"{host} dies", host, cuts={host}):
             self.fleet.power_off(host)
             time.sleep(OUTAGE_S)
             self.fleet.power_on(host)
 
     def kill_proxy(self, survivor):
         """Kills the proxy that carries the resumable streams, unless that is `survivor`."""
-        proxy = self.fleet.proxy_of("db")
+        proxy = min(self.fleet.proxies_of("db"))
         if proxy == survivor:
             self.kill_host(min(set(PROXIES) - {survivor}))
             return
@@ -106,6 +125,45 @@ class Soak:
         self.kill_host(proxy)
         if resumptions() == before:
             raise RuntimeError(f"no stream resumed when {proxy} died")
+
+    def fail_one_direction(self, agent, is_towards_agent):
+        """The agent has another proxy, or can connect to one, so nothing is missing."""
+        proxy = min(self.fleet.proxies_of(agent))
+        path = (proxy, agent) if is_towards_agent else (agent, proxy)
+        with self.fault("{} cannot send to {}".format(*path), cuts={proxy}), network.dropping(*path):
+            time.sleep(OUTAGE_S)
+
+    def check_zones(self):
+        """Waits until the agents have returned to their zones, and each proxy prefers the agent of its own."""
+        for agent, count in AGENTS.items():
+            zones = [True, False][:count]
+            until(
+                lambda agent=agent: f"{agent} leaves {self.fleet.proxies_of(agent)}",
+                lambda agent=agent, zones=zones: (
+                    {network.share_zone(agent, proxy) for proxy in self.fleet.proxies_of(agent)} == set(zones)
+                ),
+            )
+        for proxy in PROXIES:
+            hosts = {traffic.request(proxy, "near.test", "GET", "/host").decode() for _ in range(NEAR_REQUESTS)}
+            if not all(network.share_zone(proxy, host) for host in hosts):
+                raise RuntimeError(f"{proxy} sends requests for a near site to {hosts}")
+
+    def expire_login(self):
+        """The second login replaces the first in time, which no client may notice. Then it expires itself."""
+        short = f'sso.lifetime = "{LOGIN_S}s"'
+        self.fleet.rewrite("signer", "node.toml", login.LIFETIME, short)
+        login.log_in(self.fleet)
+        time.sleep(LOGIN_S / 2)
+        # Certificates count whole seconds.
+        earliest = monotonic() + LOGIN_S - 1
+        login.log_in(self.fleet)
+        latest = monotonic() + LOGIN_S + 1
+        self.fleet.rewrite("signer", "node.toml", short, login.LIFETIME)
+        time.sleep(max(0, earliest - monotonic()))
+        with self.fault("a login expires", "the login") as fault:
+            time.sleep(max(0, latest + LOGGED_OUT_S - monotonic()))
+            fault.forbidden = latest, monotonic()
+            login.log_in(self.fleet)
 
     def hang_application(self, seconds=OUTAGE_S):
         application = self.fleet.applications["web-1", "fragile"]
@@ -174,17 +232,22 @@ class Soak:
         self.roll_out("upgraded", current)
         self.roll_out("rolled back", self.fleet.released)
         self.roll_out("upgraded again", current)
+        self.use_new_keys()
         self.warm_up()
         before = self.idle_usage()
         self.has_traffic.set()
         # One proxy and web-2 never die, so that a slow leak has the whole run to show.
-        survivor = max(set(PROXIES) - {self.fleet.proxy_of("db")})
+        survivor = max(set(PROXIES) - self.fleet.proxies_of("db"))
         for agent in itertools.cycle(["web-1", "db"]):
-            with self.without_rights():
+            with self.fleet.hung_disk(survivor), self.without_rights():
                 self.kill_proxy(survivor)
                 self.kill_host(agent)
             self.hang_application()
+            self.expire_login()
             self.renew_certificates()
+            self.check_zones()
+            self.fail_one_direction("web-1", is_towards_agent=agent == "web-1")
+            self.fail_one_direction("db", is_towards_agent=agent == "db")
             if monotonic() - self.began > seconds:
                 break
         after = self.idle_usage()
@@ -222,7 +285,7 @@ def main():
     for name in [name for name in os.environ if name.startswith("MESH_") or name.lower().endswith("_proxy")]:
         del os.environ[name]
     # Hides the account's logins.
-    os.environ["XDG_CONFIG_HOME"] = options.directory
+    os.environ["XDG_CONFIG_HOME"] = f"{options.directory}/config"
     # A build beside the run must not change its binary.
     current = shutil.copy(options.current, f"{options.directory}/mesh")
 

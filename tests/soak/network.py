@@ -1,4 +1,4 @@
-"""Hosts in network namespaces, joined by links with delay, jitter and loss. The test itself runs on the laptop."""
+"""Hosts in network namespaces and two zones, joined by links with delay, jitter and loss. The test runs on the laptop."""
 
 import fcntl
 import heapq
@@ -11,7 +11,7 @@ import socket
 import struct
 import subprocess
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 TUNSETIFF = 0x400454CA
@@ -19,6 +19,9 @@ IFF_TUN_NO_PI = 0x1001
 PACKET_BYTES_MAX = 2048
 # The most packets on all links together. Further ones are dropped.
 QUEUED_PACKETS_MAX = 10_000
+# The hosts of the second zone, and the additional delay of a packet between the zones.
+FAR_ZONE = {"p3", "web-2"}
+BETWEEN_ZONES_S = 0.050
 
 
 class Link(NamedTuple):
@@ -27,11 +30,14 @@ class Link(NamedTuple):
     delay_s: float
     jitter_s: float
     loss: float
+    # Half of the packets take a second line that is slower by this much, so later packets overtake them.
+    second_line_s: float = 0
 
 
 DATA_CENTRE = Link(0.001, 0.002, 0.001)
 HOME = Link(0.010, 0.010, 0.005)
 RADIO = Link(0.020, 0.030, 0.01)
+BONDED_RADIO = RADIO._replace(second_line_s=0.010)
 
 LINKS = {
     "laptop": HOME,
@@ -39,9 +45,9 @@ LINKS = {
     "p2": DATA_CENTRE,
     "p3": DATA_CENTRE,
     "signer": DATA_CENTRE,
-    "web-1": RADIO,
+    "web-1": BONDED_RADIO,
     "web-2": HOME,
-    "db": RADIO,
+    "db": BONDED_RADIO,
 }
 ADDRESSES = {host: f"10.77.0.{number}" for number, host in enumerate(LINKS, 1)}
 
@@ -58,6 +64,19 @@ def ip(host, line):
 def set_connected(host, is_connected):
     """The other hosts get no notice, not even an ICMP error."""
     ip(host, f"link set tun-{host} {'up' if is_connected else 'down'}")
+
+
+def share_zone(one, other):
+    return (one in FAR_ZONE) == (other in FAR_ZONE)
+
+
+@contextmanager
+def dropping(source, destination):
+    """Silently drops the packets of one direction."""
+    chain = f"chain input {{ type filter hook input priority 0; ip saddr {ADDRESSES[source]} drop; }}"
+    subprocess.run([*on(destination), "nft", f"table ip firewall {{ {chain}; }}"], check=True)
+    yield
+    subprocess.run([*on(destination), "nft", "delete table ip firewall"], check=True)
 
 
 def start(seed):
@@ -82,7 +101,7 @@ def start(seed):
 
 
 def carry(devices, seed):
-    """Copies packets between the hosts. Those from one host to another stay in order."""
+    """Copies packets between the hosts. Jitter does not change their order."""
     chance = random.Random(seed)
     by_address = {socket.inet_aton(ADDRESSES[host]): device for device, host in devices.items()}
     queue, last_arrival, numbers = [], {}, itertools.count()
@@ -100,8 +119,11 @@ def carry(devices, seed):
             if any(chance.random() < link.loss for link in links):
                 continue
             delay = sum(link.delay_s + chance.random() * link.jitter_s for link in links)
+            if not share_zone(devices[source], devices[destination]):
+                delay += BETWEEN_ZONES_S
             arrival = max(time.monotonic() + delay, last_arrival.get((source, destination), 0))
             last_arrival[source, destination] = arrival
+            arrival += sum(chance.choice((0, link.second_line_s)) for link in links)
             heapq.heappush(queue, (arrival, next(numbers), destination, packet))
         while queue and queue[0][0] <= time.monotonic():
             _, _, destination, packet = heapq.heappop(queue)

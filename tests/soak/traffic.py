@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+import login
 from fleet import AGENTS, PROXIES, TOKEN, USERS
 from network import ADDRESSES
 
@@ -188,3 +189,10 @@ def clients():
     yield Client("ssh command", {"db", "alice"}, ssh_command, 5)
     for name, open_connection in ("ssh session", ssh_session), ("stream", partial(connect, "127.0.0.1", USERS["alice"])):
         yield Client(name, {"db", "the process of db", "alice"}, stream(open_connection), 0.3, is_resumable=True)
+
+
+def login_clients():
+    needs = {"db", "the login"}
+    yield Client("forward of the login", needs, partial(echo, "127.0.0.1", login.PORT))
+    attempt = stream(partial(connect, "127.0.0.1", login.PORT))
+    yield Client("stream of the login", {*needs, "the process of db"}, attempt, 0.3, is_resumable=True)

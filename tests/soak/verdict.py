@@ -1,11 +1,11 @@
 """Judges the recorded attempts against the faults that the test has caused."""
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from traffic import Corrupted
 
-# After a host has died, the nodes may send new requests towards it for this long, until they notice.
+# After a host or a path has failed, the nodes may send new requests towards it for this long, until they notice.
 DETECTION_S = 4
 # The growth that does not count as a leak, because an allocator keeps some of its peak.
 MEMORY_FACTOR_MAX = 1.25
@@ -19,11 +19,11 @@ class Fault:
     victims: set[str]
     began: float
     ended: float = math.inf
-    # Whether it also cuts the attempts that are under way through a victim, although their clients have other paths.
-    is_abrupt: bool = False
+    # It also cuts the attempts that are under way through these hosts, although their clients have other paths.
+    cuts: set[str] = field(default_factory=set)
     # Whether the attempts that are under way must complete.
     is_graceful: bool = False
-    # The time from the nodes' confirmation that a right is removed until the test begins to restore it.
+    # The time from the end of a right, as the nodes have confirmed it, until the test begins to restore it.
     forbidden: tuple[float, float] | None = None
 
     def explains(self, client, attempt):
@@ -31,8 +31,8 @@ class Fault:
             return False
         if self.victims & client.needs:
             return not self.is_graceful or attempt.began > self.began
-        is_under_way = attempt.began < self.began + DETECTION_S and client.may_use(self.victims)
-        return self.is_abrupt and is_under_way and not client.is_resumable
+        is_under_way = attempt.began < self.began + DETECTION_S and client.may_use(self.cuts)
+        return is_under_way and not client.is_resumable
 
     def forbids(self, client, attempt):
         start, end = self.forbidden or (0, 0)
