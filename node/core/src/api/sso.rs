@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use certs::sso::AuthorityPin;
 use http::Uri;
+use mesh_io::http::web::is_loopback_name;
 use mesh_proto::name::Cluster;
 use serde::{Deserialize, Serialize};
 
@@ -174,7 +175,7 @@ pub fn secure_url(text: &str) -> Option<Uri> {
     let has_port = authority.as_str().len() > authority.host().len();
     let is_secure = match url.scheme_str()? {
         "https" => true,
-        "http" => is_loopback_host(authority.host()),
+        "http" => is_loopback_name(authority.host()),
         _ => false,
     };
     let is_allowed =
@@ -195,12 +196,6 @@ pub fn can_match_logins(pattern: &str) -> bool {
     [PERSON_PREFIX, JOB_PREFIX].iter().any(|prefix| {
         name.starts_with(prefix) || before_star.is_some_and(|before| prefix.starts_with(before))
     })
-}
-
-/// Whether the host of a URL is this machine.
-pub fn is_loopback_host(host: &str) -> bool {
-    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
-    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
 #[cfg(any(test, mesh_fuzz))]

@@ -10,6 +10,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use mesh_io::clock::WallClock;
 use mesh_io::http::fetch;
+use mesh_io::http::web::is_loopback_name;
 use mesh_io::net::connector::{self, ConnectorError};
 use mesh_io::net::{BoxFuture, Network};
 use mesh_io::tasks::Tasks;
@@ -18,7 +19,6 @@ use rustls_pki_types::CertificateDer;
 use tokio_rustls::TlsConnector;
 
 use super::connect::through_http_proxy;
-use crate::api::sso::is_loopback_host;
 use crate::config::{Authorities, HttpProxy};
 
 /// The target that operators name in `log.level`.
@@ -80,7 +80,7 @@ impl WebClient {
                 .port_u16()
                 .unwrap_or(if is_plain { 80 } else { 443 });
             let address = format!("{}:{port}", authority.host());
-            let is_local = is_plain && is_loopback_host(authority.host());
+            let is_local = is_plain && is_loopback_name(authority.host());
             let proxy = self.http_proxy.as_ref();
             let mut socket = match proxy.filter(|it| !is_local && it.applies_to(&address)) {
                 Some(proxy) => through_http_proxy(&*self.network, proxy, &address, port)
