@@ -22,6 +22,9 @@ pub(super) const PLACEHOLDER: &str = "{}";
 const ANY_LABEL: &str = "any-name";
 
 #[derive(Debug, Args)]
+#[command(mut_arg("name", |name| {
+    name.help(format!("The name of the proxy, if this host has several [default: {FIRST_PROXY}]"))
+}))]
 pub(super) struct SiteArgs {
     /// The DNS name of the site, which must lead to the proxy. With `*.` in front, `{}` in --agent or --target is the
     /// first label of a visitor's host name, and each such name gets its own certificate.

@@ -87,6 +87,19 @@ fn only_the_option_public_takes_a_password_away() -> Result {
 }
 
 #[test]
+fn of_several_proxies_only_the_first_needs_no_name() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    set_up_proxy(dir)?;
+    let config = |name| dir.join(format!("first/{name}.toml"));
+    fs::copy(config("proxy-1"), config("east"))?;
+    expect(dir, SITE, 0, "wrote")?;
+    fs::rename(config("proxy-1"), config("west"))?;
+    expect(dir, SITE, 2, "choose one of east, west with --name")?;
+    Ok(())
+}
+
+#[test]
 fn a_wildcard_site_orders_on_demand_and_takes_a_password() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();
