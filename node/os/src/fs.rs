@@ -12,7 +12,7 @@ mod security;
 #[cfg_attr(unix, path = "fs/unix.rs")]
 #[cfg_attr(windows, path = "fs/windows.rs")]
 mod system;
-#[cfg(any(windows, test))]
+#[cfg(any(windows, test, mesh_fuzz))]
 mod windows_names;
 
 use std::fs::{File, FileType, Metadata};

@@ -5,6 +5,11 @@
 //!
 //! This crate is a part of `node`, and only what `node` re-exports is stable.
 
+#[cfg(any(test, mesh_fuzz))]
+#[macro_use]
+#[path = "../../fuzz/target_macro.rs"]
+mod target_macro;
+
 #[cfg(feature = "runtime")]
 pub mod browser;
 #[cfg(feature = "runtime")]

@@ -37,6 +37,19 @@ pub(super) fn without_prefix(path: &str) -> Option<String> {
     is_usual.then_some(plain)
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    windows_path,
+    [r"\\?\C:\a\nul.txt", r"\\?\UNC\host\share\é."],
+    |text: &str| {
+        if let Some(plain) = without_prefix(text) {
+            assert!(text.ends_with(plain.trim_start_matches('\\')));
+            let mut names = plain.split('\\').skip(1);
+            assert!(names.all(|name| !is_device(name) && !name.ends_with(['.', ' '])));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -45,6 +45,30 @@ pub(super) fn ssh_word(text: &str) -> Option<String> {
     (!has_expansion && !text.contains(['"', '`'])).then(|| format!("\"{text}\""))
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    windows_word,
+    [r"C:\it's ‘a’ b\", r"\\host\c$\a"],
+    |text: &str| {
+        let quoted = word(text);
+        // PowerShell ends the word at the first single quote that is not doubled.
+        let mut characters = quoted.chars().skip(1);
+        while let Some(character) = characters.next() {
+            if SINGLE_QUOTES.contains(&character) {
+                assert!(characters.next().is_none_or(|next| next == character));
+            }
+        }
+        assert!(quoted == text || quoted.matches(SINGLE_QUOTES).count().is_multiple_of(2));
+        if let Some(quoted) = ssh_word(text) {
+            let plain = Some(vec![text.replace('\\', "/")]);
+            assert_eq!(
+                (split(&quoted), shlex::split(&quoted)),
+                (plain.clone(), plain)
+            );
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

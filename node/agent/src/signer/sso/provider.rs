@@ -280,6 +280,26 @@ async fn send(
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    sso_provider_answer,
+    [
+        r#"{"error":"invalid_client","error_description":"top-secret is wrong"}"#,
+        r#"{"token_endpoint":"https://id.test/token"}"#
+    ],
+    |data: &[u8]| {
+        let Some(answer) = object(data) else {
+            return;
+        };
+        let text = redact(&answer, &[("code", "top"), ("client_secret", "top-secret")]).text;
+        assert!(!text.contains("top"));
+        assert!(text.len() <= DESCRIPTION_BYTES_MAX + '…'.len_utf8());
+        if let Ok(url) = endpoint(&answer, TOKEN_ENDPOINT) {
+            assert!(Request::post(url).body(()).is_ok());
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

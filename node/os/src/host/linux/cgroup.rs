@@ -43,6 +43,21 @@ fn parse_limit(text: &str) -> Option<u64> {
     text.lines().find_map(parse)
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    cgroup_limit,
+    ["0::/a/b\n4:cpu,memory:/c\0max\nhierarchical_memory_limit 64"],
+    |text: &str| {
+        let (groups, file) = text.split_once('\0').unwrap_or((text, ""));
+        let limit = find_limit(|path| {
+            let is_list = path == Path::new("/proc/self/cgroup");
+            assert!(is_list || path.starts_with("/sys/fs/cgroup"));
+            Some(if is_list { groups } else { file }.to_owned())
+        });
+        assert!(limit.is_none_or(|bytes| file.contains(&bytes.to_string())));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;
