@@ -256,10 +256,17 @@ impl Windows {
 
     /// Returns the growth of the connection's window that stalled streams need, beyond [`State::earned_bytes`].
     fn missing_bytes(&self, state: &State) -> usize {
-        let unread = state.bodies.values().map(|body| body.flow.used_capacity());
-        let covered = state.backlog_bytes().min(state.earned_bytes());
-        (unread.sum::<usize>() + FREE_BYTES_MIN)
-            .saturating_sub(self.connection_bytes as usize + covered)
+        let (mut small, mut backlog) = (0, 0);
+        for body in state.bodies.values() {
+            let unread = body.flow.used_capacity();
+            small += unread.min(BASE_BYTES);
+            backlog += excess(unread);
+        }
+        // A peer that does not acknowledge a smaller window could fill much more.
+        let uncovered = backlog
+            .saturating_sub(state.earned_bytes())
+            .min(GROWTH_BYTES_MAX);
+        (small + uncovered + FREE_BYTES_MIN).saturating_sub(self.connection_bytes as usize)
     }
 
     /// Completes when a body was watched.
@@ -353,12 +360,6 @@ impl State {
         self.reserved_bytes.min(self.delivered_bytes)
     }
 
-    /// Returns the unread bytes that only grown windows can hold.
-    fn backlog_bytes(&self) -> usize {
-        let unread = self.bodies.values().map(|body| body.flow.used_capacity());
-        unread.map(excess).sum()
-    }
-
     /// Returns the duration of the sample.
     fn begin_sample(&mut self) -> Duration {
         self.is_sampling = true;
@@ -381,7 +382,8 @@ impl State {
     /// Sets the window as close to `wanted` as the limits allow, and keeps as much of the budget as streams can fill.
     fn fit(&mut self, wanted: usize, budget: &WindowBudget, set_stream: impl Fn(u32) -> bool) {
         let streams = self.bodies.len().max(1);
-        let backlog = self.backlog_bytes();
+        let unread = self.bodies.values().map(|body| body.flow.used_capacity());
+        let backlog: usize = unread.map(excess).sum();
         let growth = excess(wanted)
             .saturating_mul(streams)
             .saturating_add(backlog)
@@ -414,6 +416,7 @@ impl State {
     }
 }
 
+/// Returns the part of `bytes` that only a grown window can hold.
 fn excess(bytes: usize) -> usize {
     bytes.saturating_sub(BASE_BYTES)
 }
