@@ -323,6 +323,9 @@ impl AuthorityPauses {
     pub(super) fn record_order(&mut self, failure: Option<&AcmeFailure>, now: i64) {
         // The orders that were open at the start of an outage do not count as further ones.
         if self.is_down(now) {
+            let outage = failure.filter(|failure| failure.kind == AcmeFailureKind::Outage);
+            let secs = outage.map_or(0, requested_secs).min(PAUSE_SECS_MAX);
+            self.all_until = self.all_until.max(now.saturating_add_unsigned(secs));
             return;
         }
         let outages = std::mem::take(&mut self.outages);

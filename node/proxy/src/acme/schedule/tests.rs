@@ -63,6 +63,14 @@ fn waits_and_pauses_depend_on_the_failure() {
 }
 
 #[test]
+fn a_concurrent_order_can_request_a_longer_pause() {
+    let mut pauses = AuthorityPauses::default();
+    pauses.record_order(Some(&failure(Outage, None)), 0);
+    pauses.record_order(Some(&failure(Outage, Some(120))), 1);
+    assert_eq!((pauses.all_until, pauses.outages), (122, 1));
+}
+
+#[test]
 fn only_four_validations_fail_within_an_hour() {
     for cause in ["connection", "dns", "caa", "serverInternal"] {
         let problem = format!(r#"{{"type": "urn:ietf:params:acme:error:{cause}"}}"#);
