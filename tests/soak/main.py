@@ -130,7 +130,7 @@ class Soak:
         """The agent has another proxy, or can connect to one, so nothing is missing."""
         proxy = min(self.fleet.proxies_of(agent))
         path = (proxy, agent) if is_towards_agent else (agent, proxy)
-        with self.fault("{} cannot send to {}".format(*path), cuts={proxy}), network.dropping(*path):
+        with self.fault("{} cannot send to {}".format(*path), cuts={agent}), network.dropping(*path):
             time.sleep(OUTAGE_S)
 
     def check_zones(self):
@@ -245,9 +245,9 @@ class Soak:
             self.hang_application()
             self.expire_login()
             self.renew_certificates()
-            self.check_zones()
             self.fail_one_direction("web-1", is_towards_agent=agent == "web-1")
             self.fail_one_direction("db", is_towards_agent=agent == "db")
+            self.check_zones()
             if monotonic() - self.began > seconds:
                 break
         after = self.idle_usage()

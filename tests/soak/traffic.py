@@ -52,7 +52,7 @@ class Client:
     def may_use(self, hosts):
         """Any client's path can lead through any proxy, and a site with a pattern leads to any agent that matches."""
         is_for_pattern = not self.needs & AGENTS.keys()
-        return any(host in PROXIES or (is_for_pattern and host.startswith("web-")) for host in hosts)
+        return any(host in PROXIES or host in self.needs or (is_for_pattern and host.startswith("web-")) for host in hosts)
 
     def run(self, is_wanted):
         while is_wanted.wait():
