@@ -93,9 +93,10 @@ fn of_several_proxies_only_the_first_needs_no_name() -> Result {
     set_up_proxy(dir)?;
     let config = |name| dir.join(format!("first/{name}.toml"));
     fs::copy(config("proxy-1"), config("east"))?;
-    expect(dir, SITE, 0, "wrote")?;
+    let site = format!("{SITE} --target service:web");
+    expect(dir, &site, 0, "wrote")?;
     fs::rename(config("proxy-1"), config("west"))?;
-    expect(dir, SITE, 2, "choose one of east, west with --name")?;
+    expect(dir, &site, 2, "choose one of east, west with --name")?;
     Ok(())
 }
 
