@@ -2,7 +2,9 @@
 
 mod init;
 
+use std::fmt::Display;
 use std::path::PathBuf;
+use std::str::FromStr;
 
 use clap::{Args, Subcommand};
 use mesh_core::config::{
@@ -10,8 +12,8 @@ use mesh_core::config::{
 };
 use serde_json::json;
 
-use super::CliError;
 use super::print::{print, print_unrenamed, remark};
+use super::{CliError, usage};
 
 /// Arguments of `mesh config`.
 #[derive(Debug, Args)]
@@ -103,13 +105,14 @@ impl SourceArgs {
     }
 }
 
-/// Splits the values of `--allow` at commas. A `unix:` rule extends to the end of its value, because a path can contain
-/// commas.
+/// Splits the values of `--allow` at commas. The path of a Unix socket extends to the end of its value, because it can
+/// contain commas.
 pub(super) fn allow_rules(values: &[String]) -> Vec<String> {
     let mut rules = Vec::new();
     for value in values {
         let mut rest = value.as_str();
-        while let Some((rule, others)) = rest.split_once(',').filter(|_| !rest.starts_with("unix:"))
+        while let Some((rule, others)) = rest.split_once(',')
+            && !rule.contains("unix:/")
         {
             rules.push(rule.trim().to_owned());
             rest = others.trim_start();
@@ -117,6 +120,15 @@ pub(super) fn allow_rules(values: &[String]) -> Vec<String> {
         rules.push(rest.to_owned());
     }
     rules
+}
+
+/// Like [`allow_rules`], and parses each part.
+pub(super) fn parse_allow_rules<T>(values: &[String]) -> Result<Vec<T>, CliError>
+where
+    T: FromStr<Err: Display>,
+{
+    let rules = allow_rules(values).into_iter();
+    rules.map(|rule| rule.parse().map_err(usage)).collect()
 }
 
 /// The environment of this process.
@@ -258,7 +270,7 @@ fuzz_target!(allow_argument, ["a:1, [::1]:2,unix:/a,b"], |text: &str| {
     assert!(
         rules
             .iter()
-            .all(|rule| rule.starts_with("unix:") || !rule.contains(','))
+            .all(|rule| rule.contains("unix:/") || !rule.contains(','))
     );
     let visible = |text: &str| text.replace(char::is_whitespace, "");
     assert_eq!(visible(&rules.join(",")), visible(text));
@@ -276,6 +288,10 @@ mod tests {
         assert_eq!(
             allow_rules(&values),
             ["a:1", "b:2", "[::1]:3", "c:4", "unix:/run/a,b", "d:5"]
+        );
+        assert_eq!(
+            allow_rules(&["unix:80,db=unix:/run/a,b".into()]),
+            ["unix:80", "db=unix:/run/a,b"]
         );
     }
 

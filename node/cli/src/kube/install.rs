@@ -18,6 +18,7 @@ use mesh_proto::principal::Principal;
 use serde_json::{Value, json};
 
 use self::tap::TapArgs;
+use crate::config::parse_allow_rules;
 use crate::print::{print, remark};
 use crate::private_output::keep_private;
 use crate::{CliError, failed};
@@ -59,14 +60,15 @@ pub(super) struct InstallArgs {
     #[command(flatten)]
     taps: TapArgs,
     /// A further destination that the agent may dial, as in agent.allow; may be repeated.
-    #[arg(long, value_name = "RULE", value_delimiter = ',')]
-    allow: Vec<AllowRule>,
+    #[arg(long, value_name = "RULE")]
+    allow: Vec<String>,
     /// The number of pods. Several need an enrolment file.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     replicas: u16,
 }
 
 pub(super) fn run(args: &InstallArgs) -> Result<(), CliError> {
+    let allow = parse_allow_rules(&args.allow)?;
     let (file, credentials) = args.join.as_deref().map(read_join).transpose()?.unzip();
     let enrols = credentials
         .as_ref()
@@ -84,7 +86,7 @@ pub(super) fn run(args: &InstallArgs) -> Result<(), CliError> {
         }
         None => String::new(),
     };
-    let config = toml::to_string(&args.config(enrols)).map_err(failed)?;
+    let config = toml::to_string(&args.config(&allow, enrols)).map_err(failed)?;
     let config: Vec<_> = config
         .lines()
         .map(|line| format!("    {line}").trim_end().to_owned())
@@ -169,14 +171,14 @@ impl InstallArgs {
         Ok(())
     }
 
-    fn config(&self, enrols: bool) -> Value {
+    fn config(&self, allow: &[AllowRule], enrols: bool) -> Value {
         let services = self
             .develop
             .iter()
             .map(|namespace| format!("*.{namespace}.svc.cluster.local:*"));
         let mut config = json!({
             "join": "/etc/mesh/certs/agent.join",
-            "agent": { "allow": Vec::from_iter(services.chain(texts(&self.allow))) },
+            "agent": { "allow": Vec::from_iter(services.chain(texts(allow))) },
             "metrics": { "listen": "0.0.0.0:7481" },
             "admin": { "listen": "127.0.0.1:7480" },
             "log": { "format": "json" },

@@ -15,19 +15,21 @@ use super::node::{ChangeArgs, document, find_config, lock, no_node, plan_of_chan
 use super::plan::{Content, read};
 use super::verify::Check;
 use crate::checks::Finding;
+use crate::config::parse_allow_rules;
 use crate::{CliError, program, usage};
 
 #[derive(Debug, Args)]
 pub(super) struct AllowArgs {
     /// A target that the agent may dial, as in 127.0.0.1:8080, or one with a name, as in shop=http://127.0.0.1:8080.
     /// To remove a service, its name suffices.
-    #[arg(value_name = "[NAME=]ADDRESS", required = true, value_delimiter = ',')]
-    targets: Vec<Entry>,
+    #[arg(value_name = "[NAME=]ADDRESS", required = true)]
+    targets: Vec<String>,
     #[command(flatten)]
     change: ChangeArgs,
 }
 
 pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
+    let given: Vec<Entry> = parse_allow_rules(&args.targets)?;
     let (options, name) = (&args.change.host, args.change.name.as_ref());
     let host = Host::of_installed_agent(options.dir.as_deref(), name)?;
     let lock = lock(&host)?;
@@ -35,7 +37,7 @@ pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
     let path = path.ok_or_else(|| no_node(&host, "agent"))?;
     let mut plan = plan_of_change(&path, lock);
     let mut config = document(&path, &read(&path)?)?;
-    let targets = Vec::from_iter(args.targets.iter().map(|entry| {
+    let targets = Vec::from_iter(given.iter().map(|entry| {
         let service = entries::service_named(&config, entry).filter(|_| args.change.remove);
         service.unwrap_or_else(|| entry.clone())
     }));
@@ -79,7 +81,7 @@ pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
         let found = format!("the agent {problem} {}", protocol.to(&target));
         plan.warnings.push(Finding::warning("allow", found, remedy));
     }
-    if let Some(first) = args.targets.first().filter(|_| !args.change.remove) {
+    if let Some(first) = given.first().filter(|_| !args.change.remove) {
         plan.next = publishing_step(spec.common.name.as_str(), first);
     }
     execute(plan, &host, options)

@@ -129,6 +129,21 @@ fn each_option_adds_only_its_rights() -> Result {
     Ok(())
 }
 
+#[test]
+fn commas_separate_allow_rules_except_in_a_path() -> Result {
+    let dir = files()?;
+    install(&dir, "agent.join --allow db:5432,unix:/run/a,b")?;
+    let config = fs::read_to_string(dir.path().join("agent.toml"))?;
+    assert!(
+        config.contains(r#"allow = ["db:5432", "unix:/run/a,b"]"#),
+        "{config}"
+    );
+    let (code, _, error) = run(&dir, "agent.join --allow db:5432,db")?;
+    assert_eq!(code, Some(2));
+    assert!(error.contains(r#"allow rule "db" is not valid"#), "{error}");
+    Ok(())
+}
+
 /// `tests/cluster/test_tap_policy.py` has an API server evaluate the policy.
 #[test]
 fn rights_of_the_tap_follow_their_policy() -> Result {

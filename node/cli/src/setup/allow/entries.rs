@@ -76,7 +76,7 @@ impl FromStr for Entry {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         // It becomes a part of a comment.
         if text.contains(char::is_control) {
-            return Err("it must not contain control characters");
+            return Err("a target must not contain control characters");
         }
         let text = text.trim();
         // The path of a Unix socket can contain the sign too.
