@@ -229,6 +229,8 @@ fn additions_to_an_agent_survive_each_other_and_a_repeated_setup() -> Result {
         0,
         "still allows 127.0.0.1:3",
     )?;
+    let list = "setup allow udp:127.0.0.1:7,db=unix:/run/a,b --dir agent --dry-run";
+    expect(dir, list, 0, r#"+ address = "unix:/run/a,b""#)?;
     Ok(())
 }
 
