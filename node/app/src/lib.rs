@@ -175,7 +175,7 @@ pub async fn start(settings: Settings, parts: Parts) -> Result<Bound, BuildError
                 hooks,
                 shards: runtimes.shards,
             };
-            let proxy = Proxy::from_spec(*spec, parts).await?;
+            let proxy = Proxy::from_spec(*spec, parts, true).await?;
             let readiness = Readiness::Proxy {
                 phase: proxy.readiness(),
                 start: proxy.starts(),

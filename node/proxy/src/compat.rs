@@ -28,7 +28,7 @@ impl Proxy {
     /// [`StartError`].
     pub async fn start_with(config: ProxyConfig, parts: ProxyParts) -> Result<Self, StartError> {
         let extensions = Extensions::for_start(&config.common, &config.ingresses);
-        Self::from_spec(extensions.merge_proxy(config), parts).await
+        Self::from_spec(extensions.merge_proxy(config), parts, false).await
     }
 
     /// Like [`Proxy::start_with`], with the settings that are not part of `config`.
@@ -41,7 +41,7 @@ impl Proxy {
         extensions: Extensions,
         parts: ProxyParts,
     ) -> Result<Self, StartError> {
-        Self::from_spec(extensions.merge_proxy(config), parts).await
+        Self::from_spec(extensions.merge_proxy(config), parts, false).await
     }
 
     /// Like [`Reports::status`](crate::report::Reports::status), with the fields of the first release.

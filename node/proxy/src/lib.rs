@@ -236,10 +236,11 @@ impl Proxy {
         self.observer.clone()
     }
 
-    /// Serves these routes to users on admin streams. Each request has its [`Caller`] as an extension.
+    /// Serves these routes to users on admin streams, if [`Self::from_spec`] has announced them. Each request has its
+    /// [`Caller`] as an extension.
     #[doc(hidden)]
     pub fn set_admin_routes(&self, routes: axum::Router) {
-        self.users.admin_api.routes.get_or_init(|| routes);
+        self.users.admin_api.set_routes(routes);
     }
 
     /// Overrides the drain deadline of the config for the next drain.

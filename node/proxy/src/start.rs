@@ -135,22 +135,29 @@ impl Proxy {
         let RoleSpec::Proxy(spec) = settings.0.into_role() else {
             return Err(RoleStartError::OtherRole(Role::Agent));
         };
-        Self::from_spec(*spec, parts)
+        Self::from_spec(*spec, parts, false)
             .await
             .map_err(RoleStartError::Start)
     }
 
+    /// With `has_admin_api`, requests to that API wait for [`Self::set_admin_routes`].
+    ///
     /// The future is boxed so that this crate compiles the tasks that it spawns. Otherwise each calling crate would, at
     /// its own level of optimization.
     #[doc(hidden)]
     pub fn from_spec(
         config: ProxySpec,
         parts: ProxyParts,
+        has_admin_api: bool,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::build(config, parts))
+        Box::pin(Self::build(config, parts, has_admin_api))
     }
 
-    async fn build(config: ProxySpec, parts: ProxyParts) -> Result<Self, StartError> {
+    async fn build(
+        config: ProxySpec,
+        parts: ProxyParts,
+        has_admin_api: bool,
+    ) -> Result<Self, StartError> {
         let mut rng = parts.random.generator();
         let mut state_dir = match &config.state_dir {
             Some(path) => Some(StateDir::open(path, &mut rng)?),
@@ -255,7 +262,7 @@ impl Proxy {
                 lifecycle: lifecycle.clone(),
                 router: router.clone(),
                 node_metrics: env.node_metrics.clone(),
-                admin_api: AdminApi::default(),
+                admin_api: AdminApi::new(has_admin_api),
                 clock: env.clock.clone(),
                 is_isolated: isolation.is_isolated.subscribe(),
                 connections: Arc::clone(&users),

@@ -1,7 +1,7 @@
 //! Serves the admin API to users, on streams of their connections.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Extension, Router};
@@ -9,7 +9,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 
 use crate::router::InboundStream;
 
@@ -51,16 +51,33 @@ const CONNECTION_REQUESTS_MAX: usize = 4;
 /// The routes of the admin API, if the node has one, and the limit of all requests.
 #[derive(Debug)]
 pub(crate) struct AdminApi {
-    pub(crate) routes: OnceLock<Router>,
+    /// They are set after the proxy has begun to accept connections, because they need its observer.
+    routes: Option<SetOnce<Router>>,
     requests: Arc<Semaphore>,
 }
 
-impl Default for AdminApi {
-    fn default() -> Self {
+impl AdminApi {
+    pub(crate) fn new(has_routes: bool) -> Self {
         Self {
-            routes: OnceLock::new(),
+            routes: has_routes.then(SetOnce::new),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
         }
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.routes.is_some()
+    }
+
+    pub(crate) fn set_routes(&self, routes: Router) {
+        if let Some(cell) = &self.routes {
+            // The first routes stay.
+            let _ = cell.set(routes);
+        }
+    }
+
+    /// Waits for the routes. Returns `None` if the node has no admin API.
+    async fn routes(&self) -> Option<Router> {
+        Some(self.routes.as_ref()?.wait().await.clone())
     }
 }
 
@@ -99,7 +116,7 @@ pub(crate) async fn serve(
     inbound: InboundStream<'_>,
 ) {
     let user = actor.principal.name();
-    let Some(routes) = admin_api.routes.get().cloned() else {
+    let Some(routes) = admin_api.routes().await else {
         let what = "this proxy is part of an application without an admin API";
         inbound.refuse(Reason::Unsupported, what).await;
         return;
@@ -133,5 +150,26 @@ pub(crate) async fn serve(
         Err(_) => {
             tracing::debug!(target: LOG_TARGET, %user, "a request to the admin API took too long");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_request_during_the_start_waits_for_the_routes() {
+        let admin_api = AdminApi::new(true);
+        let mut request = pin!(admin_api.routes().map(|routes| routes.is_some()));
+        assert_eq!((&mut request).now_or_never(), None);
+        admin_api.set_routes(Router::new());
+        assert_eq!(request.now_or_never(), Some(true));
+
+        let absent = AdminApi::new(false);
+        assert!(matches!(absent.routes().now_or_never(), Some(None)));
     }
 }

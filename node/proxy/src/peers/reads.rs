@@ -87,7 +87,7 @@ impl ServedLimits {
 
 impl Peers {
     pub(super) async fn serve_read(&self, inbound: InboundStream<'_>, read: &PeerRead) {
-        if self.users.admin_api.routes.get().is_none() {
+        if !self.users.admin_api.exists() {
             let what = "it is part of an application without an admin API";
             return inbound.refuse(Reason::NotAllowed, what).await;
         }
