@@ -105,19 +105,27 @@ impl SourceArgs {
     }
 }
 
-/// Splits the values of `--allow` at commas. The path of a Unix socket extends to the end of its value, because it can
-/// contain commas.
+/// Splits the values of `--allow` at commas. The path of a Unix socket can contain commas, so it extends to the next part
+/// with a colon.
 pub(super) fn allow_rules(values: &[String]) -> Vec<String> {
-    let mut rules = Vec::new();
+    let mut rules: Vec<String> = Vec::new();
     for value in values {
-        let mut rest = value.as_str();
-        while let Some((rule, others)) = rest.split_once(',')
-            && !rule.contains("unix:/")
-        {
-            rules.push(rule.trim().to_owned());
-            rest = others.trim_start();
+        let mut is_path = false;
+        for part in value.split(',') {
+            if let Some(path) = rules.last_mut().filter(|_| is_path && !part.contains(':')) {
+                path.extend([",", part]);
+            } else {
+                is_path = part.contains("unix:/");
+                rules.push(
+                    if is_path {
+                        part.trim_start()
+                    } else {
+                        part.trim()
+                    }
+                    .to_owned(),
+                );
+            }
         }
-        rules.push(rest.to_owned());
     }
     rules
 }
@@ -290,8 +298,8 @@ mod tests {
             ["a:1", "b:2", "[::1]:3", "c:4", "unix:/run/a,b", "d:5"]
         );
         assert_eq!(
-            allow_rules(&["unix:80,db=unix:/run/a,b".into()]),
-            ["unix:80", "db=unix:/run/a,b"]
+            allow_rules(&["unix:80,db=unix:/run/a,b,web=c:80,d".into()]),
+            ["unix:80", "db=unix:/run/a,b", "web=c:80", "d"]
         );
     }
 
