@@ -105,8 +105,8 @@ impl SourceArgs {
     }
 }
 
-/// Splits the values of `--allow` at commas. The path of a Unix socket can contain commas, so it extends to the next part
-/// with a colon.
+/// Splits the values of `--allow` at commas. The path of a Unix socket can contain commas, so it ends only before a
+/// part with a colon.
 pub(super) fn allow_rules(values: &[String]) -> Vec<String> {
     let mut rules: Vec<String> = Vec::new();
     for value in values {
@@ -114,16 +114,12 @@ pub(super) fn allow_rules(values: &[String]) -> Vec<String> {
         for part in value.split(',') {
             if let Some(path) = rules.last_mut().filter(|_| is_path && !part.contains(':')) {
                 path.extend([",", part]);
+            } else if part.contains("unix:/") {
+                is_path = true;
+                rules.push(part.trim_start().to_owned());
             } else {
-                is_path = part.contains("unix:/");
-                rules.push(
-                    if is_path {
-                        part.trim_start()
-                    } else {
-                        part.trim()
-                    }
-                    .to_owned(),
-                );
+                is_path = false;
+                rules.push(part.trim().to_owned());
             }
         }
     }
