@@ -105,23 +105,19 @@ impl SourceArgs {
     }
 }
 
-/// Splits the values of `--allow` at commas. The path of a Unix socket can contain commas, so it ends only before a
-/// part with a colon.
+/// Splits the values of `--allow` at commas. The path of a Unix socket extends to the end of its value, because it can
+/// contain commas.
 pub(super) fn allow_rules(values: &[String]) -> Vec<String> {
-    let mut rules: Vec<String> = Vec::new();
+    let mut rules = Vec::new();
     for value in values {
-        let mut is_path = false;
-        for part in value.split(',') {
-            if let Some(path) = rules.last_mut().filter(|_| is_path && !part.contains(':')) {
-                path.extend([",", part]);
-            } else if part.contains("unix:/") {
-                is_path = true;
-                rules.push(part.trim_start().to_owned());
-            } else {
-                is_path = false;
-                rules.push(part.trim().to_owned());
-            }
+        let mut rest = value.as_str();
+        while let Some((rule, others)) = rest.split_once(',')
+            && !rule.contains("unix:/")
+        {
+            rules.push(rule.trim().to_owned());
+            rest = others.trim_start();
         }
+        rules.push(rest.to_owned());
     }
     rules
 }
@@ -294,8 +290,8 @@ mod tests {
             ["a:1", "b:2", "[::1]:3", "c:4", "unix:/run/a,b", "d:5"]
         );
         assert_eq!(
-            allow_rules(&["unix:80,db=unix:/run/a,b,web=c:80,d".into()]),
-            ["unix:80", "db=unix:/run/a,b", "web=c:80", "d"]
+            allow_rules(&["unix:80,db=unix:/run/a,b".into()]),
+            ["unix:80", "db=unix:/run/a,b"]
         );
     }
 
