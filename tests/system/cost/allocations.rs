@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
 
 use allocation_counter::AllocationInfo;
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use mesh_harness::Result;
 use mesh_harness::fleet::{agent_config, proxy_config, tcp_ingress};
 use mesh_harness::pki::Pki;
@@ -21,6 +21,13 @@ const IDLE_STREAMS: u32 = 100;
 
 /// Bytes that each of them has transferred in each direction before.
 const IDLE_STREAM_BYTES: u64 = 1 << 20;
+
+/// Size of the pieces of those transfers. quinn keeps a queue with room for the largest burst of packets that a
+/// stream has received, so the size of that burst must not depend on chance.
+const PIECE_BYTES: u64 = 32 << 10;
+
+/// After larger bursts, that queue may hold this many more bytes per stream. It usually holds up to 6 KiB.
+const BURST_QUEUE_BYTES_MAX: f64 = 8192.0;
 
 /// A period in which allocations are counted.
 struct Window {
@@ -157,24 +164,47 @@ pub(crate) fn measure(measured: &mut Measured) -> Result {
     load::dials(entry, WARM_UP_DIALS)?;
     count("dial", DIALS.into(), &mut || load::dials(entry, DIALS))?;
 
-    // Memory that idle streams hold after they have transferred bytes.
-    let windows = [("proxy", proxy.open()?), ("agent", agent.open()?)];
+    let nodes = [("proxy", &proxy), ("agent", &agent)];
     let mut idle = Vec::new();
-    for _ in 0..IDLE_STREAMS {
-        let mut client = Client::connect(entry)?;
-        client.down(IDLE_STREAM_BYTES)?;
-        client.up(IDLE_STREAM_BYTES)?;
-        idle.push(client);
-    }
-    // Another exchange ensures that the previous bytes of each stream are acknowledged.
-    for client in &mut idle {
-        client.up(1)?;
-    }
-    for (node, window) in windows {
-        let held = window.close()?.bytes_current as f64 / f64::from(IDLE_STREAMS);
+    let after_pieces = held_bytes(nodes, entry, PIECE_BYTES, &mut idle)?;
+    let after_bursts = held_bytes(nodes, entry, IDLE_STREAM_BYTES, &mut idle)?;
+    for ((node, held), (_, most)) in after_pieces.into_iter().zip(after_bursts) {
         measured.add(format!("{node}, bytes held by an idle stream"), held, "");
+        ensure!(
+            most <= held + BURST_QUEUE_BYTES_MAX,
+            "{node}: an idle stream holds {most:.0} bytes after large bursts, and {held:.0} after small ones"
+        );
     }
     drop(idle);
     agent.stop()?;
     proxy.stop()
+}
+
+/// Adds streams to `idle` that have transferred bytes in pieces of this size. Returns the bytes that each node holds
+/// for one of them.
+fn held_bytes(
+    nodes: [(&'static str, &Hosted); 2],
+    entry: SocketAddr,
+    piece_bytes: u64,
+    idle: &mut Vec<Client>,
+) -> Result<Vec<(&'static str, f64)>> {
+    let windows = nodes.map(|(name, node)| (name, node.open()));
+    for _ in 0..IDLE_STREAMS {
+        let mut client = Client::connect(entry)?;
+        for _ in 0..IDLE_STREAM_BYTES / piece_bytes {
+            client.down(piece_bytes)?;
+            client.up(piece_bytes)?;
+        }
+        idle.push(client);
+    }
+    // Another exchange ensures that the previous bytes of each stream are acknowledged.
+    for client in idle {
+        client.up(1)?;
+    }
+    let mut held = Vec::new();
+    for (name, window) in windows {
+        let bytes = window?.close()?.bytes_current;
+        held.push((name, bytes as f64 / f64::from(IDLE_STREAMS)));
+    }
+    Ok(held)
 }
