@@ -110,6 +110,14 @@ impl Finding {
         }
     }
 
+    /// A warning of the config, whose text contains its remedy.
+    pub(crate) fn config_warning(text: impl Into<String>) -> Self {
+        Self {
+            state: Health::Warning,
+            ..Self::ok("config", text)
+        }
+    }
+
     fn error(check: &str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self {
             state: Health::Error,
@@ -149,11 +157,8 @@ pub async fn examine(
             None
         }
         Some(Ok(loaded)) => {
-            // The text of each warning contains its remedy.
-            findings.extend(loaded.warnings.iter().map(|text| Finding {
-                state: Health::Warning,
-                ..Finding::ok("config", text.as_str())
-            }));
+            let warnings = loaded.warnings.iter();
+            findings.extend(warnings.map(|it| Finding::config_warning(it.as_str())));
             Some(loaded.clone().into_settings().0)
         }
         Some(Err(errors)) => {

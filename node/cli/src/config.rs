@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use mesh_core::config::{
     self, ConfigFiles, ReloadPlan, ReplacedCertificates, Resolved, Role, Sources,
 };
+use mesh_proto::allow::AllowRule;
 use serde_json::json;
 
 use super::print::{print, print_unrenamed, remark};
@@ -129,6 +130,13 @@ where
 {
     let rules = allow_rules(values).into_iter();
     rules.map(|rule| rule.parse().map_err(usage)).collect()
+}
+
+/// Writes the warning about a rule of `--allow` to standard error, for a command that does not load its config.
+pub(super) fn warn_of_allow_rule(rule: &AllowRule) {
+    if let Some(warning) = config::allow_rule_warning(rule) {
+        remark(&format!("warning: --allow: {warning}\n"));
+    }
 }
 
 /// The environment of this process.

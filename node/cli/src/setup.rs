@@ -19,6 +19,7 @@ mod templates;
 mod user;
 mod verify;
 
+use std::fmt::Display;
 use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -28,6 +29,7 @@ use self::execute::execute;
 use self::host::Host;
 use self::plan::Plan;
 pub(crate) use self::service::Service;
+use super::checks::Finding;
 use super::{CliError, failed, usage};
 
 /// Arguments of `mesh setup`.
@@ -121,19 +123,25 @@ fn set_up_on(
     let scratch = tempfile::tempdir().map_err(failed)?;
     let trial = plan_for(&Host::in_directory(scratch.path()))?;
     trial.changes(false)?.write()?;
-    check_config(&trial.config, &ConfigFiles::Disk)
-        .map_err(|error| without_directory(&error, scratch.path()))?;
+    let warnings = check_config(&trial.config, &ConfigFiles::Disk)
+        .map_err(|error| usage(without_directory(error, scratch.path())))?;
+    let warnings = allow::rule_warnings(&warnings).map(|it| without_directory(it, scratch.path()));
+    let warnings = Vec::from_iter(warnings.map(Finding::config_warning));
     drop(scratch);
     let lock = node::lock(host)?;
     let mut plan = plan_for(host)?;
     plan.lock = lock;
+    // A real run shows them among the checks of `mesh doctor`.
+    if args.dry_run {
+        plan.warnings.extend(warnings);
+    }
     execute(plan, host, args)
 }
 
-/// Removes the temporary directory from the error of a trial.
-fn without_directory(error: &CliError, dir: &Path) -> CliError {
+/// Removes the temporary directory from an error or warning of a trial.
+fn without_directory(message: impl Display, dir: &Path) -> String {
     let prefix = format!("{}{MAIN_SEPARATOR}", dir.display());
-    usage(error.to_string().replace(&prefix, ""))
+    message.to_string().replace(&prefix, "")
 }
 
 /// The environment is left out, because a unit does not inherit it.

@@ -135,6 +135,7 @@ pub use sections::workload::SessionsConfig;
 pub use sections::workload::{KindName, NameOrAny, WorkloadConfig, WorkloadKind, writable_volumes};
 pub use settings::{RoleStartError, Settings};
 pub use spec::{AgentSpec, NodeSpec, ProxySpec, RoleConfig, RoleSpec};
+pub use values::allow_rule_warning;
 
 #[allow(deprecated, reason = "the path is released")]
 pub use crate::compat::Extensions;

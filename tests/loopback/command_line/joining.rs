@@ -245,6 +245,10 @@ fn config_init_writes_valid_configs() -> Result {
         ensure!(shown.as_bytes() == before, "{shown}");
     }
 
+    let init = ["config", "init", "agent", "--allow", "unix:/a,127.0.0.1:80"];
+    let (_, warning) = exits(fleet.dir(), &init, 0)?;
+    ensure!(warning.contains("is one path"), "{warning}");
+
     // With a join file, the certificates are written, too.
     bundle(&fleet, "far", &fleet.dir().join("far.join"))?;
     let init = [

@@ -62,7 +62,11 @@ pub(super) fn run(args: &InitArgs) -> Result<String, CliError> {
         proxies.clone_from(&file.proxies);
     }
     let name = joined.as_ref().map(|(name, _)| name).or(args.name.as_ref());
-    let text = filled(role, name, &proxies, &super::allow_rules(&args.allow))?;
+    let allow = super::allow_rules(&args.allow);
+    for rule in allow.iter().filter_map(|rule| rule.parse().ok()) {
+        super::warn_of_allow_rule(&rule);
+    }
+    let text = filled(role, name, &proxies, &allow)?;
     let text = program::with_bare_name(&text).into_owned();
     let Some(output) = &args.output else {
         return Ok(text);

@@ -18,7 +18,7 @@ use mesh_proto::principal::Principal;
 use serde_json::{Value, json};
 
 use self::tap::TapArgs;
-use crate::config::parse_allow_rules;
+use crate::config::{parse_allow_rules, warn_of_allow_rule};
 use crate::print::{print, remark};
 use crate::private_output::keep_private;
 use crate::{CliError, failed};
@@ -105,6 +105,7 @@ pub(super) fn run(args: &InstallArgs) -> Result<(), CliError> {
     // kubectl creates objects in this order, and the rights must not exist without the policy.
     let policy = args.taps.policy(&args.namespace, &args.image);
     print(&(agent + &policy + &roles))?;
+    allow.iter().for_each(warn_of_allow_rule);
     let expiry = credentials.as_ref().and_then(expiry_note);
     for note in expiry.into_iter().chain(args.notes()) {
         remark(&format!("note: {note}\n"));

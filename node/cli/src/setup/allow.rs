@@ -3,7 +3,7 @@
 mod entries;
 
 use clap::Args;
-use mesh_core::config::RoleSpec;
+use mesh_core::config::{RoleSpec, Warning, WarningKind};
 use mesh_os::Feature;
 use mesh_os::shell::Shell;
 use mesh_proto::target::{IpProtocol, Target};
@@ -54,7 +54,10 @@ pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
         }
     }
     let text = config.to_string();
-    let RoleSpec::Agent(spec) = stage(&mut plan, &path, &text)?.settings.0.into_role() else {
+    let staged = stage(&mut plan, &path, &text)?;
+    let warnings = rule_warnings(&staged.warnings).map(Finding::config_warning);
+    plan.warnings.extend(warnings);
+    let RoleSpec::Agent(spec) = staged.settings.0.into_role() else {
         return Err(no_node(&host, "agent"));
     };
     plan.file(path, &text, Content::Changed, host.config_owner);
@@ -85,6 +88,14 @@ pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
         plan.next = publishing_step(spec.common.name.as_str(), first);
     }
     execute(plan, &host, options)
+}
+
+/// Returns those warnings of a config that concern its allow rules.
+pub(super) fn rule_warnings(warnings: &[Warning]) -> impl Iterator<Item = &str> {
+    let warnings = warnings
+        .iter()
+        .filter(|it| it.kind == WarningKind::AllowRule);
+    warnings.map(|it| it.text.as_str())
 }
 
 /// Returns the command that makes the target public, which runs on another host.

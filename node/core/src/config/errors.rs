@@ -167,6 +167,8 @@ pub struct Warning {
 pub enum WarningKind {
     /// The agent allows no target.
     NoTargets,
+    /// An allow rule is very broad or looks like a mistake.
+    AllowRule,
     /// The proxy has sites, but no ingress for them.
     NoSitesIngress,
     Other,

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::checker::Checker;
 use super::declare::Section;
-use super::errors::{nearest, quoted};
+use super::errors::{WarningKind, nearest, quoted};
 use super::key::Shape;
 use super::setting::Setting;
 use super::syntax::{BACKSLASH_REMEDY, escaped_separator, has_escaped_separator};
@@ -375,43 +375,42 @@ pub(super) fn allow_list() -> Setting<AllowList> {
         .at_most(1024, "use networks and port ranges")
         .and_then(|check, key, rules| {
             for (index, rule) in rules.iter().enumerate() {
-                warn_if_unspecified(check, &format!("{key}[{index}]"), rule);
+                if let Some(warning) = allow_rule_warning(rule) {
+                    check.warn_of(WarningKind::AllowRule, &format!("{key}[{index}]"), &warning);
+                }
             }
             Some(AllowList(rules))
         })
         .shown(|allow| strings(&allow.0))
 }
 
-fn warn_if_unspecified(check: &mut Checker<'_>, key: &str, rule: &AllowRule) {
+/// Returns a warning, with its remedy, if a rule is very broad or looks like a mistake.
+#[must_use]
+pub fn allow_rule_warning(rule: &AllowRule) -> Option<String> {
     // The canonical text covers all spellings of a rule.
     let text = rule.to_string();
     let (protocol, bare) = IpProtocol::split(&text);
-    if protocol == IpProtocol::Tcp && text.starts_with(IpProtocol::Udp.prefix()) {
-        check.warn(key, &format!("{text:?} permits TCP to the host \"udp\": for UDP, write a host or network too, as in \"udp:10.0.0.0/8:53\""));
-    }
-    if text.starts_with("unix:")
-        && text
-            .split(',')
-            .skip(1)
-            .any(|it| it.trim().parse::<AllowRule>().is_ok())
-    {
-        check.warn(key, &format!("{text:?} is one path, because a path can contain commas: write each rule after a unix: rule separately"));
-    }
-    if bare.starts_with("0.0.0.0/0:") || bare.starts_with("[::]/0:") {
-        check.warn(key, &format!("{text:?} permits every address that this host can reach, its own included: name networks where you can"));
-    }
-    for (any, loopback) in [("0.0.0.0", "127.0.0.1"), ("[::]", "[::1]")] {
-        if let Some(ports) = bare.strip_prefix(any).filter(|rest| rest.starts_with(':')) {
-            let loopback = format!("{}{loopback}", protocol.prefix());
-            check.warn(
-                key,
-                &format!(
-                    "{text:?} permits only the target {any} itself, and no other address: \
-                     write \"{loopback}{ports}\" for this host, or name a network"
-                ),
-            );
-        }
-    }
+    let is_rule = |part: &str| part.trim().parse::<AllowRule>().is_ok();
+    let warning = if protocol == IpProtocol::Tcp && text.starts_with(IpProtocol::Udp.prefix()) {
+        "permits TCP to the host \"udp\": for UDP, write a host or network too, as in \"udp:10.0.0.0/8:53\""
+    } else if text.starts_with("unix:") && text.split(',').skip(1).any(is_rule) {
+        "is one path, because a path can contain commas: write each rule after a unix: rule separately"
+    } else if bare.starts_with("0.0.0.0/0:") || bare.starts_with("[::]/0:") {
+        "permits every address that this host can reach, its own included: name networks where you can"
+    } else {
+        let (host, ports) = bare.rsplit_once(':')?;
+        let loopback = match host {
+            "0.0.0.0" => "127.0.0.1",
+            "[::]" => "[::1]",
+            _ => return None,
+        };
+        &format!(
+            "permits only the target {host} itself, and no other address: \
+             write \"{}{loopback}:{ports}\" for this host, or name a network",
+            protocol.prefix()
+        )
+    };
+    Some(format!("{text:?} {warning}"))
 }
 
 /// Converts values to a list of strings.

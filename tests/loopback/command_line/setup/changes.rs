@@ -230,7 +230,19 @@ fn additions_to_an_agent_survive_each_other_and_a_repeated_setup() -> Result {
         "still allows 127.0.0.1:3",
     )?;
     let list = "setup allow udp:127.0.0.1:7,db=unix:/run/a,b --dir agent --dry-run";
-    expect(dir, list, 0, r#"+ address = "unix:/run/a,b""#)?;
+    let output = expect(dir, list, 0, r#"+ address = "unix:/run/a,b""#)?;
+    ensure!(!output.contains("is one path"), "{output}");
+    for (arguments, warning) in [
+        ("unix:/run/a,127.0.0.1:80 --dry-run", "is one path"),
+        ("db=unix:/run/a,127.0.0.1:80", "is one path"),
+        ("udp:0.0.0.0:53", r#"write "udp:127.0.0.1:53""#),
+    ] {
+        let command = format!("setup allow {arguments} --dir agent");
+        expect(dir, &command, 0, warning)?;
+    }
+    let trial = format!("{agent} unix:/run/c,127.0.0.1:80 --replace --dry-run");
+    let output = expect(dir, &trial, 0, "is one path")?;
+    ensure!(output.contains("warning: a1.toml:"), "{output}");
     Ok(())
 }
 

@@ -132,7 +132,13 @@ fn each_option_adds_only_its_rights() -> Result {
 #[test]
 fn commas_separate_allow_rules_except_in_a_path() -> Result {
     let dir = files()?;
-    install(&dir, "agent.join --allow db:5432,unix:/run/a,b")?;
+    let (_, notes) = install(&dir, "agent.join --allow unix:/run/a,db:5432")?;
+    assert!(
+        notes.contains(r#"warning: --allow: "unix:/run/a,db:5432" is one path"#),
+        "{notes}"
+    );
+    let (_, notes) = install(&dir, "agent.join --allow db:5432,unix:/run/a,b")?;
+    assert!(!notes.contains("warning"), "{notes}");
     let config = fs::read_to_string(dir.path().join("agent.toml"))?;
     assert!(
         config.contains(r#"allow = ["db:5432", "unix:/run/a,b"]"#),

@@ -19,7 +19,7 @@ use crate::setup::plan::{Content, Plan};
 use crate::setup::signer::Signer;
 use crate::setup::templates::quoted;
 use crate::setup::{load, without_directory};
-use crate::{CliError, failed, login};
+use crate::{CliError, failed, login, usage};
 
 const SECRET_FILE: &str = "sso-client-secret";
 const PROVIDER_CA_FILE: &str = "sso-provider-ca.pem";
@@ -58,7 +58,7 @@ impl Signer {
         add_files(&mut trial, scratch.path(), Ownership::PRIVATE);
         trial.changes(false)?.write()?;
         let loaded = load(&sources(host, scratch.path()), &ConfigFiles::Disk)
-            .map_err(|error| without_directory(&error, scratch.path()))?;
+            .map_err(|error| usage(without_directory(error, scratch.path())))?;
         drop(scratch);
         // A running signer ignores an invalid rule that was appended, but would not survive its restart.
         if host.signer_dir.join(SSO_FILE).exists() && !args.host.replace {
