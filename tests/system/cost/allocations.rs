@@ -26,8 +26,8 @@ const IDLE_STREAM_BYTES: u64 = 1 << 20;
 /// stream has received, so the size of that burst must not depend on chance.
 const PIECE_BYTES: u64 = 32 << 10;
 
-/// After larger bursts, that queue may hold this many more bytes per stream. It usually holds up to 6 KiB.
-const BURST_QUEUE_BYTES_MAX: f64 = 8192.0;
+/// After larger bursts, that queue may hold this many more bytes per stream. On a busy machine, it holds about 5,200.
+const BURST_QUEUE_BYTES_MAX: f64 = 5800.0;
 
 /// A period in which allocations are counted.
 struct Window {
@@ -166,13 +166,19 @@ pub(crate) fn measure(measured: &mut Measured) -> Result {
 
     let nodes = [("proxy", &proxy), ("agent", &agent)];
     let mut idle = Vec::new();
-    let after_pieces = held_bytes(nodes, entry, PIECE_BYTES, &mut idle)?;
-    let after_bursts = held_bytes(nodes, entry, IDLE_STREAM_BYTES, &mut idle)?;
-    for ((node, held), (_, most)) in after_pieces.into_iter().zip(after_bursts) {
+    let after_pieces = bytes_per_idle_stream(nodes, || {
+        for _ in 0..IDLE_STREAMS {
+            idle.push(Client::connect(entry)?);
+        }
+        transfer(&mut idle, PIECE_BYTES)
+    })?;
+    for (node, held) in after_pieces {
         measured.add(format!("{node}, bytes held by an idle stream"), held, "");
+    }
+    for (node, more) in bytes_per_idle_stream(nodes, || transfer(&mut idle, IDLE_STREAM_BYTES))? {
         ensure!(
-            most <= held + BURST_QUEUE_BYTES_MAX,
-            "{node}: an idle stream holds {most:.0} bytes after large bursts, and {held:.0} after small ones"
+            more <= BURST_QUEUE_BYTES_MAX,
+            "{node}: an idle stream holds {more:.0} more bytes after large bursts than after small ones"
         );
     }
     drop(idle);
@@ -180,27 +186,25 @@ pub(crate) fn measure(measured: &mut Measured) -> Result {
     proxy.stop()
 }
 
-/// Adds streams to `idle` that have transferred bytes in pieces of this size. Returns the bytes that each node holds
-/// for one of them.
-fn held_bytes(
-    nodes: [(&'static str, &Hosted); 2],
-    entry: SocketAddr,
-    piece_bytes: u64,
-    idle: &mut Vec<Client>,
-) -> Result<Vec<(&'static str, f64)>> {
-    let windows = nodes.map(|(name, node)| (name, node.open()));
-    for _ in 0..IDLE_STREAMS {
-        let mut client = Client::connect(entry)?;
+/// Transfers [`IDLE_STREAM_BYTES`] over each stream in each direction, in pieces of this size.
+fn transfer(clients: &mut [Client], piece_bytes: u64) -> Result {
+    for client in &mut *clients {
         for _ in 0..IDLE_STREAM_BYTES / piece_bytes {
             client.down(piece_bytes)?;
             client.up(piece_bytes)?;
         }
-        idle.push(client);
     }
     // Another exchange ensures that the previous bytes of each stream are acknowledged.
-    for client in idle {
-        client.up(1)?;
-    }
+    clients.iter_mut().try_for_each(|client| client.up(1))
+}
+
+/// Returns the bytes that each node allocates during `load` and still holds after it, divided by [`IDLE_STREAMS`].
+fn bytes_per_idle_stream(
+    nodes: [(&'static str, &Hosted); 2],
+    load: impl FnOnce() -> Result,
+) -> Result<Vec<(&'static str, f64)>> {
+    let windows = nodes.map(|(name, node)| (name, node.open()));
+    load()?;
     let mut held = Vec::new();
     for (name, window) in windows {
         let bytes = window?.close()?.bytes_current;
