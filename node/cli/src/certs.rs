@@ -381,7 +381,7 @@ fn node_name(name: &str) -> Result<NodeName, CliError> {
 }
 
 /// `ca.pem` and `ca.key` are reserved for the authority in every directory.
-fn reject_authority_name(name: &NodeName) -> Result<(), CliError> {
+pub(crate) fn reject_authority_name(name: &NodeName) -> Result<(), CliError> {
     if name.as_str() == "ca" {
         return Err(CliError::Usage(format!(
             "name \"ca\" cannot be used: its files would be {AUTHORITY_CERT_FILE} and {AUTHORITY_KEY_FILE}, which are \

@@ -248,6 +248,10 @@ fn config_init_writes_valid_configs() -> Result {
     let init = ["config", "init", "agent", "--allow", "unix:/a,127.0.0.1:80"];
     let (_, warning) = exits(fleet.dir(), &init, 0)?;
     ensure!(warning.contains("is one path"), "{warning}");
+    let init = "config init agent --allow db:5432,everything --output bad.toml";
+    let (_, error) = exits(fleet.dir(), &Vec::from_iter(init.split(' ')), 2)?;
+    ensure!(error.contains("\"everything\""), "{error}");
+    ensure!(!fleet.dir().join("bad.toml").exists());
 
     // With a join file, the certificates are written, too.
     bundle(&fleet, "far", &fleet.dir().join("far.join"))?;
@@ -285,6 +289,7 @@ fn config_init_writes_valid_configs() -> Result {
     for args in [
         &["config", "init", "agent", "--join", "far.join"][..],
         &["config", "init", "proxy", "--allow", "127.0.0.1:22"],
+        &["config", "init", "agent", "--name", "ca"],
         &["config", "init"],
     ] {
         exits(fleet.dir(), args, 2)?;

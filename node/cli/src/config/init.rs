@@ -9,6 +9,7 @@ use mesh_core::config::{Role, Sources, resolve};
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
 
+use crate::certs::reject_authority_name;
 use crate::{CliError, identity, program};
 
 /// The examples of `deploy/examples`, as links, which a package contains as files. Tests check that
@@ -62,11 +63,13 @@ pub(super) fn run(args: &InitArgs) -> Result<String, CliError> {
         proxies.clone_from(&file.proxies);
     }
     let name = joined.as_ref().map(|(name, _)| name).or(args.name.as_ref());
-    let allow = super::allow_rules(&args.allow);
-    for rule in allow.iter().filter_map(|rule| rule.parse().ok()) {
-        super::warn_of_allow_rule(&rule);
+    if let Some(name) = name {
+        reject_authority_name(name)?;
     }
-    let text = filled(role, name, &proxies, &allow)?;
+    let allow = super::parse_allow_rules(&args.allow)?;
+    allow.iter().for_each(super::warn_of_allow_rule);
+    // The file shows each rule as it was typed.
+    let text = filled(role, name, &proxies, &super::allow_rules(&args.allow))?;
     let text = program::with_bare_name(&text).into_owned();
     let Some(output) = &args.output else {
         return Ok(text);
