@@ -1,5 +1,5 @@
 //! The public items of version 0.1.0 of `certs`, `mesh_proto`, `mesh_quic` and `node`, as rustdoc lists them, and in
-//! `v0_2` and `v0_3` those that 0.2.0 and 0.3.0 added. This module compiles only while programs written against these
+//! `v0_2` to `v0_4` those that 0.2.0 to 0.4.0 added. This module compiles only while programs written against these
 //! versions compile. Nothing in it runs.
 //!
 //! If it does not compile, change the library: programs of users would break in the same way.
@@ -128,6 +128,7 @@ mod node_reports;
 mod node_roles;
 mod v0_2;
 mod v0_3;
+mod v0_4;
 
 /// Types with locks inside.
 const _: () = {

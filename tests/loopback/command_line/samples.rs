@@ -1,4 +1,4 @@
-//! Files that version 0.3.0 wrote, in `tests/fixtures/v0_3`. If a test fails, change the program, not the sample.
+//! Files that releases wrote, in `tests/fixtures`. If a test fails, change the program, not the sample.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use mesh_harness::command_line::{checked, exits};
 
 /// Copies a directory of samples. `to` replaces the `--dir` with which they were written.
 fn restore(samples: &Path, to: &Path) -> Result {
-    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/v0_3");
+    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from.join(samples))? {
         let entry = entry?;
@@ -29,7 +29,7 @@ fn restore(samples: &Path, to: &Path) -> Result {
 fn a_stored_flag_is_found() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();
-    restore(Path::new("flag"), dir)?;
+    restore(Path::new("v0_3/flag"), dir)?;
     let mut command = binary::command(dir, &["session", "flag", "--identity", "alice.join"])?;
     command
         .env("XDG_STATE_HOME", dir)
@@ -41,37 +41,81 @@ fn a_stored_flag_is_found() -> Result {
 }
 
 #[test]
-fn the_files_of_setup_are_loaded_and_extended() -> Result {
+fn a_login_by_single_sign_on_is_listed() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();
-    restore(Path::new("setup"), dir)?;
-    let mesh =
-        |line: &str| Ok::<_, anyhow::Error>(exits(dir, &Vec::from_iter(line.split(' ')), 0)?.0);
-    // Certificates expire, so they are not among the samples.
-    mesh("certs init --cluster example.com")?;
-    for (role, name, parts) in [
-        (
-            "proxy",
-            "proxy-1",
-            &[
-                "dial_needs_grant = true",
-                "user:admin",
-                "app.example.com",
-                "ops@example.com",
-            ][..],
-        ),
-        ("agent", "a1", &["127.0.0.1:22"]),
-    ] {
+    restore(Path::new("v0_4/login"), dir)?;
+    let mut command = binary::command(dir, &["login", "--list", "--json"])?;
+    command.env("XDG_CONFIG_HOME", dir).env_remove("SUDO_UID");
+    let list: serde_json::Value = serde_json::from_str(&checked(&command.output()?, 0)?.0)?;
+    assert_eq!(list[0]["user"], "sso-bob");
+    assert_eq!(list[0]["groups"][0], "ops");
+    assert_eq!(list[0]["address"], "https://proxy.example.com");
+    Ok(())
+}
+
+/// Runs a command, which must succeed and print all `parts`.
+fn prints(dir: &Path, line: &str, parts: &[&str]) -> Result {
+    let (output, _) = exits(dir, &Vec::from_iter(line.split(' ')), 0)?;
+    ensure!(
+        parts.iter().all(|part| output.contains(part)),
+        "{line}: {output}"
+    );
+    Ok(())
+}
+
+/// Restores the configs of a proxy and an agent. Certificates expire, so they are not among the samples.
+fn restore_setup(samples: &str) -> Result<tempfile::TempDir> {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    restore(Path::new(samples), dir)?;
+    prints(dir, "certs init --cluster example.com", &[])?;
+    for (role, name) in [("proxy", "proxy-1"), ("agent", "a1")] {
         fs::create_dir_all(dir.join("state").join(name))?;
         fs::write(dir.join(format!("state/{name}/denied.txt")), "")?;
-        mesh(&format!(
+        let bundle = format!(
             "certs bundle {role} {name} --proxy 127.0.0.1:7443 --output state/{name}/{name}.join"
-        ))?;
-        let config = mesh(&format!("config show --config {name}.toml"))?;
-        ensure!(parts.iter().all(|part| config.contains(part)), "{config}");
+        );
+        prints(dir, &bundle, &[])?;
     }
-    let plan =
-        mesh("setup site www.example.com --agent a1 --target service:web --dir . --dry-run")?;
-    ensure!(plan.contains("shared/site-www.example.com.toml"), "{plan}");
-    Ok(())
+    Ok(temporary)
+}
+
+#[test]
+fn the_files_of_setup_are_loaded_and_extended() -> Result {
+    let temporary = restore_setup("v0_3/setup")?;
+    let dir = temporary.path();
+    let parts = [
+        "dial_needs_grant = true",
+        "user:admin",
+        "app.example.com",
+        "ops@example.com",
+    ];
+    prints(dir, "config show --config proxy-1.toml", &parts)?;
+    prints(dir, "config show --config a1.toml", &["127.0.0.1:22"])?;
+    let add = "setup site www.example.com --agent a1 --target service:web --dir . --dry-run";
+    prints(dir, add, &["shared/site-www.example.com.toml"])
+}
+
+#[test]
+fn the_checksums_and_records_of_setup_are_understood() -> Result {
+    let temporary = restore_setup("v0_4/setup")?;
+    let dir = temporary.path();
+    prints(
+        dir,
+        "config show --config proxy-1.toml",
+        &["service:sso", "group:ops", "user:carol"],
+    )?;
+    // Setup removes only a file whose checksum matches.
+    prints(
+        dir,
+        "setup site app.example.com --remove --dir . --dry-run",
+        &["would remove"],
+    )?;
+    // Only the record shows that the rule for 127.0.0.1:5432 belongs to the service.
+    prints(
+        dir,
+        "setup allow db --remove --dir . --dry-run",
+        &[r#"+ allow = ["127.0.0.1:22", "10.0.0.7:22"]"#],
+    )
 }

@@ -28,7 +28,7 @@ const FIRST_ALERTS: &[&str] = &[
     "MeshCertificatesRefused",
 ];
 
-/// The alerts that 0.1.0, 0.2.0 and 0.3.0 have added.
+/// The alerts that 0.1.0 to 0.4.0 have added.
 const LATER_ALERTS: &[&str] = &[
     "MeshExpectedAgentMissing",
     "MeshHealthCheckFailing",
@@ -42,6 +42,7 @@ const LATER_ALERTS: &[&str] = &[
     "MeshSiteFailing",
     "MeshPortUnavailable",
     "MeshPortFailing",
+    "MeshFileOverdue",
 ];
 
 fn page(name: &str) -> Result<String> {

@@ -225,6 +225,18 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn names_on_demand_of_version_0_4_are_read_and_written_whole() {
+        let [renewed, failed] = [
+            include_str!("fixtures/v0_4/certificate.json"),
+            include_str!("fixtures/v0_4/wait.json"),
+        ]
+        .map(|text| serde_json::from_str::<Value>(text).unwrap());
+        let certificate = SiteCertificate::parse(reopen(&renewed), "laptop.site.test").unwrap();
+        assert!(certificate.first_issued_at() < certificate.not_before);
+        assert_eq!(reopen::<WaitFile>(&failed).early_failures, 1);
+    }
+
+    #[test]
     fn each_directory_keeps_its_account() {
         let mut file = None;
         for (directory, id) in [("staging", "1"), ("production", "2"), ("production", "3")] {
