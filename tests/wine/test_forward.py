@@ -28,6 +28,14 @@ class Forward(fleet.Case):
                 refusal = self.mesh("forward", "--identity=alice.join", f"{port}:linux/{target}", status=1)
                 self.assert_contains(refusal.err, f"127.0.0.1:{port}", fleet.PORT_IN_USE, "choose another port")
 
+    def test_port_of_a_listener_on_all_addresses_is_refused(self):
+        for target in (self.serve().address, "udp:127.0.0.1:53"):
+            with self.subTest(target):
+                port = targets.free_port()
+                self.start_forward(WINDOWS, f"0.0.0.0:{port}:linux/{target}")
+                refusal = self.mesh("forward", "--identity=alice.join", f"{port}:linux/{target}", status=1)
+                self.assert_contains(refusal.err, f"127.0.0.1:{port}", "choose another port")
+
     def test_port_is_free_again_at_once(self):
         target = f"linux/{self.serve(targets.hello).address}"
         forward = self.start_forward(WINDOWS, f"0:{target}")

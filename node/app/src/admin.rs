@@ -56,9 +56,6 @@ const LOG_TARGET: &str = "node::admin";
 /// The pause after a listener could not accept, for example for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
-/// Length of the queue of TCP connections that are not accepted yet.
-const BACKLOG: i32 = 128;
-
 /// An error that prevents a listener from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
@@ -212,11 +209,9 @@ fn bind_tcp(
     key: &'static str,
 ) -> Result<(TcpListener, SocketAddr), AdminError> {
     let bind = || {
-        let socket = mesh_os::net::bind_tcp(address)?;
-        socket.listen(BACKLOG)?;
-        let listener = std::net::TcpListener::from(socket);
+        let listener = mesh_os::net::listen_tcp(address)?;
         let bound = listener.local_addr()?;
-        Ok((TcpListener::from_std(listener)?, bound))
+        Ok((listener, bound))
     };
     bind().map_err(|error| AdminError::Bind {
         address,

@@ -16,7 +16,7 @@ use mesh_core::config::{self, LogConfig, Settings, Sources};
 use mesh_io::message::shell_word;
 use mesh_proxy::{Phase, Proxy, ProxyParts};
 use rand::RngCore as _;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tower_http::services::ServeDir;
 
 use super::print::print;
@@ -104,7 +104,7 @@ impl Demo {
         let port =
             |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, if free_ports { 0 } else { port }));
         let files = make_files().context("cannot create the files")?;
-        let (file_addr, file_server) = serve_files(port(8125), files.path()).await?;
+        let (file_addr, file_server) = serve_files(port(8125), files.path())?;
         let validity = Validity::days(1)?;
         // An authority near its end would cause warnings in the printed commands.
         let authority = Authority::create("demo.example.com".parse()?, &Validity::days(365)?)?;
@@ -353,11 +353,11 @@ const INDEX: &str = "<!doctype html>\n<title>mesh demo</title>\n\
     <p>This page is served by a file server that only the agent <b>foo</b> is allowed to reach.</p>\n\
     <ul><li><a href=\"hello.txt\">hello.txt</a></li><li><a href=\"large.bin\">large.bin</a>, 8 MiB</li></ul>\n";
 
-async fn serve_files(
+fn serve_files(
     address: SocketAddr,
     dir: &Path,
 ) -> Result<(SocketAddr, tokio::task::JoinHandle<()>)> {
-    let listener = TcpListener::bind(address).await.map_err(|error| {
+    let listener = mesh_os::net::listen_tcp(address).map_err(|error| {
         anyhow!("the file server cannot listen on {address}: {error}; {PORTS_HINT}")
     })?;
     let address = listener.local_addr()?;

@@ -3,6 +3,7 @@
 //! No socket is inherited by a program that this process starts: the standard library, socket2 and tokio create them so.
 
 mod flow;
+mod overlap;
 mod quic;
 #[cfg(linux)]
 mod steering;
@@ -39,6 +40,19 @@ pub const PROBES_MTU: bool = cfg!(unix);
 /// A smaller buffer than this is no better than the system's default.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
 
+/// Length of the queue of connections that a listener of [`listen_tcp`] has not accepted yet.
+const BACKLOG: i32 = 128;
+
+/// Listens on the caller's runtime, for a server with few clients.
+///
+/// # Errors
+/// As [`bind_tcp`].
+pub fn listen_tcp(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
+    let socket = bind_tcp(address)?;
+    socket.listen(BACKLOG)?;
+    tokio::net::TcpListener::from_std(socket.into())
+}
+
 /// Binds a TCP socket that does not listen yet. Connections in TIME-WAIT do not occupy the port, but another listener
 /// does. `[::]` also accepts IPv4, unless a Unix host is configured otherwise.
 ///
@@ -59,11 +73,16 @@ pub fn bind_tcp(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Binds a socket. `[::]` also accepts IPv4, unless a Unix host is configured otherwise.
+/// Binds a socket, unless another one has the port on all addresses. `[::]` also accepts IPv4,
+/// unless a Unix host is configured otherwise.
 ///
 /// # Errors
 /// As [`bind_tcp`].
 pub fn bind(socket: &Socket, address: SocketAddr) -> io::Result<()> {
+    // This depends on the kernel, so `cfg(linux)` would be wrong for a portable build.
+    if !cfg!(target_os = "linux") {
+        overlap::check(address, socket.r#type()?)?;
+    }
     #[cfg(windows)]
     if address.is_ipv6() {
         socket.set_only_v6(false)?;

@@ -78,7 +78,7 @@ impl BrowserLogin {
     pub(super) async fn start(signer: &Signer, args: &LoginArgs) -> Result<Self, CliError> {
         let start: BrowserStart = signer.start(false).await?;
         let issuer = signer.issuer()?;
-        let (listener, port) = listen(start.redirect.port).await?;
+        let (listener, port) = listen(start.redirect.port)?;
         let redirect = Redirect {
             port,
             ..start.redirect
@@ -219,17 +219,17 @@ async fn handle(
 }
 
 /// Listens on `wanted`, or else on any port, and returns the port.
-async fn listen(wanted: u16) -> Result<(TcpListener, u16), CliError> {
-    let bind = async |port| {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+fn listen(wanted: u16) -> Result<(TcpListener, u16), CliError> {
+    let bind = |port| {
+        let listener = mesh_os::net::listen_tcp((Ipv4Addr::LOCALHOST, port).into())?;
         let port = listener.local_addr()?.port();
         std::io::Result::Ok((listener, port))
     };
-    let busy = match bind(wanted).await {
+    let busy = match bind(wanted) {
         Ok(bound) => return Ok(bound),
         Err(error) => error,
     };
-    let (listener, port) = bind(0).await.map_err(|error| {
+    let (listener, port) = bind(0).map_err(|error| {
         CliError::Failed(format!("cannot listen on 127.0.0.1: {error}; use --device"))
     })?;
     remark(&format!(

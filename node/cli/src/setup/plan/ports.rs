@@ -1,7 +1,7 @@
 //! Checks that the ports of a plan are free, before anything is written.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
 use mesh_os::host::{ADVICE, listening_sockets};
@@ -54,7 +54,7 @@ impl PlannedPort {
 
     fn bind_error(&self) -> Option<ErrorKind> {
         let error = match self.protocol {
-            IpProtocol::Tcp => TcpListener::bind(self.address).err(),
+            IpProtocol::Tcp => mesh_os::net::bind_tcp(self.address).err(),
             IpProtocol::Udp => UdpSocket::bind(self.address).err(),
         };
         error.map(|error| error.kind())
@@ -86,6 +86,8 @@ impl PlannedPort {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
 
     #[test]
