@@ -2,6 +2,7 @@
 
 mod check;
 mod list;
+mod localhost;
 pub(super) mod output;
 mod socks;
 mod stdio;
@@ -156,6 +157,7 @@ async fn serve(
     let printer = output.printer();
     let mut following = identity.follow(client.dialer(), move |notice| printer.notice(notice));
     let renewal = identity.renew(client.dialer());
+    let warnings = localhost::warnings(&forwards);
     let mut forwarder = Forwarder::start_ranges(
         &client,
         &SystemNetwork,
@@ -165,6 +167,9 @@ async fn serve(
     )
     .map_err(|error| CliError::Failed(error.to_string()))?;
     let printer = output.printer();
+    for warning in &warnings {
+        printer.notice(&Notice::Warning(warning));
+    }
     for range in &forwards {
         if range.first.is_exposed() {
             printer.exposed(&range.first, &range.local_side());

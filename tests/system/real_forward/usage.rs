@@ -6,7 +6,7 @@ use std::process::Output;
 use ::certs::{Kind, Request, Validity};
 use anyhow::Context as _;
 use mesh_harness::Result;
-use mesh_harness::binary::{free_port, run};
+use mesh_harness::binary::{Process, free_port, run};
 
 use super::support::{Forwarding, certificates, certs};
 
@@ -157,6 +157,21 @@ fn setup_errors_end_the_command() -> Result {
     );
     assert!(error.contains("choose another port"), "{error}");
     Ok(())
+}
+
+#[test]
+fn another_program_at_localhost_causes_a_warning() -> Result {
+    let (fleet, address) = (certificates(0)?, free_port()?);
+    let _other = std::net::TcpListener::bind(("::1", address.port()))?;
+    let line = format!(
+        "forward --proxy {} --identity certs/alice.pem {address}:a1/x:1",
+        free_port()?
+    );
+    let mut forward = Process::start(fleet.dir(), &Vec::from_iter(line.split(' ')))?;
+    forward.wait_for_log(&format!(
+        "another program listens on [::1]:{}",
+        address.port()
+    ))
 }
 
 #[test]
