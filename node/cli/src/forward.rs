@@ -53,6 +53,9 @@ pub struct ForwardArgs {
     /// requires.
     #[arg(long, value_name = "AGENT/TARGET", conflicts_with_all = ["forwards", "json"])]
     stdio: Option<String>,
+    /// With --stdio: if TARGET has port 22 and is not allowed, connect to service:ssh of the agent instead.
+    #[arg(long, requires = "stdio", conflicts_with_all = ["forwards", "files"])]
+    or_service_ssh: bool,
     #[command(flatten)]
     socks: SocksArgs,
     /// A proxy, HOST[:PORT] or a URL; may be repeated, or a list with commas. All addresses of all names are

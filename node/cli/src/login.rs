@@ -31,7 +31,6 @@ use mesh_core::config::input::{Unreadable, read_text_or_pipe};
 use mesh_core::config::join::JoinFile;
 use mesh_core::user::{Event, UserClient, UserConfig};
 use mesh_io::clock::WallClock;
-use mesh_os::shell::Shell;
 use mesh_proto::name::{Cluster, NodeName};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -294,11 +293,7 @@ async fn report(login: &Login, admission: Admission) -> Result<(), CliError> {
         let _ = writeln!(text, "groups: {}", groups.join(", "));
     }
     let _ = writeln!(text, "stored in {}", login.path().display());
-    text.push_str(if Shell::LOCAL.redirects_bytes() {
-        "next: `mesh agents`, `mesh forward`, or `mkdir -p ~/.ssh && mesh ssh-config >> ~/.ssh/config`\n"
-    } else {
-        "next: `mesh agents`, `mesh forward`, or `mesh ssh-config --append`\n"
-    });
+    text.push_str("next: `mesh agents`, `mesh forward`, or `mesh ssh-config --append`\n");
     print(&text)
 }
 

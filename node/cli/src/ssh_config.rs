@@ -28,7 +28,7 @@ pub(super) struct SshConfigArgs {
     #[arg(value_name = "AGENT", default_value = "*", value_parser = agent_pattern, value_delimiter = ',')]
     agents: Vec<String>,
     /// The sshd as the agents reach it: HOST:PORT, unix:PATH or service:NAME. The default is 127.0.0.1, with the port
-    /// that ssh uses.
+    /// that ssh uses, or service:ssh if port 22 is not allowed.
     #[arg(long, value_name = "TARGET")]
     target: Option<Target>,
     /// A proxy, HOST[:PORT] or a URL; may be repeated, or a list with commas.
@@ -64,7 +64,7 @@ pub(super) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
     };
     let target = match &args.target {
         Some(target) => word(target.to_string())?,
-        None => "127.0.0.1:%p".to_owned(),
+        None => "127.0.0.1:%p --or-service-ssh".to_owned(),
     };
     let resume = args.resume.map_or_else(String::new, |timeout| {
         let timeout = humantime::format_duration(timeout).to_string();
@@ -108,12 +108,18 @@ pub(super) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
     }
     for path in dirs.iter().map(|dir| dir.join("config")) {
         let shown = path.display();
+        let earlier = first_line(&path, &|line| selects_any(line, &args.agents, cluster));
         let is_added = append(&path, &lines).map_err(|error| {
             CliError::Failed(format!("cannot add the lines to {shown}: {error}"))
         })?;
         let state = if is_added { "now" } else { "already" };
         print(&format!("{shown} {state} has the lines for {cluster}\n"))?;
-        if let Some(line) = first_match(&path).filter(|_| args.host_lines) {
+        if let Some(line) = earlier.filter(|_| is_added) {
+            remark(&format!(
+                "warning: {shown}:{line}: ssh uses the first match, and this block has the same hosts: remove it, or move it below the new lines\n"
+            ));
+        }
+        if let Some(line) = first_line(&path, &is_match).filter(|_| args.host_lines) {
             remark(&format!(
                 "warning: {shown}:{line}: some programs cannot read Match: remove that block if the new lines replace it\n"
             ));
@@ -158,14 +164,29 @@ fn without_comments(text: &str) -> String {
     String::from_iter(lines.flat_map(|line| ["\n", line, "\n"]))
 }
 
-/// Returns the number of the first line with the keyword `Match`.
-fn first_match(path: &Path) -> Option<usize> {
+/// Returns the number of the first line that is wanted.
+fn first_line(path: &Path, is_wanted: &dyn Fn(&str) -> bool) -> Option<usize> {
     let bytes = read_bounded(path, CONFIG_BYTES_MAX).ok()?;
-    let is_match = |line: &str| {
-        let keyword = line.trim_start().split([' ', '\t', '=']).next();
-        keyword.is_some_and(|keyword| keyword.eq_ignore_ascii_case("match"))
+    Some(
+        String::from_utf8_lossy(&bytes)
+            .lines()
+            .position(is_wanted)?
+            + 1,
+    )
+}
+
+fn is_match(line: &str) -> bool {
+    let keyword = line.trim_start().split([' ', '\t', '=']).next();
+    keyword.is_some_and(|keyword| keyword.eq_ignore_ascii_case("match"))
+}
+
+/// Whether the line has the result of [`host_patterns`] for all agents, or for one of `agents`.
+fn selects_any(line: &str, agents: &[String], cluster: &Cluster) -> bool {
+    let has = |label: &str| {
+        let pattern = format!("{label}.{cluster}");
+        line.split([' ', ',', '"']).any(|word| word == pattern)
     };
-    Some(String::from_utf8_lossy(&bytes).lines().position(is_match)? + 1)
+    !line.starts_with('#') && has("!*.*") && (has("*") || agents.iter().any(|agent| has(agent)))
 }
 
 /// Unlike `Match host`, `Host` compares the name as it was typed, and not the `HostName` of an alias.

@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{self, run};
 use mesh_harness::sshd::Sshd;
 use mesh_harness::{Result, binary};
@@ -102,7 +103,11 @@ fn host_lines_are_appended_once_and_report_an_earlier_match() -> Result {
     assert!(!account.mesh(append, 0, "now has")?.contains("warning"));
     account.mesh(append, 0, "already has")?;
     account.mesh("ssh-config", 0, "--host-lines")?;
-    account.mesh("ssh-config --append", 0, "now has")?;
+    account.mesh(
+        "ssh-config a1 --append",
+        0,
+        "config:4: ssh uses the first match",
+    )?;
     account.mesh(append, 0, "config:10: some programs cannot read Match")?;
     Ok(())
 }
@@ -138,6 +143,44 @@ fn one_file_and_two_commands_lead_to_ssh() -> Result {
         let shown = error.matches("not logged in to test.example.com");
         assert_eq!(shown.count(), 1, "{error}");
     }
+    Ok(())
+}
+
+#[test]
+fn the_step_of_login_works_with_a_grant_for_the_service() -> Result {
+    let (mut fleet, account, sshd) = (Fleet::new(1, 1)?, Account::new()?, Sshd::start(None)?);
+    fleet.start_proxy(
+        0,
+        1,
+        "[[grant]]\nwho = ['user:alice']\nmay = ['dial']\ntargets = ['service:ssh']",
+    )?;
+    let _agent = fleet
+        .agent("a1", &fleet.addresses())
+        .table("agent", &format!("allow = ['{}']", sshd.addr()))
+        .text(&format!(
+            "[[service]]\nname = 'ssh'\naddress = '{}'",
+            sshd.addr()
+        ))
+        .connect()?;
+    let step = "ssh-config --append";
+    assert!(
+        account
+            .login(&bundle(&fleet, "user", "alice")?)?
+            .contains(step)
+    );
+    account.mesh(step, 0, "now has")?;
+    let lines = fs::read_to_string(account.home().join(".ssh/config"))?;
+    account.write("config", config(&sshd) + &lines)?;
+    let ssh = |port: u16| {
+        run(&mut shell(
+            &account,
+            &format!("ssh -F config -p {port} {HOST} true"),
+        )?)
+    };
+    ssh(22)?.must()?;
+    // Another port is another server, and a target without the flag is never replaced.
+    assert!(ssh(2222)?.stderr.contains("cannot reach"));
+    account.mesh("forward --stdio a1/127.0.0.1:22", 1, "cannot reach")?;
     Ok(())
 }
 

@@ -8,8 +8,9 @@ pub(super) mod ssh_error;
 use std::pin::pin;
 use std::time::Duration;
 
-use mesh_core::user::{DialError, Event, Request, UserClient, UserConfig, UserStream};
+use mesh_core::user::{DialError, Event, Request, UserClient, UserConfig, UserDialer, UserStream};
 use mesh_io::forward;
+use mesh_proto::refusal::Reason;
 use tokio::sync::watch;
 
 use self::pipes::take_standard_io;
@@ -61,7 +62,7 @@ pub(super) async fn run(
     });
     let renewal = identity.renew(client.dialer());
     let outcome = {
-        let mut work = pin!(connect(&client, request, causes));
+        let mut work = pin!(connect(&client, request, args.or_service_ssh, causes));
         tokio::select! {
             outcome = &mut work => outcome,
             () = signal => {
@@ -81,10 +82,11 @@ pub(super) async fn run(
 async fn connect(
     client: &UserClient,
     request: &Request,
+    or_service_ssh: bool,
     causes: watch::Receiver<String>,
 ) -> Result<(), CliError> {
     let remote = format!("{}/{}", request.agent, request.target);
-    let stream = dial(client, request, causes).await;
+    let stream = dial(client, request, or_service_ssh, causes).await;
     let stream =
         stream.map_err(|error| CliError::Failed(format!("cannot reach {remote}: {error}")))?;
     let events = caller::PipeEvents::default();
@@ -113,17 +115,50 @@ async fn connect(
     })
 }
 
+/// Grants name an sshd either by its address or as a service, and the lines of `mesh ssh-config` must work with both.
+async fn dial_target(
+    dialer: &UserDialer,
+    request: &Request,
+    or_service_ssh: bool,
+) -> Result<UserStream, DialError> {
+    let refusal = match dialer.dial_resumable(request, None).await {
+        Err(
+            error @ DialError::Refused {
+                reason: Reason::NotAllowed,
+                ..
+            },
+        ) => error,
+        result => return result,
+    };
+    let applies = or_service_ssh && request.target.port() == Some(22);
+    let Some(target) = "service:ssh".parse().ok().filter(|_| applies) else {
+        return Err(refusal);
+    };
+    let agent = request.agent.clone();
+    match dialer
+        .dial_resumable(&Request { agent, target }, None)
+        .await
+    {
+        Err(DialError::Refused {
+            reason: Reason::NotAllowed | Reason::BadTarget,
+            ..
+        }) => Err(refusal),
+        result => result,
+    }
+}
+
 /// Fails at once if the user has too many connections, because ssh's own timeout would hide that reason.
 async fn dial(
     client: &UserClient,
     request: &Request,
+    or_service_ssh: bool,
     causes: watch::Receiver<String>,
 ) -> Result<UserStream, String> {
     let (dialer, mut changes) = (client.dialer(), causes.clone());
     let at_limit = changes.wait_for(|causes| !causes.is_empty() && client.has_reached_limit());
     let result = tokio::select! {
         biased;
-        result = dialer.dial_resumable(request, None) => result,
+        result = dial_target(&dialer, request, or_service_ssh) => result,
         Ok(causes) = at_limit => return Err(causes.clone()),
     };
     let causes = causes.borrow();
