@@ -8,6 +8,7 @@ mod jobs;
 mod outages;
 mod people;
 mod providers;
+mod status;
 mod tokens;
 
 use anyhow::{Context as _, ensure};

@@ -26,6 +26,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::AgentContext;
 use super::failures::FailureKind;
+use super::signer::sso;
 
 /// The most addresses of one name that one attempt tries.
 const ADDRESSES_MAX: usize = 16;
@@ -451,6 +452,7 @@ fn hello_bytes(context: &AgentContext, services: Vec<Service>) -> Result<Vec<u8>
 pub(super) fn announced_services(context: &AgentContext) -> Vec<Service> {
     let services = context.services();
     let mut exposed = context.intercepts.exposed_names();
+    exposed.extend(sso::offered_name(context).filter(|name| !exposed.contains(name)));
     // An exposed port whose name or place a reload has taken is about to end.
     exposed.retain(|name| services.iter().all(|service| service.name != *name));
     services

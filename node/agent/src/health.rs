@@ -49,6 +49,8 @@ pub(super) struct HealthChecks {
     pub(super) errors: Mutex<SortedMap<ServiceName, String>>,
     /// Those services, as they are reported to the proxies.
     pub(super) failing: Live<Vec<ServiceName>>,
+    /// The errors of the agent's own services, which check themselves.
+    built_in: Live<SortedMap<ServiceName, String>>,
     config: Arc<Live<AgentSpec>>,
     network: Arc<dyn Network>,
     /// Not those of the agent's dials, so that a check never waits behind a burst.
@@ -61,11 +63,26 @@ impl HealthChecks {
         Self {
             errors: Mutex::default(),
             failing: Live::new(Vec::new()),
+            built_in: Live::new(SortedMap::new()),
             config,
             network: parts.network.clone(),
             attempts: AttemptLimits::default(),
             metrics: parts.metrics.clone(),
         }
+    }
+
+    /// Sets the result for one of the agent's own services. Returns whether it has begun or ceased to fail.
+    pub(super) fn set_built_in(&self, service: &ServiceName, error: Option<&str>) -> bool {
+        let has_changed = self.built_in.now().contains_key(service) != error.is_some();
+        if has_changed {
+            self.built_in.edit(|errors| {
+                match error {
+                    Some(error) => errors.insert(service.clone(), error.to_owned()),
+                    None => errors.remove(service),
+                };
+            });
+        }
+        has_changed
     }
 }
 
@@ -73,6 +90,7 @@ impl HealthChecks {
 pub(super) async fn run(health: Arc<HealthChecks>) {
     let health = &*health;
     let mut config_changes = health.config.changes();
+    let mut built_in_changes = health.built_in.changes();
     let mut schedule = Schedule::new(Instant::now());
     let mut running = FuturesUnordered::new();
     let errors = &health.errors;
@@ -81,7 +99,11 @@ pub(super) async fn run(health: Arc<HealthChecks>) {
         config_changes.mark_unchanged();
         let checks = configured_checks(health);
         schedule.set_services(checks.keys(), Instant::now());
-        errors.lock().retain(|name, _| checks.contains_key(name));
+        {
+            let (built_in, mut errors) = (health.built_in.now(), errors.lock());
+            errors.retain(|name, _| checks.contains_key(name));
+            errors.extend(SortedMap::clone(&built_in));
+        }
         health.metrics.set_checks(checks.keys(), &errors.lock());
         loop {
             while let Some(name) = schedule.start_due(Instant::now()) {
@@ -97,6 +119,7 @@ pub(super) async fn run(health: Arc<HealthChecks>) {
             tokio::select! {
                 biased;
                 () = config_changes.changed() => break,
+                () = built_in_changes.changed() => break,
                 () = sleep_until(has_changed.then_some(next_report)) => {
                     let failing = errors.lock().keys().cloned().collect();
                     health.failing.replace(failing);

@@ -241,6 +241,7 @@ impl Agent {
         background.spawn_on(context.budget.clone().enforce(), &first);
         background.spawn_on(renewal::run(context.clone()), &first);
         background.spawn_on(health::run(context.health.clone()), &first);
+        background.spawn_on(signer::sso::check_client(context.clone()), &first);
         background.spawn_on(kubernetes::run(context.kubernetes.clone()), &first);
         background.spawn_on(kubernetes::taps::supervise(context.clone()), &first);
         let listeners = ServiceListeners::start(&context, &first);

@@ -7,11 +7,13 @@
 //! |---|---|
 //! | `routes.rs` | the requests inside TLS |
 //! | `provider.rs`, `cache.rs` | requests to a provider; its addresses and keys |
+//! | `client_check.rs` | whether the provider accepts the client secret |
 //! | `token.rs` | the checks of issuer, audience and times |
 //! | `rules.rs` | the name and the groups that claims yield |
 //! | `limits.rs` | the limits of a client's address |
 
 mod cache;
+mod client_check;
 mod limits;
 mod provider;
 mod routes;
@@ -37,6 +39,7 @@ use mesh_core::api::sso::{self, ClusterDocument};
 use mesh_core::link::quic::TunnelStream;
 use mesh_io::clock::WallClock;
 use mesh_io::net::websocket::{self, Role};
+use mesh_proto::name::ServiceName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
@@ -49,6 +52,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use self::cache::ProviderCache;
+use self::client_check::ClientCheck;
+pub(crate) use self::client_check::run as check_client;
 use self::limits::{Client, ClientLimits, ClientPermit};
 pub use self::provider::check as check_provider;
 use self::routes::Caller;
@@ -88,6 +93,7 @@ pub(crate) struct SsoService {
     connections: Arc<Semaphore>,
     limits: ClientLimits,
     providers: ProviderCache,
+    client_check: ClientCheck,
     /// With the time of its creation, in Unix seconds.
     tls: Mutex<Option<(u64, Arc<ServerConfig>)>>,
 }
@@ -103,6 +109,12 @@ pub(crate) fn find<'a>(agent: &'a AgentContext, target: &Target) -> Option<&'a A
     let service = &agent.signer.as_ref()?.sso;
     let is_named = matches!(target, Target::Service(name) if name.as_str() == sso::SERVICE);
     (is_named && agent.config().keys.sso.is_enabled()).then_some(service)
+}
+
+/// Returns the name of the service if this agent offers it.
+pub(crate) fn offered_name(agent: &AgentContext) -> Option<ServiceName> {
+    let name: ServiceName = sso::SERVICE.parse().ok()?;
+    find(agent, &Target::Service(name.clone())).map(|_| name)
 }
 
 /// Logs what the operator must register at the provider, and give to jobs.
@@ -130,6 +142,7 @@ impl SsoService {
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             limits: ClientLimits::default(),
             providers: ProviderCache::default(),
+            client_check: ClientCheck::default(),
             tls: Mutex::new(None),
         })
     }

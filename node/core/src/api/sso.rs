@@ -17,6 +17,9 @@ use serde::{Deserialize, Serialize};
 /// The name of the signer's service.
 pub const SERVICE: &str = "sso";
 
+/// The only cause for which the service fails its health check, with the remedy.
+pub const CLIENT_REJECTED: &str = "the identity provider rejects the client secret: correct sso.client_secret_file or sso.client_id at the signer";
+
 /// The path of the site that leads to it.
 pub const PATH: &str = "/.well-known/mesh";
 

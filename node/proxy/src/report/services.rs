@@ -3,6 +3,7 @@
 use mesh_core::api::admin_api::{
     CheckedServices, Problem, ServiceSummary, ServicesQuery, StepState,
 };
+use mesh_core::api::sso;
 use mesh_core::observe::problems::failing_checks;
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, AgentRef};
@@ -67,11 +68,25 @@ impl Observer {
 
     /// Returns the problem if services of the agents here fail their health checks.
     pub(super) fn health_checks_problem(&self) -> Option<Problem> {
+        let signer = self
+            .settings
+            .config()
+            .renewal
+            .signer
+            .as_ref()
+            .map(AgentName::from);
         let mut failing = SortedSet::new();
         for connection in self.directory.connections.all() {
             if !connection.is_leaving() {
                 let services = connection.failing().into_iter();
-                failing.extend(services.map(|name| format!("{name} of {}", connection.agent)));
+                failing.extend(services.map(|name| {
+                    let agent = &connection.agent;
+                    if name.as_str() == sso::SERVICE && signer.as_ref() == Some(agent) {
+                        format!("{name} of {agent} ({})", sso::CLIENT_REJECTED)
+                    } else {
+                        format!("{name} of {agent}")
+                    }
+                }));
             }
         }
         let failing: Vec<String> = failing.into_iter().collect();

@@ -111,7 +111,7 @@ impl ProviderCache {
     }
 }
 
-fn fetch(
+pub(super) fn fetch(
     agent: &AgentContext,
     issuer: &str,
     (ca, http_proxy): (Option<Authorities>, Option<HttpProxy>),

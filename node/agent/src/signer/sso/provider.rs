@@ -66,6 +66,8 @@ pub(super) struct OauthError {
     pub(super) code: String,
     /// The code with its description.
     pub(super) text: String,
+    /// Whether the provider blames the id or the secret of the client.
+    pub(super) rejects_client: bool,
 }
 
 /// Checks that people can log in at a provider, and returns warnings. An error has the cause and the remedy.
@@ -175,7 +177,13 @@ impl Provider {
         let (status, answer) = (response.status(), object(response.body()));
         let answer = answer.filter(|_| !status.is_server_error());
         match answer {
-            Some(answer) if text_of(&answer, "error").is_some() => Ok(Err(redact(&answer, all))),
+            Some(answer) if text_of(&answer, "error").is_some() => {
+                let mut error = redact(&answer, all);
+                // Some providers have a code of their own, with the status of RFC 6749, section 5.2.
+                error.rejects_client |= status == StatusCode::UNAUTHORIZED
+                    && matches!(&*error.code, "unauthorized_client" | "access_denied");
+                Ok(Err(error))
+            }
             Some(answer) if status.is_success() => Ok(Ok(answer)),
             Some(_) | None => Err(LoginError::Provider(format!(
                 "the provider answered with {status}, and no token"
@@ -227,7 +235,11 @@ fn redact(answer: &Claims, form: &[(&str, &str)]) -> OauthError {
         }
     }
     let text = shortened(text, DESCRIPTION_BYTES_MAX);
-    OauthError { code, text }
+    OauthError {
+        rejects_client: code == "invalid_client",
+        code,
+        text,
+    }
 }
 
 fn endpoint<'a>(metadata: &'a Claims, name: &str) -> Result<&'a str, String> {

@@ -168,6 +168,7 @@ impl<'a> Login<'a> {
             fields.push(("code_challenge_method", "S256"));
             answer = provider.post(DEVICE_ENDPOINT, client, &fields).await?;
         }
+        service.client_check.observe(agent, &answer);
         let answer = answer.map_err(|error| {
             LoginError::Refused(format!("the provider refused the login ({})", error.text))
         })?;
@@ -230,7 +231,9 @@ impl<'a> Login<'a> {
         let (issuer, client) = self.registration(is_device)?;
         let Caller { agent, service, .. } = self.caller;
         let provider = service.providers.get(agent, issuer).await?;
-        let answer = match provider.post(TOKEN_ENDPOINT, client, fields).await? {
+        let answer = provider.post(TOKEN_ENDPOINT, client, fields).await?;
+        service.client_check.observe(agent, &answer);
+        let answer = match answer {
             Ok(answer) => answer,
             Err(error) => {
                 let slow_down = error.code == "slow_down";
