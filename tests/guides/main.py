@@ -67,12 +67,26 @@ def main() -> None:
             failures.append(step.location)
             if not draft:
                 break
+    if not failures:
+        failures += [f"the status on {name}" for name, host in hosts.items() if not ends_ok(host, arguments.timeout)]
     failures += [f"a panic on {name}" for name, host in hosts.items() if "panicked" in host.journal()]
     if failures:
         for name, host in hosts.items():
             print(f"--- logs of {name}\n{host.journal('--lines=15')}", *(job.output() for job in host.background))
         raise PageError(f"failed: {', '.join(failures)}")
     print(f"passed in {time.monotonic() - started:.1f} s")
+
+
+def ends_ok(host: Host, timeout: int) -> bool:
+    """Waits until no node on the host reports a problem."""
+    deadline = time.monotonic() + timeout
+    while (check := host.as_root("bash", "/fixtures/repository/tests/guides/status.sh")).wait():
+        if time.monotonic() > deadline:
+            print(f"FAILED the status on {host.name}\n{check.output()}")
+            return False
+        time.sleep(0.2)
+    print(textwrap.indent(check.output(), f"status on {host.name}: "), end="")
+    return True
 
 
 def perform(step: Step, host: Host, timeout: int) -> str:
