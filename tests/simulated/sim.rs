@@ -11,6 +11,7 @@ mod sockets;
 mod traffic;
 pub(crate) mod users;
 mod users_certificates;
+mod users_detours;
 mod users_isolated;
 mod users_leaving;
 mod users_near;

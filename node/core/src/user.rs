@@ -11,6 +11,7 @@
 //! | `connection.rs` | an accepted connection |
 //! | `dialer.rs` | the handle with which the application opens streams |
 //! | `dial.rs` | a stream to a target, with retries on other connections |
+//! | `detour.rs`, `spares.rs` | dials through other proxies if this one has no path to the agent; the connections for that |
 //! | `resume.rs`, `resume/` | streams that continue on another path, and the reports of their pauses |
 //! | `administer.rs` | a stream to the proxy's admin API |
 //! | `event.rs`, `notice.rs` | the events that the application receives |
@@ -26,6 +27,7 @@ mod administer;
 mod candidates;
 mod connect;
 mod connection;
+mod detour;
 mod dial;
 mod dialer;
 mod event;
@@ -37,6 +39,7 @@ mod reconnect;
 mod refusals;
 mod replace;
 mod resume;
+mod spares;
 pub mod spec;
 
 use std::fmt;
@@ -217,6 +220,8 @@ struct ClientContext {
     budget: Arc<StallBudget>,
     resume_timeout: Mutex<Duration>,
     pauses: Pauses,
+    detours: detour::Detours,
+    spares: spares::Spares,
     has_reached_limit: AtomicBool,
     prefers_near: AtomicBool,
     state: watch::Sender<ClientState>,
@@ -333,6 +338,8 @@ impl UserClient {
             metrics,
             resume_timeout: Mutex::new(ORIGIN_TIMEOUT),
             pauses: Pauses::default(),
+            detours: detour::Detours::default(),
+            spares: spares::Spares::default(),
             has_reached_limit: AtomicBool::new(false),
             prefers_near: AtomicBool::new(!config.takes_leaving),
             state: watch::Sender::new(ClientState::Connecting),
@@ -343,6 +350,7 @@ impl UserClient {
         endpoint::user_client_config(&context.endpoint_parts(&context.config.credentials))?;
         let mut tasks = Tasks::new("connection of a user");
         tasks.spawn(reconnect::run(context.clone()));
+        tasks.spawn(spares::run(context.clone()));
         tasks.spawn_until(&context.cut, context.budget.clone().enforce());
         Ok(Self { context, tasks })
     }

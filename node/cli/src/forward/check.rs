@@ -63,7 +63,7 @@ async fn problem(dialer: &UserDialer, range: &ForwardRange) -> Option<String> {
     let request = Request::get(format!("/api/v1/routes/{agent}"));
     let route: Route = query(dialer, request, Bytes::new()).await?;
     route.holders.is_empty().then(|| {
-        format!("the agent {agent} is offline or unknown, so its forwards fail until it connects; check its name and state with `mesh agents`")
+        format!("the agent {agent} is offline or unknown, so its forwards fail until it connects, unless another of your proxies reaches it; check its name and state with `mesh agents`")
     })
 }
 

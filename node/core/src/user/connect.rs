@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use certs::{Credentials, Kind};
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use mesh_io::net::race::Race;
+use mesh_io::net::race::{Address as _, Race};
 use mesh_proto::close::CloseCode;
 use mesh_proto::distance::is_near;
 use mesh_proto::name::NodeName;
@@ -34,7 +36,7 @@ pub(super) type Accepted = (UserConnection, FrameStream);
 pub(super) enum Acceptable<'a> {
     Any,
     NotIsolated,
-    /// Not isolated, for a client that only measures the proxy.
+    /// Not isolated, for a client that only measures the proxy, or uses it for detours.
     Probed,
     /// Not isolated, and the proxy of this connection or about as near.
     AsNearAs(&'a UserConnection),
@@ -90,6 +92,37 @@ pub(super) async fn round(
         .collect();
     let attempt = |remote| Box::pin(attempt(context, remote, acceptable));
     Race::QUIC.run(candidates, names, attempt).await
+}
+
+/// Resolves the configured proxies within `limit`, and returns the addresses that may lead to another proxy than that
+/// of `current`.
+pub(super) async fn other_addresses(
+    context: &ClientContext,
+    current: &UserConnection,
+    limit: Duration,
+) -> Vec<Remote> {
+    let mut names = Vec::new();
+    for name in &context.config.proxies {
+        names.push(
+            context
+                .transports
+                .resolve(name, AddressUse::Configured, limit),
+        );
+    }
+    let resolved = join_all(names).await.into_iter().flatten();
+    let mut others = Vec::new();
+    let used = &current.candidate;
+    // A name with one address of each version of IP is that of one proxy.
+    let is_used_proxy = |addresses: &[Remote]| {
+        matches!(addresses, [a, b] if a.is_ipv4() != b.is_ipv4())
+            && addresses.iter().any(|it| it.has_address_of(used))
+    };
+    for remote in resolved.filter(|it| !is_used_proxy(it)).flatten() {
+        if !others.contains(&remote) && !remote.has_address_of(used) {
+            others.push(remote);
+        }
+    }
+    others
 }
 
 fn failure(at: String, error: &ConnectError) -> ConnectFailure {

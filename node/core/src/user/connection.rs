@@ -91,6 +91,10 @@ impl UserConnection {
         *self.answered_at.lock() = Instant::now();
     }
 
+    pub(super) fn since_answer(&self) -> Duration {
+        self.answered_at.lock().elapsed()
+    }
+
     /// Records a refusal, and leaves the proxy if it is about to leave. Returns whether it is.
     pub(super) fn handle_refusal(&self, refused: &Refused) -> bool {
         self.mark_answered();
@@ -109,7 +113,7 @@ impl UserConnection {
         self.leave.borrow().is_none()
             && !self.is_isolated()
             && !self.quic.is_silent()
-            && self.answered_at.lock().elapsed() < FRESH_FOR
+            && self.since_answer() < FRESH_FOR
     }
 
     pub(super) fn is_isolated(&self) -> bool {

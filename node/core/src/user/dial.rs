@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::connection::{ProxyReach, UserConnection};
-use super::{ClientContext, ClientState, GaveUp};
+use super::{ClientContext, ClientState, GaveUp, detour};
 use crate::link::dial::{DialFailure, EarlyBytes, PendingDial, Resumption};
 use crate::link::quic::TunnelStream;
 
@@ -122,14 +122,16 @@ pub(super) enum Purpose<'a> {
     EnrolAgain(&'a [u8]),
     /// A stream that may be resumable, with this timeout.
     Offer(Duration),
-    /// A new path, within this deadline.
-    Resume(Resume, Duration),
+    /// A new path.
+    Resume(Resume),
 }
 
 /// A dial that has succeeded.
 pub(super) struct DialledStream {
     pub(super) tunnel: TunnelStream,
     pub(super) connection: Arc<UserConnection>,
+    /// Whether that is a spare connection, and not the one in use.
+    pub(super) is_detour: bool,
     pub(super) answer: Option<ResumeAnswer>,
 }
 
@@ -139,6 +141,13 @@ pub(super) async fn dial(
     purpose: Purpose<'_>,
     early: &mut EarlyBytes<'_>,
 ) -> Result<DialledStream, DialError> {
+    // Boxed, like the search below, so that other dials do not reserve memory for it.
+    if let Some(spare) = detour::known(context, &request.agent)
+        && let Some(result) =
+            Box::pin(detour::follow(context, &spare, request, purpose, early)).await
+    {
+        return result;
+    }
     let config = &context.config;
     let mut tried = Weak::new();
     let mut error = DialError::NoProxy {
@@ -154,7 +163,8 @@ pub(super) async fn dial(
             error = early.fill() => return Err(DialError::Local(error)),
         };
         tried = Arc::downgrade(&connection);
-        let failure = match attempt(context, (&connection, in_use), request, purpose, early).await {
+        let terms = (purpose, config.dial_deadline);
+        let failure = match attempt(context, (&connection, in_use), request, terms, early).await {
             Ok(dialled) => return Ok(dialled),
             Err(failure) => failure,
         };
@@ -162,11 +172,15 @@ pub(super) async fn dial(
             let proxy_leaves = connection.handle_refusal(refused);
             // A proxy reads the payload of a user's dial only after it has accepted the dial, so no target has
             // received any.
-            let found_no_path = matches!(
-                refused.reason,
-                Reason::NoAgent | Reason::Lost | Reason::Timeout
-            );
-            proxy_leaves || (found_no_path && is_replaced_soon(context, &connection).await)
+            let found_no_path = detour::is_without_path(refused.reason);
+            let is_replaced = found_no_path && is_replaced_soon(context, &connection).await;
+            if found_no_path && !is_replaced {
+                let search = detour::search(context, &connection, request, purpose, early);
+                if let Some(result) = Box::pin(search).await {
+                    return result;
+                }
+            }
+            proxy_leaves || is_replaced
         } else {
             let is_lost = failure.reason() == Reason::Lost || connection.quic.is_silent();
             is_lost && !early.were_sent() && !matches!(failure, DialFailure::Local(_))
@@ -245,15 +259,9 @@ pub(super) async fn attempt(
     context: &ClientContext,
     (connection, in_use): (&Arc<UserConnection>, TaskTrackerToken),
     request: &Request,
-    purpose: Purpose<'_>,
+    (purpose, deadline): (Purpose<'_>, Duration),
     early: &mut EarlyBytes<'_>,
 ) -> Result<DialledStream, DialFailure> {
-    let deadline = match purpose {
-        Purpose::Plain(_) | Purpose::EnrolAgain(_) | Purpose::Offer(_) => {
-            context.config.dial_deadline
-        }
-        Purpose::Resume(_, deadline) => deadline,
-    };
     let until = Instant::now() + deadline;
     let mut pending = PendingDial::open(&connection.quic, until, &context.metrics, early).await?;
     pending.defer_early_bytes(!connection.is_fresh());
@@ -270,7 +278,7 @@ pub(super) async fn attempt(
                 early_bytes: pending.seal_early_bytes(wait.min(EARLY_WAIT_MAX)).await?,
             }))
         }
-        Purpose::Resume(resume, _) => Some(ResumeRequest::Resume(resume)),
+        Purpose::Resume(resume) => Some(ResumeRequest::Resume(resume)),
     };
     let resumption = resumption.map(Resumption::new);
     pending.set_resumption(resumption.as_ref());
@@ -306,6 +314,7 @@ pub(super) async fn attempt(
     Ok(DialledStream {
         tunnel,
         connection: connection.clone(),
+        is_detour: false,
         answer: resumption.and_then(|resumption| resumption.answer()),
     })
 }

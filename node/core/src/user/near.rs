@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use certs::Kind;
 use futures_util::future::join_all;
-use mesh_io::net::race::Address as _;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::distance::is_near;
 use mesh_proto::sorted::SortedMap;
@@ -23,7 +22,7 @@ use super::connect::{self, Acceptable, Accepted};
 use super::connection::UserConnection;
 use super::event::ReplaceReason;
 use super::reconnect::RETIRING_MAX;
-use crate::link::connect::{AddressUse, ConnectErrorKind, Remote};
+use crate::link::connect::{ConnectErrorKind, Remote};
 
 /// The least wait before a search, so that a short command causes none.
 const WAIT_MIN: Duration = Duration::from_secs(1);
@@ -181,7 +180,10 @@ impl<'a> Search<'a> {
         if !self.can_succeed() || now.is_some_and(|now| credentials.check_time(now).is_err()) {
             return None;
         }
-        let others = self.other_addresses().await;
+        let mut others =
+            connect::other_addresses(self.context, self.current, self.probe_time()).await;
+        others.retain(|remote| remote.udp().is_some() || !self.uses_udp());
+        others.truncate(CANDIDATES_MAX);
         let mut resting = std::mem::take(&mut self.resting);
         let mut due = Vec::new();
         for remote in others {
@@ -218,33 +220,6 @@ impl<'a> Search<'a> {
             .into_iter()
             .find(|(round_trip, _)| is_near(*round_trip, shortest, false))
             .map(|(_, remote)| remote)
-    }
-
-    /// Resolves the configured proxies, and returns the addresses that may lead to another proxy.
-    async fn other_addresses(&self) -> Vec<Remote> {
-        let (config, transports) = (&self.context.config, &self.context.transports);
-        let mut names = Vec::new();
-        for name in &config.proxies {
-            names.push(transports.resolve(name, AddressUse::Configured, self.probe_time()));
-        }
-        let resolved = join_all(names).await.into_iter().flatten();
-        let mut others = Vec::new();
-        let used = &self.current.candidate;
-        // A name with one address of each version of IP is that of one proxy.
-        let is_used_proxy = |addresses: &[Remote]| {
-            matches!(addresses, [a, b] if a.is_ipv4() != b.is_ipv4())
-                && addresses.iter().any(|it| it.has_address_of(used))
-        };
-        for remote in resolved.filter(|it| !is_used_proxy(it)).flatten() {
-            if others.len() < CANDIDATES_MAX
-                && !others.contains(&remote)
-                && !remote.has_address_of(used)
-                && (remote.udp().is_some() || !self.uses_udp())
-            {
-                others.push(remote);
-            }
-        }
-        others
     }
 
     async fn measure(&self, remote: &Remote) -> Result<Duration, Miss> {

@@ -372,7 +372,7 @@ fn report_loss(context: &ClientContext, connection: &UserConnection, error: &Con
 
 /// Applies the next announcement of the proxy. Cancel safe. It never completes for older proxies, which refuse the
 /// control stream; they refuse dials when they leave.
-async fn receive_notice(control: &mut FrameStream, connection: &UserConnection) {
+pub(super) async fn receive_notice(control: &mut FrameStream, connection: &UserConnection) {
     match control.next().await {
         Ok(UserFrame::Draining(_)) => connection.leave(MoveReason::Draining),
         Ok(UserFrame::Isolation(notice)) => connection.set_isolated(notice.is_isolated),

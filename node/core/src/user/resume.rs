@@ -93,6 +93,7 @@ pub(super) async fn dial(
         ticket,
         attempts: 0,
         tried: Arc::downgrade(&dialled.connection),
+        is_on_detour: dialled.is_detour,
         attempted_at: None,
     };
     Ok(UserStream::Resumable(Box::new(AcceptedOffer {
@@ -112,6 +113,8 @@ struct Origin {
     attempted_at: Option<Instant>,
     /// The connection of the last request.
     tried: Weak<UserConnection>,
+    /// Whether that is a spare connection, and carries the stream.
+    is_on_detour: bool,
 }
 
 impl Origin {
@@ -139,9 +142,13 @@ impl Origin {
         }
     }
 
-    /// Completes when the client uses another connection than that of the last request.
+    /// Completes when the client uses another connection than that of the last request, or gives up that of a detour.
     async fn has_untried_connection(&self) {
-        if acquire(&self.context, &self.tried).await.is_err() {
+        if self.is_on_detour {
+            if let Some(spare) = self.tried.upgrade() {
+                spare.leave_requested().await;
+            }
+        } else if acquire(&self.context, &self.tried).await.is_err() {
             pending::<()>().await;
         }
     }

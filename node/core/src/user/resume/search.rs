@@ -17,6 +17,7 @@ use super::pauses::PauseGuard;
 use crate::link::dial::{DialFailure, EarlyBytes};
 use crate::link::quic::StreamError;
 use crate::user::connection::UserConnection;
+use crate::user::detour::{self, SEARCH_DEADLINE};
 use crate::user::dial::{self, DialError, DialledStream, Purpose, acquire};
 
 /// The least time between two requests of a stream on one connection.
@@ -31,8 +32,11 @@ const MOVE_DEADLINE: Duration = Duration::from_secs(3);
 /// How long a stream whose path works looks for a better one.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a proxy may not find the agent before the client tries another proxy.
+/// How long a proxy may not find the agent before the stream tries the other proxies, and again between such rounds.
 const NO_AGENT_PATIENCE: Duration = Duration::from_secs(3);
+
+/// The longest wait for a spare connection between two requests to the client's own proxy.
+const SPARE_WAIT: Duration = Duration::from_secs(1);
 
 /// The most proxies that one search avoids.
 const UNABLE_MAX: usize = 32;
@@ -47,6 +51,14 @@ pub(super) struct PathSearch<'a> {
     unable: Vec<NodeName>,
     /// The first proxy that has not found the agent for long.
     doubted: Option<NodeName>,
+    /// During a round of detours, the proxies that it has tried.
+    detoured: Vec<NodeName>,
+    /// The last round has found no other proxy.
+    lacks_spares: bool,
+    /// When the next round may begin.
+    detour_at: Instant,
+    /// A spare connection that has reached the agent, for the first request.
+    known: Option<Arc<UserConnection>>,
     last_failure: Option<String>,
 }
 
@@ -72,7 +84,17 @@ impl From<RelayEvent> for Step {
 
 impl<'a> PathSearch<'a> {
     pub(super) fn new(origin: &'a mut Origin) -> Self {
+        let was_on_detour = std::mem::take(&mut origin.is_on_detour);
+        let patience = if was_on_detour {
+            Duration::ZERO
+        } else {
+            NO_AGENT_PATIENCE
+        };
         Self {
+            detoured: Vec::new(),
+            lacks_spares: false,
+            detour_at: Instant::now() + patience,
+            known: detour::known(&origin.context, &origin.request.agent),
             origin,
             since: Instant::now(),
             retry_after: RETRY_MIN,
@@ -141,12 +163,12 @@ impl<'a> PathSearch<'a> {
             event = relay.next_event() => return event.into(),
             acquired = self.next_connection() => acquired,
         };
-        let (connection, in_use) = match acquired {
+        let ((connection, in_use), is_detour) = match acquired {
             Ok(acquired) => acquired,
             Err(error) => return Step::GaveUp(error.to_string()),
         };
         let origin = &mut *self.origin;
-        if origin.tried.as_ptr() != Arc::as_ptr(&connection) {
+        if !is_detour && origin.tried.as_ptr() != Arc::as_ptr(&connection) {
             (origin.tried, self.tried_since) = (Arc::downgrade(&connection), Instant::now());
         }
         origin.attempts += 1;
@@ -158,25 +180,46 @@ impl<'a> PathSearch<'a> {
             received: relay.stream().received_count(),
         };
         let (context, request) = (&origin.context, &origin.request);
-        let deadline = if is_lost {
+        let deadline = if is_detour {
+            SEARCH_DEADLINE
+        } else if is_lost {
             context.config.dial_deadline
         } else {
             MOVE_DEADLINE
         };
-        let (purpose, mut early) = (Purpose::Resume(resume, deadline), EarlyBytes::default());
+        let (terms, mut early) = ((Purpose::Resume(resume), deadline), EarlyBytes::default());
         let dialled = tokio::select! {
             biased;
             event = relay.next_event() => return event.into(),
-            dialled = dial::attempt(context, (&connection, in_use), request, purpose, &mut early) => dialled,
+            dialled = dial::attempt(context, (&connection, in_use), request, terms, &mut early) => dialled,
         };
         origin.attempted_at = Some(Instant::now());
         match dialled {
-            Ok(dialled) => Self::attach(relay, dialled),
-            Err(failure) => self.handle_failure(&connection, failure, deadline),
+            Ok(dialled) => {
+                if is_detour {
+                    context
+                        .detours
+                        .record(&request.agent, Some(&connection.proxy));
+                    (origin.tried, origin.is_on_detour) = (Arc::downgrade(&connection), true);
+                }
+                Self::attach(relay, dialled)
+            }
+            Err(failure) => self.handle_failure(&connection, is_detour, failure, deadline),
         }
     }
 
-    async fn next_connection(&self) -> Result<(Arc<UserConnection>, TaskTrackerToken), DialError> {
+    /// Returns the connection for the next request, and whether it is a spare one.
+    async fn next_connection(
+        &mut self,
+    ) -> Result<((Arc<UserConnection>, TaskTrackerToken), bool), DialError> {
+        // A path that fails right after each request must not cause a busy loop.
+        if let Some(at) = self.origin.attempted_at.filter(|_| self.known.is_some()) {
+            tokio::time::sleep_until(at + RETRY_MIN).await;
+        }
+        if let Some(spare) = self.next_spare().await {
+            let in_use = spare.quic.streams.token();
+            return Ok(((spare, in_use), true));
+        }
         let origin = &*self.origin;
         if let Some(at) = origin.attempted_at {
             tokio::select! {
@@ -185,7 +228,24 @@ impl<'a> PathSearch<'a> {
                 () = tokio::time::sleep_until(at + self.retry_after) => {}
             }
         }
-        acquire(&origin.context, &Weak::new()).await
+        Ok((acquire(&origin.context, &Weak::new()).await?, false))
+    }
+
+    async fn next_spare(&mut self) -> Option<Arc<UserConnection>> {
+        if self.detoured.is_empty() {
+            return self.known.take();
+        }
+        let next = self.origin.context.spares.other_than(&self.detoured);
+        // The agent may return to the client's own proxy, while a dead one delays the round.
+        let spare = tokio::time::timeout(SPARE_WAIT, next).await.ok()?;
+        if let Some(spare) = &spare {
+            self.detoured.push(spare.proxy.clone());
+        } else {
+            self.lacks_spares = self.detoured.len() == 1;
+            self.detoured.clear();
+            self.detour_at = Instant::now() + NO_AGENT_PATIENCE;
+        }
+        spare
     }
 
     fn attach(relay: &mut Relay, dialled: DialledStream) -> Step {
@@ -200,7 +260,8 @@ impl<'a> PathSearch<'a> {
 
     fn handle_failure(
         &mut self,
-        connection: &UserConnection,
+        connection: &Arc<UserConnection>,
+        is_detour: bool,
         failure: DialFailure,
         deadline: Duration,
     ) -> Step {
@@ -212,11 +273,25 @@ impl<'a> PathSearch<'a> {
         if matches!(reason, Reason::NotAllowed | Reason::BadTarget) {
             return Step::GaveUp(message);
         }
+        if is_detour {
+            return Step::Continue;
+        }
+        let context = &self.origin.context;
+        if !detour::are_permitted(context, connection) {
+            self.lacks_spares = true;
+        } else if detour::is_without_path(reason)
+            && self.detoured.is_empty()
+            && Instant::now() >= self.detour_at
+        {
+            context.spares.request(connection);
+            self.detoured.push(connection.proxy.clone());
+        }
         let has_waited = self.tried_since.elapsed() >= NO_AGENT_PATIENCE;
         let first = || connection.proxy.clone();
-        // A proxy searches the whole mesh, so that a second opinion is enough. Each change moves all streams.
+        // Behind a load balancer, only a new connection leads to another proxy. That moves all streams, so it is tried once.
         let is_doubted = reason == Reason::NoAgent
             && has_waited
+            && self.lacks_spares
             && *self.doubted.get_or_insert_with(first) == connection.proxy;
         if reason == Reason::Unsupported || is_doubted {
             if !self.unable.contains(&connection.proxy) && self.unable.len() < UNABLE_MAX {
