@@ -145,6 +145,7 @@ pub fn peer(data: &[u8]) {
                     hello.certificate(),
                     hello.deny_list(),
                     hello.deny_part(),
+                    hello.access_part(),
                     hello.config_digests(),
                     hello.accepts_sso(),
                 ));
@@ -154,7 +155,7 @@ pub fn peer(data: &[u8]) {
                 black_box((changed.reconfigured_agents(), changed.config_digests()));
                 black_box((changed.silence(), changed.failing(), changed.deny_part()));
                 black_box((changed.round_trips().count(), changed.clones()));
-                black_box(changed.wants_round_trips());
+                black_box((changed.wants_round_trips(), changed.access_part()));
             }
             PeerFrame::TakenForDead(dead) => {
                 black_box(dead.state());

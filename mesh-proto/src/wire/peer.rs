@@ -102,6 +102,19 @@ const ROUND_TRIPS: u16 = 11;
 /// The tag in a [`PeerChanged`] of a cloned agent's name, followed by words `instance=address`.
 const CLONES: u16 = 12;
 
+/// The tag in a [`PeerHello`] or [`PeerChanged`] of a part of the summary of the sender's access rules, with a first
+/// byte as in [`DENY_PART`].
+const ACCESS_PART: u16 = 13;
+
+fn set_part(ext: &mut Ext, tag: u16, text: &str, has_more: bool) {
+    ext::set_owned(ext, tag, [&[u8::from(has_more)], text.as_bytes()].concat());
+}
+
+fn get_part(ext: &Ext, tag: u16) -> Option<(&str, bool)> {
+    let (has_more, text) = ext::get(ext, tag)?.split_first()?;
+    Some((std::str::from_utf8(text).ok()?, *has_more != 0))
+}
+
 /// Declares the methods for the digests that both [`PeerHello`] and [`PeerChanged`] carry.
 macro_rules! digest_accessors {
     () => {
@@ -135,8 +148,7 @@ macro_rules! digest_accessors {
         #[doc(hidden)]
         #[must_use]
         pub fn with_deny_part(mut self, lines: &str, has_more: bool) -> Self {
-            let value = [&[u8::from(has_more)], lines.as_bytes()].concat();
-            ext::set(&mut self.ext, DENY_PART, &value);
+            set_part(&mut self.ext, DENY_PART, lines, has_more);
             self
         }
 
@@ -144,8 +156,22 @@ macro_rules! digest_accessors {
         #[doc(hidden)]
         #[must_use]
         pub fn deny_part(&self) -> Option<(&str, bool)> {
-            let (has_more, lines) = ext::get(&self.ext, DENY_PART)?.split_first()?;
-            Some((std::str::from_utf8(lines).ok()?, *has_more != 0))
+            get_part(&self.ext, DENY_PART)
+        }
+
+        /// Adds a part of the summary of the sender's access rules.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn with_access_part(mut self, lines: &str, has_more: bool) -> Self {
+            set_part(&mut self.ext, ACCESS_PART, lines, has_more);
+            self
+        }
+
+        /// Like [`Self::deny_part`], for that summary.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn access_part(&self) -> Option<(&str, bool)> {
+            get_part(&self.ext, ACCESS_PART)
         }
 
         /// Adds the digests of the sender's grants and sites.

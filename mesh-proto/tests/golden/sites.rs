@@ -147,6 +147,25 @@ fn grants_and_sites_of_a_peer() {
 }
 
 #[test]
+fn parts_of_an_access_summary() {
+    let (profile, ext) = (leaving_profile(), Ext::new());
+    let hello = PeerHello { profile, ext }.with_access_part("", true);
+    assert_eq!(hello.access_part(), Some(("", true)));
+    pinned(
+        &PeerFrame::Hello(hello),
+        &["00000025 0401", LEAVING_PROFILE, "01 0d 01 01"],
+    );
+
+    let (profile, ext) = (leaving_profile(), Ext::new());
+    let changed = PeerChanged { profile, ext }.with_access_part("a\n", false);
+    assert_eq!(changed.access_part(), Some(("a\n", false)));
+    pinned(
+        &PeerFrame::Changed(changed),
+        &["00000027 0402", LEAVING_PROFILE, "01 0d 03 00 610a"],
+    );
+}
+
+#[test]
 fn parts_of_a_deny_list() {
     let (profile, ext) = (leaving_profile(), Ext::new());
     let hello = PeerHello { profile, ext };
