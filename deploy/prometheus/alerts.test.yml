@@ -467,6 +467,32 @@ tests:
           - labels: 'ALERTS{alertname="MeshDenyListsDiffer", alertstate="firing", instance="bad", kind="deny_lists_differ", severity="critical"}'
             value: 1
 
+  - name: access differs between proxies
+    interval: 1m
+    input_series:
+      - { series: 'mesh_problems{instance="bad", kind="access_differs"}', values: 0 1x40 }
+      - { series: 'mesh_problems{instance="good", kind="access_differs"}', values: 0 1 1 0x38 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 2m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 3m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshAccessDiffers", alertstate="firing", instance="bad", kind="access_differs", severity="critical"}'
+            value: 1
+
+  - name: denials are not saved
+    interval: 1m
+    input_series:
+      - { series: 'mesh_problems{instance="bad", kind="denials_unsaved"}', values: 0 1x40 }
+      - { series: 'mesh_problems{instance="good", kind="denials_unsaved"}', values: 0 1 1 0x38 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 2m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 3m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshDenialsUnsaved", alertstate="firing", instance="bad", kind="denials_unsaved", severity="critical"}'
+            value: 1
+
   # Time begins at 0: certificates that have 14 days and 2 days left after 2 h, and one of 90 days.
   - name: certificates expire
     interval: 1h

@@ -205,6 +205,27 @@ groups:
           description: A proxy that lacks an entry admits that certificate to the whole cluster.
           remedy: Find the peers with `mesh status`, and give all proxies the same entries; docs/ALERTS.md#meshdenylistsdiffer
 
+      - alert: MeshAccessDiffers
+        # The problem itself begins after a minute.
+        expr: mesh_problems{kind="access_differs"} > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} has other grants, sites, tokens or client CAs than some of its peers.'
+          description: Access that was removed at one proxy may still work at another.
+          remedy: Find the differences with `mesh status`, and give all proxies the same files; docs/ALERTS.md#meshaccessdiffers
+
+      - alert: MeshDenialsUnsaved
+        expr: mesh_problems{kind="denials_unsaved"} > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} cannot save new entries of its deny list.'
+          description: The entries apply, but a restart would lose them.
+          remedy: Find the reason with `mesh status`, and repair the disk or the file; docs/ALERTS.md#meshdenialsunsaved
+
       - alert: MeshProblem
         # The other kinds have alerts of their own.
         expr: mesh_problems{kind=~"acme_limit|agent_certificates|default_access|failed_over|generation|imbalance|slow_readers|standby_in_use|standby_missing|state_dir|superseded|tunnels"} > 0

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::Full;
 use mesh_harness::Result;
+use mesh_harness::binary::Process;
 use mesh_harness::http::{Answer, Client, get};
 use mesh_harness::programs::{command, run_fed};
 use serde_json::{Value, json};
@@ -111,6 +112,7 @@ const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
     ),
     ("get", "/api/v1/deny", "", None, 200),
     ("get", "/api/v1/deny/matches", "?entry=agent:a1", None, 200),
+    ("get", "/api/v1/person", "?address=a@example.com", None, 200),
     ("post", "/api/v1/deny", "", Some(r#"{"entry":"a1"}"#), 400),
     (
         "post",
@@ -138,6 +140,7 @@ async fn responses_match_the_openapi_document() -> Result {
     std::fs::write(path, config)?;
     let process = fleet.proxies[0].process.as_mut().context("no proxy")?;
     process.wait_for_log("changed: tls.deny")?;
+    let _signer = start_signer(&fleet)?;
     let admin = fleet.proxies[0].admin;
     let answer = get(admin, "/api/v1/openapi.json").await?;
     let document: Value = serde_json::from_slice(&answer.body)?;
@@ -199,6 +202,21 @@ async fn responses_match_the_openapi_document() -> Result {
         }
     }
     Ok(())
+}
+
+/// It never contacts its provider, because no one logs in.
+fn start_signer(fleet: &Fleet) -> Result<Process> {
+    fleet.issue(certs::Kind::Agent, "signer")?;
+    let proxy = fleet.proxies[0].quic;
+    let config = format!(
+        "tls = {{ ca = 'ca.pem', cert = 'signer.pem', key = 'signer.key' }}\nagent.proxies = ['{proxy}']\n\
+         [sso]\nissuer = 'https://127.0.0.1:1'\nclient_id = 'mesh'\ndomain = 'example.com'\nproxies = ['{proxy}']\n\
+         [[sso.group]]\nname = 'ops'\nclaims = {{ groups = 'ops' }}\n"
+    );
+    fleet.write("sso.toml", &config)?;
+    let mut signer = Process::start(fleet.dir(), &["certs", "serve", "--dir", "."])?;
+    signer.wait_for_log("ready: renews")?;
+    Ok(signer)
 }
 
 /// Prints each response that does not match its schema.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mesh_core::api::expiry::Lifetime;
 use mesh_core::config::{AgentSpec, AuthFiles, DenyList, Reloaded, ServiceConfig};
 use mesh_core::link::connect::Transports;
-use mesh_core::link::denied::{self, AddEntryError};
+use mesh_core::link::denied::{AddEntryError, DenyAdditions, Repetition};
 use mesh_core::link::drain::DrainGate;
 use mesh_core::link::hooks::Hooks;
 use mesh_core::link::quic::keys::EndpointKeys;
@@ -69,6 +69,7 @@ pub struct PoolParts {
 pub struct AgentContext {
     /// It can be replaced while the agent runs, so do not keep a copy.
     pub(super) config: Arc<Live<AgentSpec>>,
+    pub(super) denials: Arc<DenyAdditions>,
     pub(super) transports: Arc<Transports>,
     pub(super) health: Arc<HealthChecks>,
     pub(super) kubernetes: Arc<KubernetesState>,
@@ -134,6 +135,7 @@ impl AgentContext {
                 parts.random.clone(),
                 parts.node_metrics.clone(),
             ),
+            denials: Arc::new(DenyAdditions::new(cluster.clone(), config.deny.clone())),
             signer: Signer::new(&config.renewal),
             renewals: RenewalHistory::new(&config.renewal),
             outdated_files: Live::new(None),
@@ -189,7 +191,10 @@ impl AgentContext {
 
     /// Adds an entry to `tls.deny` on behalf of `who`.
     pub(crate) async fn deny(&self, entry: &str, who: &str) -> Result<(), AddEntryError> {
-        denied::add_entry(&self.config, &self.cluster, entry, who).await
+        let enforce = |deny| self.set_deny_list(&deny);
+        self.denials
+            .add(entry, who, Repetition::MovesTime, enforce)
+            .await
     }
 
     /// Applies the parts of a new config of the same identity that a running agent can change. Open connections
@@ -200,20 +205,31 @@ impl AgentContext {
             .set_credentials(&config.common.credentials);
         self.pool
             .configure(config.proxies.clone(), config.connection_count);
-        self.config.replace(config);
+        self.replace_config(Some(config.deny.clone()), config);
         reloaded
     }
 
     /// Applies a deny list, and nothing else.
     pub fn revoke(&self, deny: &Arc<DenyList>) {
+        self.denials
+            .apply(Some(deny.clone()), |deny| self.set_deny_list(&deny));
+    }
+
+    fn set_deny_list(&self, deny: &Arc<DenyList>) {
         self.config.edit(|config| config.deny = deny.clone());
+    }
+
+    fn replace_config(&self, loaded: Option<Arc<DenyList>>, config: AgentSpec) {
+        self.denials.apply(loaded, |deny| {
+            self.config.replace(AgentSpec { deny, ..config });
+        });
     }
 
     /// Limits the tokens in force to those that `files` contain.
     pub fn limit_auth(&self, files: &AuthFiles) {
         let mut config = AgentSpec::clone(&self.config());
         if config.limit_auth(files) {
-            self.config.replace(config);
+            self.replace_config(None, config);
         }
     }
 

@@ -239,6 +239,7 @@ impl Agent {
             .unwrap_or_else(Handle::current);
         let mut background = Tasks::new("background work of an agent");
         background.spawn_on(context.budget.clone().enforce(), &first);
+        background.spawn_on(context.denials.clone().save(), &first);
         background.spawn_on(renewal::run(context.clone()), &first);
         background.spawn_on(health::run(context.health.clone()), &first);
         background.spawn_on(signer::sso::check_client(context.clone()), &first);

@@ -117,7 +117,8 @@ impl Observer {
     /// Returns the current problems, the worst first.
     pub fn problems(&self) -> Vec<Problem> {
         let context = &self.context;
-        let mut problems = context.last_reload.problems();
+        let mut problems = Vec::from_iter(context.denials.problem());
+        problems.extend(context.last_reload.problems());
         let (counts, failing) = (context.pool.counts(), context.pool.current_failure());
         if !self.is_leaving() && counts.connected < counts.desired {
             let why = failing.map_or_else(String::new, |why| format!(": {why}"));

@@ -16,7 +16,8 @@ use certs::{
 use data_encoding::BASE64;
 use http::Extensions;
 use http::StatusCode;
-use mesh_core::api::admin_api::DenyRequest;
+use mesh_core::api::admin_api::{DenyRequest, Person, PersonQuery};
+use mesh_core::api::sso::PERSON_PATH;
 use mesh_core::config::RenewalSettings;
 use mesh_core::link::denied;
 use mesh_core::link::quic::TunnelStream;
@@ -66,6 +67,7 @@ pub(super) async fn serve(
     let routes = Router::new()
         .route(renewal::PATH, post(renew))
         .route(denied::SIGNER_PATH, post(deny))
+        .route(PERSON_PATH, post(person))
         .layer(DefaultBodyLimit::max(renewal::BODY_BYTES_MAX))
         .with_state(Caller {
             agent,
@@ -227,4 +229,20 @@ async fn deny(
     let added = caller.agent.deny(&request.entry, "a proxy").await;
     added.map_err(|error| RequestError(error.status(), error.to_string()))?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Returns the name that a login with an address gets.
+async fn person(
+    State(caller): State<Caller>,
+    Json(query): Json<PersonQuery>,
+) -> Result<Json<Person>, RequestError> {
+    if !renewal::is_proxy(&caller.principal) {
+        return Err(RequestError(
+            StatusCode::FORBIDDEN,
+            "only proxies may request names".into(),
+        ));
+    }
+    let name = sso::name_of_address(&caller.agent.config().keys.sso, &query.address);
+    let name = name.map_err(|why| RequestError(StatusCode::BAD_REQUEST, why))?;
+    Ok(Json(Person { name }))
 }

@@ -21,6 +21,7 @@
 //! | `show`, `annotate` | the effective configuration, with the origin of each value |
 //! | `reload` | the keys that a reload has changed |
 //! | `plan`, `digests`, `rights` | the effects of a staged config; the digests that peers compare; the form of grants for both |
+//! | `access` | the summary by which proxies find that they admit different clients |
 //! | `auth_files` | removals from files of tokens and authorities, which need no valid config |
 //! | [`join`] | the file that `mesh certs bundle` writes |
 //! | [`secret`] | tables of tokens |
@@ -29,6 +30,7 @@
 //! To add a key, declare it with a default in its file of `sections`. Then `BLESS=1 cargo test config::`
 //! updates `docs/reference/config.md`, the examples that `mesh config init` writes, and the expected errors of the tests.
 
+mod access;
 mod annotate;
 mod auth_files;
 mod checker;
@@ -74,6 +76,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use access::{AccessRules, AccessSummary};
 pub use auth_files::AuthFiles;
 pub use checker::LINES_FILE_BYTES_MAX;
 pub use cores::DefaultShards;

@@ -13,6 +13,7 @@
 //! | `renewal.rs` | renews the node's certificate |
 //! | `web.rs` | requests to ACME authorities and identity providers |
 //! | `instance.rs` | the id of an agent's process, and whether a former one has ended |
+//! | `history.rs` | the peers and the host names that a proxy has had |
 //! | `hooks.rs` | callbacks of an embedding application |
 
 pub mod answer;
@@ -23,6 +24,7 @@ pub mod dial;
 pub mod drain;
 pub mod final_end;
 pub mod flow;
+pub mod history;
 pub mod hooks;
 pub mod instance;
 pub mod quic;

@@ -6,8 +6,9 @@
 //! | `dial.rs` | connects to an address, exchanges hellos, and replaces the connection |
 //! | `hello.rs` | the hellos at the start of a connection |
 //! | `connection.rs` | the control stream, gossip and streams of an open connection |
-//! | `denials.rs` | sends and receives deny lists |
-//! | `deny_comparison.rs` | detects peers with another deny list |
+//! | `lists.rs` | sends and receives deny lists and summaries of access rules |
+//! | `comparison.rs` | detects peers that admit other clients |
+//! | `history.rs` | records the peers and the entrances that this proxy has had |
 //! | `join.rs` | delays readiness until this proxy knows the agents of its peers |
 //! | `streams.rs` | the requests of a peer, one per stream |
 //! | `reads.rs` | reads reports from all peers, and serves such reads |
@@ -21,13 +22,14 @@
 //! Gossip is sent in datagrams, which can be lost. A proxy therefore also sends changes of its own profile on the control
 //! stream, and the end of a connection starts a suspicion at once.
 
+pub(crate) mod comparison;
 mod connection;
-mod denials;
-pub(crate) mod deny_comparison;
 mod dial;
 mod epoch;
 mod hello;
+pub(crate) mod history;
 pub(crate) mod join;
+mod lists;
 mod maintain;
 pub(crate) mod reads;
 mod routes;
@@ -40,6 +42,7 @@ use mesh_core::link::quic::Connection;
 use mesh_proto::close::CloseCode;
 
 use self::hello::PeerError;
+use self::history::History;
 pub(super) use self::maintain::peer_addresses;
 use self::reads::ReadServer;
 use crate::acme::Acme;
@@ -64,6 +67,7 @@ pub(super) struct Peers {
     pub(super) directory: Arc<AgentDirectory>,
     pub(super) mesh: Arc<Mesh>,
     pub(super) links: Arc<PeerLinks>,
+    pub(super) history: Arc<History>,
     pub(super) acme: Arc<Acme>,
     pub(super) router: Arc<Router>,
     pub(super) transports: Arc<Transports>,

@@ -16,6 +16,7 @@ mod steps;
 mod streams;
 mod traffic;
 mod user_ingresses;
+mod users;
 mod view;
 mod whole_mesh;
 
@@ -52,7 +53,8 @@ use crate::directory::agent_connection::AgentConnection;
 use crate::directory::members::Mesh;
 use crate::directory::peer_links::{PeerLink, PeerLinks};
 use crate::health::sites::SiteHealth;
-use crate::peers::deny_comparison::DenyComparison;
+use crate::peers::comparison::Comparison;
+use crate::peers::history::History;
 use crate::peers::peer_addresses;
 use crate::peers::reads::PeerReader;
 use crate::router::Router;
@@ -92,7 +94,8 @@ pub struct Observer {
     pub(super) ingress_addrs: Arc<Live<Vec<ListenRange>>>,
     /// The problem of the state directory, if the last write failed.
     pub(super) state_problem: Arc<Live<Option<Problem>>>,
-    pub(super) deny_comparison: Arc<DenyComparison>,
+    pub(super) comparison: Arc<Comparison>,
+    pub(super) history: Arc<History>,
     /// The problem of uneven shares, while it lasts.
     pub(super) imbalance: Arc<Live<Option<Problem>>>,
     /// The latest sample of the sites.

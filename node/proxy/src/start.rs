@@ -51,6 +51,7 @@ use crate::ingress::{self, IngressContext, Ingresses, Shards};
 use crate::listen::admission::Admission;
 use crate::listen::websocket::WebSocketServer;
 use crate::listen::{listen, server_config};
+use crate::peers::history::History;
 use crate::peers::reads::PeerReader;
 use crate::report::Observer;
 use crate::router::Router;
@@ -283,7 +284,8 @@ impl Proxy {
                     mesh.clone(),
                     links.clone(),
                 )),
-                deny_comparison: Arc::default(),
+                comparison: Arc::default(),
+                history: Arc::new(History::open(config.state_dir.as_deref())),
                 imbalance: Arc::new(Live::new(None)),
                 sites: Arc::new(Live::new(Vec::new())),
                 ports: Arc::new(Live::new(Vec::new())),

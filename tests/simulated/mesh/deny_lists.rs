@@ -1,5 +1,6 @@
 //! Proxies compare their deny lists and grants.
 
+mod access;
 mod adoption;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ fn differing(world: &World, proxy: NodeId) -> Result<String> {
     };
     ensure!(problem.remedy.contains("tls.deny"), "{problem:?}");
     let (_, peers) = problem.what.split_once("that of ").context("no peers")?;
+    let (peers, _) = peers.split_once(": ").context("no entries")?;
     Ok(peers.to_owned())
 }
 
@@ -73,7 +75,22 @@ fn a_lasting_difference_of_deny_lists_is_a_problem() -> Result {
         assert_eq!(all_differing(world)?, expected);
 
         deny(world, proxies[2], &entries)?;
+        // An earlier time beside a later one denies nothing more.
+        deny(
+            world,
+            proxies[0],
+            &["user:al issued-before 2020-01-01T00:00:00Z"],
+        )?;
+        for proxy in &proxies {
+            deny(
+                world,
+                *proxy,
+                &["user:al issued-before 2021-01-01T00:00:00Z"],
+            )?;
+        }
         world.run_for(SECOND).await;
+        assert_eq!(all_differing(world)?, ["", "", ""]);
+        world.run_for(90 * SECOND).await;
         assert_eq!(all_differing(world)?, ["", "", ""]);
         Ok(())
     })

@@ -57,6 +57,7 @@ pub(crate) use self::client_check::run as check_client;
 use self::limits::{Client, ClientLimits, ClientPermit};
 pub use self::provider::check as check_provider;
 use self::routes::Caller;
+pub(super) use self::rules::name_of_address;
 use crate::AgentContext;
 use crate::request_error::RequestError;
 

@@ -1,4 +1,4 @@
-//! The handlers of `/api/v1/deny`.
+//! The handlers of `/api/v1/deny` and `/api/v1/person`.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,9 @@ use axum::extract::Query;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_core::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope};
+use mesh_core::api::admin_api::{
+    DenyMatches, DenyQuery, DenyRequest, DenyScope, Person, PersonQuery,
+};
 use mesh_proto::grant::Permission;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
@@ -18,6 +20,7 @@ pub(super) fn endpoints() -> Endpoints {
     vec![
         (Permission::Admin, routes!(scope, add)),
         (Permission::Admin, routes!(matches)),
+        (Permission::Admin, routes!(person)),
     ]
 }
 
@@ -32,6 +35,7 @@ async fn scope(api: Api) -> Json<DenyScope> {
         Node::Agent(agent) => DenyScope {
             node: agent.status().name,
             proxies: BTreeMap::new(),
+            absent: BTreeMap::new(),
             signer: None,
         },
     })
@@ -78,4 +82,20 @@ async fn add(
     };
     added.map_err(|error| ErrorResponse(error.status(), error.to_string()))?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Returns the name that single sign-on gives the person with an email address.
+#[utoipa::path(
+    get, path = "/api/v1/person", tag = "mesh", operation_id = "person",
+    params(PersonQuery),
+    responses((status = 200, description = "The name, as the signer derives it", body = Person))
+)]
+async fn person(
+    api: Api,
+    query: Result<Query<PersonQuery>, QueryRejection>,
+) -> ApiResult<Json<Person>> {
+    let found = api.proxy()?.person(&query?.0).await;
+    found
+        .map(Json)
+        .map_err(|error| ErrorResponse(StatusCode::BAD_GATEWAY, error.to_string()))
 }

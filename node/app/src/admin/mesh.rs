@@ -142,19 +142,19 @@ async fn explain(
 ) -> ApiResult<Json<Explanation>> {
     let proxy = api.proxy()?;
     let Json(request) = request?;
-    let dial = authorize_dial(proxy, &caller, &view, &request)?;
+    let dial = authorize_dial(proxy, &caller, &view, &request).await?;
     Ok(Json(proxy.explain(dial, &caller).await))
 }
 
 /// Parses the request for a test dial, and checks that the caller may make it.
-pub(super) fn authorize_dial(
+pub(super) async fn authorize_dial(
     proxy: &Observer,
     caller: &Caller,
     view: &View,
     request: &ExplainRequest,
 ) -> ApiResult<ExplainQuery> {
     let mut dial = ExplainQuery::try_from(request).map_err(bad_request)?;
-    authorize_principal(proxy, caller, &mut dial.actor)?;
+    authorize_principal(proxy, caller, &mut dial.actor).await?;
     // The explanation of anything else describes sites and other agents. That of a forbidden agent ends at the grants.
     if let View::Own(user) = view
         && request.agent.parse::<AgentRef>().is_err()
@@ -184,18 +184,18 @@ async fn access(
 ) -> ApiResult<Json<AccessDecision>> {
     let proxy = api.proxy()?;
     let Json(request) = request?;
-    let query = authorize_access(proxy, &caller, &request)?;
+    let query = authorize_access(proxy, &caller, &request).await?;
     Ok(Json(proxy.explain_access(query)))
 }
 
 /// Parses the request for a decision, and checks that the caller may see it.
-pub(super) fn authorize_access(
+pub(super) async fn authorize_access(
     proxy: &Observer,
     caller: &Caller,
     request: &AccessRequest,
 ) -> ApiResult<AccessQuery> {
     let mut query = AccessQuery::try_from(request).map_err(bad_request)?;
-    authorize_principal(proxy, caller, &mut query.actor)?;
+    authorize_principal(proxy, caller, &mut query.actor).await?;
     if let Some(principal) = &request.principal {
         tracing::info!(target: "audit", who = %caller, principal, agent = request.agent, dialled = request.target, "the grants of a principal were checked");
     }
@@ -204,7 +204,7 @@ pub(super) fn authorize_access(
 
 /// Makes a remote caller the default principal. Another one, or other groups, need the right `admin`, because the answer
 /// reveals their grants, and a test dial uses them.
-fn authorize_principal(
+async fn authorize_principal(
     proxy: &Observer,
     caller: &Caller,
     checked: &mut Option<Actor>,
@@ -214,13 +214,19 @@ fn authorize_principal(
         if checked.principal == user.principal && checked.attributes == *UserAttributes::NONE {
             checked.clone_from(user);
         }
-        if checked != user && !proxy.may(user, Permission::Admin) {
+        if checked == user {
+            return Ok(());
+        }
+        if !proxy.may(user, Permission::Admin) {
             let message = format!(
                 "{user} may not check a dial as {}: that requires the right `admin`",
                 checked.describe()
             );
             return Err(ErrorResponse(StatusCode::FORBIDDEN, message));
         }
+    }
+    if let Some(checked) = checked {
+        proxy.add_connected_groups(caller, checked).await;
     }
     Ok(())
 }

@@ -125,7 +125,7 @@ async fn explain(
     request: Result<Json<ExplainRequest>, JsonRejection>,
 ) -> ApiResult<Json<MeshExplanation>> {
     let (proxy, Json(request)) = (api.proxy()?, request?);
-    let dial = authorize_dial(proxy, &caller, &view, &request)?;
+    let dial = authorize_dial(proxy, &caller, &view, &request).await?;
     let explanation = proxy.mesh_explain(reader(&caller, &view), request, dial);
     Ok(Json(explanation.await))
 }
@@ -143,6 +143,6 @@ async fn access(
     request: Result<Json<AccessRequest>, JsonRejection>,
 ) -> ApiResult<Json<MeshAccessDecision>> {
     let (proxy, Json(request)) = (api.proxy()?, request?);
-    let query = authorize_access(proxy, &caller, &request)?;
+    let query = authorize_access(proxy, &caller, &request).await?;
     Ok(Json(proxy.mesh_access(reader(&caller, &view), query).await))
 }

@@ -26,6 +26,9 @@ pub const PATH: &str = "/.well-known/mesh";
 pub const START_PATH: &str = "/start";
 pub const FINISH_PATH: &str = "/finish";
 
+/// The path of `service:renew` at which a proxy requests the name for an address.
+pub const PERSON_PATH: &str = "/person";
+
 /// Begins the names of people.
 pub const PERSON_PREFIX: &str = "sso-";
 

@@ -113,6 +113,15 @@ impl DenyList {
         self.entries.contains(&DenyEntry::Identity(who.clone()))
     }
 
+    /// Whether the list has the entry, or the same `issued-before` with a later time.
+    pub fn includes(&self, entry: &DenyEntry) -> bool {
+        let DenyEntry::IssuedBefore(who, _) = entry else {
+            return self.entries.contains(entry);
+        };
+        let last = DenyEntry::IssuedBefore(who.clone(), i64::MAX);
+        self.entries.range(entry..=&last).next().is_some()
+    }
+
     /// Whether any entry covers these credentials.
     pub fn denies(&self, credentials: &Credentials) -> bool {
         credentials

@@ -51,7 +51,7 @@ impl ProxySpec {
 }
 
 /// Removes the IP address from the principal of an ingress, because each host has its own.
-fn without_host(who: &str) -> String {
+pub(super) fn without_host(who: &str) -> String {
     match who.rsplit_once(':') {
         Some((start, port)) if start.starts_with("ingress:udp:") => format!("ingress:udp:*:{port}"),
         Some((start, port)) if start.starts_with("ingress:") => format!("ingress:*:{port}"),

@@ -143,6 +143,15 @@ impl TokenTable {
         }
     }
 
+    /// Returns a line for each token, from which the digest for peers is made. It has the name and only 16 bits of a
+    /// hash, so that no number of such digests can confirm a guessed token.
+    pub(in crate::config) fn compared_lines(&self) -> impl Iterator<Item = String> {
+        self.by_digest.iter().map(|(digest, name)| {
+            let [first, second, ..] = digest_of(digest);
+            format!("{name} {first:02x}{second:02x}")
+        })
+    }
+
     /// Returns the tokens that both tables have under the same name.
     pub(in crate::config) fn intersection(&self, other: &Self) -> Self {
         let mut by_digest = self.by_digest.clone();

@@ -3,6 +3,7 @@
 
 mod add;
 mod adopted;
+mod file;
 mod matches;
 
 use certs::{Identity, Inspection, Kind, Subject};
@@ -10,8 +11,9 @@ use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
 use rustls_pki_types::CertificateDer;
 
-pub use self::add::{AddEntryError, add_entry};
+pub use self::add::{AddEntryError, DenyAdditions};
 pub use self::adopted::AdoptedDenials;
+pub use self::file::Repetition;
 pub use self::matches::matches;
 use crate::config::{NodeSpec, RoleConfig};
 use crate::link::connections::TrackedConnection;

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use certs::Credentials;
 use mesh_core::config::secret::Digest;
-use mesh_core::config::{DenyList, ProxySpec, TrustConfig};
+use mesh_core::config::{AccessRules, DenyList, ProxySpec, TrustConfig};
 use mesh_core::link::connections::TrackedConnection;
+use mesh_core::link::denied::DenyAdditions;
 use mesh_core::link::quic::{Connection, identity};
 use mesh_core::link::renewal::RenewalHistory;
 use mesh_core::link::trust::{Trust, TrustChange};
@@ -38,6 +39,7 @@ pub struct ProxySettings {
     pub last_reload: LastReload,
     pub(crate) default_access: DefaultAccess,
     pub(crate) adoption: Adoption,
+    pub(crate) denials: Arc<DenyAdditions>,
     pub renewals: RenewalHistory,
     /// The changes of `proxy.allow`.
     pub(crate) allow_changes: Changes,
@@ -47,6 +49,8 @@ pub struct ProxySettings {
     deny_digest: Live<Digest>,
     /// Those of the grants and the sites. Also replaced before `config`.
     config_digests: Live<[Digest; 2]>,
+    /// Also replaced before `config`.
+    pub(crate) access_rules: Live<AccessRules>,
     clock: WallClock,
     node_metrics: NodeMetrics,
 }
@@ -62,11 +66,16 @@ impl ProxySettings {
             last_reload: LastReload::default(),
             default_access: DefaultAccess::default(),
             adoption: Adoption::new(config.adopt_denials),
+            denials: Arc::new(DenyAdditions::new(
+                config.common.cluster.clone(),
+                config.deny.clone(),
+            )),
             renewals: RenewalHistory::default(),
             allow_changes: Changes::default(),
             policy: Live::new(config.policy()),
             deny_digest: Live::new(config.deny.digest()),
             config_digests: Live::new(config.config_digests()),
+            access_rules: Live::new(AccessRules::of(&config)),
             config: Arc::new(Live::new(config)),
             clock,
             node_metrics,
@@ -120,12 +129,20 @@ impl ProxySettings {
             );
         }
         self.set_trust(config.trust.clone());
-        self.deny_digest.replace(config.deny.digest());
         self.config_digests.replace(config.config_digests());
-        let before = self.config.replace(config);
-        if before.allow != self.config().allow {
+        self.replace_config(Some(config.deny.clone()), config);
+        if running.allow != self.config().allow {
             self.allow_changes.notify();
         }
+    }
+
+    /// Replaces only the config, and keeps the added denials. `loaded` is the deny list, if it was read again.
+    pub(crate) fn replace_config(&self, loaded: Option<Arc<DenyList>>, config: ProxySpec) {
+        self.access_rules.replace(AccessRules::of(&config));
+        self.denials.apply(loaded, |deny| {
+            self.deny_digest.replace(deny.digest());
+            self.config.replace(ProxySpec { deny, ..config });
+        });
     }
 
     pub(crate) fn set_credentials(&self, credentials: &Arc<Credentials>) {
@@ -146,6 +163,12 @@ impl ProxySettings {
 
     /// Applies a deny list, and nothing else.
     pub fn revoke(&self, deny: &Arc<DenyList>) {
+        self.denials
+            .apply(Some(deny.clone()), |deny| self.set_deny_list(&deny));
+    }
+
+    /// Only for the lists that `denials` passes.
+    pub(crate) fn set_deny_list(&self, deny: &Arc<DenyList>) {
         self.deny_digest.replace(deny.digest());
         // A renewal may replace the credentials meanwhile.
         self.config.edit(|config| config.deny = deny.clone());

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mesh_core::api::admin_api::PeerFailure;
-use mesh_core::config::DenyList;
 use mesh_core::config::secret::Digest;
+use mesh_core::config::{AccessSummary, DenyList};
 use mesh_core::link::connect::{Fingerprint, HandshakeCertificates};
 use mesh_core::link::connections::{ConnectionMap, TrackedConnection};
 use mesh_core::link::quic::{Connection, SendDatagramError};
@@ -49,6 +49,13 @@ impl PeerDenyList {
     }
 }
 
+/// What the hello of a peer reports of its deny list and its access rules.
+pub(crate) struct AnnouncedLists {
+    pub(crate) deny_digest: Option<Digest>,
+    pub(crate) deny_list: PeerDenyList,
+    pub(crate) compares_access: bool,
+}
+
 /// A connection to a peer that has sent its hello.
 #[derive(Debug)]
 pub(crate) struct PeerLink {
@@ -69,6 +76,10 @@ pub(crate) struct PeerLink {
     deny_list: Mutex<PeerDenyList>,
     /// The digests of the peer's grants and sites. Earlier versions report none.
     config_digests: Mutex<Option<[Digest; 2]>>,
+    /// `None` until the first one has arrived.
+    access: Mutex<Option<Arc<AccessSummary>>>,
+    /// Earlier versions neither send nor read an [`AccessSummary`].
+    pub(crate) compares_access: bool,
     /// The peer is too old for the certificates of single sign-on.
     rejects_sso: AtomicBool,
     /// Whether the proxy with the lower name has dialled it. Of two connections of one transport and the same two starts, both
@@ -92,6 +103,10 @@ impl PeerLink {
 
     pub(crate) fn deny_list(&self) -> PeerDenyList {
         self.deny_list.lock().clone()
+    }
+
+    pub(crate) fn access(&self) -> Option<Arc<AccessSummary>> {
+        self.access.lock().clone()
     }
 
     /// Records the digests of the peer's grants and sites. A frame without them reports no change.
@@ -137,7 +152,7 @@ pub(crate) struct PeerLinks {
     next_number: AtomicU64,
     /// The last failure by peer name or by configured address.
     failures: Mutex<BTreeMap<String, (String, Instant)>>,
-    /// Changes when a connection joins, ends, falls silent or answers again, or its peer reports another deny list.
+    /// Changes when a connection joins, ends, falls silent or answers again, or its peer sends another list.
     version: Changes,
     /// Peers with a connection.
     connected: IntGauge,
@@ -156,7 +171,7 @@ impl PeerLinks {
         }
     }
 
-    /// Notifies of each connection that joins or ends, and of changes of the peers' deny lists.
+    /// Notifies of each connection that joins or ends, and of changes of the peers' deny lists and access rules.
     pub(crate) fn changes(&self) -> Watcher {
         self.version.watch()
     }
@@ -172,14 +187,15 @@ impl PeerLinks {
         epoch: u64,
         connection: Connection,
         dialled: Option<HandshakeCertificates>,
-        deny_digest: Option<Digest>,
-        deny_list: PeerDenyList,
+        lists: AnnouncedLists,
     ) -> LinkGuard<'a> {
         let link = Arc::new(PeerLink {
             by_lower_name: dialled.is_some() == (self.own < name),
             dialled,
-            deny_digest: Mutex::new(deny_digest),
-            deny_list: Mutex::new(deny_list),
+            deny_digest: Mutex::new(lists.deny_digest),
+            deny_list: Mutex::new(lists.deny_list),
+            access: Mutex::default(),
+            compares_access: lists.compares_access,
             config_digests: Mutex::default(),
             rejects_sso: AtomicBool::new(false),
             name,
@@ -211,6 +227,11 @@ impl PeerLinks {
     /// Records the entries that a peer has sent.
     pub(crate) fn set_deny_list(&self, link: &PeerLink, list: PeerDenyList) {
         *link.deny_list.lock() = list;
+        self.version.notify();
+    }
+
+    pub(crate) fn set_access(&self, link: &PeerLink, summary: Arc<AccessSummary>) {
+        *link.access.lock() = Some(summary);
         self.version.notify();
     }
 

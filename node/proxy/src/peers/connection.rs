@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Peers;
-use super::denials::DenySender;
 use super::hello::{OwnDigests, PeerError, PeerHandshake};
+use super::lists::ListSender;
 use crate::clients::trusted;
 use crate::directory::clones::{CloneChanges, CloneReporter};
 use crate::directory::failing_services::HealthReporter;
@@ -66,6 +66,9 @@ impl Peers {
             return self.query_later_start(later, control).await;
         }
         let (name, epoch) = (peer.name.clone(), peer.epoch);
+        // Other deployments and other rollouts may differ on purpose.
+        let is_compared = reported.lists.compares_access
+            && (&peer.group, peer.generation) == (&sent_profile.group, sent_profile.generation);
         let dead = watch::Sender::new(None);
         // Subscribed before the first change, because a new receiver counts the current value as seen.
         let dead_changes = dead.subscribe();
@@ -81,8 +84,7 @@ impl Peers {
             epoch,
             connection.clone(),
             dialled,
-            reported.deny_list,
-            reported.deny_entries,
+            reported.lists,
         );
         guard.link.check_reported(reported.certificate);
         guard.link.record_config_digests(reported.config);
@@ -100,6 +102,7 @@ impl Peers {
             send,
             sent_profile,
             sent_digests,
+            is_compared,
             dead_changes,
         ));
         for kind in route_tables::RouteKind::ALL {
@@ -170,13 +173,14 @@ impl Peers {
         }
     }
 
-    /// Sends the peer the changes of this proxy's profile, digests and deny list. Ends with the connection.
+    /// Sends the peer the changes of this proxy's profile, digests and lists. Ends with the connection.
     async fn send_changes(
         self: Arc<Self>,
         link: Arc<PeerLink>,
         mut send: SendStream,
         mut sent_profile: Profile,
         mut sent_digests: OwnDigests,
+        is_compared: bool,
         mut dead: watch::Receiver<DeadReport>,
     ) {
         let mut changes = self.mesh.changes();
@@ -193,7 +197,8 @@ impl Peers {
             CloneChanges::new(),
         );
         let mut is_config_new = true;
-        let mut denials = DenySender::after_hello(sent_digests.has_denials());
+        let mut lists = ListSender::after_hello(sent_digests.has_denials());
+        let mut access_changes = self.history.summary.changes();
         loop {
             changes.mark_unchanged();
             let own = self.mesh.own();
@@ -237,7 +242,11 @@ impl Peers {
             for report in reports.into_iter().map(PeerFrame::Changed) {
                 bytes.extend(self.env.hooks.encode(&report).unwrap_or_default());
             }
-            for part in denials.frames(&self.settings.config().deny, &own) {
+            let mut parts = lists.deny_frames(&self.settings.config().deny, &own);
+            if is_compared {
+                parts.extend(lists.access_frames(&self.history.summary.now(), &own));
+            }
+            for part in parts {
                 bytes.extend(self.env.hooks.encode(&part).unwrap_or_default());
             }
             let digests = self.own_digests();
@@ -278,6 +287,7 @@ impl Peers {
                 _ = link.connection.closed() => break,
                 () = changes.changed() => {}
                 () = config_changes.changed() => is_config_new = true,
+                () = access_changes.changed() => {}
                 changed = dead.changed() => if changed.is_err() { break },
                 changed = reporter.next() => silences = changed,
                 changed = health.next() => failing = changed,
@@ -308,7 +318,7 @@ impl Peers {
         let mut links = self.links.changes();
         let mut superfluous_since: Option<Instant> = None;
         let mut is_silent = false;
-        let mut deny_entries = BTreeSet::new();
+        let (mut deny_entries, mut access) = (BTreeSet::new(), String::new());
         loop {
             links.mark_unchanged();
             let best = self.links.best(&link.name);
@@ -342,6 +352,9 @@ impl Peers {
                     Ok(PeerFrame::Changed(changed)) => {
                         if let Some(part) = changed.deny_part() {
                             self.receive_deny_part(link, &mut deny_entries, part);
+                        }
+                        if let Some(part) = changed.access_part() {
+                            self.receive_access_part(link, &mut access, part);
                         }
                         if let Err(error) = self.receive_changed(link, changed, dead) {
                             return error;

@@ -18,7 +18,7 @@ use mesh_proto::wire::{
 
 use super::Peers;
 use crate::clients::{check, trusted};
-use crate::directory::peer_links::PeerDenyList;
+use crate::directory::peer_links::{AnnouncedLists, PeerDenyList};
 
 /// Why a connection to a peer failed or ended.
 #[derive(Debug, thiserror::Error)]
@@ -184,8 +184,7 @@ impl OwnDigests {
 pub(super) struct PeerDigests {
     /// The certificate may be newer than that of the handshake.
     pub(super) certificate: Option<Fingerprint>,
-    pub(super) deny_list: Option<Digest>,
-    pub(super) deny_entries: PeerDenyList,
+    pub(super) lists: AnnouncedLists,
     pub(super) config: Option<[Digest; 2]>,
     pub(super) accepts_sso: bool,
 }
@@ -278,11 +277,14 @@ impl Peers {
         };
         let digests = PeerDigests {
             certificate: hello.certificate(),
-            deny_list: hello.deny_list(),
-            deny_entries: match hello.deny_part() {
-                None => PeerDenyList::NotSent,
-                Some((_, true)) => PeerDenyList::Announced,
-                Some((_, false)) => PeerDenyList::Complete(Arc::default()),
+            lists: AnnouncedLists {
+                deny_digest: hello.deny_list(),
+                deny_list: match hello.deny_part() {
+                    None => PeerDenyList::NotSent,
+                    Some((_, true)) => PeerDenyList::Announced,
+                    Some((_, false)) => PeerDenyList::Complete(Arc::default()),
+                },
+                compares_access: hello.access_part().is_some(),
             },
             config: hello.config_digests(),
             accepts_sso: hello.accepts_sso(),
@@ -321,5 +323,6 @@ fn hello(profile: Profile, digests: OwnDigests) -> PeerFrame {
     let hello = hello.with_certificate(digests.certificate);
     let hello = hello.with_deny_list(digests.deny_list);
     let hello = hello.with_deny_part("", digests.has_denials());
+    let hello = hello.with_access_part("", true);
     PeerFrame::Hello(hello.with_config_digests(digests.config).accepting_sso())
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::deny_comparison::DenyComparison;
+use super::comparison::Comparison;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
@@ -24,7 +24,7 @@ pub(crate) struct JoinMonitor {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) mesh: Arc<Mesh>,
     pub(crate) routes: Arc<RouteTable>,
-    pub(crate) deny_lists: Arc<DenyComparison>,
+    pub(crate) deny_lists: Arc<Comparison>,
 }
 
 impl JoinMonitor {

@@ -1,13 +1,22 @@
 //! The proxy's part of `mesh certs deny`.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, anyhow, bail};
+use bytes::Bytes;
 use certs::Kind;
-use mesh_core::api::admin_api::{ApiError, DenyMatches, DenyRequest, DenyScope};
+use http::StatusCode;
+use mesh_core::api::admin_api::{
+    ApiError, DenyMatches, DenyRequest, DenyScope, Person, PersonQuery,
+};
+use mesh_core::api::sso::PERSON_PATH;
 use mesh_core::config::{DenyEntry, InvalidDenyEntry};
-use mesh_core::link::denied::{self, AddEntryError};
+use mesh_core::link::denied::{self, AddEntryError, Repetition};
 use mesh_core::link::quic::identity;
 use mesh_core::link::renewal;
+use mesh_proto::name::NodeName;
 use mesh_proto::wire::MemberState;
+use serde::Serialize;
 
 use super::Observer;
 
@@ -16,17 +25,21 @@ impl Observer {
     pub fn deny_scope(&self) -> DenyScope {
         let signer = self.settings.config().renewal.signer.clone();
         let members = self.mesh.members().into_iter();
+        let members = members.filter(|member| member.state != MemberState::Left);
+        let proxies = BTreeMap::from_iter(
+            members.map(|it| (it.profile.name.to_string(), it.profile.addresses.clone())),
+        );
+        let known = self
+            .history
+            .peers()
+            .into_iter()
+            .map(|peer| (peer.name.to_string(), peer.addresses));
         DenyScope {
             node: self.name().to_string(),
-            proxies: members
-                .filter(|member| member.state != MemberState::Left)
-                .map(|member| {
-                    (
-                        member.profile.name.to_string(),
-                        member.profile.addresses.clone(),
-                    )
-                })
+            absent: known
+                .filter(|(name, _)| !proxies.contains_key(name))
                 .collect(),
+            proxies,
             signer: signer.map(|name| !self.route(&(&name).into()).holders.is_empty()),
         }
     }
@@ -56,29 +69,70 @@ impl Observer {
             found.is_known_agent = absent.expected().contains(&who.name)
                 || absent.last_disconnect(&who.name).is_some();
         }
+        for peer in self.links.all() {
+            if peer
+                .deny_list()
+                .complete()
+                .is_some_and(|list| list.includes(&entry))
+            {
+                found.listed_at.insert(peer.name.to_string());
+            }
+        }
         Ok(found)
     }
 
     /// Adds an entry to `tls.deny` on behalf of `who`.
     pub async fn deny(&self, entry: &str, who: &str) -> Result<(), AddEntryError> {
-        denied::add_entry(&self.settings.config, &self.settings.cluster, entry, who).await
+        let repetition = match self.history.peers().iter().any(|peer| peer.appends_denials) {
+            true => Repetition::AddsLine,
+            false => Repetition::MovesTime,
+        };
+        let enforce = |deny| self.settings.set_deny_list(&deny);
+        self.settings
+            .denials
+            .add(entry, who, repetition, enforce)
+            .await
     }
 
     /// Forwards a request to the signer, which has no grants and so cannot check the rights of `who` itself.
     pub async fn deny_at_signer(&self, request: &DenyRequest, who: &str) -> anyhow::Result<()> {
-        let signer = self.settings.config().renewal.signer.clone();
-        let signer = signer.context("tls.renew is off at this proxy")?;
+        let signer = self.signer()?;
         let entry = request.entry.as_str();
         DenyEntry::parse(entry, &self.settings.cluster)?;
         tracing::info!(target: "audit", %who, action = "deny", entry, %signer, "sending an entry of tls.deny to the signer");
-        let stream = self.router.dial_signer(&signer).await?;
-        let response = renewal::post(stream, denied::SIGNER_PATH, request).await;
+        self.post(&signer, denied::SIGNER_PATH, request)
+            .await
+            .map(drop)
+    }
+
+    /// Requests the name of a person from the signer, which alone has the rules of single sign-on.
+    pub async fn person(&self, query: &PersonQuery) -> anyhow::Result<Person> {
+        let body = self.post(&self.signer()?, PERSON_PATH, query).await?;
+        Ok(serde_json::from_slice(&body)?)
+    }
+
+    fn signer(&self) -> anyhow::Result<NodeName> {
+        let signer = self.settings.config().renewal.signer.clone();
+        signer.context("tls.renew is off at this proxy")
+    }
+
+    async fn post(
+        &self,
+        signer: &NodeName,
+        path: &str,
+        request: &impl Serialize,
+    ) -> anyhow::Result<Bytes> {
+        let stream = self.router.dial_signer(signer).await?;
+        let response = renewal::post(stream, path, request).await;
         let (status, body) = response.map_err(|why| anyhow!(why))?;
         if status.is_success() {
-            return Ok(());
+            return Ok(body);
         }
         match serde_json::from_slice::<ApiError>(&body) {
             Ok(ApiError { error }) => bail!(error.replace(char::is_control, " ")),
+            Err(_) if status == StatusCode::NOT_FOUND => {
+                bail!("{signer} is too old for this request")
+            }
             Err(_) => bail!("{signer} responded with {status}"),
         }
     }

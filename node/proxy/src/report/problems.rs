@@ -56,8 +56,13 @@ impl Observer {
         let is_superseded = self.mesh.start().is_superseded();
         problems.extend(self.superseded());
         problems.extend(self.settings.default_access.problems());
+        problems.extend(self.settings.denials.problem());
         problems.extend(self.settings.last_reload.problems());
-        problems.extend(self.deny_comparison.problem());
+        problems.extend(self.comparison.deny_problem());
+        problems.extend(self.comparison.access_problem(|peer| {
+            self.lifecycle.phase().is_leaving()
+                || self.mesh.state(peer) == Some(MemberState::Draining)
+        }));
         problems.extend(Option::clone(&self.state_problem.now()));
         // Peers do not stay connected to a superseded proxy.
         if !is_superseded {

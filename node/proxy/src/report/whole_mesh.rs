@@ -14,6 +14,7 @@ use mesh_core::api::admin_api::{
 use mesh_io::net::BoxFuture;
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::Permission;
+use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::read::PeerRead;
@@ -37,6 +38,7 @@ pub(super) enum Query {
     Sites(SitesQuery),
     Explain(ExplainRequest),
     Overview,
+    User(NodeName),
 }
 
 impl Query {
@@ -125,6 +127,7 @@ impl Observer {
             Query::Explain(request) => {
                 serde_json::to_vec(&self.explain_part(user.as_ref(), &view, &request).await?)
             }
+            Query::User(name) => serde_json::to_vec(&self.connected_user(&name)),
             Query::Overview => serde_json::to_vec(&self.overview_part()),
         };
         json.map_err(|error| error.to_string())

@@ -128,7 +128,7 @@ impl ProxyReload {
         }
         let mut ingresses = self.ingresses.lock();
         let prepared = ingresses.prepare(&config)?;
-        self.settings.config.replace(config);
+        self.settings.replace_config(None, config);
         ingresses.replace(prepared, &self.settings.config());
         Ok(())
     }

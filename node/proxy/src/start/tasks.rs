@@ -69,6 +69,7 @@ impl Proxy {
                 acme: self.observer.acme.clone(),
                 links: links.clone(),
                 users: self.users.clone(),
+                history: self.observer.history.clone(),
                 reads: ReadServer::new(Box::new(self.observer.clone())),
             }),
         });
@@ -92,7 +93,7 @@ impl Proxy {
         self.background.spawn_until(&self.lifecycle.cut, orders);
     }
 
-    /// Watches for stalled streams, revoked trust, differing deny lists, missing agents, broken sites, isolation and uneven shares.
+    /// Watches for stalled streams, revoked trust, peers that differ, missing agents, broken sites, isolation and uneven shares.
     pub(super) fn spawn_monitors(&mut self, links: Arc<PeerLinks>, isolation: IsolationMonitor) {
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         let (settings, connections) = (self.settings.clone(), self.directory.connections.clone());
@@ -103,8 +104,22 @@ impl Proxy {
             cut,
             directory.count_missing(self.lifecycle.clone(), metrics),
         );
-        let comparison = self.observer.deny_comparison.clone();
-        tasks.spawn_until(cut, comparison.run(settings.clone(), links.clone()));
+        let comparison = self.observer.comparison.clone();
+        let history = &self.observer.history;
+        tasks.spawn_until(
+            cut,
+            history
+                .clone()
+                .record(settings.clone(), self.mesh.clone(), links.clone()),
+        );
+        if let Some(state_dir) = settings.config().state_dir.clone() {
+            tasks.spawn_until(cut, history.clone().store(state_dir));
+        }
+        tasks.spawn_until(
+            cut,
+            comparison.run(settings.clone(), links.clone(), history.clone()),
+        );
+        tasks.spawn_until(cut, settings.denials.clone().save());
         let sites = SiteMonitor {
             settings: self.settings.clone(),
             lifecycle: self.lifecycle.clone(),
@@ -184,7 +199,7 @@ impl Proxy {
             lifecycle: self.lifecycle.clone(),
             mesh: self.mesh.clone(),
             routes: self.directory.agent_routes.clone(),
-            deny_lists: self.observer.deny_comparison.clone(),
+            deny_lists: self.observer.comparison.clone(),
         };
         tasks.spawn_until(cut, join.run(self.settings.config().waits_for_peers()));
     }

@@ -50,7 +50,7 @@ struct Login<'a> {
     caller: &'a Caller,
     keys: &'a SsoKeys,
     /// The issuer and the subject, once a signature has confirmed them.
-    account: Option<[String; 2]>,
+    account: Option<[Option<String>; 3]>,
 }
 
 /// The user that a proof yields.
@@ -260,6 +260,7 @@ impl<'a> Login<'a> {
             && let Some(userinfo) = provider.userinfo(access_token).await?
         {
             rules::complete(&mut claims, userinfo).map_err(LoginError::Refused)?;
+            self.account = Some(rules::account(&claims));
         }
         let (name, groups) = rules::person(self.keys, &claims).map_err(LoginError::Refused)?;
         Ok(Progress::Confirmed(User {
@@ -354,10 +355,10 @@ impl<'a> Login<'a> {
         // The list may have changed while the provider answered.
         denied::check_certificate(&agent.config(), &leaf).map_err(LoginError::Refused)?;
         let inspected = Inspection::from_der(&leaf).map_err(|error| internal(&error))?;
-        let [issuer, subject] = self.account.clone().unwrap_or_default();
+        let [issuer, subject, email] = self.account.clone().unwrap_or_default();
         tracing::info!(
             target: "audit", who = %client, action = %"login", identity = %signed.identity, groups, issuer, subject,
-            serial = inspected.serial, until = %format_utc(signed.validity.not_after()), "issued a certificate"
+            serial = inspected.serial, until = %format_utc(signed.validity.not_after()), email, "issued a certificate"
         );
         Ok(Finished {
             certificate: signed.cert_pem,
@@ -380,9 +381,9 @@ impl<'a> Login<'a> {
             LoginError::Provider(why) => (StatusCode::BAD_GATEWAY, why, "try again, or ask"),
             LoginError::Internal(why) => (StatusCode::INTERNAL_SERVER_ERROR, why, "ask"),
         };
-        let [issuer, subject] = self.account.clone().map_or([None, None], |it| it.map(Some));
+        let [issuer, subject, email] = self.account.clone().unwrap_or_default();
         tracing::info!(
-            target: "audit", who = %self.caller.client, action = %"login", issuer, subject, why, "refused"
+            target: "audit", who = %self.caller.client, action = %"login", issuer, subject, why, email, "refused"
         );
         let text = match &self.keys.contact {
             Some(contact) => format!("{why}; {remedy} {contact}"),

@@ -87,6 +87,24 @@ pub(super) fn person(
     Ok((name, groups.into_iter().cloned().collect()))
 }
 
+/// Returns the name of the person with this email address, if the address alone determines it.
+pub(in crate::signer) fn name_of_address(
+    keys: &SsoKeys,
+    address: &str,
+) -> Result<NodeName, String> {
+    if keys.issuer.is_none() {
+        return Err("the signer has no single sign-on for people (sso.issuer)".into());
+    }
+    let name = user_name(address, keys.domain.as_ref())?;
+    if keys.name_claim != EMAIL {
+        return Err(format!(
+            "names come from the claim {} (sso.name_claim), so it is user:{name} only if that claim equals the address",
+            keys.name_claim
+        ));
+    }
+    Ok(name)
+}
+
 /// Whether the claims have all required values.
 pub(super) fn matches(required: &RequiredClaims, claims: &Claims) -> bool {
     let mut entries = required.iter();
@@ -123,9 +141,11 @@ pub(super) fn explain(rules: &mut dyn Iterator<Item = &RequiredClaims>, claims: 
     shortened(texts.join(", and "), EXPLANATION_BYTES_MAX)
 }
 
-/// Returns the issuer and the subject, for the log.
-pub(super) fn account(claims: &Claims) -> [String; 2] {
-    ["iss", "sub"].map(|name| shortened(text_of(claims, name).unwrap_or("").to_owned(), 512))
+/// Returns the issuer, the subject and the email address, for the log.
+pub(super) fn account(claims: &Claims) -> [Option<String>; 3] {
+    let [issuer, subject, email] = ["iss", "sub", EMAIL].map(|name| text_of(claims, name));
+    [issuer.or(Some("")), subject.or(Some("")), email]
+        .map(|text| Some(shortened(text?.to_owned(), 512)))
 }
 
 fn has(claims: &Claims, name: &str, wanted: &str) -> bool {

@@ -1,7 +1,8 @@
-//! The types of `/api/v1/deny`.
+//! The types of `/api/v1/deny` and `/api/v1/person`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mesh_proto::name::NodeName;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -12,6 +13,9 @@ pub struct DenyScope {
     pub node: String,
     /// The other proxies that have not left the cluster, with their advertised addresses. Empty at an agent.
     pub proxies: BTreeMap<String, Vec<String>>,
+    /// The proxies that have stopped or have long been down, and are not denied, with their addresses for peers.
+    #[serde(default)]
+    pub absent: BTreeMap<String, Vec<String>>,
     /// Whether this proxy has a route to the signer. `null` at an agent, and if `tls.renew` is off.
     pub signer: Option<bool>,
 }
@@ -48,6 +52,26 @@ pub struct DenyMatches {
     pub is_enrolment_file: bool,
     /// The node has the entry already.
     pub is_listed: bool,
+    /// The connected peers that have it already.
+    #[serde(default)]
+    pub listed_at: BTreeSet<String>,
+}
+
+/// The query of `GET /api/v1/person`, and the request that the proxy sends to the signer for it.
+#[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct PersonQuery {
+    /// An email address.
+    pub address: String,
+}
+
+/// `GET /api/v1/person`
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct Person {
+    /// The name of the user that single sign-on derives from the address.
+    #[schema(value_type = String)]
+    pub name: NodeName,
 }
 
 impl DenyMatches {

@@ -33,6 +33,12 @@ pub const FAILED_OVER: &str = "failed_over";
 /// The kind for proxies whose deny lists have different entries.
 pub const DENY_LISTS_DIFFER: &str = "deny_lists_differ";
 
+/// The kind for proxies whose grants, sites, tokens or client CAs differ.
+pub const ACCESS_DIFFERS: &str = "access_differs";
+
+/// The kind for new entries of the deny list that are only in memory.
+pub(crate) const DENIALS_UNSAVED: &str = "denials_unsaved";
+
 /// The kind for changed keys that take effect at the next start.
 pub(crate) const RESTART_PENDING: &str = "restart_pending";
 
@@ -107,6 +113,8 @@ impl Problem {
                 RESTART_PENDING,
                 RELOAD_DELAYED,
                 DENY_LISTS_DIFFER,
+                ACCESS_DIFFERS,
+                DENIALS_UNSAVED,
                 DEFAULT_ACCESS,
             ])
             .chain([STANDBY_IN_USE, STANDBY_MISSING])

@@ -64,6 +64,17 @@ impl AuthSpec {
         }
     }
 
+    /// The key that selects the method. Peers compare these texts.
+    pub(in crate::config) fn method(&self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Tokens(_) => "tokens_file",
+            Self::ClientCa(_) => "client_ca",
+            Self::Users => "users",
+            Self::Login(_) => "forward_auth",
+        }
+    }
+
     /// Returns the public form, which cannot express a login service or `users`.
     pub(crate) fn to_public(&self) -> Option<IngressAuth> {
         match self {

@@ -130,6 +130,11 @@ settings! {
         ///
         /// Let's Encrypt allows 50. The rest is left for other sites and other ACME clients.
         acme_names_per_week: u32 = 40 => integer(1..=1_000_000).live(),
+        /// Whether other grants, sites, tokens or client CAs at a proxy of the same group are a problem.
+        ///
+        /// With `false`, this proxy and its peers [compare](../operate/running.md#find-proxies-that-missed-a-change) only
+        /// their deny lists.
+        compare_access: bool = true => boolean().live(),
     }
     other_fields {
         /// The keys with a default, to which this struct dereferences.

@@ -1,145 +1,310 @@
-//! Adds an entry to the file of `tls.deny`. The usual reload applies it, so the list in memory has no entry that a
-//! restart would lose.
+//! The entries that `mesh certs deny` adds to a running node. They apply at once, whatever the disk does. The node
+//! keeps each in memory until it has loaded a list that includes it.
 
-use std::fs::OpenOptions;
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use mesh_io::changes::Changes;
 use mesh_io::disk::write_in_time;
-use mesh_io::live::Live;
 use mesh_proto::name::Cluster;
+use mesh_proto::sorted::SortedMap;
+use parking_lot::Mutex;
 
-use crate::config::input::read_text;
-use crate::config::{DenyEntry, InvalidDenyEntry, LINES_FILE_BYTES_MAX, NodeSpec};
+use super::file::{self, NewLine, Repetition};
+use crate::api::admin_api::{DENIALS_UNSAVED, Problem};
+use crate::config::{DenyEntry, DenyList, InvalidDenyEntry};
+use crate::observe::problems::listed;
 
-/// How long the reload of the changed file may take; less than a request to the signer.
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(8);
+const LOG_TARGET: &str = "node::denied";
 
-/// The size from which nothing is added, in bytes. A larger file than the config accepts would prevent the next
-/// start; the margin is for concurrent requests.
-const FULL_BYTES: u64 = LINES_FILE_BYTES_MAX - (128 << 10);
+/// How long a request waits for the write and the reload; less than a request to the signer.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// An entry is not in force.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The most entries that are only in memory.
+const PENDING_MAX: usize = 16_384;
+
+/// An entry is not in force, or a restart would lose it.
 #[derive(Debug, thiserror::Error)]
 pub enum AddEntryError {
     #[error("invalid entry: {0}")]
     Invalid(#[from] InvalidDenyEntry),
     #[error("tls.deny is not set: set it to a file that the node may write")]
     NoFile,
-    #[error("cannot add the entry to {0}: {1}; edit the file by hand")]
-    Write(PathBuf, io::Error),
     #[error(
-        "the entry is in {0}, but the config was not reloaded within {RELOAD_TIMEOUT:?}: correct the errors that `mesh status` shows, or send SIGHUP"
+        "{PENDING_MAX} entries are only in memory: correct the problems that `mesh status` shows"
     )]
-    NotReloaded(PathBuf),
+    TooMany,
+    #[error(
+        "the entry is in force, but a restart would lose it, because it cannot be added to {0}: {1}; the node keeps trying, so repair the disk, or edit the file by hand"
+    )]
+    Unsaved(PathBuf, String),
 }
 
 impl AddEntryError {
+    /// The status of [`Self::Unsaved`].
+    pub const UNSAVED_STATUS: StatusCode = StatusCode::INSUFFICIENT_STORAGE;
+
     pub fn status(&self) -> StatusCode {
         match self {
             Self::Invalid(_) => StatusCode::BAD_REQUEST,
             Self::NoFile => StatusCode::CONFLICT,
-            Self::Write(..) | Self::NotReloaded(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::TooMany => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::Unsaved(..) => Self::UNSAVED_STATUS,
         }
     }
 }
 
-/// Adds an entry on behalf of `who`, unless the node has it, and waits until it is in force.
-pub async fn add_entry<C>(
-    spec: &Live<NodeSpec<C>>,
-    cluster: &Cluster,
-    text: &str,
-    who: &str,
-) -> Result<(), AddEntryError> {
-    let entry = DenyEntry::parse(text, cluster)?;
-    let mut reloads = spec.changes();
-    let path = spec.now().deny.file.clone().ok_or(AddEntryError::NoFile)?;
-    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    tracing::info!(target: "audit", %who, action = "deny", entry = line, "adding an entry to tls.deny");
-    let (file, cluster) = (path.clone(), cluster.clone());
-    if let Err(error) = write_in_time(&path, move || append(&file, &line, &cluster)).await {
-        return Err(AddEntryError::Write(path, error));
-    }
-    let reloaded = async {
-        while !spec.now().deny.entries.contains(&entry) {
-            reloads.changed().await;
-        }
-    };
-    tokio::time::timeout(RELOAD_TIMEOUT, reloaded)
-        .await
-        .map_err(|_| AddEntryError::NotReloaded(path))
+/// Combines the loaded deny list of a node with the added entries.
+///
+/// Its methods pass the result to a function that puts it into the node's config. They hold a lock meanwhile, so that a
+/// concurrent reload cannot drop an entry.
+#[derive(Debug)]
+pub struct DenyAdditions {
+    cluster: Cluster,
+    lists: Mutex<Lists>,
+    added: Changes,
+    progress: Changes,
 }
 
-/// Appends in place, which preserves owner, mode and links, and the entries of concurrent writers.
-fn append(path: &Path, line: &str, cluster: &Cluster) -> io::Result<()> {
-    let text = read_text(path, LINES_FILE_BYTES_MAX)
-        .map_err(|error| io::Error::other(format!("it {}", error.what)))?;
-    let parse = |line: &str| DenyEntry::parse(line.split('#').next().unwrap_or_default(), cluster);
-    let entry = parse(line);
-    if text.lines().any(|existing| parse(existing) == entry) {
-        return Ok(());
+#[derive(Debug)]
+struct Lists {
+    loaded: Arc<DenyList>,
+    pending: SortedMap<DenyEntry, PendingEntry>,
+}
+
+#[derive(Debug)]
+struct PendingEntry {
+    line: NewLine,
+    /// The result of the last attempt to write it.
+    written: Option<Result<(), String>>,
+}
+
+impl Lists {
+    fn drop_loaded(&mut self) {
+        self.pending
+            .retain(|entry, it| it.written.is_none() || !self.loaded.includes(entry));
     }
-    let mut file = OpenOptions::new().read(true).append(true).open(path)?;
-    let length = file.metadata()?.len();
-    if length >= FULL_BYTES {
-        return Err(io::Error::other("it is close to its limit of 1 MiB"));
+
+    fn in_force(&self) -> Arc<DenyList> {
+        let mut list = self.loaded.clone();
+        for entry in self.pending.keys().filter(|it| !self.loaded.includes(it)) {
+            Arc::make_mut(&mut list).entries.insert(entry.clone());
+        }
+        list
     }
-    let existing = certs::read_open_file(&file, LINES_FILE_BYTES_MAX)?;
-    if let Err(error) = file.write_all(&certs::encode_appended_line(&existing, line)) {
-        // A part of the line would be invalid, or deny something else.
-        let _ = mesh_os::fs::truncate_appended(&file, path, length);
-        return Err(error);
+}
+
+impl DenyAdditions {
+    pub fn new(cluster: Cluster, loaded: Arc<DenyList>) -> Self {
+        let pending = SortedMap::new();
+        Self {
+            cluster,
+            lists: Mutex::new(Lists { loaded, pending }),
+            added: Changes::default(),
+            progress: Changes::default(),
+        }
     }
-    file.sync_data()
+
+    /// Passes the list in force to `enforce`. `loaded` is that of the config, if it was read again.
+    pub fn apply(&self, loaded: Option<Arc<DenyList>>, enforce: impl FnOnce(Arc<DenyList>)) {
+        let mut lists = self.lists.lock();
+        if let Some(loaded) = loaded {
+            lists.loaded = loaded;
+            lists.drop_loaded();
+        }
+        enforce(lists.in_force());
+        self.progress.notify();
+    }
+
+    /// Enforces an entry on behalf of `who`, and waits until [`Self::save`] has written it.
+    pub async fn add(
+        &self,
+        text: &str,
+        who: &str,
+        repetition: Repetition,
+        enforce: impl FnOnce(Arc<DenyList>),
+    ) -> Result<(), AddEntryError> {
+        let entry = DenyEntry::parse(text, &self.cluster)?;
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let mut progress = self.progress.watch();
+        let path = self.insert(NewLine {
+            entry: entry.clone(),
+            text: text.clone(),
+            repetition,
+        })?;
+        tracing::info!(target: "audit", %who, action = "deny", entry = text, "adding an entry to tls.deny");
+        self.apply(None, enforce);
+        self.added.notify();
+        // After the reload, deleting the line removes the entry.
+        let reloaded = async {
+            while self
+                .lists
+                .lock()
+                .pending
+                .get(&entry)
+                .is_some_and(|it| !matches!(it.written, Some(Err(_))))
+            {
+                progress.changed().await;
+            }
+        };
+        let _ = tokio::time::timeout(SAVE_TIMEOUT, reloaded).await;
+        let mut lists = self.lists.lock();
+        let Some(pending) = lists.pending.get_mut(&entry) else {
+            return Ok(());
+        };
+        let hung = || Err(format!("its disk has not responded for {SAVE_TIMEOUT:?}"));
+        let written = pending.written.get_or_insert_with(hung).clone();
+        written.map_err(|why| AddEntryError::Unsaved(path, why))
+    }
+
+    /// Returns the file for the line.
+    fn insert(&self, line: NewLine) -> Result<PathBuf, AddEntryError> {
+        let mut lists = self.lists.lock();
+        let path = lists.loaded.file.clone().ok_or(AddEntryError::NoFile)?;
+        if lists.pending.len() >= PENDING_MAX {
+            return Err(AddEntryError::TooMany);
+        }
+        lists.pending.insert(
+            line.entry.clone(),
+            PendingEntry {
+                line,
+                written: None,
+            },
+        );
+        Ok(path)
+    }
+
+    /// Writes the added entries to the file, and retries after a failure. Never completes.
+    pub async fn save(self: Arc<Self>) {
+        let (mut added, mut has_failed) = (self.added.watch(), false);
+        loop {
+            let result = Box::pin(self.write_unsaved()).await;
+            match (&result, has_failed) {
+                (Err(error), false) => {
+                    tracing::error!(target: LOG_TARGET, error, "cannot save new entries of tls.deny: they apply, but a restart would lose them");
+                }
+                (Ok(()), true) => {
+                    tracing::info!(target: LOG_TARGET, "the new entries of tls.deny are saved");
+                }
+                (Err(_), true) | (Ok(()), false) => {}
+            }
+            has_failed = result.is_err();
+            tokio::select! {
+                biased;
+                () = added.changed() => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if has_failed => {}
+            }
+        }
+    }
+
+    async fn write_unsaved(&self) -> Result<(), String> {
+        let (path, lines) = {
+            let lists = self.lists.lock();
+            let unsaved = lists
+                .pending
+                .values()
+                .filter(|it| it.written != Some(Ok(())));
+            (
+                lists.loaded.file.clone(),
+                Vec::from_iter(unsaved.map(|it| it.line.clone())),
+            )
+        };
+        let result = match path {
+            _ if lines.is_empty() => return Ok(()),
+            Some(path) => {
+                let (file, lines, cluster) = (path.clone(), lines.clone(), self.cluster.clone());
+                let written = write_in_time(&path, move || file::save(&file, &lines, &cluster));
+                written.await.map_err(|error| error.to_string())
+            }
+            None => Err("tls.deny is no longer set".to_owned()),
+        };
+        let mut lists = self.lists.lock();
+        for line in lines {
+            if let Some(pending) = lists.pending.get_mut(&line.entry) {
+                pending.written = Some(result.clone());
+            }
+        }
+        lists.drop_loaded();
+        self.progress.notify();
+        result
+    }
+
+    pub fn problem(&self) -> Option<Problem> {
+        let lists = self.lists.lock();
+        let failed = lists
+            .pending
+            .values()
+            .filter_map(|it| Some((&it.line.text, it.written.as_ref()?.as_ref().err()?)));
+        let (lines, errors): (Vec<_>, Vec<_>) = failed.unzip();
+        Some(Problem::named(
+            DENIALS_UNSAVED,
+            format!(
+                "new entries cannot be saved in the file of tls.deny ({}), so a restart would lose them: {}",
+                errors.first()?,
+                listed(&lines)?
+            ),
+            "repair its disk or its permissions, or add the lines by hand; until then, do not restart this node".into(),
+        ))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::sync::Arc;
+
+    use mesh_io::tasks::Tasks;
 
     use super::*;
 
-    /// Adds `text` to a file with `before` at a node that never reloads. Returns the error and the file.
-    async fn add(before: &str, text: &str) -> (AddEntryError, String) {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(&file, before).unwrap();
-        let mut spec = NodeSpec::new(());
-        Arc::make_mut(&mut spec.deny).file = Some(file.path().to_owned());
-        let cluster = "example.com".parse().unwrap();
-        let result = add_entry(&Live::new(spec), &cluster, text, "test").await;
-        (result.unwrap_err(), fs::read_to_string(&file).unwrap())
-    }
-
     #[tokio::test(start_paused = true)]
-    async fn an_entry_is_one_line_and_needs_a_reload() {
-        for (before, after) in [
-            ("", "serial 4f\n"),
-            ("# comment", "# comment\nserial 4f\n"),
-            ("# serial 4f\n", "# serial 4f\nserial 4f\n"),
-            ("serial 4F # lost\n", "serial 4F # lost\n"),
-        ] {
-            let (error, file) = add(before, " serial\n4f").await;
-            assert!(matches!(error, AddEntryError::NotReloaded(_)), "{error}");
-            assert_eq!(file, after);
-        }
-    }
+    async fn an_entry_applies_until_a_loaded_list_has_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, cluster) = (
+            dir.path().join("denied"),
+            "example.com".parse::<Cluster>().unwrap(),
+        );
+        let list = |lines: &str| {
+            let entries = lines
+                .lines()
+                .map(|it| DenyEntry::parse(it, &cluster).unwrap());
+            Arc::new(DenyList {
+                file: Some(path.clone()),
+                entries: entries.collect(),
+            })
+        };
+        let additions = Arc::new(DenyAdditions::new(cluster.clone(), list("")));
+        let reload = |lines, expected| {
+            additions.apply(Some(list(lines)), |it| {
+                assert_eq!(it.entries, list(expected).entries);
+            });
+        };
+        let mut tasks = Tasks::new("test");
+        tasks.spawn(additions.clone().save());
+        let invalid = additions
+            .add("alice", "test", Repetition::MovesTime, drop)
+            .await;
+        assert!(matches!(invalid, Err(AddEntryError::Invalid(_))));
 
-    #[tokio::test(start_paused = true)]
-    async fn a_file_in_utf16_stays_in_it() {
-        let (_, file) = add("#\0\r\0\n\0", "user:al").await;
-        let text = certs::decode_text(file.as_bytes()).unwrap();
-        assert_eq!(text, "#\nuser:al\n");
-    }
+        let mut count = 0;
+        let added = additions.add(" serial\n4f", "test", Repetition::MovesTime, |it| {
+            count = it.entries.len();
+        });
+        assert!(matches!(added.await, Err(AddEntryError::Unsaved(..))));
+        assert_eq!(count, 1);
+        reload("user:al", "user:al\nserial 4f");
+        assert!(additions.problem().unwrap().what.ends_with(": serial 4f"));
 
-    #[tokio::test(start_paused = true)]
-    async fn the_file_stays_valid() {
-        let (error, file) = add("", "alice").await;
-        assert!(matches!(error, AddEntryError::Invalid(_)) && file.is_empty());
-        let full = "#".repeat((1 << 20) - 4);
-        let (error, file) = add(&full, "user:alice").await;
-        assert!(matches!(error, AddEntryError::Write(..)) && file == full);
+        fs::write(&path, "").unwrap();
+        tokio::time::sleep(2 * RETRY_INTERVAL).await;
+        assert_eq!(fs::read_to_string(&path).unwrap(), "serial 4f\n");
+        assert_eq!(additions.problem(), None);
+        // This reload has read the file before the write.
+        reload("", "serial 4f");
+        reload("serial 4f", "serial 4f");
+        reload("", "");
     }
 }

@@ -17,7 +17,7 @@ pub async fn matches(
     certificates: &[CertificateDer<'static>],
 ) -> DenyMatches {
     let mut found = DenyMatches {
-        is_listed: spec.deny.entries.contains(entry),
+        is_listed: spec.deny.includes(entry),
         ..DenyMatches::default()
     };
     let list = DenyList::of(entry.clone());

@@ -1,7 +1,7 @@
 //! The values of a site as texts, for comparisons.
 
 use super::target_tls::REQUESTED_NAME;
-use super::{AuthSpec, ProxyVersion, Site, SiteIngresses, SiteScheme, TargetTlsName, Templated};
+use super::{ProxyVersion, Site, SiteIngresses, SiteScheme, TargetTlsName, Templated};
 use crate::config::Reloaded;
 use crate::config::rights::listed;
 
@@ -76,7 +76,7 @@ impl Site {
                 "response_headers",
                 response_headers.as_ref().map(|it| listed(it.names())),
             ),
-            ("auth", auth.as_ref().map(|auth| method(auth).to_owned())),
+            ("auth", auth.as_ref().map(|auth| auth.method().to_owned())),
             ("open_preflight", flag(keys.open_preflight)),
             ("allow_from", keys.allow_from.networks().map(listed)),
             (
@@ -126,15 +126,5 @@ impl Site {
     /// Whether the site is not served until a restart.
     pub fn is_suspended(&self) -> bool {
         self.awaits_restart
-    }
-}
-
-fn method(auth: &AuthSpec) -> &'static str {
-    match auth {
-        AuthSpec::Open => "open",
-        AuthSpec::Tokens(_) => "tokens_file",
-        AuthSpec::ClientCa(_) => "client_ca",
-        AuthSpec::Users => "users",
-        AuthSpec::Login(_) => "forward_auth",
     }
 }

@@ -1,0 +1,279 @@
+//! Derives the rules of an [`AccessSummary`] from a config. They leave out what each host has for itself: addresses,
+//! ports and paths of files. Subjects and values are part of the protocol, and must not change.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use data_encoding::HEXLOWER;
+use mesh_io::message::shortened;
+use mesh_proto::sorted::{SortedMap, SortedSet};
+
+use super::AccessSummary;
+use crate::config::digests::without_host;
+use crate::config::rights::{listed, texts};
+use crate::config::secret::digest_of;
+use crate::config::values::is_loopback;
+use crate::config::{AuthSpec, IngressProtocol, IngressSpec, ProxySpec, Site};
+
+/// The keys of a site that decide who reaches what, besides `auth`.
+const SITE_KEYS: [&str; 11] = [
+    "agent",
+    "allow_from",
+    "http_target",
+    "open_preflight",
+    "redirect_to",
+    "scheme",
+    "standby",
+    "suspended",
+    "target",
+    "target_host",
+    "target_path",
+];
+
+/// The longest field of a line, so that each line fits into a frame. Rules with equal subjects become one.
+const FIELD_BYTES_MAX: usize = 1024;
+
+const DIGEST_BYTES: usize = 12;
+
+/// The access rules of a proxy, by their subjects.
+#[derive(Debug, Default)]
+pub struct AccessRules {
+    by_subject: SortedMap<String, (Scope, SortedSet<String>)>,
+    /// The digests of tokens and authorities by their addresses, because thousands of sites can share a list.
+    lists: SortedMap<usize, String>,
+}
+
+/// See [`super::Rule`].
+#[derive(Debug, Clone, Default)]
+struct Scope {
+    leads_to: String,
+    serves: String,
+    entrances: Vec<String>,
+}
+
+impl Scope {
+    fn of(entrance: &str) -> Self {
+        Self {
+            entrances: vec![field(entrance)],
+            ..Self::default()
+        }
+    }
+}
+
+impl AccessRules {
+    pub fn of(spec: &ProxySpec) -> Self {
+        let (mut rules, mut for_sites) = (Self::default(), Vec::new());
+        for ingress in &spec.ingresses {
+            let clients = ingress
+                .allow_from
+                .networks()
+                .map(digest)
+                .unwrap_or_default();
+            if matches!(ingress.protocol, IngressProtocol::Sites { .. }) {
+                for_sites.push((ingress, clients));
+            } else {
+                let (subject, leads_to) = describe(ingress);
+                let scope = Scope {
+                    leads_to,
+                    ..Scope::of(&subject)
+                };
+                rules.add_auth(&subject, &scope, &ingress.auth, &clients);
+            }
+        }
+        let names = SortedSet::from_iter(spec.sites.iter().map(|site| site.name.as_str()));
+        for site in spec.sites.iter() {
+            rules.add_site(site, &for_sites, &names);
+        }
+        rules.add_grants(spec);
+        rules
+    }
+
+    pub fn entrances(&self) -> SortedSet<&str> {
+        let scopes = self.by_subject.values().map(|(scope, _)| scope);
+        scopes
+            .flat_map(|it| &it.entrances)
+            .map(String::as_str)
+            .collect()
+    }
+
+    /// `had` are all entrances that the proxy has ever had.
+    pub fn summary(&self, had: &[String]) -> AccessSummary {
+        let mut text = String::new();
+        for (subject, (scope, values)) in &self.by_subject {
+            let [leads_to, serves] = [&scope.leads_to, &scope.serves].map(|it| field(it));
+            let _ = write!(
+                text,
+                "rule\t{subject}\t{}\t{leads_to}\t{serves}",
+                digest(values)
+            );
+            text.extend(scope.entrances.iter().flat_map(|it| ["\t", it]));
+            text.push('\n');
+        }
+        let had = SortedSet::from_iter(had.iter().map(String::as_str));
+        for former in had.difference(&self.entrances()) {
+            let _ = writeln!(text, "had\t{}", field(former));
+        }
+        AccessSummary(text)
+    }
+
+    fn add(&mut self, subject: &str, scope: &Scope, value: String) {
+        let rule = self.by_subject.entry(field(subject));
+        let (_, values) = rule.or_insert_with(|| (scope.clone(), SortedSet::new()));
+        values.insert(value);
+    }
+
+    fn add_auth(&mut self, subject: &str, scope: &Scope, auth: &AuthSpec, clients: &str) {
+        self.add(subject, scope, format!("auth {} {clients}", auth.method()));
+        let (kind, list) = match auth {
+            AuthSpec::Tokens(tokens) => {
+                let known = self.lists.entry(Arc::as_ptr(tokens).addr());
+                (
+                    "tokens",
+                    known
+                        .or_insert_with(|| digest(tokens.compared_lines()))
+                        .clone(),
+                )
+            }
+            AuthSpec::ClientCa(list) => {
+                let known = self.lists.entry(list.certificates().as_ptr().addr());
+                let lines = list.certificates().iter().map(|it| HEXLOWER.encode(it));
+                ("client CAs", known.or_insert_with(|| digest(lines)).clone())
+            }
+            AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) => return,
+        };
+        self.add(&format!("the {kind} of {subject}"), scope, list);
+    }
+
+    fn add_site(
+        &mut self,
+        site: &Site,
+        ingresses: &[(&IngressSpec, String)],
+        names: &SortedSet<&str>,
+    ) {
+        let mut serving = Vec::from_iter(ingresses.iter().filter(|(it, _)| it.serves(site)));
+        if serving.is_empty() {
+            return;
+        }
+        // A further ingress on loopback concerns only its own host.
+        if serving.iter().any(|(it, _)| !is_loopback(it.listen)) {
+            serving.retain(|(it, _)| !is_loopback(it.listen));
+        }
+        let subject = format!("the site {}", site.label);
+        let mut scope = Scope {
+            leads_to: site.destination().replace("{}", "*"),
+            ..Scope::of(&site.name)
+        };
+        // A peer that lacks the site serves its name by the wildcard, and so without its protection.
+        if site.allow_from.is_restricted()
+            || site.auth.as_ref().is_some_and(|it| *it != AuthSpec::Open)
+        {
+            let parents = site
+                .name
+                .match_indices('.')
+                .map(|(dot, _)| &site.name[dot..]);
+            let mut wildcards = parents.chain([""]).map(|parent| format!("*{parent}"));
+            scope
+                .entrances
+                .extend(wildcards.find(|it| *it != site.name && names.contains(it.as_str())));
+        }
+        for (key, value) in site.canonical_values() {
+            if SITE_KEYS.contains(&key) {
+                self.add(&subject, &scope, format!("{key} {value}"));
+            }
+        }
+        for (ingress, clients) in serving {
+            self.add_auth(&subject, &scope, site.auth_at(ingress), clients);
+        }
+    }
+
+    fn add_grants(&mut self, spec: &ProxySpec) {
+        let destinations = texts(self.by_subject.values().map(|(scope, _)| &scope.leads_to));
+        let mut ingresses: SortedMap<String, SortedSet<String>> = SortedMap::new();
+        for ingress in &spec.ingresses {
+            let principal = without_host(&format!("ingress:{}", ingress.range()));
+            ingresses
+                .entry(principal)
+                .or_default()
+                .insert(describe(ingress).0);
+        }
+        let (everywhere, mut patterns) = (Scope::default(), SortedSet::new());
+        let mut defaults = spec.policy().unrestricted_kinds();
+        defaults.extend((!spec.read_needs_grant).then_some("read"));
+        self.add("the rights without a grant", &everywhere, listed(defaults));
+        for (right, holders) in spec.rights() {
+            let [agents, targets] =
+                [&right.agents, &right.targets].map(|list| listed(list.iter().flatten()));
+            let destination = format!("{targets} of {agents}");
+            let value = digest([format!("{} {destination}", right.may)]);
+            for (kind, pattern) in holders {
+                let who = without_host(&pattern);
+                // A port that only other hosts have gets no rule here.
+                let is_port = who
+                    .strip_prefix("ingress:")
+                    .and_then(|it| it.rsplit_once(':'))
+                    .is_some_and(|(_, port)| !port.contains('*'));
+                let names = match is_port {
+                    true => ingresses.get(&who).cloned().unwrap_or_default(),
+                    false => texts([who]),
+                };
+                for name in names {
+                    let mut subject = format!("the grants of {name}");
+                    let mut scope = if is_port {
+                        Scope::of(&name)
+                    } else {
+                        Scope::default()
+                    };
+                    if matches!(kind, "token" | "ingress") && destinations.contains(&destination) {
+                        subject += &format!(" for {destination}");
+                        scope = Scope {
+                            serves: destination.clone(),
+                            ..Scope::of(&subject)
+                        };
+                    }
+                    self.add(&subject, &scope, value.clone());
+                }
+                patterns.insert(pattern);
+            }
+            patterns.extend(right.agents.into_iter().flatten());
+        }
+        for (set, members) in spec.sets.members() {
+            if patterns.contains(&set) {
+                let members = digest(members.iter().map(|member| without_host(member)));
+                self.add(&format!("the set {set}"), &everywhere, members);
+            }
+        }
+    }
+}
+
+/// Returns the name that the same ingress has at each proxy, and the destination of a port.
+fn describe(ingress: &IngressSpec) -> (String, String) {
+    let agents = |agents: Option<_>| agents.map(ToString::to_string).unwrap_or_default();
+    let (kind, destination) = match &ingress.protocol {
+        IngressProtocol::Http => ("http", String::new()),
+        IngressProtocol::Sites { .. } => ("sites", String::new()),
+        IngressProtocol::Socks5(gateway) => ("socks5", agents(gateway.agents.as_ref())),
+        IngressProtocol::Connect(gateway) => ("connect", agents(gateway.agents.as_ref())),
+        IngressProtocol::Tcp(port) => ("tcp", port.destination()),
+        IngressProtocol::Udp(udp) => ("udp", udp.ports.destination()),
+    };
+    let place = if is_loopback(ingress.listen) {
+        "local "
+    } else {
+        ""
+    };
+    let to = if destination.is_empty() { "" } else { " to " };
+    (
+        format!("the {place}{kind} ingress{to}{destination}"),
+        destination,
+    )
+}
+
+/// Ignores the order of the lines.
+fn digest<T: ToString>(lines: impl IntoIterator<Item = T>) -> String {
+    let text = Vec::from_iter(texts(lines)).join("\n");
+    HEXLOWER.encode(&digest_of(text.as_bytes())[..DIGEST_BYTES])
+}
+
+fn field(text: &str) -> String {
+    shortened(text.replace(char::is_control, " "), FIELD_BYTES_MAX)
+}

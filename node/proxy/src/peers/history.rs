@@ -1,0 +1,156 @@
+//! Keeps the [`ProxyHistory`] current and stores it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use certs::{Identity, Kind};
+use mesh_core::config::{AccessSummary, DenyEntry};
+use mesh_core::link::history::{PastPeer, ProxyHistory};
+use mesh_core::link::quic::state_dir;
+use mesh_io::changes::Changes;
+use mesh_io::disk::write_in_time;
+use mesh_io::live::Live;
+use parking_lot::Mutex;
+
+use super::{LOG_TARGET, peer_addresses};
+use crate::context::settings::ProxySettings;
+use crate::directory::members::Mesh;
+use crate::directory::peer_links::PeerLinks;
+
+/// The wait before a write, in which a starting proxy meets most of its peers.
+const WRITE_DELAY: Duration = Duration::from_millis(500);
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(crate) struct History {
+    /// The current access rules with the former entrances, as the peers receive them.
+    pub(super) summary: Live<AccessSummary>,
+    known: Mutex<ProxyHistory>,
+    changes: Changes,
+}
+
+impl History {
+    /// Blocks.
+    pub(crate) fn open(state_dir: Option<&Path>) -> Self {
+        let stored = state_dir.and_then(|dir| {
+            let warn = |error: &io::Error| {
+                let file = ProxyHistory::path(dir);
+                tracing::warn!(target: LOG_TARGET, file = %file.display(), %error, "cannot read the former peers and sites of this proxy; beginning a new history");
+            };
+            ProxyHistory::read(dir).inspect_err(warn).ok()
+        });
+        Self {
+            summary: Live::new(AccessSummary::default()),
+            known: Mutex::new(stored.unwrap_or_default()),
+            changes: Changes::default(),
+        }
+    }
+
+    /// The current and the former peers.
+    pub(crate) fn peers(&self) -> Vec<PastPeer> {
+        self.known.lock().peers.clone()
+    }
+
+    /// Records each change of the config and of the mesh. Never completes.
+    pub(crate) async fn record(
+        self: Arc<Self>,
+        settings: Arc<ProxySettings>,
+        mesh: Arc<Mesh>,
+        links: Arc<PeerLinks>,
+    ) {
+        let (mut config, mut members, mut connections) =
+            (settings.changes(), mesh.changes(), links.changes());
+        self.record_entrances(&settings);
+        loop {
+            self.record_peers(&settings, &mesh, &links);
+            tokio::select! {
+                biased;
+                () = config.changed() => self.record_entrances(&settings),
+                () = members.changed() => {}
+                () = connections.changed() => {}
+            }
+        }
+    }
+
+    fn record_entrances(&self, settings: &ProxySettings) {
+        let (rules, mut known) = (settings.access_rules.now(), self.known.lock());
+        let before = known.entrances.clone();
+        known.record_entrances(&rules.entrances());
+        if known.entrances != before {
+            self.changes.notify();
+        }
+        let summary = match settings.config().compare_access {
+            true => rules.summary(&known.entrances),
+            false => AccessSummary::default(),
+        };
+        if *self.summary.now() != summary {
+            self.summary.replace(summary);
+        }
+    }
+
+    fn record_peers(&self, settings: &ProxySettings, mesh: &Mesh, links: &PeerLinks) {
+        let before = self.peers();
+        let members = mesh.members().into_iter().map(|it| it.profile);
+        let current = Vec::from_iter(members.map(|profile| {
+            PastPeer {
+                appends_denials: match links.best(&profile.name) {
+                    Some(link) => !link.compares_access,
+                    None => before
+                        .iter()
+                        .any(|it| it.appends_denials && it.name == profile.name),
+                },
+                addresses: peer_addresses(&profile).to_vec(),
+                name: profile.name.clone(),
+            }
+        }));
+        let (config, mut known) = (settings.config(), self.known.lock());
+        known.record_peers(current);
+        // A denied proxy cannot return.
+        known.peers.retain(|peer| {
+            let (cluster, name) = (settings.cluster.clone(), peer.name.clone());
+            !config.deny.includes(&DenyEntry::Identity(Identity {
+                cluster,
+                kind: Kind::Proxy,
+                name,
+            }))
+        });
+        if known.peers != before {
+            self.changes.notify();
+        }
+    }
+
+    /// Writes the file after each change, and retries after a failure. Never completes.
+    pub(crate) async fn store(self: Arc<Self>, state_dir: PathBuf) {
+        let path = ProxyHistory::path(&state_dir);
+        let (mut changes, mut stored, mut has_failed) = (self.changes.watch(), 0, false);
+        loop {
+            while self.changes.version() == stored {
+                changes.changed().await;
+            }
+            tokio::time::sleep(if has_failed {
+                RETRY_INTERVAL
+            } else {
+                WRITE_DELAY
+            })
+            .await;
+            let version = self.changes.version();
+            let (file, known) = (path.clone(), self.known.lock().clone());
+            let write = move || {
+                state_dir::replace(&file, &serde_json::to_vec_pretty(&known)?)
+                    .map_err(io::Error::other)
+            };
+            let result = write_in_time(&path, write).await;
+            match &result {
+                Ok(()) => stored = version,
+                Err(_) if has_failed => {}
+                Err(error) => {
+                    tracing::warn!(target: LOG_TARGET, %error, "cannot store the former peers and sites of this proxy; retrying every minute");
+                }
+            }
+            has_failed = result.is_err();
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Sends the deny list and the summary of this proxy's access rules to a peer, and receives those of the peer. Each can
+//! exceed a frame, so it travels in parts on the control stream. The hello has a first part without lines.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use mesh_core::config::{AccessSummary, DenyEntry, DenyList};
+use mesh_proto::wire::{PeerChanged, PeerFrame, Profile};
+
+use super::Peers;
+use crate::directory::peer_links::{PeerDenyList, PeerLink};
+
+/// The size from which a part gets no further line, in bytes.
+const PART_BYTES: usize = 32 << 10;
+
+/// The most entries that are kept of one list; more than fit into the file of `tls.deny`.
+const ENTRIES_MAX: usize = 1 << 17;
+
+/// The most bytes that are kept of one summary. The rules beyond them count as missing.
+const SUMMARY_BYTES_MAX: usize = 32 << 20;
+
+/// Tracks which lists the peer of a connection has.
+pub(super) struct ListSender {
+    /// `None` while the peer waits for the parts that the hello has announced.
+    deny: Option<Arc<DenyList>>,
+    access: Option<Arc<AccessSummary>>,
+}
+
+impl ListSender {
+    pub(super) fn after_hello(has_announced_denials: bool) -> Self {
+        Self {
+            deny: (!has_announced_denials).then(Arc::default),
+            access: None,
+        }
+    }
+
+    /// Returns the frames of `list`, unless the peer has it.
+    pub(super) fn deny_frames(
+        &mut self,
+        list: &Arc<DenyList>,
+        profile: &Profile,
+    ) -> Vec<PeerFrame> {
+        let before = self.deny.replace(list.clone());
+        if before.is_some_and(|sent| Arc::ptr_eq(&sent, list) || sent.entries == list.entries) {
+            return Vec::new();
+        }
+        let text = String::from_iter(list.entries.iter().map(|entry| format!("{entry}\n")));
+        parts(&text, profile, PeerChanged::with_deny_part)
+    }
+
+    /// Returns the frames of `summary`, unless the peer has it.
+    pub(super) fn access_frames(
+        &mut self,
+        summary: &Arc<AccessSummary>,
+        profile: &Profile,
+    ) -> Vec<PeerFrame> {
+        let before = self.access.replace(summary.clone());
+        if before.is_some_and(|sent| Arc::ptr_eq(&sent, summary)) {
+            return Vec::new();
+        }
+        parts(&summary.0, profile, PeerChanged::with_access_part)
+    }
+}
+
+fn parts(
+    text: &str,
+    profile: &Profile,
+    with_part: fn(PeerChanged, &str, bool) -> PeerChanged,
+) -> Vec<PeerFrame> {
+    let part = |lines: &str, has_more| {
+        let changed = PeerChanged {
+            profile: profile.clone(),
+            ext: Vec::new(),
+        };
+        PeerFrame::Changed(with_part(changed, lines, has_more))
+    };
+    let (mut frames, mut lines) = (Vec::new(), String::new());
+    for line in text.split_inclusive('\n') {
+        if lines.len() >= PART_BYTES {
+            frames.push(part(&std::mem::take(&mut lines), true));
+        }
+        lines += line;
+    }
+    frames.push(part(&lines, false));
+    frames
+}
+
+impl Peers {
+    /// Like [`Self::receive_deny_part`], for the summary of the peer's access rules.
+    pub(super) fn receive_access_part(
+        &self,
+        link: &PeerLink,
+        received: &mut String,
+        (lines, has_more): (&str, bool),
+    ) {
+        if received.len() < SUMMARY_BYTES_MAX {
+            received.push_str(lines);
+        }
+        if has_more {
+            return;
+        }
+        let summary = Arc::new(AccessSummary(std::mem::take(received)));
+        let links = self.links.all();
+        let others = links.iter().filter_map(|link| link.access());
+        let equal = others
+            .chain([self.history.summary.now()])
+            .find(|it| *it == summary);
+        self.links.set_access(link, equal.unwrap_or(summary));
+    }
+
+    /// Adds a part to the `received` entries. Only a complete list replaces the previous one of the peer.
+    pub(super) fn receive_deny_part(
+        &self,
+        link: &PeerLink,
+        received: &mut BTreeSet<DenyEntry>,
+        (lines, has_more): (&str, bool),
+    ) {
+        // Later versions may have other kinds of entries.
+        let entries = lines
+            .lines()
+            .filter_map(|line| DenyEntry::parse(line, &self.settings.cluster).ok());
+        received.extend(entries.take(ENTRIES_MAX - received.len()));
+        if has_more {
+            return;
+        }
+        let entries = std::mem::take(received);
+        // Equal lists share their memory.
+        let links = self.links.all();
+        let others = links.iter().filter_map(|link| link.deny_list().complete());
+        let mut known = others.chain([self.settings.config().deny.clone()]);
+        let equal = known.find(|list| list.entries == entries);
+        let list = equal.unwrap_or_else(|| {
+            Arc::new(DenyList {
+                file: None,
+                entries,
+            })
+        });
+        self.links.set_deny_list(link, PeerDenyList::Complete(list));
+    }
+}
