@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::command_line::{agent_config, proxy_config};
+use mesh_harness::command_line::{agent_config, exits, proxy_config};
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, http, probe, programs};
 
@@ -193,4 +193,60 @@ async fn an_agent_applies_removals_while_another_disk_hangs() -> Result {
     let (config, metrics) = (agent_config(&fleet, ""), fleet.agent_metrics[0]);
     let node = NodeOnDisk::start(fleet, "a1", &config, metrics).await?;
     node.check_removals("\"127.0.0.1:*\"", "agent.allow").await
+}
+
+#[tokio::test]
+async fn a_denial_applies_while_the_disk_of_its_list_hangs() -> Result {
+    let fleet = Fleet::new(1, 1)?;
+    fleet.issue(certs::Kind::User, "mallory")?;
+    let (config, metrics) = (
+        proxy_config(&fleet, "0s", "1s", ""),
+        fleet.proxies[0].metrics,
+    );
+    let mut node = NodeOnDisk::start(fleet, "proxy-1", &config, metrics).await?;
+    node.fleet.write("backing/denied", "user:old\n")?;
+    node.fleet
+        .write("backing/conf.d/0.toml", "tls.deny = \"../denied\"\n")?;
+    node.process.signal("HUP")?;
+    node.process.wait_for_log("changed: tls.deny")?;
+    let run = |line: &str, code| exits(node.fleet.dir(), &Vec::from_iter(line.split(' ')), code);
+    let as_mallory = format!(
+        "agents --identity mallory.pem --proxy {}",
+        node.fleet.proxies[0].quic
+    );
+    run(&as_mallory, 0)?;
+
+    node.disk.signal("STOP")?;
+    let (_, error) = run(
+        &format!(
+            "certs deny user:mallory --admin {} --token-file tokens",
+            node.admin
+        ),
+        1,
+    )?;
+    ensure!(error.contains("not saved at proxy-1"), "{error}");
+    // A reload keeps the entry.
+    node.fleet.write("tokens", &tokens(&["ann"]))?;
+    node.accepts(&["ann"]).await?;
+    ensure!(run(&as_mallory, 1)?.1.contains("denied"));
+    let is_reported = async || {
+        anyhow::Ok(
+            node.get("/api/v1/status", "ann")
+                .await?
+                .contains("denials_unsaved"),
+        )
+    };
+    ensure!(is_reported().await?);
+
+    node.disk.signal("CONT")?;
+    probe::eventually("the entry is saved", || async {
+        ensure!(!is_reported().await?);
+        Ok(())
+    })
+    .await?;
+    assert_eq!(
+        fs::read_to_string(node.fleet.dir().join("backing/denied"))?,
+        "user:old\nuser:mallory\n"
+    );
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 mod authority_dir;
 mod bundle;
-mod deny;
+pub(crate) mod deny;
 mod groups;
 mod lifetime;
 mod renew;

@@ -1,6 +1,7 @@
 //! Requests to a node's admin API, and plain HTTP requests of the demo.
 
 mod address;
+mod person;
 mod remote_proxy;
 mod selection;
 
@@ -22,9 +23,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 
+pub(super) use self::person::address_in;
 use self::remote_proxy::RemoteProxy;
 pub use self::selection::AdminArgs;
-pub(super) use self::selection::{with_client, with_node_client, with_node_or_login_client};
+pub(super) use self::selection::{
+    login_of, with_client, with_node_client, with_node_or_login_client,
+};
 use super::CliError;
 use super::identity::UserIdentity;
 

@@ -13,7 +13,7 @@ use mesh_proto::diagnosis::received;
 use mesh_proto::target::IpProtocol;
 
 use super::CliError;
-use super::client::{self, AdminArgs, ClientError};
+use super::client::{self, AdminArgs, AdminClient, ClientError};
 use super::print::{print, render};
 use super::scope::{ScopeArgs, Scoped, indented, missing_text, names};
 use super::table::millis;
@@ -33,9 +33,9 @@ pub struct ExplainArgs {
     /// udp:service:NAME. Without it, only the path to the agent is checked.
     #[arg(value_name = "TARGET")]
     target: Option<String>,
-    /// The principal, as in grants: user:alice. The default is you, or for an admin listener, the first
-    /// ingress of its proxy, or the one that serves the URL. Another user has only the groups that you add, as in
-    /// user:alice,group:ops; add the entry sso for a login by single sign-on.
+    /// The principal, as in grants: user:alice; or a person's email address. The default is you, or for an admin
+    /// listener, the first ingress of its proxy, or the one that serves the URL. A connected user has the groups of
+    /// their certificate. For others, add groups as in user:alice,group:ops, and the entry sso for single sign-on.
     #[arg(long = "as", value_name = "PRINCIPAL")]
     principal: Option<String>,
     /// Print JSON, for programs.
@@ -45,6 +45,15 @@ pub struct ExplainArgs {
     scope: ScopeArgs,
     #[command(flatten)]
     admin: AdminArgs,
+}
+
+impl ExplainArgs {
+    async fn principal(&self, client: &AdminClient) -> Result<Option<String>, CliError> {
+        match &self.principal {
+            Some(text) => client.resolve_address(text).await.map(Some),
+            None => Ok(None),
+        }
+    }
 }
 
 /// Requests the explanation from a proxy, and prints it.
@@ -64,12 +73,12 @@ fn check_access(args: &ExplainArgs, agent: &str, target: &str) -> Result<(), Cli
             "two targets: write AGENT/TARGET to check the grants, or AGENT TARGET to dial".into(),
         ));
     }
-    let request = AccessRequest {
-        agent: agent.to_owned(),
-        target: target.to_owned(),
-        principal: args.principal.clone(),
-    };
     let report = client::with_client(&args.admin, async |client| {
+        let request = AccessRequest {
+            agent: agent.to_owned(),
+            target: target.to_owned(),
+            principal: args.principal(client).await?,
+        };
         let body = client::json(&request);
         let node = client.call::<AccessDecision>(Method::POST, "/api/v1/access", body.clone());
         let mesh = client.call::<MeshAccessDecision>(Method::POST, "/api/v1/mesh/access", body);
@@ -110,12 +119,12 @@ fn check_access(args: &ExplainArgs, agent: &str, target: &str) -> Result<(), Cli
 }
 
 fn dial(args: &ExplainArgs) -> Result<(), CliError> {
-    let request = ExplainRequest {
-        agent: args.agent.clone(),
-        target: args.target.clone(),
-        principal: args.principal.clone(),
-    };
     let report = client::with_client(&args.admin, async |client| {
+        let request = ExplainRequest {
+            agent: args.agent.clone(),
+            target: args.target.clone(),
+            principal: args.principal(client).await?,
+        };
         let body = client::json(&request);
         let node = client.call::<Explanation>(Method::POST, "/api/v1/explain", body.clone());
         let mesh = client.call::<MeshExplanation>(Method::POST, "/api/v1/mesh/explain", body);

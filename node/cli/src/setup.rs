@@ -4,6 +4,7 @@ mod agent;
 mod allow;
 mod checksum;
 mod cluster;
+mod copies;
 mod execute;
 mod host;
 mod joining;

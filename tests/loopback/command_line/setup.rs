@@ -1,6 +1,7 @@
 //! `mesh setup` with `--dir`. The guides test it under systemd.
 
 mod changes;
+mod removals;
 mod sso;
 
 use std::fs::{self, File};

@@ -93,6 +93,35 @@ fn a_person_without_a_group_gets_nothing_until_a_rule_matches() -> Result {
 }
 
 #[test]
+fn an_address_names_its_person() -> Result {
+    let (mut sso, laptop) = (SsoFleet::start("")?, Laptop::new()?);
+    sso.provider
+        .set(|it| it.change_person(&json!({"email": "john_doe+x@example.com"})));
+    sso.login(&laptop)?.expect(0, "sso-john-doe-x--")?;
+    sso.signer.wait_for_log("john_doe+x@example.com")?;
+    let forward = laptop.forward(&sso.granted())?;
+    forward.echoes()?;
+
+    let url = sso.fleet.proxies[0].url();
+    let admin = |line: &str, code, part| laptop.mesh(&format!("{line} --admin {url}"), code, part);
+    admin(
+        &format!("explain {} --as john_doe+x@example.com", sso.granted()),
+        0,
+        "(in group:ops)",
+    )?;
+    admin("certs deny john_doe+x@example.org", 1, "sso.domain")?;
+    admin(
+        "certs deny John_Doe+x@Example.com",
+        0,
+        "is user:sso-john-doe-x--",
+    )?;
+    assert!(forward.echoes().is_err());
+
+    sso.configure("name_claim = 'preferred_username'")?;
+    admin("certs deny bob@example.com", 1, "cannot derive the name").map(drop)
+}
+
+#[test]
 fn a_denied_person_loses_connections_and_cannot_log_in_again() -> Result {
     let (sso, laptop) = (SsoFleet::start("")?, Laptop::new()?);
     sso.login(&laptop)?.expect(0, "sso-alice")?;

@@ -8,6 +8,7 @@ use mesh_core::config::input::{Unreadable, read_text_or_pipe};
 use mesh_core::config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
 use mesh_core::user::UserConfig;
 use mesh_io::net::{SystemNetwork, connector};
+use mesh_proto::name::Cluster;
 
 use super::{AdminClient, CONNECT_DEADLINE, address};
 use crate::identity::{IdentityFile, Logins, UserIdentity};
@@ -21,7 +22,7 @@ const DEFAULT_ADDRESS: &str = "127.0.0.1:7480";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The address of the node's admin API.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct AdminArgs {
     /// The admin listener of the node: `[http://]HOST[:PORT]`, or `unix:PATH`; by default
     /// http://127.0.0.1:7480. After `mesh login`, commands for the whole cluster use its proxies instead. [env: MESH_ADMIN=]
@@ -73,6 +74,12 @@ pub(crate) fn with_node_or_login_client<T>(
         DefaultNode::Login
     };
     run(args.client(default)?, work)
+}
+
+/// Returns the identity that commands use by default, if it belongs to `cluster`.
+pub(crate) fn login_of(cluster: &Cluster) -> Option<UserConfig> {
+    let (_, config) = AdminArgs::default().user(DefaultNode::Login).ok()??;
+    (config.credentials.identity().cluster == *cluster).then_some(config)
 }
 
 fn run<T>(

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use mesh_core::config::{AdminListen, ConfigFiles};
-use mesh_io::message::shell_word;
 
+use super::copies::Copies;
 use super::host::Host;
 use super::plan::{Changes, Doctor, Plan, PlannedPort};
 use super::templates::{ADMIN_PORT_REMEDY, host_of};
@@ -59,11 +59,15 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     findings.extend(block_on(async {
         Ok(verify::findings(&plan.checks, node.as_ref()).await)
     })?);
-    let examination = print_checks(findings)?;
-    let copies = match &node {
-        Some(node) if plan.doctor != Doctor::OfNode => copy_commands(&changes, host, node)?,
-        Some(_) | None => String::new(),
+    let copies = match plan.doctor {
+        Doctor::OfNode => Copies::default(),
+        Doctor::OfChange | Doctor::Skipped => {
+            Copies::of(&changes, host, &plan.config, node.as_ref())?
+        }
     };
+    findings.extend(copies.warnings);
+    let examination = print_checks(findings)?;
+    let copies = copies.commands;
     let copies = if copies.is_empty() {
         copies
     } else {
@@ -158,42 +162,4 @@ fn examine_host(plan: &Plan, changes: &Changes) -> Result<Vec<Finding>, CliError
         }
     }
     Ok(findings)
-}
-
-/// Returns the commands that make the same changes of `shared` at the other proxies. tar keeps the files' owners.
-pub(super) fn copy_commands(
-    changes: &Changes,
-    host: &Host,
-    node: &Running,
-) -> Result<String, CliError> {
-    let (shared, peers) = (
-        &host.shared_dir(),
-        block_on(async { Ok(node.peers().await) })?,
-    );
-    let names = |exists: bool| {
-        let names = changes
-            .planned(exists)
-            .filter_map(|path| path.strip_prefix(shared).ok());
-        Vec::from_iter(names.map(shell_word)).join(" ")
-    };
-    let (written, removed, dir) = (names(true), names(false), shell_word(shared));
-    if written.is_empty() && removed.is_empty() || peers.is_empty() {
-        return Ok(String::new());
-    }
-    let mut remote = format!("cd {dir}");
-    let mut local = String::new();
-    if !written.is_empty() {
-        local = format!("tar -C {dir} -c {written} | ");
-        remote += " && tar -x";
-    }
-    if !removed.is_empty() {
-        remote += &format!(" && rm -f {removed}");
-    }
-    let mut text = "The other proxies need the same files:\n".to_owned();
-    for peer in peers {
-        let host = peer.addresses.first().and_then(|address| host_of(address));
-        let login = shell_word(format!("root@{}", host.as_ref().unwrap_or(&peer.name)));
-        text += &format!("copy: {local}ssh {login} {}\n", shell_word(&remote));
-    }
-    Ok(text)
 }

@@ -13,7 +13,8 @@ use mesh_core::api::sso::{JOB_PREFIX, PERSON_PREFIX, Redirect};
 use mesh_proto::name::{Cluster, NodeName, UserGroup};
 use mesh_proto::target::HostName;
 
-use super::execute::{copy_commands, find_node, print_checks, write};
+use super::copies::Copies;
+use super::execute::{find_node, print_checks, write};
 use super::host::Host;
 use super::node::Proxy;
 use super::plan::Plan;
@@ -197,9 +198,11 @@ impl Outcome {
             } else {
                 node.just_started()
             };
-            let findings = block_on(async { Ok(findings(&plan.checks, Some(&node)).await) })?;
+            let mut findings = block_on(async { Ok(findings(&plan.checks, Some(&node)).await) })?;
+            let copies = Copies::of(&changes, host, &plan.config, Some(&node))?;
+            findings.extend(copies.warnings);
             print_checks(findings)?;
-            print(&copy_commands(&changes, host, &node)?)?;
+            print(&copies.commands)?;
         }
         print(&format!("\n{}", plan.next))
     }

@@ -1,25 +1,26 @@
 //! `mesh setup user`: the same command writes the grant on a proxy's host, and the join file on the host with the CA key.
 
-use std::time::Duration;
+mod remove;
 
-use certs::{Kind, format_utc};
+use certs::Kind;
 use clap::Args;
-use http::Method;
-use mesh_core::api::admin_api::{DenyRequest, DenyScope};
-use mesh_io::clock::WallClock;
+use mesh_core::api::sso::{JOB_PREFIX, PERSON_PREFIX};
+use mesh_core::config::Site;
 use mesh_io::message::shell_word;
 use mesh_proto::grant::Permission;
-use mesh_proto::name::NodeName;
+use mesh_proto::name::{InvalidName, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::target::DialTarget;
 
-use super::execute::execute;
+use self::remove::{remove, with_revocation};
+use super::execute::{execute, find_node};
 use super::host::{Host, Ownership};
-use super::node::{ChangeArgs, Proxy, grant, lock, plan_of_change, stage};
+use super::node::{ChangeArgs, Proxy, find_config, grant, lock, plan_of_change, stage};
 use super::plan::{Content, Plan, parse_join};
 use super::signer::Signer;
 use super::templates::{issue, proxy_addresses};
-use super::verify::{Check, Running};
+use super::verify::Check;
+use crate::certs::serve::SSO_FILE;
 use crate::checks::Finding;
 use crate::print::print;
 use crate::run::block_on;
@@ -28,13 +29,12 @@ use crate::{CliError, client, failed, program, usage};
 /// The most pairs of an agent and a target that the checks dial.
 const DIALS_MAX: usize = 16;
 
-const DENY_PATH: &str = "/api/v1/deny";
-
 #[derive(Debug, Args)]
 pub(super) struct UserArgs {
-    /// The name of the user. With --remove, the user's certificates are revoked too.
-    #[arg(value_name = "USER")]
-    user: NodeName,
+    /// The name of the user, or the email address of a person with single sign-on. With --remove, the user's
+    /// certificates are revoked too.
+    #[arg(value_name = "USER", value_parser = Account::parse)]
+    user: Account,
     /// An agent that the user may reach, or a pattern such as 'web-*'; may be repeated, or a list with commas.
     #[arg(long, value_delimiter = ',', required_unless_present = "remove")]
     agent: Vec<String>,
@@ -49,24 +49,69 @@ pub(super) struct UserArgs {
     change: ChangeArgs,
 }
 
+#[derive(Debug, Clone)]
+enum Account {
+    Name(NodeName),
+    Address(String),
+}
+
+impl Account {
+    fn parse(text: &str) -> Result<Self, InvalidName> {
+        match client::address_in(text) {
+            Some((address, "")) => Ok(Self::Address(address.to_owned())),
+            Some(_) | None => text.parse().map(Self::Name),
+        }
+    }
+
+    /// Requests the name for an address through the proxy of this host.
+    fn name(&self, host: &Host, proxy: Option<&NodeName>) -> Result<NodeName, CliError> {
+        let address = match self {
+            Self::Name(name) => return Ok(name.clone()),
+            Self::Address(address) => address,
+        };
+        let why = match find_config(host, proxy, "proxy")?.and_then(|config| find_node(&config)) {
+            Some(Ok(node)) => return block_on(node.client.person(address)),
+            Some(Err(finding)) => finding.found,
+            None => "this host has no proxy with a valid config".to_owned(),
+        };
+        Err(failed(format!(
+            "cannot derive the name of {address}: {why}; nothing was changed: run this on the host of a running proxy, or write the name"
+        )))
+    }
+}
+
 pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
-    let (user, options) = (&args.user, &args.change.host);
+    let options = &args.change.host;
     let host = Host::detect(options.dir.as_deref())?;
+    let user = &args.user.name(&host, args.change.name.as_ref())?;
     let lock = lock(&host)?;
     let proxy = Proxy::find(
         &host,
         args.change.name.as_ref(),
         &format!("user-{user}.toml"),
     );
-    let proxy = proxy.map_err(|error| with_revocation(error, args))?;
+    let proxy = proxy.map_err(|error| {
+        if args.change.remove {
+            with_revocation(error, user)
+        } else {
+            error
+        }
+    })?;
     let signer = Signer::find(&host)?;
+    let is_sso = matches!(args.user, Account::Address(_)) || is_of_sso(user, &host, proxy.as_ref());
     let Some(proxy) = proxy else {
         let signer = signer.ok_or_else(|| Signer::none_and_no_proxy(&host))?;
-        return run_at_signer(args, &host, &signer);
+        return run_at_signer(args, user, is_sso, &host, &signer);
     };
     let mut plan = plan_of_change(&proxy.config, lock);
     if args.change.remove {
-        return remove(args, &host, &proxy, plan);
+        if is_sso {
+            plan.next += &format!(
+                "{user} can log in again, with the rights of their groups. To prevent that, disable the account at the provider, or run `{} certs deny user:{user}`.\n",
+                program::name()
+            );
+        }
+        return remove(user, &host, options, &proxy, plan);
     }
     let text = grant(&format!("user:{user}"), &args.agent, &args.target);
     stage(&mut plan, &proxy.file, &text)?;
@@ -74,8 +119,9 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
     let is_issued = !proxy.file.exists() || options.replace && !args.proxy.is_empty();
     plan.warnings.extend(other_rights(&proxy, user));
     match signer {
+        _ if is_sso => plan.next += &without_key(user),
         Some(signer) if is_issued => {
-            let join = add_join(&mut plan, args, &host, &signer, proxy.addresses())?;
+            let join = add_join(&mut plan, args, user, &host, &signer, proxy.addresses())?;
             let (_, credentials) = parse_join(&host.login_file(user), &join).map_err(failed)?;
             if proxy.spec.deny.denies(&credentials) {
                 plan.warnings.push(Finding::warning(
@@ -97,18 +143,43 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
         }
     }
     plan.file(proxy.file, &text, Content::Config, host.config_owner);
-    plan.checks = dials(args);
+    plan.checks = dials(args, user);
     execute(plan, &host, options)
 }
 
-fn run_at_signer(args: &UserArgs, host: &Host, signer: &Signer) -> Result<(), CliError> {
+/// Whether single sign-on gives this name. A cluster without it can have ordinary users with such names.
+fn is_of_sso(user: &NodeName, host: &Host, proxy: Option<&Proxy>) -> bool {
+    let has_login = |proxy: &Proxy| proxy.spec.sites.iter().any(Site::is_for_logins);
+    [PERSON_PREFIX, JOB_PREFIX]
+        .iter()
+        .any(|it| user.as_str().starts_with(it))
+        && (proxy.is_some_and(has_login) || host.signer_dir.join(SSO_FILE).exists())
+}
+
+fn without_key(user: &NodeName) -> String {
+    format!(
+        "{user} logs in by single sign-on, and gets no join file, because its key would outlast the account.\n"
+    )
+}
+
+fn run_at_signer(
+    args: &UserArgs,
+    user: &NodeName,
+    is_sso: bool,
+    host: &Host,
+    signer: &Signer,
+) -> Result<(), CliError> {
     if args.change.remove {
         return Err(usage(
             "this host has no proxy: run the command on the host of one, which also revokes the user at the signer",
         ));
     }
     let (mut plan, options) = (Plan::default(), &args.change.host);
-    add_join(&mut plan, args, host, signer, signer.proxies.clone())?;
+    if is_sso {
+        plan.next = without_key(user);
+    } else {
+        add_join(&mut plan, args, user, host, signer, signer.proxies.clone())?;
+    }
     let changes = plan.changes(options.replace)?;
     if options.dry_run {
         return print(&changes.report(true));
@@ -125,12 +196,13 @@ fn run_at_signer(args: &UserArgs, host: &Host, signer: &Signer) -> Result<(), Cl
 fn add_join(
     plan: &mut Plan,
     args: &UserArgs,
+    user: &NodeName,
     host: &Host,
     signer: &Signer,
     known: Vec<String>,
 ) -> Result<String, CliError> {
     let proxies = proxy_addresses(&args.proxy, known)?;
-    let (user, program) = (&args.user, program::name());
+    let program = program::name();
     let (path, text) = (
         host.login_file(user),
         issue(&signer.authority, Kind::User, user, proxies)?,
@@ -151,7 +223,7 @@ fn add_join(
 }
 
 /// A pattern of targets has nothing to dial, so only its agent is checked.
-fn dials(args: &UserArgs) -> Vec<Check> {
+fn dials(args: &UserArgs, user: &NodeName) -> Vec<Check> {
     let single = args
         .target
         .iter()
@@ -162,9 +234,8 @@ fn dials(args: &UserArgs) -> Vec<Check> {
     }
     let agents = args.agent.iter().filter(|it| !it.starts_with('@'));
     let pairs = agents.flat_map(|agent| targets.iter().map(move |target| (agent, *target)));
-    let dial = |(agent, target): (&String, _)| {
-        Check::dial(agent, target, Some(format!("user:{}", args.user)))
-    };
+    let dial =
+        |(agent, target): (&String, _)| Check::dial(agent, target, Some(format!("user:{user}")));
     pairs.take(DIALS_MAX).map(dial).collect()
 }
 
@@ -183,79 +254,4 @@ fn other_rights(proxy: &Proxy, user: &NodeName) -> Option<Finding> {
         found,
         format!("`mesh explain --as user:{user} AGENT/TARGET` names them"),
     ))
-}
-
-/// A removal that fails before its first step must not look like a revocation.
-fn with_revocation(mut error: CliError, args: &UserArgs) -> CliError {
-    let (CliError::Usage(text) | CliError::Failed(text)) = &mut error;
-    if args.change.remove {
-        let user = &args.user;
-        *text += &format!(
-            "\n{user} is not revoked yet: `mesh certs deny user:{user}` does that at once"
-        );
-    }
-    error
-}
-
-/// The revocation comes first, because only it ends open connections. A later join file for the name works again.
-fn remove(args: &UserArgs, host: &Host, proxy: &Proxy, mut plan: Plan) -> Result<(), CliError> {
-    let (user, options) = (&args.user, &args.change.host);
-    plan.remove(proxy.file.clone(), Content::Config);
-    let checked = stage(&mut plan, &proxy.file, "").and_then(|_| plan.changes(false));
-    checked.map_err(|error| with_revocation(error, args))?;
-    plan.warnings.extend(other_rights(proxy, user));
-    let until = WallClock::system().unix_time() + 1;
-    let entry = format!("user:{user} issued-before {}", format_utc(until));
-    if options.dry_run {
-        print(&format!("would deny {entry}\n"))?;
-        return execute(plan, host, options);
-    }
-    let denied = block_on(deny(proxy, &entry, &mut plan));
-    execute(plan, host, options)?;
-    denied.map_err(|error| {
-        failed(format!(
-            "the certificates of {user} are not revoked: {error}; correct the cause and repeat this command"
-        ))
-    })
-}
-
-/// Adds the entry at the signer and at the proxy of this host.
-async fn deny(proxy: &Proxy, entry: &str, plan: &mut Plan) -> Result<(), CliError> {
-    let node = Running::of(&proxy.spec.common).await;
-    let client = node.map_err(|finding| failed(finding.found))?.client;
-    let scope: DenyScope = client.get(DENY_PATH).await?;
-    let send = |signer| {
-        let entry = entry.to_owned();
-        client.request(
-            Method::POST,
-            DENY_PATH,
-            client::json(&DenyRequest { entry, signer }),
-        )
-    };
-    let command = format!("{} certs deny {entry}", program::name());
-    let at_signer = match scope.signer {
-        Some(true) => send(true)
-            .await
-            .map(drop)
-            .map_err(|error| error.to_string()),
-        Some(false) | None => Err("it is not connected".to_owned()),
-    };
-    match at_signer {
-        Ok(()) => print(&format!("denied {entry} at the signer\n"))?,
-        Err(why) => plan.warnings.push(Finding::warning(
-            "signer",
-            format!("the signer lacks the entry {entry}: {why}"),
-            format!("when it is back, run `{command}` on your own machine"),
-        )),
-    }
-    send(false).await?;
-    print(&format!("denied {entry} at {}\n", scope.node))?;
-    if !scope.proxies.is_empty() {
-        plan.next += &format!(
-            "The other proxies still accept the certificates. Run this on your own machine:\nnext: {command}\n"
-        );
-    }
-    // The entry also covers a certificate that is issued in this second.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    Ok(())
 }

@@ -123,12 +123,9 @@ impl Running {
         }
     }
 
-    /// Returns the other proxies that have not left. An agent has none.
+    /// Returns the other members of the mesh. An agent has none.
     pub(super) async fn peers(&self) -> Vec<Peer> {
-        let peers = self.client.get::<Vec<Peer>>("/api/v1/peers").await;
-        let mut peers = peers.unwrap_or_default();
-        peers.retain(|peer| peer.state != "left");
-        peers
+        self.client.get("/api/v1/peers").await.unwrap_or_default()
     }
 
     async fn last_reload(&self) -> Option<f64> {

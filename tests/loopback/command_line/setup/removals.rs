@@ -1,0 +1,136 @@
+//! Taking access away in a mesh of two proxies.
+
+use std::fs;
+
+use anyhow::{Context as _, ensure};
+use mesh_harness::binary::{Process, free_port};
+use mesh_harness::{Result, probe};
+
+use super::{cluster, expect, ports, words};
+
+#[tokio::test]
+async fn a_removal_names_each_proxy_that_it_has_not_reached() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let run = |line: &str, code, part: &str| expect(dir, line, code, part);
+    let setup =
+        |line: &str, code, part: &str| run(&format!("setup {line} --dir first"), code, part);
+    let start = |line: &str, log| {
+        let mut process = Process::start(dir, &words(line))?;
+        process.wait_for_log(log)?;
+        anyhow::Ok(process)
+    };
+    let state = |file: &str| {
+        fs::read_to_string(dir.join("first/state/proxy-1").join(file)).unwrap_or_default()
+    };
+    let (one, two, admin) = (free_port()?, free_port()?, "--identity first/admin.join");
+    run(&cluster(one.port())?, 0, "wrote")?;
+    setup("user bob --agent a1", 0, "bob.join")?;
+    let first = start("--config first/proxy-1.toml", "proxy started")?;
+    let bundle = |line: &str| {
+        run(
+            &format!("certs bundle {line} --dir first/signer --proxy {one}"),
+            0,
+            "wrote",
+        )
+    };
+    bundle("proxy proxy-2 --output 2.join")?;
+    let files = "--shared first/shared --deny first/state/proxy-1/denied.txt";
+    run(
+        &format!(
+            "setup proxy 2.join --advertise {two} {files} --dir second {}",
+            ports()?
+        ),
+        0,
+        "wrote",
+    )?;
+    let mut second = start("--config second/proxy-2.toml", "connected to a peer")?;
+    probe::until("proxy-1 has stored its peer", || {
+        state("history.json").contains("proxy-2")
+    })
+    .await?;
+
+    // Only the certificate at the other proxy has the group.
+    bundle("user eve --group ops --output eve.join")?;
+    let forward = format!(
+        "forward {}:a1/service:web --identity eve.join --proxy {two}",
+        free_port()?.port()
+    );
+    let _eve = Process::start(dir, &words(&forward))?;
+    let explain = format!("explain a1/service:web --as user:eve {admin}");
+    probe::eventually("eve has her group", || async {
+        run(&explain, 1, "(in group:ops)")
+    })
+    .await?;
+
+    let output = setup("user bob --remove", 1, "error: not denied at proxy-2")?;
+    ensure!(!output.contains("check the name"), "{output}");
+    let as_bob = format!("agents --identity first/bob.join --proxy {two}");
+    run(&as_bob, 0, "")?;
+    let step = output
+        .lines()
+        .find_map(|it| it.strip_prefix("next: ")?.split_once(' '));
+    run(
+        &format!("{} {admin}", step.context("no step")?.1),
+        0,
+        "denied at proxy-1 and proxy-2",
+    )?;
+    run(&as_bob, 1, "denied")?;
+
+    second.signal("TERM")?;
+    second.wait_for_log("disconnected from a peer")?;
+    drop((first, second));
+    let port = format!("port {} --remove", free_port()?.port());
+    setup(&port, 0, "has not changed the access at proxy-2")?;
+    let _first = start("--config first/proxy-1.toml", "proxy started")?;
+    setup(&port, 0, "at proxy-2, which is stopped")?;
+    let before = state("denied.txt");
+    setup(
+        "user bob --remove",
+        1,
+        "not denied at proxy-2: it is stopped",
+    )?;
+    let after = state("denied.txt");
+    ensure!(after > before && after.len() == before.len(), "{after}");
+    run(
+        &format!("certs deny user:eve {admin}"),
+        0,
+        "warning: not denied at proxy-2",
+    )?;
+
+    run(
+        &format!("certs deny proxy:proxy-2 {admin}"),
+        0,
+        "denied at proxy-1",
+    )?;
+    let output = setup("user bbo --remove", 0, "check the name")?;
+    ensure!(
+        !output.contains("proxy-2") && state("denied.txt").contains("user:bbo"),
+        "{output}"
+    );
+    Ok(())
+}
+
+#[test]
+fn only_single_sign_on_keeps_its_names_from_getting_a_key() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let user = |line: &str, code, part| {
+        expect(
+            dir,
+            &format!("setup user {line} --agent a1 --dir first"),
+            code,
+            part,
+        )
+    };
+    expect(dir, &cluster(free_port()?.port())?, 0, "wrote")?;
+    user("job-old", 0, "login job-old.join")?;
+    fs::write(dir.join("first/signer/sso.toml"), "")?;
+    for name in ["sso-bob", "job-deploy"] {
+        user(name, 0, "gets no join file")?;
+        ensure!(dir.join(format!("first/shared/user-{name}.toml")).exists());
+        ensure!(!dir.join(format!("first/{name}.join")).exists());
+    }
+    user("bob@example.com", 1, "cannot derive the name")?;
+    user("sso-bob --remove", 1, "can log in again").map(drop)
+}
