@@ -1,7 +1,7 @@
 //! The summary of a proxy's access rules, and its comparison with that of a peer. The text is part of the protocol.
 //!
 //! An *entrance* is something that one proxy may have alone, such as a host name or a published port. A rule that a
-//! proxy lacks is no difference if it belongs only to entrances that this proxy has never had.
+//! proxy lacks is no difference if it belongs to an entrance that this proxy has never had.
 
 mod rules;
 
@@ -20,13 +20,17 @@ struct Rule<'a> {
     leads_to: &'a str,
     /// For a grant that covers just the destination of a site or a port, that destination.
     serves: &'a str,
+    /// For a site with a protection of its own, its name. A proxy that serves it by a wildcard lacks that protection.
+    protects: &'a str,
     /// Empty for a rule that each proxy must have.
-    entrances: Vec<&'a str>,
+    entrance: &'a str,
 }
 
 #[derive(Default)]
 struct ParsedSummary<'a> {
     rules: SortedMap<&'a str, Rule<'a>>,
+    /// The current entrances, and the former ones.
+    has: SortedSet<&'a str>,
     had: SortedSet<&'a str>,
 }
 
@@ -41,7 +45,7 @@ impl AccessSummary {
         subjects.map(str::to_owned).collect()
     }
 
-    /// Later versions may have other kinds of lines.
+    /// Later versions may have other kinds of lines, and further fields.
     fn parse(&self) -> ParsedSummary<'_> {
         let mut parsed = ParsedSummary::default();
         for line in self.0.lines() {
@@ -53,17 +57,19 @@ impl AccessSummary {
                     digest,
                     leads_to,
                     serves,
-                    ref entrances @ ..,
+                    protects,
+                    entrance,
+                    ..,
                 ] => {
-                    parsed.had.extend(entrances.iter().copied());
-                    let entrances = entrances.to_vec();
+                    parsed.has.insert(entrance);
                     parsed.rules.insert(
                         subject,
                         Rule {
                             digest,
                             leads_to,
                             serves,
-                            entrances,
+                            protects,
+                            entrance,
                         },
                     );
                 }
@@ -75,10 +81,21 @@ impl AccessSummary {
 }
 
 impl<'a> ParsedSummary<'a> {
+    fn has_wildcard_for(&self, name: &str) -> bool {
+        let mut parents = name
+            .match_indices('.')
+            .map(|(dot, _)| &name[dot..])
+            .chain([""]);
+        !name.is_empty() && parents.any(|it| self.has.contains(format!("*{it}").as_str()))
+    }
+
     /// Returns the subjects of the rules that `other` should have too, and lacks or has with another content.
     fn beyond(&self, other: &Self) -> Vec<&'a str> {
         let is_local = |rule: &Rule<'_>| {
-            !rule.entrances.is_empty() && !rule.entrances.iter().any(|it| other.had.contains(it))
+            !rule.entrance.is_empty()
+                && !other.has.contains(rule.entrance)
+                && !other.had.contains(rule.entrance)
+                && !other.has_wildcard_for(rule.protects)
         };
         let local = self.rules.values().filter(|rule| is_local(rule));
         let destinations = SortedSet::from_iter(local.map(|rule| rule.leads_to));
@@ -99,7 +116,7 @@ impl<'a> ParsedSummary<'a> {
 #[cfg(any(test, mesh_fuzz))]
 fuzz_target!(
     access_summary,
-    ["rule\ta\t01\td\t\th\nrule\tg\t01\t\td\tg\n|had\th\nrule\tb\t02\t\t\n"],
+    ["rule\ta\t01\td\t\th\th\nrule\tg\t01\t\td\t\tg\n|had\th\nrule\tb\t02\t\t\t\t*\n"],
     |text: &str| {
         let (one, other) = text.split_once('|').unwrap_or_default();
         let [one, other] = [one, other].map(|it| AccessSummary(it.to_owned()));

@@ -48,13 +48,14 @@ pub struct AccessRules {
 struct Scope {
     leads_to: String,
     serves: String,
-    entrances: Vec<String>,
+    protects: String,
+    entrance: String,
 }
 
 impl Scope {
     fn of(entrance: &str) -> Self {
         Self {
-            entrances: vec![field(entrance)],
+            entrance: field(entrance),
             ..Self::default()
         }
     }
@@ -80,9 +81,8 @@ impl AccessRules {
                 rules.add_auth(&subject, &scope, &ingress.auth, &clients);
             }
         }
-        let names = SortedSet::from_iter(spec.sites.iter().map(|site| site.name.as_str()));
         for site in spec.sites.iter() {
-            rules.add_site(site, &for_sites, &names);
+            rules.add_site(site, &for_sites);
         }
         rules.add_grants(spec);
         rules
@@ -91,8 +91,8 @@ impl AccessRules {
     pub fn entrances(&self) -> SortedSet<&str> {
         let scopes = self.by_subject.values().map(|(scope, _)| scope);
         scopes
-            .flat_map(|it| &it.entrances)
-            .map(String::as_str)
+            .map(|it| it.entrance.as_str())
+            .filter(|it| !it.is_empty())
             .collect()
     }
 
@@ -100,14 +100,14 @@ impl AccessRules {
     pub fn summary(&self, had: &[String]) -> AccessSummary {
         let mut text = String::new();
         for (subject, (scope, values)) in &self.by_subject {
-            let [leads_to, serves] = [&scope.leads_to, &scope.serves].map(|it| field(it));
-            let _ = write!(
+            let [leads_to, serves, protects] =
+                [&scope.leads_to, &scope.serves, &scope.protects].map(|it| field(it));
+            let _ = writeln!(
                 text,
-                "rule\t{subject}\t{}\t{leads_to}\t{serves}",
-                digest(values)
+                "rule\t{subject}\t{}\t{leads_to}\t{serves}\t{protects}\t{}",
+                digest(values),
+                scope.entrance
             );
-            text.extend(scope.entrances.iter().flat_map(|it| ["\t", it]));
-            text.push('\n');
         }
         let had = SortedSet::from_iter(had.iter().map(String::as_str));
         for former in had.difference(&self.entrances()) {
@@ -139,17 +139,14 @@ impl AccessRules {
                 let lines = list.certificates().iter().map(|it| HEXLOWER.encode(it));
                 ("client CAs", known.or_insert_with(|| digest(lines)).clone())
             }
-            AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) => return,
+            // Each proxy may have its own instance of the service, but the query can restrict the users.
+            AuthSpec::Login(service) => ("login service", listed(service.url.path_and_query())),
+            AuthSpec::Open | AuthSpec::Users => return,
         };
         self.add(&format!("the {kind} of {subject}"), scope, list);
     }
 
-    fn add_site(
-        &mut self,
-        site: &Site,
-        ingresses: &[(&IngressSpec, String)],
-        names: &SortedSet<&str>,
-    ) {
+    fn add_site(&mut self, site: &Site, ingresses: &[(&IngressSpec, String)]) {
         let mut serving = Vec::from_iter(ingresses.iter().filter(|(it, _)| it.serves(site)));
         if serving.is_empty() {
             return;
@@ -163,18 +160,10 @@ impl AccessRules {
             leads_to: site.destination().replace("{}", "*"),
             ..Scope::of(&site.name)
         };
-        // A peer that lacks the site serves its name by the wildcard, and so without its protection.
         if site.allow_from.is_restricted()
             || site.auth.as_ref().is_some_and(|it| *it != AuthSpec::Open)
         {
-            let parents = site
-                .name
-                .match_indices('.')
-                .map(|(dot, _)| &site.name[dot..]);
-            let mut wildcards = parents.chain([""]).map(|parent| format!("*{parent}"));
-            scope
-                .entrances
-                .extend(wildcards.find(|it| *it != site.name && names.contains(it.as_str())));
+            scope.protects.clone_from(&site.name);
         }
         for (key, value) in site.canonical_values() {
             if SITE_KEYS.contains(&key) {
@@ -206,6 +195,10 @@ impl AccessRules {
             let destination = format!("{targets} of {agents}");
             let value = digest([format!("{} {destination}", right.may)]);
             for (kind, pattern) in holders {
+                // `mesh setup` writes such a grant for each protected site and each port.
+                let is_narrow = matches!(kind, "token" | "ingress")
+                    && right.agents.is_some()
+                    && right.targets.is_some();
                 let who = without_host(&pattern);
                 // A port that only other hosts have gets no rule here.
                 let is_port = who
@@ -223,8 +216,10 @@ impl AccessRules {
                     } else {
                         Scope::default()
                     };
-                    if matches!(kind, "token" | "ingress") && destinations.contains(&destination) {
+                    if is_narrow {
                         subject += &format!(" for {destination}");
+                    }
+                    if is_narrow && destinations.contains(&destination) {
                         scope = Scope {
                             serves: destination.clone(),
                             ..Scope::of(&subject)

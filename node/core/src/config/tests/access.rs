@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::sites::{Files, TLS, TOKENS, ingress, site};
+use super::sites::{Files, LOGIN, TLS, TOKENS, ingress, site};
 use crate::config::{AccessRules, AccessSummary, TokenTable};
 
 const OTHER_TOKENS: &str = "auth = { tokens_file = 'other.txt' }";
@@ -45,6 +45,21 @@ fn other_access_is_named_and_other_spelling_is_not() {
     let (bob, eve, wildcard) = (grant("user:bob"), grant("user:eve"), site("*.test", ""));
     let unprotected = "the site a.test/; the tokens of the site a.test/";
     for (one, other, expected) in [
+        (&protected, &wildcard, unprotected),
+        (&(grant("token:ci") + &protected), &grant("token:ci"), ""),
+        (
+            &site("a.test", LOGIN),
+            &site("a.test", &LOGIN.replace("4180", "4181")),
+            "",
+        ),
+        (
+            &site("a.test", LOGIN),
+            &site(
+                "a.test",
+                &LOGIN.replace("/auth", "/auth?allowed_groups=ops"),
+            ),
+            "the login service of the site a.test/",
+        ),
         (&bob, &none, "the grants of user:bob"),
         (&bob, &bob.replace("a1", "a2"), "the grants of user:bob"),
         (&(eve + &bob), &grant("user:bob', 'user:eve"), ""),
@@ -145,10 +160,10 @@ fn the_summary_is_pinned() {
         rules(&Files::new(), &text)
             .summary(&["b.test".to_owned()])
             .0,
-        "rule\tthe grants of user:bob\tbd20ebf1c40884cdeae3ec03\t\t\n\
-         rule\tthe rights without a grant\t3316348dbadfb7b11c7c2ea2\t\t\n\
-         rule\tthe site a.test/\t7c2dc6bc178bbabb6a554210\tservice:web of a1\t\ta.test\n\
-         rule\tthe tokens of the site a.test/\t786ba5054eca9840d52c7297\tservice:web of a1\t\ta.test\n\
+        "rule\tthe grants of user:bob\tbd20ebf1c40884cdeae3ec03\t\t\t\t\n\
+         rule\tthe rights without a grant\t3316348dbadfb7b11c7c2ea2\t\t\t\t\n\
+         rule\tthe site a.test/\t7c2dc6bc178bbabb6a554210\tservice:web of a1\t\ta.test\ta.test\n\
+         rule\tthe tokens of the site a.test/\t786ba5054eca9840d52c7297\tservice:web of a1\t\ta.test\ta.test\n\
          had\tb.test\n"
     );
 }
