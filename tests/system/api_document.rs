@@ -194,9 +194,10 @@ async fn responses_match_the_openapi_document() -> Result {
     for (path, operations) in paths {
         for method in operations.as_object().context("no operations")?.keys() {
             let operation = format!("{method} {path}");
-            // These operations need a disconnected agent or a developer session, and have their own tests.
+            // These operations need a disconnected node or a developer session, and have their own tests.
             let is_requested = requested.contains(&operation)
                 || operation == "delete /api/v1/agents/{agent}"
+                || operation == "delete /api/v1/absent-peers/{proxy}"
                 || operation == "delete /api/v1/intercepts/{id}";
             ensure!(is_requested, "no request for {operation}");
         }

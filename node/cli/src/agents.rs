@@ -1,7 +1,5 @@
 //! `mesh agents`: the agents of the cluster, connected or not.
 
-mod forget;
-
 use clap::{Args, Subcommand};
 use http::Method;
 use mesh_core::api::admin_api::{
@@ -11,6 +9,7 @@ use mesh_proto::name::NodeName;
 
 use super::CliError;
 use super::client::{self, AdminArgs, AdminClient, ClientError, json, with_query};
+use super::forget;
 use super::print::print;
 use super::scope::{ScopeArgs, Scoped, missing_text};
 use super::status::{OutputArgs, show_with};
@@ -70,7 +69,7 @@ pub fn run(args: &AgentsArgs) -> Result<(), CliError> {
     match &args.verb {
         None => list(&args.list),
         Some(AgentsVerb::Kick(args)) => kick(args),
-        Some(AgentsVerb::Forget(args)) => forget::run(args),
+        Some(AgentsVerb::Forget(args)) => forget::run(args, "/api/v1/agents"),
     }
 }
 

@@ -24,6 +24,7 @@ pub mod doctor;
 pub mod drain;
 mod enrol;
 pub mod explain;
+mod forget;
 pub mod forward;
 mod help;
 mod identity;

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 
 use super::CliError;
 use super::client::{self, AdminArgs, AdminClient, ClientError};
+use super::forget::{self, ForgetArgs};
 use super::print::{print_while_read, remark, render};
 use super::scope::{ScopeArgs, Scoped};
 use super::table::{Tone, millis, or_dash, span, table, toned_table};
@@ -73,11 +74,20 @@ pub struct StatusArgs {
 
 /// Arguments of `mesh peers`.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct PeersArgs {
+    #[command(subcommand)]
+    verb: Option<PeersVerb>,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
     output: OutputArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum PeersVerb {
+    /// Stop expecting the return of stopped proxies, at this host's proxy, or else at all proxies of the login.
+    Forget(ForgetArgs),
 }
 
 /// Arguments of `mesh routes`.
@@ -147,6 +157,9 @@ fn problem_count(count: usize) -> Option<String> {
 /// # Errors
 /// If the node does not answer, or is an agent.
 pub fn peers(args: &PeersArgs) -> Result<(), CliError> {
+    if let Some(PeersVerb::Forget(args)) = &args.verb {
+        return forget::run(args, "/api/v1/absent-peers");
+    }
     let text = |peers: &Vec<Peer>| peers_text(peers);
     show(&args.admin, &args.output, "/api/v1/peers", text)
 }

@@ -49,14 +49,19 @@ async fn scope(api: Api) -> Json<DenyScope> {
 )]
 async fn matches(
     api: Api,
+    Extension(caller): Extension<Caller>,
     query: Result<Query<DenyQuery>, QueryRejection>,
 ) -> ApiResult<Json<DenyMatches>> {
-    let entry = query?.0.entry;
+    let DenyQuery { entry, peers } = query?.0;
     let found = match &api.node {
         Node::Proxy(proxy) => proxy.deny_matches(&entry).await,
         Node::Agent(agent) => agent.deny_matches(&entry).await,
     };
-    Ok(Json(found.map_err(bad_request)?))
+    let mut found = found.map_err(bad_request)?;
+    if peers {
+        found.listed_at = api.proxy()?.peers_with_denial(&caller, entry).await;
+    }
+    Ok(Json(found))
 }
 
 /// Adds an entry to the file of `tls.deny`, at this node or at the signer.

@@ -10,17 +10,18 @@ use mesh_core::api::admin_api::{
 };
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::grant::Permission;
-use mesh_proto::name::{AgentName, AgentRef};
+use mesh_proto::name::{AgentName, AgentRef, NodeName};
 use mesh_proxy::{AccessQuery, Caller, ExplainQuery, Observer, View};
 use utoipa_axum::routes;
 
-use super::error::{ApiResult, ErrorResponse, bad_request};
+use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
 use super::rights;
 use super::state::{Api, Endpoints};
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
         (Permission::Read, routes!(peers)),
+        (Permission::Admin, routes!(forget_peer)),
         (Permission::Read, routes!(peers_without_sso)),
         (Permission::Read, routes!(route)),
         (Permission::Read, routes!(sites)),
@@ -30,6 +31,29 @@ pub(super) fn endpoints() -> Endpoints {
         (Permission::Read, routes!(access)),
         (Permission::Read, routes!(user_ingresses)),
     ]
+}
+
+/// Stops expecting the return of a stopped proxy.
+#[utoipa::path(
+    delete, path = "/api/v1/absent-peers/{proxy}", tag = "mesh", operation_id = "forget_peer",
+    params(("proxy" = String, Path, description = "The name of the proxy")),
+    responses((status = 204, description = "The proxy was forgotten"))
+)]
+async fn forget_peer(
+    api: Api,
+    Extension(caller): Extension<Caller>,
+    Path(peer): Path<String>,
+) -> ApiResult<StatusCode> {
+    let proxy = api.proxy()?;
+    let peer: NodeName = peer.parse().map_err(bad_request)?;
+    if !proxy.forget_peer(&peer) {
+        return Err(not_found(format!(
+            "{} knows no stopped proxy {peer}",
+            proxy.name()
+        )));
+    }
+    tracing::info!(target: "audit", who = %caller, action = "forget-peer", %peer, "a stopped proxy was forgotten");
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// Lists the other proxies of the cluster.

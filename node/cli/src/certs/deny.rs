@@ -34,7 +34,7 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
         let entry = check_entry(&text, user)?;
         let denial = Denial::send(client, user, &text).await?;
         if let Some(why) = &denial.signer_error {
-            remark(&format!("warning: not denied at the signer: {why}\n"));
+            remark(&format!("warning: {why}\n"));
         } else if denial.signer == Some(false) {
             remark(
                 "note: no signer is connected: if the cluster has one, repeat the command when it is back\n",

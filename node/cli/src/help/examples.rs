@@ -168,6 +168,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh agents 'db-*' --state gone",
     ]),
     ("mesh agents kick", &["mesh agents kick a1 --reason maintenance"]),
+    ("mesh peers forget", &["mesh peers forget proxy-2"]),
     ("mesh agents forget", &["mesh agents forget a1"]),
     ("mesh services", &["mesh services --agent 'db-*'"]),
     ("mesh sites", &[

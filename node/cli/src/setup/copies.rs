@@ -118,10 +118,22 @@ fn stored_by(config: &Path) -> Option<Vec<OtherProxy>> {
     let RoleSpec::Proxy(spec) = loaded.settings.0.into_role() else {
         return None;
     };
-    let peers = ProxyHistory::read(spec.state_dir.as_ref()?).ok()?.peers;
-    let others = peers.into_iter().map(|peer| OtherProxy {
-        name: peer.name.to_string(),
-        addresses: peer.addresses,
+    let history = spec
+        .state_dir
+        .as_ref()
+        .and_then(|dir| ProxyHistory::read(dir).ok());
+    let peers = history.unwrap_or_default().peers.into_iter();
+    let mut peers = Vec::from_iter(peers.map(|peer| (peer.name.to_string(), peer.addresses)));
+    if peers.is_empty() {
+        let others = spec
+            .peers
+            .iter()
+            .filter(|it| !spec.common.quic.advertise.contains(it));
+        peers.extend(others.map(|address| (address.clone(), vec![address.clone()])));
+    }
+    let others = peers.into_iter().map(|(name, addresses)| OtherProxy {
+        name,
+        addresses,
         is_stopped: false,
     });
     Some(others.collect())

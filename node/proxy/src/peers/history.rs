@@ -12,9 +12,11 @@ use mesh_core::link::quic::state_dir;
 use mesh_io::changes::Changes;
 use mesh_io::disk::write_in_time;
 use mesh_io::live::Live;
+use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
 
 use super::{LOG_TARGET, peer_addresses};
+use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
 use crate::directory::members::Mesh;
 use crate::directory::peer_links::PeerLinks;
@@ -52,6 +54,15 @@ impl History {
     /// The current and the former peers.
     pub(crate) fn peers(&self) -> Vec<PastPeer> {
         self.known.lock().peers.clone()
+    }
+
+    /// Returns whether the peer was known.
+    pub(crate) fn forget(&self, name: &NodeName) -> bool {
+        let mut known = self.known.lock();
+        let count = known.peers.len();
+        known.peers.retain(|peer| peer.name != *name);
+        self.changes.notify();
+        known.peers.len() < count
     }
 
     /// Records each change of the config and of the mesh. Never completes.
@@ -93,7 +104,11 @@ impl History {
 
     fn record_peers(&self, settings: &ProxySettings, mesh: &Mesh, links: &PeerLinks) {
         let before = self.peers();
-        let members = mesh.members().into_iter().map(|it| it.profile);
+        let members = mesh
+            .members()
+            .into_iter()
+            .filter(|it| is_active(it.state))
+            .map(|it| it.profile);
         let current = Vec::from_iter(members.map(|profile| {
             PastPeer {
                 appends_denials: match links.best(&profile.name) {

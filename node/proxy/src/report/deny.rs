@@ -1,6 +1,6 @@
 //! The proxy's part of `mesh certs deny`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
@@ -18,7 +18,10 @@ use mesh_proto::name::NodeName;
 use mesh_proto::wire::MemberState;
 use serde::Serialize;
 
-use super::Observer;
+use super::whole_mesh::{Query, Reader};
+use super::{Observer, View};
+use crate::clients::administer::Caller;
+use crate::context::member_state::is_active;
 
 impl Observer {
     /// The nodes that need a new entry. A proxy that is down for this one may still serve clients.
@@ -69,16 +72,21 @@ impl Observer {
             found.is_known_agent = absent.expected().contains(&who.name)
                 || absent.last_disconnect(&who.name).is_some();
         }
-        for peer in self.links.all() {
-            if peer
-                .deny_list()
-                .complete()
-                .is_some_and(|list| list.includes(&entry))
-            {
-                found.listed_at.insert(peer.name.to_string());
-            }
-        }
         Ok(found)
+    }
+
+    /// Returns the peers that have stored an entry. Their lists do not show that, because they include unsaved entries.
+    pub async fn peers_with_denial(&self, caller: &Caller, entry: String) -> BTreeSet<String> {
+        let (view, mut peers) = (&View::Everything, BTreeSet::new());
+        let merge = |peer: &str, is_stored: bool| peers.extend(is_stored.then(|| peer.to_owned()));
+        self.gather(Reader { caller, view }, Query::Denial(entry), merge)
+            .await;
+        peers
+    }
+
+    /// Stops expecting the return of a proxy. Returns `false` if it is unknown, or still runs.
+    pub fn forget_peer(&self, name: &NodeName) -> bool {
+        !self.mesh.state(name).is_some_and(is_active) && self.history.forget(name)
     }
 
     /// Adds an entry to `tls.deny` on behalf of `who`.

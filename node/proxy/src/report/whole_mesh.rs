@@ -39,6 +39,7 @@ pub(super) enum Query {
     Explain(ExplainRequest),
     Overview,
     User(NodeName),
+    Denial(String),
 }
 
 impl Query {
@@ -127,6 +128,7 @@ impl Observer {
             Query::Explain(request) => {
                 serde_json::to_vec(&self.explain_part(user.as_ref(), &view, &request).await?)
             }
+            Query::Denial(entry) => serde_json::to_vec(&self.settings.denials.is_stored(&entry)),
             Query::User(name) => serde_json::to_vec(&self.connected_user(&name)),
             Query::Overview => serde_json::to_vec(&self.overview_part()),
         };

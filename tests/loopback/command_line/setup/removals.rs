@@ -76,6 +76,30 @@ async fn a_removal_names_each_proxy_that_it_has_not_reached() -> Result {
         "denied at proxy-1 and proxy-2",
     )?;
     run(&as_bob, 1, "denied")?;
+    let forget = format!("peers forget proxy-2 {admin}");
+    run(&forget, 1, "knows no stopped proxy")?;
+
+    // An admin listener counts a peer that has the entry, but not one that would lose it.
+    let deny = |entry: &str, config: &str, code, part| {
+        let config = fs::read_to_string(dir.join(config))?;
+        let listener = config
+            .split("[admin]")
+            .nth(1)
+            .and_then(|it| it.split('"').nth(1));
+        run(
+            &format!(
+                "certs deny {entry} --admin {}",
+                listener.context("no listener")?
+            ),
+            code,
+            part,
+        )
+    };
+    deny("user:x", "second/proxy-2.toml", 1, "not denied at proxy-1")?;
+    deny("user:x", "first/proxy-1.toml", 0, "proxy-1 and proxy-2")?;
+    fs::remove_file(dir.join("second/state/proxy-2/denied.txt"))?;
+    deny("user:y", "second/proxy-2.toml", 1, "not saved at proxy-2")?;
+    deny("user:y", "first/proxy-1.toml", 1, "not denied at proxy-2")?;
 
     second.signal("TERM")?;
     second.wait_for_log("disconnected from a peer")?;
@@ -98,11 +122,7 @@ async fn a_removal_names_each_proxy_that_it_has_not_reached() -> Result {
         "warning: not denied at proxy-2",
     )?;
 
-    run(
-        &format!("certs deny proxy:proxy-2 {admin}"),
-        0,
-        "denied at proxy-1",
-    )?;
+    run(&forget, 0, "forgot proxy-2")?;
     let output = setup("user bbo --remove", 0, "check the name")?;
     ensure!(
         !output.contains("proxy-2") && state("denied.txt").contains("user:bbo"),

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::maybe_done;
 use futures_util::{StreamExt as _, stream};
 use http::Method;
 use mesh_core::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope};
@@ -22,6 +23,9 @@ const MATCHES_PATH: &str = "/api/v1/deny/matches";
 /// The longest that the query for matches delays an entry. The entry is sent whatever its result.
 const MATCHES_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The longest that the signer delays the proxies. It enforces an entry before it waits for its disk.
+const SIGNER_LEAD: Duration = Duration::from_secs(2);
+
 /// The most proxies that are contacted at one time.
 const CONCURRENT_PROXIES_MAX: usize = 32;
 
@@ -37,6 +41,18 @@ enum Delivery {
     Unsaved(String, Option<DenyMatches>),
     Refused(String),
     Unreachable(String),
+}
+
+impl Delivery {
+    fn failure(&self, node: &str) -> Option<String> {
+        match self {
+            Self::Denied(_) => None,
+            Self::Unsaved(why, _) => Some(format!("not saved at {node}: {why}")),
+            Self::Refused(why) | Self::Unreachable(why) => {
+                Some(format!("not denied at {node}: {why}"))
+            }
+        }
+    }
 }
 
 impl From<ClientError> for Delivery {
@@ -76,15 +92,14 @@ impl Denial {
     ) -> Result<Self, CliError> {
         let scope: DenyScope = client.get(PATH).await?;
         // The signer comes first, so that the thief cannot renew through a proxy that lacks the entry.
-        let mut signer_error = None;
-        if scope.signer == Some(true) {
-            match send(client, text, true).await {
-                Delivery::Denied(_) => print("denied at the signer\n")?,
-                Delivery::Unsaved(why, _) | Delivery::Refused(why) | Delivery::Unreachable(why) => {
-                    signer_error = Some(why)
-                }
+        let at_signer = async {
+            match scope.signer {
+                Some(true) => Some(send(client, text, true).await),
+                Some(false) | None => None,
             }
-        }
+        };
+        let mut at_signer = Box::pin(maybe_done(at_signer));
+        let _ = tokio::time::timeout(SIGNER_LEAD, &mut at_signer).await;
         let others = stream::iter(scope.proxies)
             .map(|(name, addresses)| async move {
                 let delivery = send_directly(user, &name, addresses, text).await;
@@ -92,11 +107,23 @@ impl Denial {
             })
             .buffer_unordered(CONCURRENT_PROXIES_MAX)
             .collect::<SortedMap<String, Delivery>>();
-        // A proxy whose disk hangs must not delay the others.
-        let (first, mut results) = tokio::join!(biased; send_to(client, &scope.node, text), others);
-        if let Delivery::Denied(Some(found)) = &first {
-            for name in &found.listed_at {
-                if let Some(result @ Delivery::Unreachable(_)) = results.get_mut(name) {
+        // A node whose disk hangs must not delay the others.
+        let ((), first, mut results) =
+            tokio::join!(biased; &mut at_signer, send_to(client, &scope.node, text), others);
+        let signer_error = match at_signer.as_mut().take_output().flatten() {
+            Some(Delivery::Denied(_)) => print("denied at the signer\n").map(|()| None)?,
+            other => other.and_then(|it| it.failure("the signer")),
+        };
+        if results
+            .values()
+            .any(|it| matches!(it, Delivery::Unreachable(_)))
+        {
+            for name in matches(client, text, true)
+                .await
+                .unwrap_or_default()
+                .listed_at
+            {
+                if let Some(result @ Delivery::Unreachable(_)) = results.get_mut(&name) {
                     *result = Delivery::Denied(Some(DenyMatches {
                         is_listed: true,
                         ..DenyMatches::default()
@@ -116,7 +143,7 @@ impl Denial {
             [only] => print(&format!("denied at {only}\n"))?,
             [others @ .., last] => print(&format!("denied at {} and {last}\n", others.join(", ")))?,
         }
-        // The entry for a stopped proxy is what retires it.
+        // A stopped proxy does not need its own entry.
         let is_missed =
             |name: &String| !results.contains_key(name) && text != format!("proxy:{name}");
         Ok(Self {
@@ -135,17 +162,10 @@ impl Denial {
 
     /// Describes each running proxy that has not stored the entry.
     pub(crate) fn failures(&self) -> Vec<String> {
-        let failures = self
-            .results
+        self.results
             .iter()
-            .filter_map(|(name, delivery)| match delivery {
-                Delivery::Denied(_) => None,
-                Delivery::Unsaved(why, _) => Some(format!("not saved at {name}: {why}")),
-                Delivery::Refused(why) | Delivery::Unreachable(why) => {
-                    Some(format!("not denied at {name}: {why}"))
-                }
-            });
-        failures.collect()
+            .filter_map(|(name, it)| it.failure(name))
+            .collect()
     }
 
     /// Describes each stopped proxy.
@@ -161,7 +181,8 @@ impl Denial {
 
     /// Why the signer has not stored the entry. That is no failure, because clients reach it through the proxies.
     pub(crate) fn signer_failure(&self) -> Option<&str> {
-        let absent = (self.signer != Some(true)).then_some("it is not connected");
+        let absent =
+            (self.signer != Some(true)).then_some("not denied at the signer: it is not connected");
         self.signer_error.as_deref().or(absent)
     }
 
@@ -181,7 +202,7 @@ impl Denial {
 /// Returns the remedy for a stopped proxy that will not return.
 pub(crate) fn how_to_retire(proxy: &str) -> String {
     format!(
-        "if it is gone for good, run `{} certs deny proxy:{proxy}`",
+        "if it is gone for good, run `{} peers forget {proxy}`",
         program::name()
     )
 }
@@ -197,17 +218,22 @@ async fn send(client: &AdminClient, entry: &str, signer: bool) -> Delivery {
     }
 }
 
+async fn matches(client: &AdminClient, entry: &str, peers: bool) -> Option<DenyMatches> {
+    let entry = entry.to_owned();
+    let path = client::with_query(MATCHES_PATH, &DenyQuery { entry, peers });
+    tokio::time::timeout(MATCHES_TIMEOUT, client.get(&path))
+        .await
+        .ok()?
+        .ok()
+}
+
 /// Sends the entry, and checks that the response is from the proxy `name`.
 async fn send_to(client: &AdminClient, name: &str, entry: &str) -> Delivery {
     // The query comes first, because the entry closes the connections that it matches.
-    let query = DenyQuery {
-        entry: entry.to_owned(),
-    };
-    let path = client::with_query(MATCHES_PATH, &query);
-    let found = tokio::time::timeout(MATCHES_TIMEOUT, client.get(&path)).await;
+    let found = matches(client, entry, false).await;
     let mut delivery = send(client, entry, false).await;
     if let Delivery::Denied(matches) | Delivery::Unsaved(_, matches) = &mut delivery {
-        *matches = found.ok().and_then(Result::ok);
+        *matches = found;
     }
     match client.last_proxy() {
         Some(other) if other.as_str() != name => Delivery::Unreachable(format!(

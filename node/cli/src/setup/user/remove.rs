@@ -83,7 +83,7 @@ fn unfinished(user: &NodeName, denial: &Denial, plan: &mut Plan) -> Vec<String> 
     plan.warnings.extend(denial.signer_failure().map(|why| {
         Finding::warning(
             "signer",
-            format!("the signer has not stored the entry: {why}"),
+            why,
             format!("when it is back, run `{command}` on your own machine"),
         )
     }));
@@ -93,7 +93,8 @@ fn unfinished(user: &NodeName, denial: &Denial, plan: &mut Plan) -> Vec<String> 
         plan.next +=
             &format!("To finish the removal, run this on your own machine:\nnext: {command}\n");
         errors.push(format!(
-            "the removal of {user} is not complete until `{command}` has reached every proxy"
+            "the removal of {user} is not complete until `{command}` has reached every proxy; \
+             run that instead of repeating this command, which makes a newer entry each time"
         ));
     }
     errors

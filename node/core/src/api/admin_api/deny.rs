@@ -13,7 +13,7 @@ pub struct DenyScope {
     pub node: String,
     /// The other proxies that have not left the cluster, with their advertised addresses. Empty at an agent.
     pub proxies: BTreeMap<String, Vec<String>>,
-    /// The proxies that have stopped or have long been down, and are not denied, with their addresses for peers.
+    /// The proxies that have stopped or have long been down, and are neither denied nor forgotten, with their addresses for peers.
     #[serde(default)]
     pub absent: BTreeMap<String, Vec<String>>,
     /// Whether this proxy has a route to the signer. `null` at an agent, and if `tls.renew` is off.
@@ -37,6 +37,9 @@ pub struct DenyRequest {
 pub struct DenyQuery {
     /// A line of the file, without a comment.
     pub entry: String,
+    /// Also queries the peers, for `listed_at`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub peers: bool,
 }
 
 /// `GET /api/v1/deny/matches`: what an entry matches at one node.
@@ -52,7 +55,7 @@ pub struct DenyMatches {
     pub is_enrolment_file: bool,
     /// The node has the entry already.
     pub is_listed: bool,
-    /// The connected peers that have it already.
+    /// With `peers`, those that have it in their files.
     #[serde(default)]
     pub listed_at: BTreeSet<String>,
 }

@@ -233,6 +233,12 @@ impl DenyAdditions {
         result
     }
 
+    /// Whether the entry would outlast a restart.
+    pub fn is_stored(&self, text: &str) -> bool {
+        DenyEntry::parse(text, &self.cluster)
+            .is_ok_and(|entry| self.lists.lock().loaded.includes(&entry))
+    }
+
     pub fn problem(&self) -> Option<Problem> {
         let lists = self.lists.lock();
         let failed = lists
@@ -247,7 +253,7 @@ impl DenyAdditions {
                 errors.first()?,
                 listed(&lines)?
             ),
-            "repair its disk or its permissions, or add the lines by hand; until then, do not restart this node".into(),
+            "repair its disk or its permissions, or add the lines by hand; until then, restart this node only to withdraw them".into(),
         ))
     }
 }

@@ -81,12 +81,11 @@ fn append(path: &Path, line: &str) -> io::Result<()> {
         return Err(io::Error::other("it is close to its limit of 1 MiB"));
     }
     let existing = certs::read_open_file(&file, LINES_FILE_BYTES_MAX)?;
-    if let Err(error) = file.write_all(&certs::encode_appended_line(&existing, line)) {
-        // A part of the line would be invalid, or deny something else.
+    let written = file.write_all(&certs::encode_appended_line(&existing, line));
+    written.and_then(|()| file.sync_data()).inspect_err(|_| {
+        // A part of the line would be invalid, or deny something else. The next attempt would take a whole one as saved.
         let _ = mesh_os::fs::truncate_appended(&file, path, length);
-        return Err(error);
-    }
-    file.sync_data()
+    })
 }
 
 /// Overwrites an earlier time of `who`. All times have the same length, so nothing else moves.
@@ -103,6 +102,7 @@ fn move_time(path: &Path, who: &Identity, time: i64, cluster: &Cluster) -> io::R
             && old < time
             && let Some(start) = text.find(&format_utc(old))
         {
+            let before = line.to_vec();
             let places = line
                 .iter_mut()
                 .filter(|byte| is_character(byte))
@@ -110,9 +110,12 @@ fn move_time(path: &Path, who: &Identity, time: i64, cluster: &Cluster) -> io::R
             for (place, new) in places.zip(format_utc(time).bytes()) {
                 *place = new;
             }
-            file.seek(SeekFrom::Start(offset))?;
-            file.write_all(line)?;
-            return file.sync_data();
+            let mut write = |line: &[u8]| {
+                file.seek(SeekFrom::Start(offset))?;
+                file.write_all(line)?;
+                file.sync_data()
+            };
+            return write(line).inspect_err(|_| drop(write(&before)));
         }
         offset += line.len() as u64;
     }

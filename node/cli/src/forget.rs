@@ -1,4 +1,4 @@
-//! `mesh agents forget`: removes agents that are gone. Each proxy has its own list of them.
+//! `mesh agents forget` and `mesh peers forget`: remove nodes that are gone. Each proxy has its own list of them.
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
@@ -17,24 +17,25 @@ const CONCURRENT_PROXIES_MAX: usize = 32;
 
 #[derive(Debug, Args)]
 pub(super) struct ForgetArgs {
-    /// The agents.
+    /// The names.
     #[arg(value_name = "NAME", required = true, value_delimiter = ',')]
     names: Vec<NodeName>,
     #[command(flatten)]
     admin: AdminArgs,
 }
 
-pub(super) fn run(args: &ForgetArgs) -> Result<(), CliError> {
+/// `list` is the path of the list in the admin API.
+pub(super) fn run(args: &ForgetArgs, list: &str) -> Result<(), CliError> {
     client::with_node_or_login_client(&args.admin, async |client| {
         let at_peers = match client.user_config().filter(|_| !args.admin.names_node()) {
             // The address of a login can lead to another proxy each time.
-            Some(user) => forget_at_peers(client, user, &args.names).await?,
+            Some(user) => forget_at_peers(client, user, list, &args.names).await?,
             None => {
                 client.require_single_node()?;
                 SortedSet::new()
             }
         };
-        let request = async |name: &NodeName| match forget(client, name).await {
+        let request = async |name: &NodeName| match forget(client, list, name).await {
             Err(error) if !(is_unknown(&error) && at_peers.contains(name)) => Err(error),
             Ok(()) | Err(_) => Ok(format!("forgot {name}\n")),
         };
@@ -42,8 +43,8 @@ pub(super) fn run(args: &ForgetArgs) -> Result<(), CliError> {
     })
 }
 
-async fn forget(client: &AdminClient, name: &NodeName) -> Result<(), ClientError> {
-    let path = format!("/api/v1/agents/{name}");
+async fn forget(client: &AdminClient, list: &str, name: &NodeName) -> Result<(), ClientError> {
+    let path = format!("{list}/{name}");
     client.request(Method::DELETE, &path, None).await.map(drop)
 }
 
@@ -51,11 +52,12 @@ fn is_unknown(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { status, .. } if *status == StatusCode::NOT_FOUND)
 }
 
-/// Returns the agents that another proxy than that of `client` has forgotten. A failure there is only a warning,
-/// because a proxy that is down loses its list.
+/// Returns the nodes that another proxy than that of `client` has forgotten. A failure there is only a warning,
+/// because its list gives no access.
 async fn forget_at_peers(
     client: &AdminClient,
     user: &UserConfig,
+    list: &str,
     names: &[NodeName],
 ) -> Result<SortedSet<NodeName>, ClientError> {
     // Unlike the list of peers, this one needs the same right as the removal.
@@ -64,7 +66,7 @@ async fn forget_at_peers(
         let mut forgotten = Vec::new();
         let result = match AdminClient::of_peer(user, addresses) {
             Some(peer) => {
-                let result = forget_at(&peer, &proxy, names, &mut forgotten).await;
+                let result = forget_at(&peer, &proxy, list, names, &mut forgotten).await;
                 peer.close().await;
                 result
             }
@@ -72,7 +74,7 @@ async fn forget_at_peers(
         };
         if let Err(why) = result {
             remark(&format!(
-                "warning: {proxy} may still list the agents ({why}): repeat the command on its host, or with its address in --proxy\n"
+                "warning: {proxy} may still list them ({why}): repeat the command on its host, or with its address in --proxy\n"
             ));
         }
         forgotten
@@ -85,11 +87,12 @@ async fn forget_at_peers(
 async fn forget_at(
     peer: &AdminClient,
     proxy: &str,
+    list: &str,
     names: &[NodeName],
     forgotten: &mut Vec<NodeName>,
 ) -> Result<(), String> {
     for name in names {
-        match forget(peer, name).await {
+        match forget(peer, list, name).await {
             Ok(()) => forgotten.push(name.clone()),
             Err(error) if is_unknown(&error) => {}
             Err(error) => return Err(error.to_string()),
