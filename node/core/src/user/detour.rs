@@ -120,11 +120,11 @@ pub(super) async fn search(
                     ..
                 },
             )) => forbidden = Some(Err(error)),
-            // The target is slow, and would be so through each proxy.
+            // Either the target is slow, or the path of this proxy is silent too.
             Some(Err(DialError::Refused {
                 reason: Reason::Timeout,
                 ..
-            })) => return None,
+            })) => {}
             Some(result) => {
                 if result.is_ok() {
                     detours.record(agent, Some(&spare.proxy));
