@@ -9,6 +9,7 @@
 //! | `doctor` | `mesh doctor` |
 //! | `files` | files that are too large, cut off, or pipes |
 //! | `joining` | `mesh certs bundle`, `--join`, `mesh config init` |
+//! | `keys` | private keys where a path belongs |
 //! | `login_end` | the end of a login by single sign-on, and the next login |
 //! | `naming` | the program under another name; manual pages |
 //! | `printing` | readers that close the pipe |
@@ -30,6 +31,7 @@ mod doctor;
 mod files;
 mod health;
 mod joining;
+mod keys;
 mod login_end;
 mod logs;
 mod naming;

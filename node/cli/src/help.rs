@@ -135,7 +135,12 @@ fn with_texts(command: Command, rewrite: &dyn Fn(&str) -> String) -> Command {
         .mut_args(|argument| {
             let help = rewritten(argument.get_help());
             let long_help = rewritten(argument.get_long_help());
-            argument.help(help).long_help(long_help)
+            // A variable can contain a key.
+            let has_variable = argument.get_env().is_some();
+            argument
+                .help(help)
+                .long_help(long_help)
+                .hide_env_values(has_variable)
         });
     let about = rewritten(command.get_about());
     let long_about = rewritten(command.get_long_about());

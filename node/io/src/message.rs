@@ -1,7 +1,11 @@
-//! Prepares messages for people: bounds their size, and quotes the paths in suggested commands.
+//! Prepares messages for people: bounds their size, hides keys, and quotes the paths in suggested commands.
+
+mod keys;
 
 use std::fmt::Display;
 use std::path::Path;
+
+pub use self::keys::{has_pem_key, without_keys};
 
 /// The longest line of an error. The problem and the remedy of a config error fit.
 const LINE_BYTES_MAX: usize = 2400;
@@ -9,8 +13,9 @@ const LINE_BYTES_MAX: usize = 2400;
 /// The most lines of an error. The errors of a config fit.
 const LINES_MAX: usize = 120;
 
-/// Bounds the number and the length of the lines of an error, which may quote any input.
+/// Bounds the number and the length of the lines of an error, which may quote any input, and hides its keys.
 pub fn bounded(error: &str) -> String {
+    let error = without_keys(error);
     let mut lines = error.split_inclusive('\n');
     let shown = lines.by_ref().take(LINES_MAX);
     let text: String = shown

@@ -187,7 +187,7 @@ impl<'a> Checker<'a> {
     /// Adds a warning that a command can recognize.
     pub(super) fn warn_of(&mut self, kind: WarningKind, key: &str, text: &str) {
         let (place, key) = self.origins.find(key);
-        let text = shortened(located(&place, &key, text));
+        let text = shortened(&located(&place, &key, text));
         self.warnings.push((place, Warning { kind, text }));
     }
 
@@ -258,6 +258,14 @@ impl<'a> Checker<'a> {
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Option<SortedSet<T>> {
         let text = self.read_text(key, path, LINES_FILE_BYTES_MAX)?;
+        if mesh_io::message::has_pem_key(&text) {
+            let what = format!("{} contains a private key", path.display());
+            return self.reject(
+                key,
+                what,
+                format!("name a file in which each line is {noun}"),
+            );
+        }
         let mut entries = SortedSet::new();
         let mut errors = 0;
         for (number, line) in (1..).zip(text.lines()) {

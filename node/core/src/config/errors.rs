@@ -214,8 +214,8 @@ impl Report {
         self.errors.push(ConfigError {
             place,
             key: truncated(key),
-            what: shortened(what.into()),
-            remedy: shortened(remedy.into()),
+            what: shortened(&what.into()),
+            remedy: shortened(&remedy.into()),
         });
     }
 
@@ -242,6 +242,7 @@ impl Report {
 /// easily mistaken for another one, the name of that character follows.
 pub(super) fn quoted(text: &str) -> String {
     const CHARS_MAX: usize = 80;
+    let text = &message::without_keys(text);
     let mut quoted = if text.chars().nth(CHARS_MAX).is_none() {
         format!("{text:?}")
     } else {
@@ -287,6 +288,7 @@ pub(super) fn located(place: &Place, key: &str, text: &str) -> String {
         Place::Nowhere => String::new(),
     };
     let separator = if key.is_empty() { "" } else { ": " };
+    let place = message::without_keys(&place);
     format!("{place}{key}{separator}{text}")
 }
 
@@ -304,13 +306,13 @@ pub(super) fn without_password(text: &str) -> Cow<'_, str> {
 /// Truncates a text for a message.
 pub fn truncated(text: &str) -> String {
     const CHARS_MAX: usize = 120;
-    message::truncated(text, CHARS_MAX)
+    message::truncated(&message::without_keys(text), CHARS_MAX)
 }
 
-/// Bounds a problem, a remedy or a warning.
-pub(super) fn shortened(text: String) -> String {
+/// Bounds a problem, a remedy or a warning, and hides its keys.
+pub(super) fn shortened(text: &str) -> String {
     const BYTES_MAX: usize = 1000;
-    message::shortened(text, BYTES_MAX)
+    message::shortened(message::without_keys(text), BYTES_MAX)
 }
 
 #[cfg(test)]

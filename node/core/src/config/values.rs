@@ -206,6 +206,10 @@ pub(super) fn alternatives(words: &[&str]) -> String {
 /// A path. It is shown as an absolute one, so that the output can be loaded from any directory.
 pub(super) fn path() -> Setting<PathBuf> {
     string("path", |check, key, text| {
+        if mesh_io::message::has_pem_key(text) {
+            let remedy = "save it in a private file, and write the path of that file";
+            return check.reject(key, "is a private key, not a path", remedy);
+        }
         if has_escaped_separator(text) {
             return check.reject(key, escaped_separator(text), BACKSLASH_REMEDY);
         }
