@@ -106,21 +106,10 @@ impl SourceArgs {
     }
 }
 
-/// Splits the values of `--allow` at commas. The path of a Unix socket extends to the end of its value, because it can
-/// contain commas.
+/// Splits the values of `--allow` at commas.
 pub(super) fn allow_rules(values: &[String]) -> Vec<String> {
-    let mut rules = Vec::new();
-    for value in values {
-        let mut rest = value.as_str();
-        while let Some((rule, others)) = rest.split_once(',')
-            && !rule.contains("unix:/")
-        {
-            rules.push(rule.trim().to_owned());
-            rest = others.trim_start();
-        }
-        rules.push(rest.to_owned());
-    }
-    rules
+    let rules = values.iter().flat_map(|value| config::split_list(value));
+    rules.map(str::to_owned).collect()
 }
 
 /// Like [`allow_rules`], and parses each part.
@@ -150,6 +139,11 @@ pub(super) fn variables() -> Vec<(String, String)> {
             ))
         })
         .collect()
+}
+
+/// Whether one of the variables sets a key of the configuration.
+pub(super) fn sets_keys(variables: &[(String, String)]) -> bool {
+    variables.iter().any(|(name, _)| name.starts_with("MESH__"))
 }
 
 /// Runs `mesh config`.

@@ -48,10 +48,7 @@ pub(super) fn findings(sources: &Sources) -> Result<Vec<Finding>, CliError> {
         || sources.join.is_some()
         || sources.role.is_some()
         || !sources.set.is_empty()
-        || sources
-            .env
-            .iter()
-            .any(|(name, _)| name.starts_with("MESH__"));
+        || super::config::sets_keys(&sources.env);
     let config = is_named.then(|| config::load(sources));
     let examination = super::run::block_on(async {
         let running = match &config {

@@ -190,6 +190,7 @@ pub fn parse_with_version(version: &'static str) -> Cli {
     help::check_supported(&leading).unwrap_or_else(|error| error.exit());
     let mut command = help::command(program::name())
         .version(version)
+        .arg_required_else_help(!config::sets_keys(&config::variables()))
         .display_name(program::bare_name())
         .bin_name(program::bare_name());
     let matches = command.try_get_matches_from_mut(std::env::args_os());

@@ -95,6 +95,7 @@ pub use load::{Resolved, load_expired, load_from, resolve};
 pub use loaded::{Loaded, load};
 pub use model::*;
 pub use origins::Origin;
+pub use parse::split_list;
 pub use plan::ReloadPlan;
 pub use reload::Reloaded;
 pub use role::Role;

@@ -97,6 +97,38 @@ async fn an_agent_joins_with_one_file() -> Result {
     Ok(())
 }
 
+#[test]
+fn variables_alone_start_an_agent() -> Result {
+    let fleet = Fleet::new(1, 1)?;
+    let file = fleet.dir().join("far.join");
+    bundle(&fleet, "far", &file)?;
+    let text = fs::read_to_string(&file)?;
+    let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "0s", "5s", ""))?;
+    proxy.wait_for_log("proxy started")?;
+    for join in [data_encoding::BASE64.encode(text.as_bytes()), text] {
+        let variables = [
+            ("MESH__JOIN", join.as_str()),
+            ("MESH__AGENT__ALLOW", "127.0.0.1:80, 127.0.0.1:81"),
+        ];
+        let mut start = binary::command(fleet.dir(), &[])?;
+        start.envs(variables);
+        let mut agent = Process::spawn(start)?;
+        agent.wait_for_log("connected to a proxy")?;
+        ensure!(agent.log().contains("a restart loses renewed certificates"));
+
+        let mut show = binary::command(fleet.dir(), &["config", "show", "--state-dir", "state"])?;
+        let (shown, warnings) = checked(&show.envs(variables).output()?, 0)?;
+        for part in [
+            r#"["127.0.0.1:80", "127.0.0.1:81"]"#,
+            r#"join = "(the given join file)""#,
+        ] {
+            ensure!(shown.contains(part), "{shown}");
+        }
+        ensure!(!warnings.contains("a restart loses"), "{warnings}");
+    }
+    Ok(())
+}
+
 /// A join file contains a private key: the command does not print it to a terminal and overwrites no file.
 #[test]
 fn a_bundle_is_kept_private() -> Result {

@@ -16,6 +16,9 @@ use super::origins::Origins;
 use super::sections::ROOT;
 use super::syntax;
 
+/// The ends of the names of lists whose entries can contain commas: paths, and the names of other systems.
+const UNSPLIT_LISTS: [&str; 4] = ["files", "dirs", "groups", "scopes"];
+
 /// A step from a table or list to one of its values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
@@ -47,7 +50,7 @@ pub(super) fn file(
 }
 
 /// Parses a variable or flag that sets the key at `steps`; returns the full key and the value. The text
-/// is read as TOML if that gives a value of the key's type, and otherwise as a string.
+/// is read as TOML if that gives a value of the key's type, and otherwise as a string or a list with commas.
 pub(super) fn assignment(
     steps: &[Step],
     text: &str,
@@ -70,9 +73,37 @@ pub(super) fn assignment(
     let value = DeValue::parse(text)
         .ok()
         .filter(|value| !accepts_string(shape) || is_strings(value.get_ref()))
-        .unwrap_or_else(|| Spanned::new(0..0, DeValue::String(text.into())));
+        .unwrap_or_else(|| plain_value(text, shape, &key));
     let value = converter.value(&value, shape, &key)?;
     Some((key, value))
+}
+
+/// Splits a list at commas. The path of a Unix socket extends to the end of the text, because it can contain commas.
+pub fn split_list(text: &str) -> Vec<&str> {
+    let (mut entries, mut rest) = (Vec::new(), text);
+    while let Some((entry, others)) = rest.split_once(',')
+        && !entry.contains("unix:/")
+    {
+        entries.push(entry.trim());
+        rest = others.trim_start();
+    }
+    entries.push(rest);
+    entries
+}
+
+fn plain_value<'t>(text: &'t str, shape: &Shape, key: &str) -> Spanned<DeValue<'t>> {
+    let string = |text: &'t str| Spanned::new(0..0, DeValue::String(text.into()));
+    let is_split = shape.element().is_some_and(accepts_string)
+        && text.contains(',')
+        && !UNSPLIT_LISTS.iter().any(|end| key.ends_with(end));
+    if !is_split {
+        return string(text);
+    }
+    let mut list = DeArray::new();
+    for entry in split_list(text) {
+        list.push(string(entry));
+    }
+    Spanned::new(0..0, DeValue::Array(list))
 }
 
 struct Converter<'a> {

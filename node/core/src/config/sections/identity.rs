@@ -9,10 +9,12 @@ use super::kubernetes::KubernetesSection;
 use super::proxy::ProxySection;
 use super::renewal::{CredentialFiles, RenewalSettings};
 use super::saved::{MountedSecret, SavePlace};
-use super::tls::{self, LoadedCredentials};
+use super::tls::{self, LoadedCredentials, TlsSection};
 use super::{RootSection, join, saved};
 use crate::config::checker::Checker;
 use crate::config::role::Role;
+
+const SECRET_KEY: &str = "kubernetes.secret";
 
 /// Loads the role and the credentials, and sets the files for their renewals in `renewal`.
 pub(super) fn load(
@@ -21,6 +23,10 @@ pub(super) fn load(
 ) -> (Option<Role>, Option<LoadedCredentials>) {
     if check.is_set(saved::AGENT_KEY) {
         renewal.state_dir = AgentSection::state_dir().read(check, "agent").flatten();
+    }
+    if let Some(content) = join::content(check) {
+        let loaded = load_content(check, content, renewal);
+        return (RootSection::role().read(check, ""), loaded);
     }
     let configured = RootSection::join().read(check, "").flatten();
     let has_file = configured
@@ -35,7 +41,7 @@ pub(super) fn load(
     // A join file sets the role.
     let joined = enrolled
         .or(configured)
-        .map(|path| join::load(check, path, is_saved));
+        .map(|path| join::load(check, path, None, is_saved));
     let role = RootSection::role().read(check, "");
     let loaded = joined.unwrap_or_else(|| tls::load(check));
     if is_saved {
@@ -46,6 +52,31 @@ pub(super) fn load(
         role,
         loaded.and_then(|loaded| apply_state(check, loaded, renewal)),
     )
+}
+
+/// Without a file to replace, only a state directory can keep renewals.
+fn load_content(
+    check: &mut Checker<'_>,
+    content: String,
+    renewal: &mut RenewalSettings,
+) -> Option<LoadedCredentials> {
+    let loaded = join::load(check, join::CONTENT_NAME.into(), Some(content), false)?;
+    if check.is_set(SECRET_KEY) {
+        let remedy = "mount the Secret, and set join to the path of its file";
+        return check.reject(SECRET_KEY, "is set, but join is not a path", remedy);
+    }
+    let loaded = apply_state(check, loaded, renewal)?;
+    if matches!(renewal.files, Some(CredentialFiles::Join(_))) {
+        renewal.files = renewal.fallback.take().map(CredentialFiles::State);
+        if renewal.files.is_none() && TlsSection::renew().read(check, "tls").flatten().is_some() {
+            let role = loaded.credentials.identity().kind;
+            let warning = format!(
+                "is not a path, so a restart loses renewed certificates: set {role}.state_dir to a persistent directory"
+            );
+            check.warn("join", &warning);
+        }
+    }
+    Some(loaded)
 }
 
 fn apply_state(
@@ -76,7 +107,6 @@ fn save_place(
     agent_state: Option<&Path>,
 ) -> Option<SavePlace> {
     const PROXY_KEY: &str = "proxy.state_dir";
-    const SECRET_KEY: &str = "kubernetes.secret";
     let (key, directory, secret) = if loaded.credentials.identity().kind == Kind::Proxy {
         let directory = check
             .is_set(PROXY_KEY)

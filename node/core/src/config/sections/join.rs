@@ -3,22 +3,44 @@
 use std::path::{Path, PathBuf};
 
 use certs::{Credentials, Kind, PEM_BYTES_MAX};
+use data_encoding::BASE64;
 
 use super::renewal::CredentialFiles;
 use super::saved::REPAIR;
 use super::tls::{CredentialsProblem, LoadedCredentials, check_time};
 use crate::config::checker::Checker;
 use crate::config::join::{JoinFile, JoinFileError};
+use crate::config::origins::Origin;
 use crate::config::role::Role;
 use crate::config::values::parse_dial_address;
 
 const KEY: &str = "join";
 
+/// Replaces the path in messages and in the effective config, if the key has the content of a file.
+pub(super) const CONTENT_NAME: &str = "(the given join file)";
+
+/// Returns the text of a join file if a variable or a flag has it, plain or in Base64. A config file cannot have it,
+/// because config files are not private.
+pub(super) fn content(check: &mut Checker<'_>) -> Option<String> {
+    if matches!(check.origin(KEY), Origin::File { .. }) {
+        return None;
+    }
+    let value = check.written(KEY)?.as_str()?;
+    let decoded = BASE64.decode(value.replace(char::is_whitespace, "").as_bytes());
+    let decoded = decoded.ok().and_then(|it| certs::decode_text(&it).ok());
+    let text = decoded.unwrap_or_else(|| value.to_owned());
+    JoinFile::is_resembled_by(&text).then(|| {
+        check.show(KEY, CONTENT_NAME);
+        text
+    })
+}
+
 /// Loads the join file, and sets absent keys from it: the role, and the proxies of an agent or the peers
-/// of a proxy. `is_saved` means that the agent has written the file in an enrolment.
+/// of a proxy. `is_saved` means that the agent has written the file in an enrolment. With `content`, `path` is only a name.
 pub(super) fn load(
     check: &mut Checker<'_>,
     path: PathBuf,
+    content: Option<String>,
     is_saved: bool,
 ) -> Option<LoadedCredentials> {
     for key in ["tls.ca", "tls.cert", "tls.key"] {
@@ -27,7 +49,7 @@ pub(super) fn load(
             check.error(key, what, "remove one of the two");
         }
     }
-    let Some((credentials, proxies)) = read(check, &path, is_saved) else {
+    let Some((credentials, proxies)) = read(check, &path, content, is_saved) else {
         // The file may contain the missing values.
         check.ignore_missing_keys();
         return None;
@@ -60,10 +82,14 @@ pub(super) fn load(
 fn read(
     check: &mut Checker<'_>,
     path: &Path,
+    content: Option<String>,
     is_saved: bool,
 ) -> Option<(Credentials, Vec<String>)> {
-    let text = check.read_text(KEY, path, PEM_BYTES_MAX)?;
-    check.warn_if_readable(KEY, path);
+    let text = content.or_else(|| {
+        let text = check.read_text(KEY, path, PEM_BYTES_MAX)?;
+        check.warn_if_readable(KEY, path);
+        Some(text)
+    })?;
     let file = match JoinFile::from_text(&text) {
         Ok(file) => file,
         Err(JoinFileError { line, what, remedy }) => {
