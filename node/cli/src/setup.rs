@@ -17,6 +17,7 @@ mod signer;
 mod site;
 mod sso;
 mod templates;
+mod temporary;
 mod user;
 mod verify;
 
@@ -121,7 +122,7 @@ fn set_up_on(
     args: &HostArgs,
     plan_for: impl Fn(&Host) -> Result<Plan, CliError>,
 ) -> Result<(), CliError> {
-    let scratch = tempfile::tempdir().map_err(failed)?;
+    let scratch = temporary::TrialDir::create().map_err(failed)?;
     let trial = plan_for(&Host::in_directory(scratch.path()))?;
     trial.changes(false)?.write()?;
     let warnings = check_config(&trial.config, &ConfigFiles::Disk)

@@ -102,6 +102,39 @@ fn runs_can_be_repeated_and_overwrite_nothing() -> Result {
 }
 
 #[test]
+fn the_run_after_a_killed_one_completes_the_ca_and_leaves_no_key() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let line = cluster(free_port()?.port())?;
+    expect(dir, &line.replace("first", "other"), 0, "wrote")?;
+    let key = fs::read(dir.join("other/signer/ca.key"))?;
+    let left = [
+        "first/.tmp.mesh-setup.a",
+        "first/signer/.tmp.mesh-setup.b",
+        "first/state/proxy-1/.tmp.mesh-setup.c",
+        "tmp/.tmp.mesh-setup.d/a1.join",
+    ];
+    let kept = ["first/.tmp.mine", "tmp/.tmp.mesh-setup.used/a1.join"];
+    for file in left.iter().chain(&kept).map(|name| dir.join(name)) {
+        fs::create_dir_all(file.with_file_name(""))?;
+        fs::write(file, &key)?;
+    }
+    fs::copy(
+        dir.join("other/signer/ca.pem"),
+        dir.join("first/signer/ca.pem"),
+    )?;
+    let used = File::open(dir.join("tmp/.tmp.mesh-setup.used"))?;
+    used.lock()?;
+
+    let mut command = binary::command(dir, &words(&line))?;
+    checked(&command.env("TMPDIR", dir.join("tmp")).output()?, 0)?;
+    ensure!(fs::read(dir.join("first/signer/ca.key"))? == key);
+    assert_eq!(left.map(|name| dir.join(name).exists()), [false; 4]);
+    assert_eq!(kept.map(|name| dir.join(name).exists()), [true; 2]);
+    Ok(())
+}
+
+#[test]
 fn hosts_join_with_the_right_files() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();

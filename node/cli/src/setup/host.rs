@@ -148,6 +148,16 @@ impl Host {
         }
     }
 
+    /// The directories in which a run can write keys or passwords.
+    pub(super) fn directories(&self) -> Vec<PathBuf> {
+        let states = std::fs::read_dir(&self.state_root).into_iter().flatten();
+        let mut dirs = Vec::from_iter(states.flatten().map(|entry| entry.path()));
+        dirs.extend(self.service().map(Service::state_dir));
+        dirs.extend([&self.config_dir, &self.signer_dir, &self.output_dir].map(PathBuf::clone));
+        dirs.push(self.shared_dir());
+        dirs
+    }
+
     pub(super) fn join_file(&self, node: &NodeName) -> PathBuf {
         self.state_dir(node).join(format!("{node}.join"))
     }

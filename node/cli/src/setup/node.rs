@@ -12,7 +12,7 @@ use toml_edit::DocumentMut;
 
 use super::host::Host;
 use super::plan::{Doctor, Plan, read};
-use super::{HostArgs, checksum, load, sources};
+use super::{HostArgs, checksum, load, sources, temporary};
 use crate::checks::Finding;
 use crate::run::block_on;
 use crate::{CliError, failed, usage};
@@ -143,14 +143,14 @@ pub(super) fn no_node(host: &Host, role: &str) -> CliError {
     ))
 }
 
-/// Waits until no other run changes the files of this host.
+/// Waits until no other run changes the files of this host, and cleans up after killed ones.
 pub(super) fn lock(host: &Host) -> Result<Option<Lock>, CliError> {
     block_on(async {
         for _ in 0..LOCK_ATTEMPTS_MAX {
             match mesh_os::fs::try_lock(&host.config_dir) {
                 Ok(None) => tokio::time::sleep(LOCK_INTERVAL).await,
                 // The caller reports a missing directory.
-                locked => return Ok(locked.ok().flatten()),
+                locked => return temporary::remove_abandoned(host).map(|()| locked.ok().flatten()),
             }
         }
         Err(failed(format!(

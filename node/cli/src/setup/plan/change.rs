@@ -11,8 +11,8 @@ use mesh_proto::tunnel::mask_password;
 use tempfile::TempPath;
 
 use super::{Content, PlannedFile};
-use crate::setup::checksum;
 use crate::setup::host::Ownership;
+use crate::setup::{checksum, temporary};
 use crate::{CliError, failed};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,12 +108,9 @@ impl Changes {
                 staged[..index]
                     .iter()
                     .rev()
-                    .for_each(|(done, _)| done.undo());
+                    .for_each(|(done, files)| done.undo(files));
                 return Err(cannot(&change.path, error));
             }
-        }
-        for change in self.changed().filter(|it| !it.keeps_copy()) {
-            let _ = fs::remove_file(change.copy_path());
         }
         Ok(())
     }
@@ -183,8 +180,7 @@ impl Change {
 
     /// No step follows a link that the owner of the directory may have made.
     fn stage_text(&self, text: &str) -> io::Result<TempPath> {
-        let directory = self.path.with_file_name(".");
-        let mut file = tempfile::Builder::new().make_in(directory, mesh_os::fs::create_private)?;
+        let mut file = temporary::create_beside(&self.path)?;
         file.as_file_mut().write_all(text.as_bytes())?;
         if self.action == Action::Create {
             files::set_ownership(file.as_file(), self.owner)?;
@@ -200,7 +196,7 @@ impl Change {
     }
 
     fn publish(&self, Staged { new, copy }: &Staged) -> io::Result<()> {
-        if let Some(copy) = copy {
+        if let Some(copy) = copy.as_ref().filter(|_| self.keeps_copy()) {
             mesh_os::fs::rename(copy, &self.copy_path())?;
         }
         match new {
@@ -211,12 +207,11 @@ impl Change {
         mesh_os::fs::sync_dir(&self.path.with_file_name("."))
     }
 
-    fn undo(&self) {
-        let _ = match self.action {
-            Action::Create => fs::remove_file(&self.path),
-            Action::Keep | Action::Absent | Action::Replace | Action::Remove => {
-                mesh_os::fs::rename(&self.copy_path(), &self.path)
-            }
+    fn undo(&self, staged: &Staged) {
+        let _ = match &staged.copy {
+            None => fs::remove_file(&self.path),
+            Some(_) if self.keeps_copy() => mesh_os::fs::rename(&self.copy_path(), &self.path),
+            Some(copy) => mesh_os::fs::rename(copy, &self.path),
         };
     }
 }
