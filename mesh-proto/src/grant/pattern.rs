@@ -254,7 +254,9 @@ impl AgentPattern {
     }
 
     /// Whether the first label of one name can match both patterns.
-    pub(super) fn may_overlap(&self, other: &Self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_overlap(&self, other: &Self) -> bool {
         fn label(glob: &str) -> &str {
             glob.split_once('.').map_or(glob, |(label, _)| label)
         }

@@ -6,6 +6,7 @@ mod checksum;
 mod cluster;
 mod copies;
 mod execute;
+mod exposure;
 mod host;
 mod joining;
 mod node;
@@ -125,14 +126,16 @@ fn set_up_on(
     let scratch = temporary::TrialDir::create().map_err(failed)?;
     let trial = plan_for(&Host::in_directory(scratch.path()))?;
     trial.changes(false)?.write()?;
-    let warnings = check_config(&trial.config, &ConfigFiles::Disk)
+    let loaded = load(&sources(&trial.config), &ConfigFiles::Disk)
         .map_err(|error| usage(without_directory(error, scratch.path())))?;
-    let warnings = allow::rule_warnings(&warnings).map(|it| without_directory(it, scratch.path()));
+    let warnings =
+        allow::rule_warnings(&loaded.warnings).map(|it| without_directory(it, scratch.path()));
     let warnings = Vec::from_iter(warnings.map(Finding::config_warning));
     drop(scratch);
     let lock = node::lock(host)?;
     let mut plan = plan_for(host)?;
     plan.lock = lock;
+    plan.staged = Some(loaded.settings);
     // A real run shows them among the checks of `mesh doctor`.
     if args.dry_run {
         plan.warnings.extend(warnings);

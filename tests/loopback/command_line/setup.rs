@@ -2,6 +2,7 @@
 
 mod changes;
 mod removals;
+mod sites;
 mod sso;
 
 use std::fs::{self, File};

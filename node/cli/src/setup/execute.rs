@@ -10,7 +10,7 @@ use super::host::Host;
 use super::plan::{Changes, Doctor, Plan, PlannedPort};
 use super::templates::{ADMIN_PORT_REMEDY, host_of};
 use super::verify::{self, Running};
-use super::{HostArgs, load, sources};
+use super::{HostArgs, exposure, load, sources};
 use crate::checks::{self, Examination, Finding, Health};
 use crate::client::AdminClient;
 use crate::print::print;
@@ -24,6 +24,8 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     let is_explained = args.dry_run || changes.is_correction();
     let report = changes.report(args.dry_run) + if is_explained { &plan.effects } else { "" };
     if args.dry_run {
+        plan.warnings
+            .extend(plan.staged.into_iter().flat_map(exposure::findings));
         let warnings = plan.warnings.iter();
         let warnings = String::from_iter(warnings.map(|it| format!("warning: {}\n", it.found)));
         return print(&(report + &warnings + &host.start_commands(&plan.units)));
@@ -38,7 +40,8 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     write(&changes, running.filter(|_| is_changed))?;
     plan.lock = None;
     print(&(report + &plan.secret))?;
-    load(&sources(&plan.config), &ConfigFiles::Disk)?;
+    let loaded = load(&sources(&plan.config), &ConfigFiles::Disk)?;
+    plan.warnings.extend(exposure::findings(loaded.settings));
 
     // An earlier run may have ended between its files and the restart.
     let is_current = !is_changed && plan.ports.iter().all(PlannedPort::is_in_use);

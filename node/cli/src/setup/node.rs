@@ -169,6 +169,7 @@ pub(super) fn plan_of_change(config: &Path, lock: Option<Lock>) -> Plan {
 /// Checks the config as though `file` had `text`, and notes its effects in the plan.
 pub(super) fn stage(plan: &mut Plan, file: &Path, text: &str) -> Result<Resolved, CliError> {
     let staged = load_staged(&plan.config, file, text)?;
+    plan.staged = Some(staged.settings.clone());
     // This command may be what makes it valid again.
     let Ok(installed) = load(&sources(&plan.config), &ConfigFiles::Disk) else {
         return Ok(staged);

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use aws_lc_rs::digest::{SHA256, digest};
 use clap::Args;
 use data_encoding::HEXLOWER;
-use mesh_core::config::{AuthSpec, IngressProtocol, ProxySpec, Resolved, Site, is_same_place};
-use mesh_core::observe::problems::listed;
+use mesh_core::config::{Resolved, is_same_place};
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
 use toml_edit::{DocumentMut, InlineTable, Item, Table};
@@ -19,9 +18,6 @@ use super::site::{PLACEHOLDER, check_dial, dns_name, file_name, find_proxy};
 use super::templates::quoted;
 use crate::checks::Finding;
 use crate::{CliError, failed, usage};
-
-/// An ingress without TLS serves sites only if it does not redirect.
-const PLAIN_SITES: IngressProtocol = IngressProtocol::Sites { redirect: false };
 
 const PASSWORD_BYTES: usize = 16;
 
@@ -78,7 +74,7 @@ pub(super) fn run(args: &PasswordArgs) -> Result<(), CliError> {
         }
         Some(person) => {
             passwords.add(&mut plan, person, args.change.host.replace)?;
-            let (agent, target) = passwords.protect(&mut plan, &proxy, &mut config)?;
+            let (agent, target) = passwords.protect(&proxy, &mut config)?;
             let text = config.to_string();
             passwords.plan_file(&mut plan, &host, &proxy, &text)?;
             plan.file(proxy.file, &text, Content::Changed, host.config_owner);
@@ -188,7 +184,6 @@ impl Passwords {
     /// Adds `auth` and the grant to the site's file. Returns the site's agent and target.
     pub(super) fn protect(
         &self,
-        plan: &mut Plan,
         proxy: &Proxy,
         config: &mut DocumentMut,
     ) -> Result<(String, String), CliError> {
@@ -200,7 +195,6 @@ impl Passwords {
                 .to_owned()
         };
         let (agent, target) = (value("agent"), value("target"));
-        self.warn_of_other_ways(plan, &proxy.spec, &format!("{target} of {agent}"));
         if site.contains_key("auth") {
             return Ok((agent, target));
         }
@@ -299,38 +293,6 @@ impl Passwords {
         {
             plan.remove(self.path, Content::Passwords);
         }
-    }
-
-    /// Warns of the sites and ports that serve this name, or lead to the same target, without authentication.
-    fn warn_of_other_ways(&self, plan: &mut Plan, spec: &ProxySpec, destination: &str) {
-        let is_open = |site: &Site| {
-            let mut ingresses = spec
-                .ingresses
-                .iter()
-                .filter(|it| it.has_tls() || it.protocol == PLAIN_SITES);
-            ingresses.any(|it| it.serves(site) && *site.auth_at(it) == AuthSpec::Open)
-        };
-        // The site of logins authenticates people itself, and a redirect reaches no target.
-        let sites = spec
-            .sites
-            .iter()
-            .filter(|it| !it.is_for_logins() && it.redirect().is_none());
-        let sites = sites
-            .filter(|it| (it.name == self.site || it.destination() == destination) && is_open(it));
-        let ports = spec.ingresses.iter().filter(|it| {
-            matches!(&it.protocol, IngressProtocol::Tcp(port) if port.destination() == destination)
-                && it.auth == AuthSpec::Open
-        });
-        let others = sites.map(|it| format!("the site {}", it.label));
-        let others =
-            Vec::from_iter(others.chain(ports.map(|it| format!("the port {}", it.range()))));
-        plan.warnings.extend(listed(&others).map(|others| {
-            Finding::warning(
-                "password",
-                format!("this name or its target can still be reached without a password, through {others}"),
-                "protect or remove that too, unless it is intended",
-            )
-        }));
     }
 
     fn file_name(&self) -> String {

@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use certs::{Credentials, FileKinds};
+use mesh_core::config::Settings;
 use mesh_core::config::join::JoinFile;
 use mesh_io::clock::WallClock;
 use mesh_io::message::shell_word;
@@ -94,6 +95,8 @@ pub(super) struct Plan {
     pub(super) lock: Option<Lock>,
     /// The effects on a running node, as `mesh config check --staged` prints them.
     pub(super) effects: String,
+    /// The resulting settings, for a dry run. `None` if no config file changes.
+    pub(super) staged: Option<Settings>,
     pub(super) doctor: Doctor,
     pub(super) checks: Vec<Check>,
     /// What is already known to need attention.

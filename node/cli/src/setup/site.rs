@@ -18,8 +18,8 @@ use crate::checks::Finding;
 /// In the agent or the target of a site: the label that its `*.` covers.
 pub(super) const PLACEHOLDER: &str = "{}";
 
-/// The label with which the DNS record of a wildcard is checked.
-const ANY_LABEL: &str = "any-name";
+/// The label with which a wildcard is checked.
+pub(super) const ANY_LABEL: &str = "any-name";
 
 #[derive(Debug, Args)]
 #[command(mut_arg("name", |name| {
@@ -90,7 +90,7 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
             passwords.add(&mut plan, person, false)?;
         }
         let mut config = document(&proxy.file, &text)?;
-        passwords.protect(&mut plan, &proxy, &mut config)?;
+        passwords.protect(&proxy, &mut config)?;
         text = config.to_string();
         staged = passwords.plan_file(&mut plan, &host, &proxy, &text)?;
         visitor = Some(passwords.principal("visitor"));

@@ -14,7 +14,7 @@ const SITE: &str = "setup site app.example.com --dir first --agent a1";
 const PASSWORD: &str = "setup password app.example.com --dir first";
 
 /// Sets up a proxy with an ingress for sites, and returns its address.
-fn set_up_proxy(dir: &Path) -> Result<String> {
+pub(super) fn set_up_proxy(dir: &Path) -> Result<String> {
     let address = free_port()?;
     expect(dir, &cluster(address.port())?, 0, "wrote")?;
     let listen = free_port()?;

@@ -48,6 +48,8 @@ impl Proxy {
         let is_new = |text: &String| text.starts_with(&*site_file.to_string_lossy());
         let warnings = warnings.into_iter().map(|it| it.text);
         outcome.warnings.extend(warnings.filter(is_new));
+        let exposed = crate::setup::exposure::of_proxy(&self.spec).into_iter();
+        outcome.warnings.extend(exposed.map(|it| it.found));
         outcome.warnings.extend(self.hidden_site(site));
         outcome
             .warnings
