@@ -136,6 +136,28 @@ fn the_run_after_a_killed_one_completes_the_ca_and_leaves_no_key() -> Result {
 }
 
 #[test]
+fn the_first_host_replaces_only_revoked_keys() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let line = cluster(free_port()?.port())? + " --replace";
+    expect(dir, &line, 0, "wrote")?;
+    for (entry, file) in [
+        ("proxy:proxy-1", "proxy-1.join"),
+        ("agent:signer", "signer.join"),
+        ("user:admin", "admin.join"),
+    ] {
+        fs::write(dir.join("first/state/proxy-1/denied.txt"), entry)?;
+        let output = expect(dir, &line, 0, "kept ")?;
+        let replaced = Vec::from_iter(output.lines().filter(|it| it.starts_with("replaced ")));
+        ensure!(
+            matches!(replaced[..], [only] if only.contains(file)),
+            "{output}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn hosts_join_with_the_right_files() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();
@@ -183,6 +205,11 @@ fn hosts_join_with_the_right_files() -> Result {
     expect(dir, &line, 0, "wrote")?;
     let again = format!("{agent} 127.0.0.1:22 new.join");
     expect(dir, &again, 0, "keeps the certificate that it has")?;
+    // A renewal leaves a file without a checksum.
+    let installed = dir.join("agent/state/agent-2/agent-2.join");
+    fs::copy(&join, &installed)?;
+    expect(dir, &format!("{again} --replace"), 0, "replaced ")?;
+    ensure!(fs::read_to_string(&installed)?.ends_with(&fs::read_to_string(dir.join("new.join"))?));
 
     let proxy = format!(
         "setup proxy proxy.join --dir second --advertise {} {}",

@@ -60,7 +60,15 @@ pub(super) fn run(args: &AgentArgs) -> Result<(), CliError> {
     let allow = allow_rules(&args.allow);
     let next = next_steps(args, name, enrols);
     set_up_on(&host, &args.host, |host| {
-        let mut plan = plan_with_identity(host, name, &join);
+        let mut plan = plan_with_identity(host, &credentials, &join, args.host.replace);
+        let enrolled = host.state_dir(name).join(format!("enrolled-{name}.join"));
+        if enrols && args.host.replace && enrolled.exists() {
+            plan.next += &format!(
+                "This host keeps its enrolled identity. If that is revoked, remove {} and restart the agent, which then \
+                 enrols under a new name.\n",
+                enrolled.display()
+            );
+        }
         let state_dir = enrols.then(|| host.state_dir(name));
         let mut settings = agent_settings(&allow, &args.service, state_dir);
         if let Some(url) = &args.http_proxy {

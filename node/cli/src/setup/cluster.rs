@@ -1,20 +1,22 @@
 //! `mesh setup cluster`: the first public host.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
 use certs::{AUTHORITY_CERT_FILE, AUTHORITY_DAYS, AUTHORITY_KEY_FILE, Authority, Kind, Validity};
 use clap::Args;
+use mesh_core::config::{ConfigFiles, DenyList};
 use mesh_io::message::shell_word;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::target::IpProtocol;
 
 use super::host::{Host, Ownership};
-use super::plan::{Content, Plan, PlannedPort, read_if_present};
+use super::plan::{Content, Plan, PlannedPort, installed_credentials, read_if_present};
 use super::templates::{
     ACCESS_FILE, FIRST_PROXY, ProxyTemplate, host_of, issue, public_address, quoted,
 };
 use super::verify::Check;
-use super::{HostArgs, LoopbackPorts, failed, set_up_node, usage};
+use super::{HostArgs, LoopbackPorts, failed, load, set_up_node, sources, usage};
 use crate::{CliError, program};
 
 const READ_NEEDS_GRANT: &str = "[proxy]
@@ -82,9 +84,23 @@ fn plan_for(args: &ClusterArgs, host: &Host) -> Result<Plan, CliError> {
         plan.checks.extend(host_of(&address).map(Check::Name));
     }
     if let Some(authority) = find_or_add_authority(&mut plan, host, args, &cluster)? {
-        add_signer(&mut plan, host, &authority, listen.port())?;
+        let denied = args.host.replace.then(|| deny_list(host, name)).flatten();
+        let is_revoked = |path: &Path| {
+            let known = denied.as_ref().zip(installed_credentials(path));
+            known.is_some_and(|(list, installed)| list.denies(&installed))
+        };
+        let of_node = |path: &Path| {
+            if is_revoked(path) {
+                Content::NewKey
+            } else {
+                Content::Join
+            }
+        };
+        let content = of_node(&host.signer_files()[0]);
+        add_signer(&mut plan, host, &authority, listen.port(), content)?;
         let join = issue(&authority, Kind::Proxy, name, Vec::new())?;
-        plan.file(host.join_file(name), &join, Content::Join, host.state_owner);
+        let content = of_node(&host.join_file(name));
+        plan.file(host.join_file(name), &join, content, host.state_owner);
         let login = host.login_file(user);
         // After a complete run, a missing file has been moved to its user.
         if login.exists() || args.host.replace || !host.config(name).exists() {
@@ -93,7 +109,12 @@ fn plan_for(args: &ClusterArgs, host: &Host) -> Result<Plan, CliError> {
                 shell_word(&login)
             );
             let join = issue(&authority, Kind::User, user, vec![address.clone()])?;
-            plan.file(login, &join, Content::Login, Ownership::PRIVATE);
+            let content = if is_revoked(&login) {
+                Content::NewJoin
+            } else {
+                Content::Login
+            };
+            plan.file(login, &join, content, Ownership::PRIVATE);
         }
         plan.next += &format!(
             "On this host, issue the join file of an agent, and give it to `mesh setup agent` on its host:\n\
@@ -130,6 +151,12 @@ fn plan_for(args: &ClusterArgs, host: &Host) -> Result<Plan, CliError> {
     };
     proxy.add_to(&mut plan, host, "");
     Ok(plan)
+}
+
+/// Returns `None` unless the proxy has a valid config.
+fn deny_list(host: &Host, proxy: &NodeName) -> Option<DenyList> {
+    let loaded = load(&sources(&host.config(proxy)), &ConfigFiles::Disk).ok()?;
+    Some(DenyList::clone(&loaded.settings.0.deny))
 }
 
 fn default_cluster(address: &str) -> Option<Cluster> {
@@ -191,6 +218,7 @@ fn add_signer(
     host: &Host,
     authority: &Authority,
     port: u16,
+    content: Content,
 ) -> Result<(), CliError> {
     let name: NodeName = "signer".parse().map_err(failed)?;
     // A host behind NAT may be unable to reach its own public address.
@@ -200,7 +228,7 @@ fn add_signer(
     let dir = shell_word(&host.signer_dir);
     plan.units.push(host.signer_unit());
     plan.dirs.push((host.signer_dir.clone(), host.signer_owner));
-    plan.file(join, &text, Content::Join, host.signer_owner);
+    plan.file(join, &text, content, host.signer_owner);
     plan.file(deny, "", Content::DenyList, host.signer_owner);
     plan.checks.push(Check::dial(name.as_str(), None, None));
     let readers = if host.uses_systemd() {

@@ -6,14 +6,15 @@ use std::{fs, io};
 
 use certs::{Credentials, Kind};
 use clap::Args;
-use mesh_proto::name::NodeName;
 use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::IpProtocol;
 
 use super::host::Host;
-use super::plan::{Content, Plan, PlannedPort, is_same_identity, parse_join, read};
+use super::plan::{
+    Content, Plan, PlannedPort, installed_credentials, is_same_identity, parse_join, read,
+};
 use super::templates::{ACCESS_FILE, ProxyTemplate, public_address};
-use super::{HostArgs, LoopbackPorts, checksum, failed, set_up_node, usage};
+use super::{HostArgs, LoopbackPorts, failed, set_up_node, usage};
 use crate::{CliError, login, program};
 
 const SHARED_FILES_MAX: usize = 16_384;
@@ -56,7 +57,7 @@ pub(super) fn proxy(args: &ProxyArgs) -> Result<(), CliError> {
         share_acme_keys: args.share_acme_keys,
     };
     set_up_node(&args.host, |host| {
-        let mut plan = plan_with_identity(host, name, &join);
+        let mut plan = plan_with_identity(host, &credentials, &join, args.host.replace);
         for (file, text) in &shared {
             let path = host.shared_dir().join(file);
             if file.extension().is_some_and(|it| it == "toml") {
@@ -76,20 +77,36 @@ pub(super) fn proxy(args: &ProxyArgs) -> Result<(), CliError> {
     })
 }
 
-pub(super) fn plan_with_identity(host: &Host, name: &NodeName, join: &str) -> Plan {
-    let (mut plan, path) = (Plan::default(), host.join_file(name));
-    let is_kept = |existing: &String| is_same_identity(&path, existing, join);
-    if read(&path).ok().filter(is_kept).is_some_and(|existing| {
-        !checksum::strip(&existing)
-            .lines()
-            .eq(checksum::strip(join).lines())
-    }) {
-        plan.next = format!(
-            "This host keeps the certificate that it has. To use the given one, remove {} and repeat this command.\n",
+/// Begins the plan of a node whose join file has the text `join` and the credentials `given`.
+pub(super) fn plan_with_identity(
+    host: &Host,
+    given: &Credentials,
+    join: &str,
+    may_replace: bool,
+) -> Plan {
+    let (mut plan, path) = (Plan::default(), host.join_file(&given.identity().name));
+    let is_usable = read(&path).is_ok_and(|existing| is_same_identity(&path, &existing, join));
+    let other = installed_credentials(&path).filter(|it| is_usable && it.chain() != given.chain());
+    let mut content = Content::Join;
+    let remedy = match other {
+        None => None,
+        // A correction with the first join file must not undo a renewal, or bring a revoked key back.
+        Some(other) if other.not_before() > given.not_before() => Some(format!(
+            "which is older, remove {} and repeat this command",
             path.display()
+        )),
+        Some(_) if may_replace => {
+            content = Content::NewKey;
+            None
+        }
+        Some(_) => Some("repeat this command with --replace".to_owned()),
+    };
+    if let Some(remedy) = remedy {
+        plan.next = format!(
+            "This host keeps the certificate that it has. To use the given one, {remedy}.\n"
         );
     }
-    plan.file(path, join, Content::Join, host.state_owner);
+    plan.file(path, join, content, host.state_owner);
     plan
 }
 

@@ -36,6 +36,8 @@ pub(super) enum Content {
     Opaque,
     /// May have been renewed.
     Join,
+    /// A node's join file that replaces a valid one.
+    NewKey,
     /// Like `Join`, for a user. It leaves no copy, because the user's key must not stay on this host.
     Login,
     /// Like `Login`, but always with a new certificate, which replaces an unedited file.
@@ -56,7 +58,12 @@ impl Content {
     fn is_secret(self) -> bool {
         matches!(
             self,
-            Self::Opaque | Self::Join | Self::Login | Self::NewJoin | Self::Passwords
+            Self::Opaque
+                | Self::Join
+                | Self::NewKey
+                | Self::Login
+                | Self::NewJoin
+                | Self::Passwords
         )
     }
 }
@@ -160,7 +167,7 @@ impl Plan {
             let keeps_edits = matches!(file.content, Content::Changed | Content::Passwords);
             if file.is_met_by(checksum::strip(&old)) {
                 changes.add(file, Action::Keep, old);
-            } else if !keeps_edits && !checksum::is_unedited(&old) {
+            } else if !keeps_edits && !checksum::is_unedited(&old) && !file.is_renewal(&old) {
                 edited.push(file);
             } else if file.text.is_none() {
                 changes.add(file, Action::Remove, old);
@@ -214,6 +221,7 @@ impl PlannedFile {
         match self.content {
             Content::Config
             | Content::Opaque
+            | Content::NewKey
             | Content::NewJoin
             | Content::Changed
             | Content::Passwords => existing.lines().eq(text.lines()),
@@ -229,6 +237,15 @@ impl PlannedFile {
         }
     }
 
+    /// A node writes its renewed join file without a checksum, which is no edit.
+    fn is_renewal(&self, existing: &str) -> bool {
+        let identity = |text: &str| Some(parse_join(&self.path, text).ok()?.1.identity().clone());
+        matches!(self.content, Content::Join | Content::NewKey)
+            && checksum::strip(existing) == existing
+            && identity(existing)
+                .is_some_and(|old| self.text.as_deref().and_then(identity) == Some(old))
+    }
+
     /// Returns what the file will contain in place of `old`.
     fn written(&self, old: &str) -> String {
         let text = self.text.as_deref().unwrap_or_default();
@@ -237,6 +254,7 @@ impl PlannedFile {
             Content::Changed if !checksum::is_unedited(old) => checksum::strip(text).to_owned(),
             Content::Config
             | Content::Join
+            | Content::NewKey
             | Content::Login
             | Content::NewJoin
             | Content::List
@@ -274,6 +292,11 @@ pub(super) fn is_same_identity(path: &Path, existing: &str, new: &str) -> bool {
         && old.has_authorities_of(&new)
         && old.check_time(WallClock::system().tls_time()).is_ok()
         && old_file.proxies == new_file.proxies
+}
+
+/// Returns the credentials in a join file, unless it is missing or damaged.
+pub(super) fn installed_credentials(path: &Path) -> Option<Credentials> {
+    Some(parse_join(path, &read(path).ok()?).ok()?.1)
 }
 
 /// `path` only names the file in errors.
