@@ -197,6 +197,9 @@ fn answer_opened() {
         &Answer::Opened(Opened { ext: ext() }),
         &["00000009 0101", EXT],
     );
+    let counted = Opened::default().with_processes(300);
+    assert_eq!(counted.processes(), 255);
+    pinned(&Answer::Opened(counted), &["00000004 0101", "01 0b 01 ff"]);
     let opened = Opened::with_clock(0x0102_0304_0506);
     assert_eq!(opened.clock(), Some(0x0102_0304_0506));
     assert_eq!(Opened { ext: ext() }.clock(), None);

@@ -254,7 +254,31 @@ const FLOW: u16 = 4;
 /// The tag in an [`Opened`] of a proxy that has probed the agent of an [`OpenFind`].
 const CHECKED_PATH: u16 = 7;
 
+/// The tag in the [`Opened`] of an agent's check with the number of its connected processes, as one byte.
+const PROCESSES: u16 = 11;
+
 impl Opened {
+    /// Adds how many processes are connected under the name of the agent that checks its path.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_processes(mut self, count: usize) -> Self {
+        if count > 0 {
+            ext::set(
+                &mut self.ext,
+                PROCESSES,
+                &[count.try_into().unwrap_or(u8::MAX)],
+            );
+        }
+        self
+    }
+
+    /// The count of [`Self::with_processes`]. It is 0 in the answers of earlier versions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn processes(&self) -> u8 {
+        ext::get_array(&self.ext, PROCESSES).map_or(0, u8::from_be_bytes)
+    }
+
     /// Confirms [`OpenFind::checking_path`], which earlier versions ignore.
     #[must_use]
     pub fn with_checked_path(mut self) -> Self {

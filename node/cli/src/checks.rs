@@ -11,6 +11,7 @@
 //! | `ports.rs` | the TCP ports in the config |
 //! | `path.rs` | the path to one address: handshake, clock, packet size, load balancer |
 //! | `transport.rs` | UDP and WebSocket to one address, and TCP BBR |
+//! | `processes.rs` | the processes that are connected under an agent's name |
 //! | `dial.rs` | test connections |
 
 mod access;
@@ -19,6 +20,7 @@ mod host;
 mod names;
 mod path;
 mod ports;
+mod processes;
 mod transport;
 
 use futures_util::StreamExt as _;
@@ -34,6 +36,7 @@ use self::dial::Prober;
 pub use self::host::OpenFiles;
 pub(crate) use self::host::connect;
 pub(crate) use self::names::check_public_name;
+pub(crate) use self::processes::connected_processes;
 
 /// Maximum number of concurrent checks of addresses.
 const CONCURRENCY: usize = 8;

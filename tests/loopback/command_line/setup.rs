@@ -204,7 +204,17 @@ fn hosts_join_with_the_right_files() -> Result {
     );
     expect(dir, &line, 0, "wrote")?;
     let again = format!("{agent} 127.0.0.1:22 new.join");
-    expect(dir, &again, 0, "keeps the certificate that it has")?;
+    let output = expect(dir, &again, 0, "keeps the certificate that it has")?;
+    ensure!(!output.contains("already connected"), "{output}");
+    let twin = format!(
+        "setup agent new.join --dir twin {} --allow 127.0.0.1:1-2",
+        ports()?
+    );
+    let output = expect(dir, &twin, 0, "warning  name ")?;
+    ensure!(
+        output.starts_with("warning: an agent named agent-2 is already connected"),
+        "{output}"
+    );
     // A renewal leaves a file without a checksum.
     let installed = dir.join("agent/state/agent-2/agent-2.join");
     fs::copy(&join, &installed)?;

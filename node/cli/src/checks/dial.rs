@@ -18,7 +18,7 @@ use mesh_io::net::SystemNetwork;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;
-use mesh_proto::wire::{Answer, Open, OpenControl};
+use mesh_proto::wire::{Answer, Open, OpenControl, Opened};
 use mesh_quic::random::Random;
 use prometheus::Registry;
 use tokio::net::UdpSocket;
@@ -57,6 +57,8 @@ pub(super) struct AcceptedConnection {
     pub(super) proxy: NodeName,
     /// How far the proxy's clock is ahead of this host's, in milliseconds. `None` if the proxy did not send its time.
     pub(super) clock_ahead_ms: Option<i64>,
+    /// The number of processes that are connected under this agent's name.
+    pub(super) processes: u8,
 }
 
 /// A failed dial over one transport.
@@ -175,8 +177,8 @@ impl Prober {
             .map_err(|error| local_failure(ConnectError::protocol(error)))?
             .name;
         // The handshake completes here before the proxy has verified this node's certificate.
-        let clock = match tokio::time::timeout(ANSWER_MAX, request_answer(connection)).await {
-            Ok(Some(clock)) => clock,
+        let opened = match tokio::time::timeout(ANSWER_MAX, request_answer(connection)).await {
+            Ok(Some(opened)) => opened,
             Ok(None) => {
                 let end = tokio::time::timeout(ANSWER_MAX, connection.closed()).await;
                 let finding = match end {
@@ -188,9 +190,9 @@ impl Prober {
                 };
                 return Err(finding.into());
             }
-            Err(_) => None,
+            Err(_) => Opened::default(),
         };
-        let clock_ahead_ms = clock.map(|theirs| {
+        let clock_ahead_ms = opened.clock().map(|theirs| {
             let one_way = u64::try_from(connection.rtt().as_millis() / 2).unwrap_or(0);
             let then = self.clock.unix_millis().saturating_sub(one_way);
             let signed = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
@@ -201,6 +203,7 @@ impl Prober {
             took: started.elapsed(),
             proxy,
             clock_ahead_ms,
+            processes: opened.processes(),
         })
     }
 }
@@ -222,12 +225,11 @@ impl AcceptedConnection {
     }
 }
 
-/// Checks whether the proxy accepts the connection. Returns `None` if it does not. The inner value is the proxy's time
-/// in Unix milliseconds, if it sent one.
-async fn request_answer(connection: &Connection) -> Option<Option<u64>> {
+/// Checks whether the proxy accepts the connection. Returns `None` if it does not.
+async fn request_answer(connection: &Connection) -> Option<Opened> {
     let open = frames::encode(&Open::Control(OpenControl::check_only())).ok()?;
     match FrameStream::request(connection, &open).await.ok()? {
-        (_, Answer::Opened(opened)) => Some(opened.clock()),
+        (_, Answer::Opened(opened)) => Some(opened),
         (_, Answer::Refused(_)) => None,
     }
 }

@@ -18,7 +18,7 @@ use super::dial::{AcceptedConnection, Prober};
 use super::{Finding, Health, NETWORK, transport};
 
 /// Maximum number of addresses dialed for one name.
-const ADDRESSES_MAX: usize = 16;
+pub(super) const ADDRESSES_MAX: usize = 16;
 
 /// Number of further dials of each address. Each uses a new port, because a load balancer may send it to another
 /// proxy.

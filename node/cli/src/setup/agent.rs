@@ -4,19 +4,23 @@ use std::path::PathBuf;
 
 use certs::Kind;
 use clap::Args;
+use mesh_core::config::ConfigFiles;
 use mesh_os::service::{self, manager};
 use mesh_os::shell::Shell;
 use mesh_proto::name::NodeName;
 use mesh_proto::target::IpProtocol;
 
 use super::allow::{Entry, ServiceEntry, publishing_step};
+use super::execute::find_node;
 use super::host::Host;
 use super::joining::{plan_with_identity, read_join};
 use super::plan::Plan;
 use super::templates::{add_node, add_unit, quoted};
 use super::verify::Check;
-use super::{HostArgs, LoopbackPorts, execute, set_up_on, usage};
+use super::{HostArgs, LoopbackPorts, execute, load, set_up_on, sources, usage};
+use crate::checks::{Finding, connected_processes};
 use crate::config::allow_rules;
+use crate::run::block_on;
 use crate::{CliError, program};
 
 const KEEP_HINT: &str =
@@ -101,7 +105,30 @@ fn plan_for_existing(host: &Host, name: &NodeName) -> Result<Plan, CliError> {
             plan.config.display()
         )));
     }
+    plan.staged = load(&sources(&plan.config), &ConfigFiles::Disk)
+        .ok()
+        .map(|it| it.settings);
     Ok(plan)
+}
+
+/// Warns if the plan starts an agent under a name that another process uses.
+pub(super) fn name_in_use(plan: &Plan) -> Option<Finding> {
+    let settings = plan.staged.as_ref().filter(|_| !plan.units.is_empty())?;
+    if settings.credentials().enrolment().is_some() {
+        return None;
+    }
+    let count = block_on(async { Ok(Box::pin(connected_processes(&settings.0)).await) }).ok()??;
+    if count == 0 || count == 1 && matches!(find_node(&plan.config), Some(Ok(_))) {
+        return None;
+    }
+    let name = &settings.0.common().name;
+    Some(Finding::warning(
+        "name",
+        format!(
+            "an agent named {name} is already connected, and this one can take over its sites and ports"
+        ),
+        "unless this host replaces that agent, stop this one, and issue it a join file with another name",
+    ))
 }
 
 fn next_steps(args: &AgentArgs, name: &NodeName, enrols: bool) -> String {

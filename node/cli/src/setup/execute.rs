@@ -10,7 +10,7 @@ use super::host::Host;
 use super::plan::{Changes, Doctor, Plan, PlannedPort};
 use super::templates::{ADMIN_PORT_REMEDY, host_of};
 use super::verify::{self, Running};
-use super::{HostArgs, exposure, load, sources};
+use super::{HostArgs, agent, exposure, load, sources};
 use crate::checks::{self, Examination, Finding, Health};
 use crate::client::AdminClient;
 use crate::print::print;
@@ -21,6 +21,12 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     let changes = plan.changes(args.replace)?;
     plan.check_ports(&|| own_admin_port(&plan))?;
     check_own_address(&plan, &changes, args.dry_run)?;
+    if let Some(finding) = agent::name_in_use(&plan) {
+        if !args.dry_run {
+            print(&format!("warning: {}\n", finding.found))?;
+        }
+        plan.warnings.push(finding);
+    }
     let is_explained = args.dry_run || changes.is_correction();
     let report = changes.report(args.dry_run) + if is_explained { &plan.effects } else { "" };
     if args.dry_run {

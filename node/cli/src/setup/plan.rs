@@ -102,7 +102,7 @@ pub(super) struct Plan {
     pub(super) lock: Option<Lock>,
     /// The effects on a running node, as `mesh config check --staged` prints them.
     pub(super) effects: String,
-    /// The resulting settings, for a dry run. `None` if no config file changes.
+    /// The resulting settings, for the checks that precede the files.
     pub(super) staged: Option<Settings>,
     pub(super) doctor: Doctor,
     pub(super) checks: Vec<Check>,

@@ -16,9 +16,10 @@ const LOG_TARGET: &str = "node::proxy::check";
 /// The longest duration of such a connection: path MTU discovery takes some seconds.
 const DURATION_MAX: Duration = Duration::from_secs(15);
 
-/// Encodes the answer that this proxy accepts the node, with the time of its clock.
-pub(crate) fn answer(env: &Environment) -> Result<Vec<u8>, WireError> {
-    let opened = Opened::with_clock(env.clock.unix_millis());
+/// Encodes the answer that this proxy accepts the node, with the time of its clock and the number of `processes` that
+/// are connected under an agent's name.
+pub(crate) fn answer(env: &Environment, processes: usize) -> Result<Vec<u8>, WireError> {
+    let opened = Opened::with_clock(env.clock.unix_millis()).with_processes(processes);
     env.hooks.encode(&Answer::Opened(opened))
 }
 
@@ -32,7 +33,7 @@ pub(crate) async fn serve_if_requested(
         let (mut send, mut recv) = connection.accept_bi().await.ok()?;
         let open = FrameReader::default().next(&mut recv).await;
         matches!(open, Ok(Open::Control(open)) if open.is_check_only()).then_some(())?;
-        send.write_all(&answer(env).ok()?).await.ok()?;
+        send.write_all(&answer(env, 0).ok()?).await.ok()?;
         Some((send, recv))
     };
     let Ok(Some(_stream)) = tokio::time::timeout(timeout, answered).await else {

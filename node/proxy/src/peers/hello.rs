@@ -237,7 +237,10 @@ impl Peers {
             ));
         };
         if open.is_check_only() {
-            control.send.write_all(&check::answer(&self.env)?).await?;
+            control
+                .send
+                .write_all(&check::answer(&self.env, 0)?)
+                .await?;
             return Err(PeerError::CheckOnly);
         }
         let (peer, reported) = self.read_hello(connection, &mut control).await?;

@@ -37,7 +37,9 @@ impl AgentServer {
             return Err(HelloError::Probe);
         }
         if open.is_check_only() {
-            send.write_all(&check::answer(&self.env)?).await?;
+            let processes = self.directory.instances(agent).len();
+            send.write_all(&check::answer(&self.env, processes)?)
+                .await?;
             return Err(HelloError::CheckOnly);
         }
         let AgentFrame::Hello(hello) = reader.next(&mut recv).await? else {
