@@ -109,8 +109,10 @@ pub(super) fn publishing_step(agent: &str, entry: &Entry) -> String {
     let is_web =
         !target.starts_with("udp:") && !matches!(entry, Entry::Service(it) if it.protocol == "tcp");
     let command = if is_web { "site DNS-NAME" } else { "port PORT" };
+    let is_https = matches!(entry, Entry::Service(it) if it.protocol == "https");
+    let scheme = if is_https { " --scheme https" } else { "" };
     let arguments = format!(
-        "setup {command} --agent {agent} --target {}",
+        "setup {command} --agent {agent} --target {}{scheme}",
         Shell::Posix.word(&target)
     );
     format!(

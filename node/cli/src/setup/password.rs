@@ -14,7 +14,7 @@ use super::execute::execute;
 use super::host::Host;
 use super::node::{ChangeArgs, Proxy, document, grant, stage};
 use super::plan::{Content, Plan, read, read_if_present};
-use super::site::{PLACEHOLDER, check_dial, dns_name, file_name, find_proxy};
+use super::site::{PLACEHOLDER, check_target, dns_name, file_name, find_proxy};
 use super::templates::quoted;
 use crate::checks::Finding;
 use crate::{CliError, failed, usage};
@@ -79,7 +79,7 @@ pub(super) fn run(args: &PasswordArgs) -> Result<(), CliError> {
             passwords.plan_file(&mut plan, &host, &proxy, &text)?;
             plan.file(proxy.file, &text, Content::Changed, host.config_owner);
             let principal = passwords.principal(person.as_str());
-            plan.checks = Vec::from_iter(check_dial(&agent, &target, Some(principal)));
+            plan.checks = check_target(&site, &agent, &target, Some(principal));
         }
     }
     execute(plan, &host, &args.change.host)

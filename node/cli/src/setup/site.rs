@@ -1,9 +1,13 @@
 //! `mesh setup site`: one more file in the proxy's shared directory, which the proxy reads without a restart.
 
+mod scheme;
+
 use clap::Args;
+use mesh_core::api::admin_api::ExplainRequest;
 use mesh_core::config::{AuthSpec, WarningKind};
 use mesh_proto::name::NodeName;
 
+use self::scheme::SchemeArgs;
 use super::execute::execute;
 use super::host::Host;
 use super::node::{ChangeArgs, Proxy, document, stage};
@@ -33,9 +37,11 @@ pub(super) struct SiteArgs {
     /// The agent that serves the site.
     #[arg(long, required_unless_present = "remove")]
     agent: Option<String>,
-    /// The web server as the agent reaches it: HOST:PORT, unix:PATH or service:NAME.
+    /// The web server as the agent reaches it: HOST:PORT, https://HOST:PORT, unix:PATH or service:NAME.
     #[arg(long, required_unless_present = "remove")]
     target: Option<String>,
+    #[command(flatten)]
+    scheme: SchemeArgs,
     /// Protect the site from its start, and print a password for this person.
     #[arg(long, value_name = "PERSON")]
     password: Option<NodeName>,
@@ -71,10 +77,16 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
         }
         return execute(plan, &host, &args.change.host);
     };
+    let (target, tls) = args.scheme.resolve(&mut plan, &proxy, agent, target)?;
     let mut text = "[[site]]\n".to_owned();
-    for (key, value) in [("name", &site), ("agent", agent), ("target", target)] {
+    for (key, value) in [
+        ("name", site.as_str()),
+        ("agent", agent.as_str()),
+        ("target", target),
+    ] {
         text += &format!("{key} = {}\n", quoted(value));
     }
+    text += &tls;
     let is_on_demand = is_templated(agent, target)
         && target.starts_with("service:")
         && proxy.spec.ingresses.iter().any(|it| it.acme.is_some());
@@ -107,7 +119,8 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
     plan.file(proxy.file, &text, Content::Config, host.config_owner);
     plan.doctor = Doctor::OfChange;
     plan.checks = vec![Check::Name(site.replacen('*', ANY_LABEL, 1))];
-    plan.checks.extend(check_dial(agent, target, visitor));
+    plan.checks
+        .extend(check_target(&site, agent, target, visitor));
     if host.uses_systemd() && !is_on_demand {
         plan.checks.push(Check::Certificate(site.clone()));
     }
@@ -139,9 +152,24 @@ fn is_templated(agent: &str, target: &str) -> bool {
     agent.contains(PLACEHOLDER) || target.contains(PLACEHOLDER)
 }
 
-/// Returns `None` if only a visitor's host name selects the destination.
-pub(super) fn check_dial(agent: &str, target: &str, visitor: Option<String>) -> Option<Check> {
-    (!is_templated(agent, target)).then(|| Check::dial(agent, Some(target), visitor))
+/// Returns no check if only a visitor's host name selects the destination.
+pub(super) fn check_target(
+    site: &str,
+    agent: &str,
+    target: &str,
+    visitor: Option<String>,
+) -> Vec<Check> {
+    if is_templated(agent, target) {
+        return Vec::new();
+    }
+    vec![
+        Check::dial(agent, Some(target), visitor.clone()),
+        Check::TargetTls(ExplainRequest {
+            agent: format!("https://{}/", site.replacen('*', ANY_LABEL, 1)),
+            target: None,
+            principal: visitor,
+        }),
+    ]
 }
 
 /// Returns the name of a site's file. Shells and Windows do not take a `*` in it as a letter.

@@ -49,6 +49,8 @@ pub(super) enum Check {
     Listens(Target),
     /// The proxy reaches an agent or its target, as `mesh explain` shows it.
     Dial(ExplainRequest),
+    /// The proxy accepts the certificate of the target, if the site of this URL uses TLS to it. It follows a `Dial`.
+    TargetTls(ExplainRequest),
     /// The proxy has a certificate for this site.
     Certificate(String),
 }
@@ -285,6 +287,14 @@ fn explained(request: &ExplainRequest, subject: &str, explanation: Explanation) 
                 )
             }
             StepState::Ok => continue,
+            StepState::Warning if remedy.starts_with("target_pins = ") => {
+                let pin = remedy.split('"').nth(1).unwrap_or_default();
+                Finding::warning(
+                    &step,
+                    format!("the target presents the key {pin}"),
+                    format!("if it is the right one, repeat `mesh setup site` with --replace --pin {pin}"),
+                )
+            }
             _ if IGNORED_STEPS.contains(&&*step) => continue,
             // UDP has no connection that could be tested.
             _ if is_udp && step == "target" => Finding::ok(&step, found),
@@ -309,6 +319,7 @@ pub(super) async fn findings(list: &[Check], node: Option<&Running>) -> Vec<Find
     };
     // An order cannot succeed for a name that does not resolve.
     let mut is_resolved = true;
+    let mut is_reached = false;
     for check in list {
         match (check, node) {
             (Check::Name(host), _) => {
@@ -324,11 +335,18 @@ pub(super) async fn findings(list: &[Check], node: Option<&Running>) -> Vec<Find
                     "start the service, or correct its address",
                 ),
             }),
-            (Check::Dial(request), Some(node)) => findings.extend(node.dial(request).await),
+            (Check::Dial(request), Some(node)) => {
+                findings.extend(node.dial(request).await);
+                is_reached = findings.last().is_some_and(|it| it.state == Health::Ok);
+            }
+            (Check::TargetTls(request), Some(node)) if is_reached => {
+                let all = node.dial(request).await.into_iter();
+                findings.extend(all.filter(|it| matches!(&*it.check, "tls" | "check")));
+            }
             (Check::Certificate(site), Some(node)) if is_resolved => {
                 findings.extend(node.certificate(site).await);
             }
-            (Check::Dial(_) | Check::Certificate(_), _) => {}
+            (Check::Dial(_) | Check::TargetTls(_) | Check::Certificate(_), _) => {}
         }
     }
     findings

@@ -2,11 +2,13 @@
 
 use std::fs;
 
+use anyhow::Context as _;
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
+use mesh_harness::binary::{Process, free_port};
+use mesh_harness::sso::Provider;
 
 use super::changes::set_up_proxy;
-use super::expect;
+use super::{expect, ports};
 
 #[test]
 fn every_command_names_the_open_ways_to_a_protected_target() -> Result {
@@ -66,5 +68,63 @@ fn every_command_names_the_open_ways_to_a_protected_target() -> Result {
         fs::write(&file, format!("{gateway}agents = ['{agent}']\n"))?;
         assert_eq!(expect(dir, user, 0, "checks: ")?.contains(WARNING), is_open);
     }
+    Ok(())
+}
+
+#[test]
+fn the_printed_steps_publish_an_https_service() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let address = set_up_proxy(dir)?;
+    let mut proxy = Process::start(dir, &["--config", "first/proxy-1.toml"])?;
+    proxy.wait_for_log("proxy started")?;
+    // Any HTTPS server whose CA the proxy does not know.
+    let server = Provider::start_https()?;
+    let issuer = server.issuer().replace("localhost", "127.0.0.1");
+    let target = issuer.split('/').nth(2).context("no address")?;
+    let bundle =
+        format!("certs bundle agent a1 --dir first/signer --proxy {address} --output a1.join");
+    expect(dir, &bundle, 0, "wrote")?;
+    let line = format!(
+        "setup agent a1.join --dir agent {} --service nas=https://{target}",
+        ports()?
+    );
+    expect(dir, &line, 0, "--target service:nas --scheme https")?;
+    let mut agent = Process::start(dir, &["--config", "agent/a1.toml"])?;
+    agent.wait_for_log("connected to a proxy")?;
+
+    let site = "setup site nas.localhost --dir first --password bob --agent a1 --target";
+    let output = expect(dir, &format!("{site} service:nas"), 0, "warning  tls")?;
+    let step = output
+        .lines()
+        .find_map(|it| it.split_once("setup site` with "));
+    let options = step.context("no step")?.1;
+    let output = expect(
+        dir,
+        &format!("{site} service:nas {options}"),
+        0,
+        "reaches service:nas",
+    )?;
+    assert!(!output.contains("warning  tls"), "{output}");
+
+    drop(proxy);
+    let preview = |target| {
+        expect(
+            dir,
+            &format!("{site} {target} --replace --dry-run"),
+            0,
+            "would replace",
+        )
+    };
+    for target in ["service:nas", "https://127.0.0.1:8006/"] {
+        assert!(!preview(target)?.contains("- scheme"), "{target}");
+    }
+    assert!(preview("127.0.0.1:443")?.contains("has a port of HTTPS"));
+    expect(
+        dir,
+        &format!("{site} http://127.0.0.1:1 {options}"),
+        2,
+        "both http and https",
+    )?;
     Ok(())
 }
