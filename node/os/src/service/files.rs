@@ -4,7 +4,7 @@
 #[cfg_attr(windows, path = "files/windows.rs")]
 mod system;
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::path::Path;
 
@@ -44,6 +44,12 @@ pub fn is_root_with_systemd() -> bool {
 #[must_use]
 pub fn private_to(account: &str) -> Option<Ownership> {
     system::private_to(account)
+}
+
+/// Returns the ownership of a secret that the account which has created `file` may read.
+#[must_use]
+pub fn readable_by_creator(file: &Metadata) -> Ownership {
+    system::readable_by_creator(file)
 }
 
 /// Lets other accounts enter the directories that this process creates without a mode.

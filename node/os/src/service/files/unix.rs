@@ -1,8 +1,8 @@
 //! Owners and modes.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
 use nix::fcntl::OFlag;
@@ -22,6 +22,17 @@ pub(super) fn private_to(account: &str) -> Option<Ownership> {
         group: Some(user.gid.as_raw()),
         ..Ownership::PRIVATE
     })
+}
+
+pub(super) fn readable_by_creator(file: &Metadata) -> Ownership {
+    if file.uid() == geteuid().as_raw() {
+        return Ownership::PRIVATE;
+    }
+    Ownership {
+        user: None,
+        group: Some(file.gid()),
+        mode: 0o640,
+    }
 }
 
 pub(super) fn reset_umask() {

@@ -14,6 +14,10 @@ pub(super) fn private_to(_: &str) -> Option<Ownership> {
     None
 }
 
+pub(super) fn readable_by_creator(_file: &std::fs::Metadata) -> Ownership {
+    Ownership::PRIVATE
+}
+
 pub(super) fn reset_umask() {}
 
 pub(super) fn create_directory(path: &Path, _: Ownership) -> io::Result<()> {
