@@ -500,6 +500,19 @@ tests:
           - labels: 'ALERTS{alertname="MeshAccessDiffers", alertstate="firing", instance="bad", kind="access_differs", severity="critical"}'
             value: 1
 
+  - name: the shared config is not in step
+    interval: 1m
+    input_series:
+      - { series: 'mesh_problems{instance="bad", kind="shared_config"}', values: 0 1x40 }
+      - { series: 'mesh_problems{instance="good", kind="shared_config"}', values: 0 1 1 0x38 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 2m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 3m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshSharedConfig", alertstate="firing", instance="bad", kind="shared_config", severity="critical"}'
+            value: 1
+
   - name: the signer is missing
     interval: 1m
     input_series:

@@ -229,6 +229,16 @@ groups:
           description: Access that was removed at one proxy may still work at another.
           remedy: Find the differences with `mesh status`, and give all proxies the same files; docs/ALERTS.md#meshaccessdiffers
 
+      - alert: MeshSharedConfig
+        expr: mesh_problems{kind="shared_config"} > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} is not in step with the shared config.'
+          description: Changes may not reach this proxy, or it may admit no one.
+          remedy: Run `mesh status` on its host; docs/ALERTS.md#meshsharedconfig
+
       - alert: MeshDenialsUnsaved
         expr: mesh_problems{kind="denials_unsaved"} > 0
         for: 2m

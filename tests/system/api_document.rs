@@ -110,6 +110,21 @@ const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
         Some(r#"{"sites":["a.test"]}"#),
         409,
     ),
+    ("get", "/api/v1/shared-config", "", None, 200),
+    (
+        "post",
+        "/api/v1/shared-config/fetch",
+        "",
+        Some(r#"{"peer":"p"}"#),
+        409,
+    ),
+    (
+        "post",
+        "/api/v1/shared-config/keep",
+        "",
+        Some(r#"{"digest":""}"#),
+        409,
+    ),
     ("get", "/api/v1/deny", "", None, 200),
     ("get", "/api/v1/deny/matches", "?entry=agent:a1", None, 200),
     ("get", "/api/v1/person", "?address=a@example.com", None, 200),
@@ -194,10 +209,11 @@ async fn responses_match_the_openapi_document() -> Result {
     for (path, operations) in paths {
         for method in operations.as_object().context("no operations")?.keys() {
             let operation = format!("{method} {path}");
-            // These operations need a disconnected node or a developer session, and have their own tests.
+            // These operations need a disconnected node, a follower or a developer session, and have their own tests.
             let is_requested = requested.contains(&operation)
                 || operation == "delete /api/v1/agents/{agent}"
                 || operation == "delete /api/v1/absent-peers/{proxy}"
+                || operation.starts_with("post /api/v1/shared-config/")
                 || operation == "delete /api/v1/intercepts/{id}";
             ensure!(is_requested, "no request for {operation}");
         }

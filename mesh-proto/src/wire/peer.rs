@@ -106,6 +106,10 @@ const CLONES: u16 = 12;
 /// byte as in [`DENY_PART`].
 const ACCESS_PART: u16 = 13;
 
+/// The tag in a [`PeerChanged`] of the sender's report about its snapshot, in JSON. In a [`PeerHello`] it is empty, and
+/// announces such a report.
+const SNAPSHOT_REPORT: u16 = 14;
+
 fn set_part(ext: &mut Ext, tag: u16, text: &str, has_more: bool) {
     ext::set_owned(ext, tag, [&[u8::from(has_more)], text.as_bytes()].concat());
 }
@@ -172,6 +176,21 @@ macro_rules! digest_accessors {
         #[must_use]
         pub fn access_part(&self) -> Option<(&str, bool)> {
             get_part(&self.ext, ACCESS_PART)
+        }
+
+        /// Adds the sender's report about its snapshot.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn with_snapshot_report(mut self, json: &[u8]) -> Self {
+            ext::set(&mut self.ext, SNAPSHOT_REPORT, json);
+            self
+        }
+
+        /// The sender's report about its snapshot, if the frame has one.
+        #[doc(hidden)]
+        #[must_use]
+        pub fn snapshot_report(&self) -> Option<&[u8]> {
+            ext::get(&self.ext, SNAPSHOT_REPORT)
         }
 
         /// Adds the digests of the sender's grants and sites.

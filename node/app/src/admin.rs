@@ -16,6 +16,7 @@ mod mesh;
 mod node;
 mod page;
 mod rights;
+mod shared_config;
 mod state;
 mod tunnels;
 mod whole_mesh;
@@ -34,7 +35,7 @@ use mesh_io::http::serve;
 use mesh_io::net::{Listener, Network as _, Socket, SystemNetwork};
 use mesh_io::tasks::Tasks;
 use mesh_os::host::ADVICE;
-use mesh_proxy::{Caller, Phase, Start};
+use mesh_proxy::{Caller, Closure, Phase, Start};
 use prometheus::Registry;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -93,6 +94,7 @@ pub enum Readiness {
         phase: watch::Receiver<Phase>,
         start: watch::Receiver<Start>,
         is_isolated: watch::Receiver<bool>,
+        closure: watch::Receiver<Option<Closure>>,
     },
     /// An agent is ready while it has at least one connection.
     Agent(watch::Receiver<usize>),
@@ -101,11 +103,19 @@ pub enum Readiness {
 impl Readiness {
     pub fn check(&self) -> Result<&'static str, &'static str> {
         match self {
-            Self::Proxy { phase, start, .. } => match *phase.borrow() {
+            Self::Proxy {
+                phase,
+                start,
+                closure,
+                ..
+            } => match *phase.borrow() {
                 Phase::Joining | Phase::Serving if start.borrow().is_superseded() => {
                     Err("superseded: peers know a later start of this proxy; see `mesh status`\n")
                 }
                 Phase::Serving => Ok("ready\n"),
+                Phase::Joining if closure.borrow().is_some() => {
+                    Err("joining: the shared config may be outdated; see `mesh status`\n")
+                }
                 Phase::Joining => Err("joining: the agents of all peers are not known yet\n"),
                 Phase::Notice | Phase::Draining => Err("draining\n"),
             },
@@ -128,7 +138,10 @@ impl Readiness {
     /// Whether the node may stay unready until another node changes its state.
     pub fn depends_on_other_nodes(&self) -> bool {
         match self {
-            Self::Proxy { start, .. } => start.borrow().is_superseded(),
+            Self::Proxy { start, closure, .. } => {
+                start.borrow().is_superseded()
+                    || closure.borrow().is_some_and(|it| it != Closure::Starting)
+            }
             Self::Agent(_) => true,
         }
     }

@@ -180,6 +180,7 @@ pub async fn start(settings: Settings, parts: Parts) -> Result<Bound, BuildError
                 phase: proxy.readiness(),
                 start: proxy.starts(),
                 is_isolated: proxy.isolation(),
+                closure: proxy.closures(),
             };
             let node = admin::Node::Proxy(proxy.observer());
             (Role::Proxy(Box::new(proxy)), readiness, node)

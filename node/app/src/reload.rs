@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use certs::{Credentials, Identity};
+use mesh_core::config::snapshot::name_in_copy;
 use mesh_core::config::{
     AuthFile, AuthFiles, CommonSpec, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
 };
@@ -132,10 +133,14 @@ impl ReloadHandle {
         }
     }
 
-    /// Returns the files of the tokens and the authorities of clients that are in force.
+    /// Returns the files on the disk with the tokens and the authorities of clients that are in force.
     pub fn auth_files(&self) -> SortedSet<AuthFile> {
         match &self.role {
-            RoleHandle::Proxy(proxy) => proxy.settings.config().auth_files(),
+            RoleHandle::Proxy(proxy) => {
+                let mut files = proxy.settings.config().auth_files();
+                files.retain(|file| name_in_copy(file.path()).is_none());
+                files
+            }
             RoleHandle::Agent(agent) => agent.config().auth_files(),
         }
     }
@@ -181,7 +186,14 @@ impl ReloadHandle {
         }
         let log_filter = settings.log().filter.clone();
         let mut reloaded = match (&self.role, settings.0.into_role()) {
-            (RoleHandle::Proxy(proxy), RoleSpec::Proxy(spec)) => proxy.apply(*spec)?,
+            (RoleHandle::Proxy(proxy), RoleSpec::Proxy(spec)) => {
+                // A snapshot must not arrive between these two steps; the caller holds the lock of the renewals.
+                proxy.apply(
+                    proxy
+                        .with_current_copy(*spec)
+                        .map_err(ReloadError::Config)?,
+                )?
+            }
             (RoleHandle::Agent(agent), RoleSpec::Agent(spec)) => agent.reload(*spec),
             (RoleHandle::Proxy(_), RoleSpec::Agent(_))
             | (RoleHandle::Agent(_), RoleSpec::Proxy(_)) => {

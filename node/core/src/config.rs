@@ -23,6 +23,7 @@
 //! | `plan`, `digests`, `rights` | the effects of a staged config; the digests that peers compare; the form of grants for both |
 //! | `access` | the summary by which proxies find that they admit different clients |
 //! | `auth_files` | removals from files of tokens and authorities, which need no valid config |
+//! | [`snapshot`], `sharing` | what a source sends to its followers; how a load collects it or includes it |
 //! | [`join`] | the file that `mesh certs bundle` writes |
 //! | `lifetimes` | the file beside a CA with the lifetimes of its certificates |
 //! | [`setup_layout`] | where `mesh setup` keeps the CA and the join files |
@@ -68,7 +69,9 @@ mod sections;
 mod setting;
 mod settings;
 pub mod setup_layout;
+mod sharing;
 mod show;
+pub mod snapshot;
 mod spec;
 pub mod syntax;
 #[doc(hidden)]
@@ -143,6 +146,7 @@ pub use sections::volume::VolumeConfig;
 pub use sections::workload::SessionsConfig;
 pub use sections::workload::{KindName, NameOrAny, WorkloadConfig, WorkloadKind, writable_volumes};
 pub use settings::{RoleStartError, Settings};
+pub use sharing::Sharing;
 pub use spec::{AgentSpec, NodeSpec, ProxySpec, RoleConfig, RoleSpec};
 pub use values::allow_rule_warning;
 

@@ -10,6 +10,7 @@
 //! | `member_state.rs` | what the states and generations of proxies mean |
 //! | `source.rs` | groups addresses into clients |
 //! | `spread.rs` | spreads reconnects over time |
+//! | `state_file.rs` | saves a value after each change |
 //! | `web_tls.rs` | TLS with programs that are not nodes |
 
 pub(crate) mod disconnect;
@@ -20,4 +21,5 @@ pub(crate) mod metrics;
 pub(crate) mod settings;
 pub(crate) mod source;
 pub(crate) mod spread;
+pub(crate) mod state_file;
 pub(crate) mod web_tls;

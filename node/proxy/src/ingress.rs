@@ -235,6 +235,14 @@ async fn serve<S: ServeConnection>(
         let config = &ingress.settings().config;
         matches!(config.protocol, IngressProtocol::Tcp(_)) && !config.has_tls()
     };
+    // Clients wait in the kernel's queue, unless the peers for which the proxy waits may be among them.
+    if !ingress.accepts_nodes() {
+        tokio::select! {
+            biased;
+            () = ingress.context.lifecycle.started_up() => {}
+            () = ingress.leaving() => {}
+        }
+    }
     let mut tasks = Tasks::new("connection of a user");
     let mut background = Tasks::new("ingress background");
     background.spawn(server.clone().background());

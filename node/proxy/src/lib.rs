@@ -68,7 +68,7 @@ pub use self::compat::report as released_reports;
 pub use self::context::disconnect::DisconnectReason;
 use self::context::environment::Environment;
 use self::context::lifecycle::Lifecycle;
-pub use self::context::lifecycle::Phase;
+pub use self::context::lifecycle::{Closure, Phase};
 pub use self::context::metrics::{HandshakeRefusal, Path, ProxyMetrics};
 pub use self::context::settings::ProxySettings;
 use self::directory::AgentDirectory;
@@ -172,6 +172,12 @@ impl Proxy {
     #[must_use]
     pub fn readiness(&self) -> watch::Receiver<Phase> {
         self.lifecycle.phases()
+    }
+
+    /// Why the proxy admits no one.
+    #[doc(hidden)]
+    pub fn closures(&self) -> watch::Receiver<Option<Closure>> {
+        self.lifecycle.closures()
     }
 
     /// Whether no peer and no agent responds.

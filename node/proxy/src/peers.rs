@@ -9,6 +9,7 @@
 //! | `lists.rs` | sends and receives deny lists and summaries of access rules |
 //! | `comparison.rs` | detects peers that admit other clients |
 //! | `history.rs` | records the peers and the entrances that this proxy has had |
+//! | `snapshots.rs` | the config that a source shares with its followers |
 //! | `join.rs` | delays readiness until this proxy knows the agents of its peers |
 //! | `streams.rs` | the requests of a peer, one per stream |
 //! | `reads.rs` | reads reports from all peers, and serves such reads |
@@ -33,6 +34,7 @@ mod lists;
 mod maintain;
 pub(crate) mod reads;
 mod routes;
+pub(crate) mod snapshots;
 mod streams;
 
 use std::sync::Arc;
@@ -45,6 +47,7 @@ use self::hello::PeerError;
 use self::history::History;
 pub(super) use self::maintain::peer_addresses;
 use self::reads::ReadServer;
+use self::snapshots::Snapshots;
 use crate::acme::Acme;
 use crate::clients::check;
 use crate::clients::users::UserServer;
@@ -68,6 +71,7 @@ pub(super) struct Peers {
     pub(super) mesh: Arc<Mesh>,
     pub(super) links: Arc<PeerLinks>,
     pub(super) history: Arc<History>,
+    pub(super) snapshots: Arc<Snapshots>,
     pub(super) acme: Arc<Acme>,
     pub(super) router: Arc<Router>,
     pub(super) transports: Arc<Transports>,

@@ -10,6 +10,7 @@ mod fleet;
 mod handle;
 mod problems;
 mod services;
+mod shared_config;
 mod sites;
 mod sso;
 mod steps;
@@ -57,6 +58,7 @@ use crate::peers::comparison::Comparison;
 use crate::peers::history::History;
 use crate::peers::peer_addresses;
 use crate::peers::reads::PeerReader;
+use crate::peers::snapshots::Snapshots;
 use crate::router::Router;
 use crate::tunnels::Resources;
 
@@ -96,6 +98,7 @@ pub struct Observer {
     pub(super) state_problem: Arc<Live<Option<Problem>>>,
     pub(super) comparison: Arc<Comparison>,
     pub(super) history: Arc<History>,
+    pub(super) snapshots: Arc<Snapshots>,
     /// The problem of uneven shares, while it lasts.
     pub(super) imbalance: Arc<Live<Option<Problem>>>,
     /// The latest sample of the sites.
@@ -170,7 +173,9 @@ impl Observer {
     /// Whether the policy permits this to a principal.
     pub fn may(&self, actor: &Actor, may: Permission) -> bool {
         let policy = self.settings.policy();
-        policy.of(&actor.principal, &actor.attributes).may(may)
+        // The grants may be outdated, but the status of the mesh must show why.
+        let is_closed = may != Permission::Read && self.lifecycle.closure().is_some();
+        !is_closed && policy.of(&actor.principal, &actor.attributes).may(may)
     }
 
     /// All other proxies, ordered by name.

@@ -199,7 +199,9 @@ impl Router {
     pub(super) fn is_still_valid(&self, request: &DialRequest, version: DialVersion) -> bool {
         let now = self.dial_version(&request.agent);
         now == version
-            || (now.destination == version.destination && self.check_access(request).is_ok())
+            || (now.destination == version.destination
+                && self.lifecycle.closure().is_none()
+                && self.check_access(request).is_ok())
     }
 
     /// Subscribes to the agents whose [`DialVersion`] changes; `None` means any agent.
@@ -265,6 +267,12 @@ impl Router {
         if scope == DialScope::Mesh && self.lifecycle.phase() == Phase::Draining {
             let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
             return Err(Refusal::new(Reason::Draining, message));
+        }
+        // A peer has checked the dials that it forwards against its own config.
+        if let (DialScope::Mesh, Some(closure)) = (scope, self.lifecycle.closure())
+            && !self.is_renewal(request)
+        {
+            return Err(Refusal::new(Reason::Draining, closure.to_string()));
         }
         let (destination, _) = self.check_access(request)?;
         self.authorize(request).await?;

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `tasks.rs` | spawns the tasks |
 //! | `reload.rs` | applies a new config, also during a drain |
+//! | `follow.rs` | applies the snapshots of a follower's source |
 //! | `renewal.rs` | renews the proxy's certificate |
 //! | `epoch.rs` | stores the epoch |
 
 mod epoch;
+mod follow;
 pub(crate) mod reload;
 mod renewal;
 mod tasks;
@@ -55,6 +57,7 @@ use crate::listen::websocket::WebSocketServer;
 use crate::listen::{listen, server_config};
 use crate::peers::history::History;
 use crate::peers::reads::PeerReader;
+use crate::peers::snapshots::{self, Snapshots};
 use crate::report::Observer;
 use crate::router::Router;
 use crate::tunnels::{Resources, Tunnels};
@@ -157,7 +160,7 @@ impl Proxy {
     }
 
     async fn build(
-        config: ProxySpec,
+        mut config: ProxySpec,
         parts: ProxyParts,
         has_admin_api: bool,
     ) -> Result<Self, StartError> {
@@ -177,6 +180,7 @@ impl Proxy {
             None => EndpointKeys::random(&mut rng),
         };
 
+        let saved = snapshots::open_saved(&mut config, parts.clock.unix_time());
         let env = Arc::new(environment(&config, &parts)?);
         let resources = resources(&config, &parts).await?;
         let settings = Arc::new(ProxySettings::new(
@@ -197,6 +201,15 @@ impl Proxy {
         let mesh = Arc::new(Mesh::new(profile(&config, epoch), seed)?);
         let connected_peers = env.metrics.mesh.connected_peers.clone();
         let links = Arc::new(PeerLinks::new(settings.name.clone(), connected_peers));
+        let history = Arc::new(History::open(config.state_dir.as_deref()));
+        let snapshots = Snapshots::new(
+            saved,
+            env.clone(),
+            settings.clone(),
+            lifecycle.clone(),
+            links.clone(),
+            history.clone(),
+        );
         let router = Arc::new(Router::new(
             env.clone(),
             settings.clone(),
@@ -291,7 +304,8 @@ impl Proxy {
                     links.clone(),
                 )),
                 comparison: Arc::default(),
-                history: Arc::new(History::open(config.state_dir.as_deref())),
+                history,
+                snapshots: Arc::new(snapshots),
                 imbalance: Arc::new(Live::new(None)),
                 sites: Arc::new(Live::new(Vec::new())),
                 ports: Arc::new(Live::new(Vec::new())),
@@ -326,6 +340,7 @@ impl Proxy {
             .spawn(websocket.run(acceptor, from_ingress, parts.shards.clone()));
         proxy.spawn_monitors(links.clone(), isolation);
         proxy.spawn_agent_records();
+        proxy.spawn_snapshots(links.clone());
         proxy.spawn_tunnels(&parts.shards)?;
         proxy.spawn_mesh(peers);
         proxy.spawn_certificate_orders(links);

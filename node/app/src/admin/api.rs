@@ -16,7 +16,10 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::state::ApiState;
-use super::{acme, agents, bundle, deny, intercepts, log, mesh, node, rights, tunnels, whole_mesh};
+use super::{
+    acme, agents, bundle, deny, intercepts, log, mesh, node, rights, shared_config, tunnels,
+    whole_mesh,
+};
 
 const LOG_TARGET: &str = "node::admin::api";
 
@@ -35,6 +38,7 @@ pub(crate) fn routes(state: ApiState) -> Router {
         deny::endpoints(),
         acme::endpoints(),
         log::endpoints(),
+        shared_config::endpoints(),
         bundle::endpoints(),
         vec![(Permission::Read, routes!(document))],
     ];

@@ -3,19 +3,30 @@
 //!
 //! A token or an authority is in force if a valid config has loaded it, and its file still has it.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use certs::PEM_BYTES_MAX;
 use mesh_proto::sorted::{SortedMap, SortedSet};
 
-use super::secret::TOKENS_FILE_BYTES_MAX;
+use super::secret::{TOKENS_FILE_BYTES_MAX, remaining_tokens};
+use super::sections::authorities::remaining_authorities;
+use super::snapshot::{SharedFiles, name_in_copy};
 use super::{AuthFile, AuthSpec, ConfigErrors, IngressAuth, NodeSpec, Resolved, RoleConfig, input};
 
 const LOG_TARGET: &str = "node::config::auth_files";
 
 /// The current texts of files. It omits those whose content is unknown.
+#[derive(Clone, Default)]
 pub struct AuthFiles(SortedMap<AuthFile, String>);
+
+/// Only the paths, because the texts have tokens.
+impl fmt::Debug for AuthFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
 
 impl AuthFiles {
     /// Reads `files`. A deleted one counts as empty, unless it is in `may_return` or the `new` config no longer names it.
@@ -48,6 +59,35 @@ impl AuthFiles {
             Some((file, text))
         });
         Self(texts.collect())
+    }
+
+    /// Returns those of `files` that are part of a follower's copy, as `newer` has them. One that it lacks counts as empty.
+    pub fn in_snapshot(files: SortedSet<AuthFile>, newer: &SharedFiles) -> Self {
+        let texts = files.into_iter().filter_map(|file| {
+            let text = newer.texts.get(&name_in_copy(file.path())?);
+            Some((file, text.cloned().unwrap_or_default()))
+        });
+        Self(texts.collect())
+    }
+
+    /// Returns `shared` without the tokens and authorities that these files lack. `name_of` finds a file in it.
+    pub fn limit_shared(
+        &self,
+        shared: &SharedFiles,
+        name_of: &dyn Fn(&Path) -> Option<String>,
+    ) -> SharedFiles {
+        let mut limited = shared.clone();
+        for (file, current) in &self.0 {
+            if let Some(text) = name_of(file.path()).and_then(|name| limited.texts.get_mut(&name))
+                && text != current
+            {
+                *text = match file {
+                    AuthFile::Tokens(_) => remaining_tokens(text, current),
+                    AuthFile::ClientCa(_) => remaining_authorities(text, current),
+                };
+            }
+        }
+        limited
     }
 
     fn limit(&self, auth: &AuthSpec) -> Option<AuthSpec> {
@@ -106,7 +146,29 @@ impl<C: RoleConfig> NodeSpec<C> {
                 admin.auth = IngressAuth::Tokens(tokens);
             }
         }
-        results.values().flatten().any(|(old, new)| old != new)
+        let is_changed = results.values().flatten().any(|(old, new)| old != new);
+        if is_changed && (self.sharing.loaded.is_some() || self.sharing.own.is_some()) {
+            self.record_removals(files);
+        }
+        is_changed
+    }
+
+    /// A source passes removals on, and a follower repeats them with each snapshot.
+    fn record_removals(&mut self, files: &AuthFiles) {
+        let sharing = &mut self.sharing;
+        let own = files
+            .0
+            .iter()
+            .filter(|(file, _)| name_in_copy(file.path()).is_none());
+        let removals = Arc::make_mut(&mut sharing.removals);
+        removals
+            .0
+            .extend(own.map(|(file, text)| (file.clone(), text.clone())));
+        if let Some(loaded) = &sharing.loaded {
+            sharing.files = Some(Arc::new(
+                removals.limit_shared(loaded, &|path| loaded.name_at_source(path)),
+            ));
+        }
     }
 }
 

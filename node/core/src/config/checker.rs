@@ -15,6 +15,7 @@ use super::origins::{Origin, Origins};
 use super::sections::loaded_files::LoadedFiles;
 use super::sections::renewal::ReplacedCertificates;
 use super::sections::sets::Sets;
+use super::sharing::NamedFiles;
 use crate::api::expiry;
 
 /// The largest file with one entry per line, in bytes: some 30,000 identities.
@@ -26,7 +27,7 @@ const LINE_ERRORS_MAX: usize = 20;
 /// Gives access to values by their full key, as in `ingress[0].listen`, and reports errors at their
 /// places.
 pub(super) struct Checker<'a> {
-    origins: &'a Origins,
+    pub(super) origins: &'a Origins,
     /// The merged layers. Each value has the shape of its key.
     written: Value,
     /// The same with defaults, canonical spellings and absolute paths.
@@ -44,6 +45,7 @@ pub(super) struct Checker<'a> {
     /// Whether its validity may begin later.
     pub(super) accepts_future: bool,
     pub(super) loaded: LoadedFiles,
+    pub(super) named: NamedFiles,
     /// The sets that other keys can name.
     pub(super) sets: Arc<Sets>,
     /// Returns the default of `quic.shards` for a proxy.
@@ -72,6 +74,7 @@ impl<'a> Checker<'a> {
             accepts_expired: false,
             accepts_future: false,
             loaded: LoadedFiles::default(),
+            named: NamedFiles::default(),
             sets: Arc::default(),
             proxy_shards: || 1,
             is_supported: mesh_os::Feature::is_supported,
@@ -127,7 +130,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn replace(&mut self, key: &str, value: Value) {
+    pub(super) fn replace(&mut self, key: &str, value: Value) {
         set(&mut self.written, &pointer(key), value.clone());
         self.show(key, value);
     }
@@ -226,7 +229,9 @@ impl<'a> Checker<'a> {
 
     /// Warns if other users of this host can read a secret.
     pub(super) fn warn_if_readable(&mut self, key: &str, path: &Path) {
-        if let Some(OtherReaders { who, command }) = input::other_readers(path) {
+        if self.named.in_memory(path).is_none()
+            && let Some(OtherReaders { who, command }) = input::other_readers(path)
+        {
             let path = path.display();
             self.warn(
                 key,
@@ -247,12 +252,12 @@ impl<'a> Checker<'a> {
 
     /// Reads the text file that `key` names.
     pub(super) fn read_text(&mut self, key: &str, path: &Path, bytes_max: u64) -> Option<String> {
-        self.record_read(key, path, self.files.read_text(path, bytes_max))
+        self.read(key, path, |files| files.read_text(path, bytes_max))
     }
 
     /// Reads the PEM file that `key` names.
     pub(super) fn read_pem(&mut self, key: &str, path: &Path) -> Option<Vec<u8>> {
-        self.record_read(key, path, self.files.read_pem(path, PEM_BYTES_MAX))
+        self.read(key, path, |files| files.read_pem(path, PEM_BYTES_MAX))
     }
 
     /// Reads a file with one entry per line, `#` comments and blank lines. An error of `parse` is the
@@ -299,9 +304,20 @@ impl<'a> Checker<'a> {
         (errors == 0).then_some(entries)
     }
 
-    fn record_read<T>(&mut self, key: &str, path: &Path, read: Result<T, Unreadable>) -> Option<T> {
+    fn read<T: AsRef<[u8]> + From<String>>(
+        &mut self,
+        key: &str,
+        path: &Path,
+        from_disk: impl FnOnce(&ConfigFiles) -> Result<T, Unreadable>,
+    ) -> Option<T> {
         const REMEDY: &str = "check the path (a relative one starts at the directory of the file that names it) and its permissions";
-        self.report.files.insert(path.to_owned());
+        let read = match self.named.in_memory(path) {
+            Some(text) => text.map(|text| text.to_owned().into()),
+            None => {
+                self.watch(path);
+                from_disk(&self.files).inspect(|content| self.named.record(path, content.as_ref()))
+            }
+        };
         match read {
             Ok(content) => Some(content),
             Err(Unreadable { what, remedy }) => {

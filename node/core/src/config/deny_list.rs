@@ -100,6 +100,14 @@ impl DenyList {
         }
     }
 
+    /// Returns a line for each entry.
+    pub fn to_text(&self) -> String {
+        self.entries
+            .iter()
+            .map(|entry| format!("{entry}\n"))
+            .collect()
+    }
+
     /// Returns the identities that are denied with all their certificates.
     pub(crate) fn identities(&self) -> impl Iterator<Item = &Identity> {
         self.entries.iter().filter_map(|entry| match entry {

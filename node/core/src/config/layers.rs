@@ -12,6 +12,8 @@ use super::files::{ConfigFiles, ConfigTexts};
 use super::input::Unreadable;
 use super::origins::{Origins, SourceLocation};
 use super::parse::{self, Step};
+use super::sharing;
+use super::snapshot::{COPY_DIR, SharedFiles};
 use super::syntax::{BACKSLASH_REMEDY, escaped_separator, has_escaped_separator};
 
 /// The most entries of a list that can be set by index, as in `ingress[3].listen`.
@@ -65,6 +67,8 @@ impl Layers {
                 self.report.error(place, &key, what, remedy);
                 Vec::new()
             });
+            self.origins.includes.push(path);
+            self.origins.included.extend_from_slice(&files);
             for file in files {
                 if let Some((nested, _)) = self.file(&file.into(), source).into_iter().next() {
                     let what = "is not allowed in an included file";
@@ -73,8 +77,34 @@ impl Layers {
                 }
             }
         }
-        self.layers.push(Layer(std::mem::take(&mut self.lists)));
         ConfigTexts(Arc::new(std::mem::take(&mut self.texts)))
+    }
+
+    /// Adds the config files of a follower's copy below its own files. Their tables follow its own in each list.
+    pub(super) fn copy(&mut self, copy: &SharedFiles) {
+        let own = std::mem::take(&mut self.layers);
+        for name in &copy.configs {
+            let path = Arc::from(Path::new(COPY_DIR).join(name));
+            match copy.read(name) {
+                Ok(text) => drop(self.text(&path, text)),
+                Err(Unreadable { what, remedy }) => {
+                    let place = Place::File { path, line: None };
+                    self.report
+                        .error(place, "", what, remedy.unwrap_or_default());
+                }
+            }
+        }
+        self.layers.extend(own);
+        sharing::check_keys(
+            &self.origins,
+            &|file| file.starts_with(COPY_DIR),
+            &mut self.report,
+        );
+    }
+
+    /// Adds the lists of tables of all files.
+    pub(super) fn end_files(&mut self) {
+        self.layers.push(Layer(std::mem::take(&mut self.lists)));
     }
 
     /// Adds one file. Returns the entries of its `include`, each with its place.
@@ -97,8 +127,13 @@ impl Layers {
                 return Vec::new();
             }
         };
-        let mut layer = parse::file(path, &text, &mut self.origins, &mut self.report);
-        self.texts.insert(path.to_path_buf(), text);
+        self.texts.insert(path.to_path_buf(), text.clone());
+        self.text(path, &text)
+    }
+
+    /// As [`Self::file`], for its text.
+    fn text(&mut self, path: &Arc<Path>, text: &str) -> Vec<(SourceLocation, String)> {
+        let mut layer = parse::file(path, text, &mut self.origins, &mut self.report);
         let included = match layer.remove("include") {
             Some(Value {
                 kind: ValueKind::Array(list),

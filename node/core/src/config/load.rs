@@ -8,15 +8,17 @@ use serde_json::{Value, json};
 use super::Warning;
 use super::checker::Checker;
 use super::cores::DefaultShards;
-use super::errors::ConfigErrors;
+use super::errors::{ConfigErrors, Report};
 use super::files::{ConfigFiles, ConfigTexts};
 use super::layers::Layers;
 use super::origins::{Origin, Origins};
 use super::role::Role;
 use super::sections::renewal::ReplacedCertificates;
-use super::sections::{self, ROOT};
+use super::sections::{self, ROOT, RoleBase};
 use super::settings::Settings;
+use super::sharing::{self, Sharing};
 use super::show::InDeclaredOrder;
+use super::snapshot::{SavedSnapshot, SharedFiles};
 use super::{annotate, environment, http_proxy};
 
 /// The sources of a configuration. Each can be absent, but not all of them.
@@ -156,15 +158,19 @@ pub(super) fn load_at(sources: &Sources, now: i64) -> Result<Resolved, ConfigErr
     load_layers(sources, &ConfigFiles::Disk, now, |_| {})
 }
 
-fn load_layers(
+/// Returns the merged values, their origins, the findings, and the texts of the node's own files.
+pub(super) fn merge_layers(
     sources: &Sources,
     files: &ConfigFiles,
-    now: i64,
-    prepare: impl FnOnce(&mut Checker<'_>),
-) -> Result<Resolved, ConfigErrors> {
+    copy: Option<&SharedFiles>,
+) -> (Value, Origins, Report, ConfigTexts) {
     let mut layers = Layers::default();
     let main = sources.file.as_deref();
     let texts = main.map(|path| layers.files(&path.into(), files));
+    if let Some(copy) = copy {
+        layers.copy(copy);
+    }
+    layers.end_files();
     let mut variables: Vec<_> = sources.env.iter().collect();
     variables.order();
     for (name, value) in variables {
@@ -182,12 +188,36 @@ fn load_layers(
     if let Some(role) = sources.role {
         layers.dedicated_flag("--role", "role", role.as_str());
     }
-    let (values, origins, mut report) = layers.merge();
+    let (values, origins, report) = layers.merge();
+    (values, origins, report, texts.unwrap_or_default())
+}
+
+fn load_layers(
+    sources: &Sources,
+    files: &ConfigFiles,
+    now: i64,
+    prepare: impl FnOnce(&mut Checker<'_>),
+) -> Result<Resolved, ConfigErrors> {
+    let (mut values, mut origins, mut report, mut texts) = merge_layers(sources, files, None);
+    let proxy = &values["proxy"];
+    let state_dir = proxy["follow"].as_str().and(proxy["state_dir"].as_str());
+    let saved = state_dir.map(|dir| SavedSnapshot::path(&origins.resolve("proxy.state_dir", dir)));
+    let copy = saved.as_deref().and_then(sharing::saved_copy);
+    if copy.is_some() {
+        (values, origins, report, texts) = merge_layers(sources, files, copy.as_deref());
+    }
+    report.files.extend(saved);
 
     let mut check = Checker::new(values, &origins, &mut report, now);
     check.files = files.clone();
     prepare(&mut check);
+    check.begin_sharing(copy);
     let mut spec = sections::read(&mut check);
+    if let Some(spec) = &mut spec
+        && let RoleBase::Proxy(proxy) = &spec.base
+    {
+        spec.sharing = Sharing::of(&mut check, proxy, sources, &texts);
+    }
     let ignored_variable = spec
         .as_mut()
         .and_then(|spec| spec.transport.apply_variables(&mut check, &sources.env));
@@ -209,6 +239,6 @@ fn load_layers(
         settings: Settings(spec),
         warnings,
         files: report.files.into_iter().collect(),
-        texts: texts.unwrap_or_default(),
+        texts,
     })
 }

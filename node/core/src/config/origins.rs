@@ -20,6 +20,10 @@ pub(super) struct Origins {
     by_key: SortedMap<String, SourceLocation>,
     /// The file of `--config`.
     pub(super) file: Option<Arc<Path>>,
+    /// The entries of its `include`.
+    pub(super) includes: Vec<PathBuf>,
+    /// The files of those entries, in the order in which they were read.
+    pub(super) included: Vec<PathBuf>,
 }
 
 /// The place where a value was written, and its key.
@@ -78,6 +82,11 @@ impl Origins {
         let key = key.to_owned();
         self.tracked.push(SourceLocation { place, key });
         Value::new(Some(&index), kind)
+    }
+
+    /// The locations of all values, also of those that a later layer overrides.
+    pub(super) fn all(&self) -> &[SourceLocation] {
+        &self.tracked
     }
 
     /// The location of a value that [`Self::track`] created.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest;
 use mesh_proto::name::TokenName;
-use mesh_proto::sorted::SortedMap;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::lookalikes::lookalike;
 
@@ -330,6 +330,17 @@ pub fn presented(text: &str) -> Result<Vec<&str>, TokenFault> {
         .collect();
     presented.extend(unquoted);
     Ok(presented)
+}
+
+/// Returns a valid tokens file without the entries that `current` lacks.
+pub(super) fn remaining_tokens(loaded: &str, current: &str) -> String {
+    let present = SortedSet::from_iter(current.lines().filter_map(|line| entry(line.trim()).ok()));
+    let is_kept = |line: &&str| {
+        entry(line.trim())
+            .ok()
+            .is_none_or(|it| present.contains(&it))
+    };
+    loaded.split_inclusive('\n').filter(is_kept).collect()
 }
 
 /// Returns the token without the quotes around it, if there are any.

@@ -48,6 +48,7 @@ pub(super) mod volume;
 pub(super) mod workload;
 
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
@@ -83,7 +84,7 @@ use crate::config::declare::{Section as _, section};
 use crate::config::files::ReloadTrigger;
 use crate::config::key::Shape;
 use crate::config::role::Role;
-use crate::config::spec::NodeSpec;
+use crate::config::spec::{NodeSpec, ProxySpec};
 use crate::config::values::{name, path, table, tables, word};
 
 /// The settings of the role of a node.
@@ -208,8 +209,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<RoleBase>> {
         let proxy = read_proxy(check, common.clone(), credentials.as_deref(), &mut spec);
         config = proxy.map(|proxy| RoleBase::Proxy(Box::new(proxy)));
         transport.check_urls(check, "proxy.peers");
-        let count = check.list_len("ingress").min(INGRESSES_MAX);
-        listeners.extend((0..count).map(|index| format!("ingress[{index}].listen")));
+        listeners = ingress_listeners(check);
     }
     if should_read(check, Role::Agent, role) {
         let agent = RootSection::agent().read(check, "")?;
@@ -243,17 +243,62 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<RoleBase>> {
         let agent = agent.validate(check, common, services);
         config = agent.map(|agent| RoleBase::Agent(Box::new(agent)));
     }
-    listeners.extend(["metrics.listen".into(), "admin.listen".into()]);
-    let ports = written_ports(check, &listeners, quic_listen);
-    check_conflicts(check, &ports);
-    if role == Some(Role::Proxy) {
-        transport.check_listener(check, &ports);
-    }
+    check_listeners(
+        check,
+        listeners,
+        quic_listen,
+        Some(&transport).filter(|_| role == Some(Role::Proxy)),
+    );
     spec.transport = transport;
     spec.keys.root = RootKeys::read(check, "").unwrap_or_default();
     spec.keys.tls = TlsKeys::read(check, "tls").unwrap_or_default();
     spec.renewal.signer = TlsSection::renew().read(check, "tls")?;
     role.and(config).map(|config| spec.with_base(config))
+}
+
+/// Reads the sections that a snapshot can change, for a follower that has loaded the others as `own`.
+pub(super) fn read_access(check: &mut Checker<'_>, own: &ProxySpec) -> Option<ProxySpec> {
+    let (mut spec, common) = (NodeSpec::new(()), &own.common);
+    // They may come from a join file.
+    check.set_if_absent("proxy.peers", own.peers.clone());
+    check.sets = Arc::new(RootSection::sets().read(check, "")?.validate(check));
+    spec.sets = check.sets.clone();
+    let proxy = read_proxy(
+        check,
+        Some(common.clone()),
+        Some(&common.credentials),
+        &mut spec,
+    );
+    let listeners = ingress_listeners(check);
+    check_listeners(
+        check,
+        listeners,
+        Some(common.quic.listen),
+        Some(&own.transport),
+    );
+    Some(spec.with_base(proxy?))
+}
+
+fn ingress_listeners(check: &mut Checker<'_>) -> Vec<String> {
+    let count = check.list_len("ingress").min(INGRESSES_MAX);
+    (0..count)
+        .map(|index| format!("ingress[{index}].listen"))
+        .collect()
+}
+
+/// Checks that no two listeners have the same port. `transport` is that of a proxy.
+fn check_listeners(
+    check: &mut Checker<'_>,
+    mut keys: Vec<String>,
+    quic: Option<SocketAddr>,
+    transport: Option<&TransportSettings>,
+) {
+    keys.extend(["metrics.listen".into(), "admin.listen".into()]);
+    let ports = written_ports(check, &keys, quic);
+    check_conflicts(check, &ports);
+    if let Some(transport) = transport {
+        transport.check_listener(check, &ports);
+    }
 }
 
 /// Whether the sections of `owner` are read for a node with `role`. Reports those of the other role,

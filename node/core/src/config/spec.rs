@@ -12,7 +12,7 @@ use super::sections::sets::Sets;
 use super::sections::stored::NodeKeys;
 use super::{
     AgentBase, AuthSpec, CommonSpec, DenyList, HealthCheck, IngressSpec, ProxyBase, Reloaded,
-    RenewalSettings, Role, RoleBase, SessionsConfig, Settings, Site, TransportSettings,
+    RenewalSettings, Role, RoleBase, SessionsConfig, Settings, Sharing, Site, TransportSettings,
 };
 
 /// The settings of a proxy.
@@ -43,6 +43,7 @@ pub struct NodeSpec<C> {
     pub has_default_identity_limit: bool,
     /// The places of a proxy's grants in its config.
     pub grant_origins: GrantOrigins,
+    pub sharing: Sharing,
     /// What an agent offers to developer sessions.
     pub sessions: SessionsConfig,
     /// The health checks of an agent's services.
@@ -114,6 +115,7 @@ impl<C> NodeSpec<C> {
             sets: self.sets,
             has_default_identity_limit: self.has_default_identity_limit,
             grant_origins: self.grant_origins,
+            sharing: self.sharing,
             sessions: self.sessions,
             checks: self.checks,
         };

@@ -213,10 +213,12 @@ pub(super) fn path() -> Setting<PathBuf> {
         if has_escaped_separator(text) {
             return check.reject(key, escaped_separator(text), BACKSLASH_REMEDY);
         }
-        Some(check.resolve(key, text))
+        check.confine(key, check.resolve(key, text))
     })
     .shown(|path| {
-        let absolute = std::path::absolute(path);
+        let absolute = std::path::absolute(path)
+            .ok()
+            .filter(|_| !path.starts_with(super::snapshot::COPY_DIR));
         absolute.as_ref().unwrap_or(path).display().to_string()
     })
 }

@@ -87,6 +87,10 @@ impl Rejection {
         Self { kind, reason }
     }
 
+    pub fn reason(&self) -> &str {
+        &self.reason
+    }
+
     /// Whether `tls.deny` could not be read.
     pub fn concerns_deny_list(&self) -> bool {
         self.kind == ProblemKind::DenyList
@@ -153,6 +157,16 @@ impl LastReload {
 
     pub fn needs_restart(&self) -> bool {
         !self.needs_restart.now().is_empty()
+    }
+
+    /// The first keys that wait for a restart.
+    pub fn first_restart_keys(&self) -> Vec<String> {
+        self.needs_restart
+            .now()
+            .iter()
+            .take(NAMES_MAX)
+            .cloned()
+            .collect()
     }
 
     pub fn set_unsettled(&self, files: Vec<String>) {

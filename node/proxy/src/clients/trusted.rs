@@ -9,6 +9,7 @@ use mesh_proto::close::CloseCode;
 use mesh_proto::name::AgentName;
 use mesh_proto::wire::Profile;
 
+use crate::context::lifecycle::Lifecycle;
 use crate::context::settings::ProxySettings;
 use crate::directory::agent_connection::{AgentConnection, AgentConnections};
 use crate::directory::peer_links::{PeerLink, PeerLinks};
@@ -109,12 +110,28 @@ pub(crate) fn enforce_denial(settings: &ProxySettings, connection: &Connection) 
     }
 }
 
-/// Waits until a starting proxy has the deny lists of its peers, and closes the connection if they deny it.
-pub(crate) async fn await_peer_denials(settings: &ProxySettings, connection: &Connection) {
+/// Waits until a starting proxy has the deny lists and the shared config of its peers. Closes the connection if they
+/// deny it, or if the proxy admits no one.
+pub(crate) async fn await_admission(
+    settings: &ProxySettings,
+    lifecycle: &Lifecycle,
+    connection: &Connection,
+) {
+    let started = async {
+        settings.adoption.learned().await;
+        lifecycle.started_up().await;
+    };
     tokio::select! {
         biased;
-        _ = connection.closed() => {}
-        () = settings.adoption.learned() => enforce_denial(settings, connection),
+        _ = connection.closed() => return,
+        () = started => {}
+    }
+    match lifecycle.closure() {
+        Some(why) => connection.close(
+            CloseCode::Overloaded.code().into(),
+            why.to_string().as_bytes(),
+        ),
+        None => enforce_denial(settings, connection),
     }
 }
 

@@ -21,7 +21,8 @@ const RESPONSE_POLL: Duration = Duration::from_millis(100);
 /// The phase of the proxy between start and exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// It serves, but does not know the agents of all peers yet: `/readyz` fails.
+    /// It serves, but does not know the agents of all peers yet: `/readyz` fails. A proxy whose shared config may be
+    /// outdated is in this phase too, and admits no one.
     Joining,
     /// It serves.
     Serving,
@@ -46,6 +47,21 @@ impl Phase {
     }
 }
 
+/// Why a source or a follower admits no one. It is in [`Phase::Joining`] meanwhile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Closure {
+    #[error("this proxy is starting, and admits no one until its peers confirm its shared config")]
+    Starting,
+    #[error(
+        "this proxy has no copy of its source's config, so it admits no one: see `mesh status` on its host"
+    )]
+    NoCopy,
+    #[error(
+        "this proxy lacks changes that its followers have, so it admits no one: see `mesh status` on its host"
+    )]
+    Behind,
+}
+
 /// The current phase and its transitions.
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
@@ -58,6 +74,7 @@ pub(crate) struct Lifecycle {
     /// Each round of the only proxy's drain closes the connections to targets that are idle, or become so.
     pub(crate) drain_rounds: Changes,
     phase: watch::Sender<Phase>,
+    closure: watch::Sender<Option<Closure>>,
     /// Only accessed under the write lock of `phase`.
     is_joined: AtomicBool,
     /// Whether no other proxy served when the notice began.
@@ -74,6 +91,7 @@ impl Lifecycle {
             gate: Arc::default(),
             drain_rounds: Changes::default(),
             phase: watch::Sender::new(Phase::before_drain(is_joined)),
+            closure: watch::Sender::new(None),
             is_joined: AtomicBool::new(is_joined),
             is_only_proxy: AtomicBool::new(false),
             drain_until: OnceLock::new(),
@@ -115,11 +133,45 @@ impl Lifecycle {
 
     /// Returns whether the phase has changed. A leaving proxy keeps its phase.
     pub(crate) fn set_joined(&self, is_joined: bool) -> bool {
-        let next = Phase::before_drain(is_joined);
         self.phase.send_if_modified(|phase| {
             self.is_joined.store(is_joined, Ordering::Relaxed);
-            !phase.is_leaving() && std::mem::replace(phase, next) != next
+            self.update(phase)
         })
+    }
+
+    /// Returns whether that is a change.
+    pub(crate) fn set_closure(&self, next: Option<Closure>) -> bool {
+        let is_changed = self
+            .closure
+            .send_if_modified(|it| std::mem::replace(it, next) != next);
+        self.phase.send_if_modified(|phase| self.update(phase));
+        is_changed
+    }
+
+    fn update(&self, phase: &mut Phase) -> bool {
+        let next = self.phase_before_drain();
+        !phase.is_leaving() && std::mem::replace(phase, next) != next
+    }
+
+    fn phase_before_drain(&self) -> Phase {
+        Phase::before_drain(self.is_joined.load(Ordering::Relaxed) && self.closure().is_none())
+    }
+
+    pub(crate) fn closure(&self) -> Option<Closure> {
+        *self.closure.borrow()
+    }
+
+    pub(crate) fn closures(&self) -> watch::Receiver<Option<Closure>> {
+        self.closure.subscribe()
+    }
+
+    /// Completes when [`Closure::Starting`] has ended.
+    pub(crate) async fn started_up(&self) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self
+            .closures()
+            .wait_for(|it| *it != Some(Closure::Starting))
+            .await;
     }
 
     /// Whether users should move to another proxy. Those of the only proxy have none, so they stay while it serves.
@@ -135,7 +187,7 @@ impl Lifecycle {
 
     pub(crate) fn cancel_notice(&self) {
         self.phase.send_modify(|phase| {
-            *phase = Phase::before_drain(self.is_joined.load(Ordering::Relaxed));
+            *phase = self.phase_before_drain();
         });
         self.gate.release();
     }

@@ -44,6 +44,8 @@ pub struct ProxySettings {
     /// The changes of `proxy.allow`.
     pub(crate) allow_changes: Changes,
     pub(crate) config: Arc<Live<ProxySpec>>,
+    /// The last accepted config, also with the keys that wait for a restart. A follower combines it with each snapshot.
+    pub(crate) written: Live<ProxySpec>,
     policy: Live<Policy>,
     /// Replaced before `config`, so that the watchers of `config` read the new value.
     deny_digest: Live<Digest>,
@@ -76,6 +78,7 @@ impl ProxySettings {
             deny_digest: Live::new(config.deny.digest()),
             config_digests: Live::new(config.config_digests()),
             access_rules: Live::new(AccessRules::of(&config)),
+            written: Live::new(config.clone()),
             config: Arc::new(Live::new(config)),
             clock,
             node_metrics,
@@ -116,7 +119,8 @@ impl ProxySettings {
         self.config.version() + self.policy.version() + self.trust.version()
     }
 
-    pub(crate) fn replace(&self, config: ProxySpec) {
+    /// `loaded` is the deny list, if it was read again.
+    pub(crate) fn replace(&self, loaded: Option<Arc<DenyList>>, config: ProxySpec) {
         self.node_metrics
             .set_credentials(&config.common.credentials);
         let running = self.config();
@@ -130,7 +134,7 @@ impl ProxySettings {
         }
         self.set_trust(config.trust.clone());
         self.config_digests.replace(config.config_digests());
-        self.replace_config(Some(config.deny.clone()), config);
+        self.replace_config(loaded, config);
         if running.allow != self.config().allow {
             self.allow_changes.notify();
         }
@@ -174,9 +178,11 @@ impl ProxySettings {
         self.config.edit(|config| config.deny = deny.clone());
     }
 
-    /// Adopts the lists of the `connected` peers, or forgets all lists if `proxy.adopt_denials` is off.
+    /// Adopts the lists of the `connected` peers, or forgets all lists if this proxy adopts none.
     pub(crate) fn adopt(&self, connected: &PeerLists) {
-        let connected = self.config().adopt_denials.then_some(connected);
+        let config = self.config();
+        let connected =
+            (config.adopt_denials || config.serve_config.is_some()).then_some(connected);
         if self.adoption.update(connected) {
             // Open connections are checked again after each change of the config.
             self.config.edit(|_| {});

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mesh_core::api::admin_api::PeerFailure;
 use mesh_core::config::secret::Digest;
+use mesh_core::config::snapshot::SnapshotReport;
 use mesh_core::config::{AccessSummary, DenyList};
 use mesh_core::link::connect::{Fingerprint, HandshakeCertificates};
 use mesh_core::link::connections::{ConnectionMap, TrackedConnection};
@@ -54,6 +55,7 @@ pub(crate) struct AnnouncedLists {
     pub(crate) deny_digest: Option<Digest>,
     pub(crate) deny_list: PeerDenyList,
     pub(crate) compares_access: bool,
+    pub(crate) shares_config: bool,
 }
 
 /// A connection to a peer that has sent its hello.
@@ -78,6 +80,8 @@ pub(crate) struct PeerLink {
     config_digests: Mutex<Option<[Digest; 2]>>,
     /// `None` until the first one has arrived.
     access: Mutex<Option<Arc<AccessSummary>>>,
+    /// `None` while the one that the hello has announced has not arrived.
+    snapshot_report: Mutex<Option<Arc<SnapshotReport>>>,
     /// Earlier versions neither send nor read an [`AccessSummary`].
     pub(crate) compares_access: bool,
     /// The peer is too old for the certificates of single sign-on.
@@ -107,6 +111,10 @@ impl PeerLink {
 
     pub(crate) fn access(&self) -> Option<Arc<AccessSummary>> {
         self.access.lock().clone()
+    }
+
+    pub(crate) fn snapshot_report(&self) -> Option<Arc<SnapshotReport>> {
+        self.snapshot_report.lock().clone()
     }
 
     /// Records the digests of the peer's grants and sites. A frame without them reports no change.
@@ -195,6 +203,7 @@ impl PeerLinks {
             deny_digest: Mutex::new(lists.deny_digest),
             deny_list: Mutex::new(lists.deny_list),
             access: Mutex::default(),
+            snapshot_report: Mutex::new((!lists.shares_config).then(Arc::default)),
             compares_access: lists.compares_access,
             config_digests: Mutex::default(),
             rejects_sso: AtomicBool::new(false),
@@ -232,6 +241,11 @@ impl PeerLinks {
 
     pub(crate) fn set_access(&self, link: &PeerLink, summary: Arc<AccessSummary>) {
         *link.access.lock() = Some(summary);
+        self.version.notify();
+    }
+
+    pub(crate) fn set_snapshot_report(&self, link: &PeerLink, report: SnapshotReport) {
+        *link.snapshot_report.lock() = Some(Arc::new(report));
         self.version.notify();
     }
 

@@ -76,6 +76,22 @@ impl Ingresses {
     /// # Errors
     /// Returns [`IngressError`] if an ingress cannot start. The running ingresses are then unchanged.
     pub(crate) fn prepare(&self, config: &ProxySpec) -> Result<Vec<PreparedIngress>, IngressError> {
+        self.prepare_all(config, true)
+    }
+
+    /// Like [`Self::prepare`], but keeps only the sockets of the running ingresses.
+    pub(crate) fn prepare_restart(
+        &self,
+        config: &ProxySpec,
+    ) -> Result<Vec<PreparedIngress>, IngressError> {
+        self.prepare_all(config, false)
+    }
+
+    fn prepare_all(
+        &self,
+        config: &ProxySpec,
+        keeps_running: bool,
+    ) -> Result<Vec<PreparedIngress>, IngressError> {
         let _entered = self.runtime.enter();
         // Several ingresses can have the port 0.
         let mut running: SortedMap<ListenRange, VecDeque<_>> = SortedMap::new();
@@ -86,7 +102,12 @@ impl Ingresses {
         let ingresses = &config.ingresses;
         let same: Vec<_> = ingresses
             .iter()
-            .map(|ingress| running.get_mut(&ingress.range())?.pop_front())
+            .map(|ingress| {
+                running
+                    .get_mut(&ingress.range())
+                    .filter(|_| keeps_running)?
+                    .pop_front()
+            })
             .collect();
         let mut vacated = BoundPorts::default();
         for removed in running.into_values().flatten() {

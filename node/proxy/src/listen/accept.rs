@@ -263,9 +263,16 @@ impl QuicAcceptor {
         } = client;
         let (remote, own) = (connection.remote_address(), &self.settings.cluster);
         let _counted = self.node_metrics.count_connection(&connection);
-        if purpose != Purpose::Peer && !self.settings.adoption.is_learned() {
+        if purpose != Purpose::Peer
+            && (!self.settings.adoption.is_learned() || self.lifecycle.closure().is_some())
+        {
             // Boxed, so that later connections do not hold its memory.
-            Box::pin(trusted::await_peer_denials(&self.settings, &connection)).await;
+            Box::pin(trusted::await_admission(
+                &self.settings,
+                &self.lifecycle,
+                &connection,
+            ))
+            .await;
             if connection.close_reason().is_some() {
                 return;
             }

@@ -150,12 +150,17 @@ impl Comparison {
     fn compare(&self, settings: &ProxySettings, links: &PeerLinks, own: &Arc<AccessSummary>) {
         let links = links.all();
         let lists: Vec<_> = links.iter().map(|link| link.deny_list()).collect();
+        let (config, digest) = (settings.config(), settings.deny_digest());
         let complete: PeerLists = (links.iter().zip(&lists))
-            .filter_map(|(link, list)| Some((link.name.clone(), list.clone().complete()?)))
+            .filter_map(|(link, list)| {
+                Some((
+                    link.name.clone(),
+                    to_adopt(&config, link, list.clone().complete()?)?,
+                ))
+            })
             .collect();
         settings.adopt(&complete);
 
-        let (config, digest) = (settings.config(), settings.deny_digest());
         let (before, mut after) = (self.peers.lock().clone(), SortedMap::new());
         // Most peers have the same lists, and most calls change none.
         let mut results =
@@ -224,6 +229,27 @@ impl Compared {
         }
         self.source = Some((link.epoch, result));
     }
+}
+
+/// Returns `None` while it is unknown whether the peer follows this proxy.
+fn to_adopt(config: &ProxySpec, link: &PeerLink, list: Arc<DenyList>) -> Option<Arc<DenyList>> {
+    if config.serve_config.is_none() {
+        return Some(list);
+    }
+    if link.snapshot_report()?.source.as_ref() != Some(&config.common.name) {
+        return Some(if config.adopt_denials {
+            list
+        } else {
+            Arc::default()
+        });
+    }
+    // A follower also lists the entries of this proxy, whose removal must not have to wait for it.
+    let mut own = DenyList::default();
+    if !Arc::ptr_eq(&list, &config.deny) {
+        own.entries
+            .extend(list.entries.difference(&config.deny.entries).cloned());
+    }
+    Some(Arc::new(own))
 }
 
 /// For a peer with another digest. Earlier versions send no `list`.

@@ -197,7 +197,8 @@ impl Peers {
             CloneChanges::new(),
         );
         let mut is_config_new = true;
-        let mut lists = ListSender::after_hello(sent_digests.has_denials());
+        let mut lists = ListSender::after_hello(sent_digests);
+        let mut snapshot_changes = self.snapshots.report.changes();
         let mut access_changes = self.history.summary.changes();
         loop {
             changes.mark_unchanged();
@@ -242,7 +243,10 @@ impl Peers {
             for report in reports.into_iter().map(PeerFrame::Changed) {
                 bytes.extend(self.env.hooks.encode(&report).unwrap_or_default());
             }
+            // Read first and sent later, so that the peer has the denials of the reported snapshot.
+            let snapshot = self.snapshots.report.now();
             let mut parts = lists.deny_frames(&self.settings.config().deny, &own);
+            parts.extend(lists.snapshot_frame(&snapshot, &own));
             if is_compared {
                 parts.extend(lists.access_frames(&self.history.summary.now(), &own));
             }
@@ -288,6 +292,7 @@ impl Peers {
                 () = changes.changed() => {}
                 () = config_changes.changed() => is_config_new = true,
                 () = access_changes.changed() => {}
+                () = snapshot_changes.changed() => {}
                 changed = dead.changed() => if changed.is_err() { break },
                 changed = reporter.next() => silences = changed,
                 changed = health.next() => failing = changed,
@@ -396,6 +401,10 @@ impl Peers {
         link.record_config_digests(changed.config_digests());
         if let Some(digest) = changed.deny_list() {
             self.links.set_deny_digest(link, digest);
+        }
+        if let Some(json) = changed.snapshot_report() {
+            self.links
+                .set_snapshot_report(link, serde_json::from_slice(json).unwrap_or_default());
         }
         if let Some((agent, is_silent)) = changed.silence() {
             link.silent_agents.set(&agent, is_silent);

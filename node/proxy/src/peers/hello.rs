@@ -171,6 +171,8 @@ pub(super) struct OwnDigests {
     pub(super) deny_list: Digest,
     /// Those of the grants and the sites.
     pub(super) config: [Digest; 2],
+    /// Whether a report about its snapshot follows the hello.
+    pub(super) shares_config: bool,
 }
 
 impl OwnDigests {
@@ -195,6 +197,7 @@ impl Peers {
             certificate: self.settings.fingerprint(),
             deny_list: self.settings.deny_digest(),
             config: self.settings.config_digests(),
+            shares_config: self.snapshots.report.now().source.is_some(),
         }
     }
 
@@ -288,6 +291,7 @@ impl Peers {
                     Some((_, false)) => PeerDenyList::Complete(Arc::default()),
                 },
                 compares_access: hello.access_part().is_some(),
+                shares_config: hello.snapshot_report().is_some(),
             },
             config: hello.config_digests(),
             accepts_sso: hello.accepts_sso(),
@@ -326,6 +330,9 @@ fn hello(profile: Profile, digests: OwnDigests) -> PeerFrame {
     let hello = hello.with_certificate(digests.certificate);
     let hello = hello.with_deny_list(digests.deny_list);
     let hello = hello.with_deny_part("", digests.has_denials());
-    let hello = hello.with_access_part("", true);
+    let mut hello = hello.with_access_part("", true);
+    if digests.shares_config {
+        hello = hello.with_snapshot_report(&[]);
+    }
     PeerFrame::Hello(hello.with_config_digests(digests.config).accepting_sso())
 }

@@ -8,9 +8,7 @@ use std::time::Duration;
 use certs::{Identity, Kind};
 use mesh_core::config::{AccessSummary, DenyEntry};
 use mesh_core::link::history::{PastPeer, ProxyHistory};
-use mesh_core::link::quic::state_dir;
 use mesh_io::changes::Changes;
-use mesh_io::disk::write_in_time;
 use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
@@ -18,6 +16,7 @@ use parking_lot::Mutex;
 use super::{LOG_TARGET, peer_addresses};
 use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
+use crate::context::state_file::StateFile;
 use crate::directory::members::Mesh;
 use crate::directory::peer_links::PeerLinks;
 
@@ -31,7 +30,7 @@ pub(crate) struct History {
     /// The current access rules with the former entrances, as the peers receive them.
     pub(super) summary: Live<AccessSummary>,
     known: Mutex<ProxyHistory>,
-    changes: Changes,
+    pub(super) changes: Changes,
 }
 
 impl History {
@@ -139,33 +138,17 @@ impl History {
 
     /// Writes the file after each change, and retries after a failure. Never completes.
     pub(crate) async fn store(self: Arc<Self>, state_dir: PathBuf) {
-        let path = ProxyHistory::path(&state_dir);
-        let (mut changes, mut stored, mut has_failed) = (self.changes.watch(), 0, false);
-        loop {
-            while self.changes.version() == stored {
-                changes.changed().await;
+        let file = StateFile {
+            path: ProxyHistory::path(&state_dir),
+            write_delay: WRITE_DELAY,
+            retry_interval: RETRY_INTERVAL,
+        };
+        let report = |error: Option<&io::Error>| {
+            if let Some(error) = error {
+                tracing::warn!(target: LOG_TARGET, %error, "cannot store the former peers and sites of this proxy; retrying every minute");
             }
-            tokio::time::sleep(if has_failed {
-                RETRY_INTERVAL
-            } else {
-                WRITE_DELAY
-            })
+        };
+        file.maintain(&self.changes, || self.known.lock().clone(), report)
             .await;
-            let version = self.changes.version();
-            let (file, known) = (path.clone(), self.known.lock().clone());
-            let write = move || {
-                state_dir::replace(&file, &serde_json::to_vec_pretty(&known)?)
-                    .map_err(io::Error::other)
-            };
-            let result = write_in_time(&path, write).await;
-            match &result {
-                Ok(()) => stored = version,
-                Err(_) if has_failed => {}
-                Err(error) => {
-                    tracing::warn!(target: LOG_TARGET, %error, "cannot store the former peers and sites of this proxy; retrying every minute");
-                }
-            }
-            has_failed = result.is_err();
-        }
     }
 }

@@ -4,10 +4,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mesh_core::config::snapshot::SnapshotReport;
 use mesh_core::config::{AccessSummary, DenyEntry, DenyList};
 use mesh_proto::wire::{PeerChanged, PeerFrame, Profile};
 
 use super::Peers;
+use super::hello::OwnDigests;
 use crate::directory::peer_links::{PeerDenyList, PeerLink};
 
 /// The size from which a part gets no further line, in bytes.
@@ -24,13 +26,15 @@ pub(super) struct ListSender {
     /// `None` while the peer waits for the parts that the hello has announced.
     deny: Option<Arc<DenyList>>,
     access: Option<Arc<AccessSummary>>,
+    snapshot: Option<Arc<SnapshotReport>>,
 }
 
 impl ListSender {
-    pub(super) fn after_hello(has_announced_denials: bool) -> Self {
+    pub(super) fn after_hello(announced: OwnDigests) -> Self {
         Self {
-            deny: (!has_announced_denials).then(Arc::default),
+            deny: (!announced.has_denials()).then(Arc::default),
             access: None,
+            snapshot: (!announced.shares_config).then(Arc::default),
         }
     }
 
@@ -44,8 +48,25 @@ impl ListSender {
         if before.is_some_and(|sent| Arc::ptr_eq(&sent, list) || sent.entries == list.entries) {
             return Vec::new();
         }
-        let text = String::from_iter(list.entries.iter().map(|entry| format!("{entry}\n")));
-        parts(&text, profile, PeerChanged::with_deny_part)
+        parts(&list.to_text(), profile, PeerChanged::with_deny_part)
+    }
+
+    /// Returns the frame of `report`, unless the peer has it.
+    pub(super) fn snapshot_frame(
+        &mut self,
+        report: &Arc<SnapshotReport>,
+        profile: &Profile,
+    ) -> Option<PeerFrame> {
+        if self.snapshot.replace(report.clone()).as_ref() == Some(report) {
+            return None;
+        }
+        let changed = PeerChanged {
+            profile: profile.clone(),
+            ext: Vec::new(),
+        };
+        Some(PeerFrame::Changed(
+            changed.with_snapshot_report(&serde_json::to_vec(&**report).ok()?),
+        ))
     }
 
     /// Returns the frames of `summary`, unless the peer has it.

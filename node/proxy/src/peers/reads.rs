@@ -26,13 +26,21 @@ use crate::directory::members::Mesh;
 use crate::directory::peer_links::{PeerLink, PeerLinks};
 use crate::router::InboundStream;
 
-/// A peer is missing if its answer does not begin within this time, or pauses for as long.
-const SILENCE_MAX: Duration = Duration::from_millis(1500);
+/// The limits of one answer.
+#[derive(Clone, Copy)]
+pub(super) struct ReadLimits {
+    /// A peer is missing if its answer does not begin within this time, or pauses for as long.
+    pub(super) silence_max: Duration,
+    pub(super) bytes_max: usize,
+}
+
+const REPORT_LIMITS: ReadLimits = ReadLimits {
+    silence_max: Duration::from_millis(1500),
+    bytes_max: 16 << 20,
+};
 
 /// The limit for the whole transfer of an answer.
 pub(crate) const TRANSFER_DEADLINE: Duration = Duration::from_secs(10);
-
-const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// The bytes of all answers that are being read, without the first [`SMALL_ANSWER_BYTES_MAX`] of each.
 const BUDGET_BYTES: usize = 64 << 20;
@@ -99,16 +107,20 @@ impl Peers {
             Ok(report) => report,
             Err((reason, message)) => return inbound.refuse(reason, &message).await,
         };
-        let send = async {
-            if let Some((mut send, _recv)) = inbound.opened().await
-                && send.write_all(&report).await.is_ok()
-            {
-                let _ = send.finish();
-            }
-        };
-        // Truncated JSON is invalid, so the reader detects it however the stream ends.
-        let _ = timeout(TRANSFER_DEADLINE, send).await;
+        send_answer(inbound, &report, TRANSFER_DEADLINE).await;
     }
+}
+
+pub(super) async fn send_answer(inbound: InboundStream<'_>, json: &[u8], deadline: Duration) {
+    let send = async {
+        if let Some((mut send, _recv)) = inbound.opened().await
+            && send.write_all(json).await.is_ok()
+        {
+            let _ = send.finish();
+        }
+    };
+    // Truncated JSON is invalid, so the reader detects it however the stream ends.
+    let _ = timeout(deadline, send).await;
 }
 
 /// Why an answer lacks the data of a peer.
@@ -281,29 +293,38 @@ impl PeerReader {
         opening: &'a [u8],
         until: Instant,
     ) -> (&'a str, Result<Body<'a>, ReadError>) {
-        let answer = timeout_at(until, Box::pin(self.read(link, opening))).await;
+        let answer = timeout_at(
+            until,
+            Box::pin(read(link, opening, &self.budget, REPORT_LIMITS)),
+        )
+        .await;
         (link.name.as_str(), answer.unwrap_or(Err(ReadError::Silent)))
     }
+}
 
-    async fn read(&self, link: &PeerLink, opening: &[u8]) -> Result<Body<'_>, ReadError> {
-        let _in_use = link.connection.streams.token();
-        let open = async {
-            let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
-            send.write_all(opening).await.ok()?;
-            let _ = send.finish();
-            let mut reader = FrameReader::default();
-            let answer = reader.next::<Answer>(&mut recv).await.ok()?;
-            Some((answer, recv))
-        };
-        let opened = timeout(SILENCE_MAX, open).await;
-        let opened = opened.map_err(|_| ReadError::Silent)?;
-        match opened.ok_or(ReadError::NotConnected)? {
-            (Answer::Opened(_), mut recv) => read_body(&mut recv, &self.budget).await,
-            (Answer::Refused(refused), _) if refused.reason == Reason::Unsupported => {
-                Err(ReadError::TooOld)
-            }
-            (Answer::Refused(refused), _) => Err(ReadError::Refused(refused.message)),
+pub(super) async fn read<'a>(
+    link: &PeerLink,
+    opening: &[u8],
+    budget: &'a Semaphore,
+    limits: ReadLimits,
+) -> Result<Body<'a>, ReadError> {
+    let _in_use = link.connection.streams.token();
+    let open = async {
+        let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
+        send.write_all(opening).await.ok()?;
+        let _ = send.finish();
+        let mut reader = FrameReader::default();
+        let answer = reader.next::<Answer>(&mut recv).await.ok()?;
+        Some((answer, recv))
+    };
+    let opened = timeout(limits.silence_max, open).await;
+    let opened = opened.map_err(|_| ReadError::Silent)?;
+    match opened.ok_or(ReadError::NotConnected)? {
+        (Answer::Opened(_), mut recv) => read_body(&mut recv, budget, limits).await,
+        (Answer::Refused(refused), _) if refused.reason == Reason::Unsupported => {
+            Err(ReadError::TooOld)
         }
+        (Answer::Refused(refused), _) => Err(ReadError::Refused(refused.message)),
     }
 }
 
@@ -313,13 +334,14 @@ type Body<'a> = (Vec<u8>, Option<SemaphorePermit<'a>>);
 async fn read_body<'a>(
     recv: &mut (dyn AsyncRead + Send + Unpin),
     budget: &'a Semaphore,
+    limits: ReadLimits,
 ) -> Result<Body<'a>, ReadError> {
     let (mut body, mut permit) = (Vec::new(), None::<SemaphorePermit<'a>>);
     loop {
         body.reserve(4096);
-        match timeout(SILENCE_MAX, recv.read_buf(&mut body)).await {
+        match timeout(limits.silence_max, recv.read_buf(&mut body)).await {
             Ok(Ok(0)) => return Ok((body, permit)),
-            Ok(Ok(_)) if body.len() > ANSWER_BYTES_MAX => return Err(ReadError::TooLarge),
+            Ok(Ok(_)) if body.len() > limits.bytes_max => return Err(ReadError::TooLarge),
             Ok(Ok(_)) => {}
             Ok(Err(_)) => return Err(ReadError::Invalid),
             Err(_) => return Err(ReadError::Silent),
@@ -345,11 +367,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_endless_answer_and_a_stalled_one_end() {
         let large = Semaphore::new(BUDGET_BYTES);
-        let endless = read_body(&mut tokio::io::repeat(b' '), &large).await;
+        let endless = read_body(&mut tokio::io::repeat(b' '), &large, REPORT_LIMITS).await;
         assert_eq!(endless.err(), Some(ReadError::TooLarge));
         let (mut peer, mut recv) = tokio::io::duplex(64);
         peer.write_all(b"{").await.unwrap();
-        let stalled = read_body(&mut recv, &large).await;
+        let stalled = read_body(&mut recv, &large, REPORT_LIMITS).await;
         assert_eq!(stalled.err(), Some(ReadError::Silent));
     }
 
@@ -357,13 +379,23 @@ mod tests {
     async fn only_large_answers_share_the_budget() {
         let bytes = vec![b' '; 4 * SMALL_ANSWER_BYTES_MAX];
         let budget = Semaphore::new(bytes.len());
-        let first = read_body(&mut &bytes[..], &budget).await.unwrap();
+        let first = read_body(&mut &bytes[..], &budget, REPORT_LIMITS)
+            .await
+            .unwrap();
         assert_eq!(first.0.len(), bytes.len());
-        assert!(read_body(&mut &bytes[..100], &budget).await.is_ok());
-        let second = read_body(&mut &bytes[..], &budget).await;
+        assert!(
+            read_body(&mut &bytes[..100], &budget, REPORT_LIMITS)
+                .await
+                .is_ok()
+        );
+        let second = read_body(&mut &bytes[..], &budget, REPORT_LIMITS).await;
         assert_eq!(second.err(), Some(ReadError::Busy));
         drop(first);
-        assert!(read_body(&mut &bytes[..], &budget).await.is_ok());
+        assert!(
+            read_body(&mut &bytes[..], &budget, REPORT_LIMITS)
+                .await
+                .is_ok()
+        );
     }
 
     #[test]

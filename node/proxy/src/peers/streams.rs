@@ -8,7 +8,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::acme::{AcmeQuery, PeerOpening};
 use mesh_proto::wire::{Open, Opened};
 
-use super::Peers;
+use super::{Peers, snapshots};
 use crate::directory::peer_links::PeerLink;
 use crate::directory::route_tables::RouteKind;
 use crate::router::{DialScope, InboundStream};
@@ -36,6 +36,9 @@ impl Peers {
             }
             PeerOpening::Read(read) => {
                 let _in_use = link.connection.streams.token();
+                if let Some(wants_keys) = snapshots::wants_keys(&read) {
+                    return Box::pin(self.snapshots.serve(&link.name, inbound, wants_keys)).await;
+                }
                 return Box::pin(self.serve_read(inbound, &read)).await;
             }
         };

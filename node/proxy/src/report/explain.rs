@@ -193,6 +193,11 @@ impl Observer {
         let own = &self.settings.name;
         let (state, found, remedy) = match self.lifecycle.phase() {
             Phase::Serving => return steps.ok("proxy", format!("{own} serves")),
+            Phase::Joining if self.lifecycle.closure().is_some() => (
+                StepState::Blocked,
+                format!("{own} admits no one, because its shared config may be outdated"),
+                "run `mesh status` on its host, or query another proxy",
+            ),
             Phase::Joining => (
                 StepState::Warning,
                 format!("{own} does not know the agents of all its peers yet"),

@@ -59,6 +59,7 @@ impl Observer {
         let mut problems = Vec::new();
         let is_superseded = self.mesh.start().is_superseded();
         problems.extend(self.superseded());
+        problems.extend(self.snapshots.problems());
         problems.extend(self.settings.default_access.problems());
         problems.extend(self.settings.denials.problem());
         problems.extend(self.settings.last_reload.problems());

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_core::config::{AuthFiles, ProxySpec, Reloaded};
+use mesh_core::config::{AuthFiles, DenyList, ProxySpec, Reloaded};
 use mesh_core::link::quic::Endpoint;
 use mesh_core::link::quic::keys::EndpointKeys;
 use mesh_proto::sorted::SortedMap;
@@ -11,19 +11,21 @@ use parking_lot::Mutex;
 
 use super::{StartError, advertised};
 use crate::context::environment::Environment;
-use crate::context::lifecycle::{Lifecycle, Phase};
+use crate::context::lifecycle::{Closure, Lifecycle, Phase};
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 use crate::directory::members::Mesh;
 use crate::ingress::Ingresses;
 use crate::listen::websocket::WebSocketServer;
+use crate::peers::snapshots::Snapshots;
 use crate::router::Router;
 use crate::{Proxy, listen};
 
 /// The parts of a proxy that a reload changes. It stays usable while [`Proxy::shutdown`] runs.
 #[derive(Debug)]
 pub struct ProxyReload {
-    env: Arc<Environment>,
+    pub(super) env: Arc<Environment>,
+    pub(super) snapshots: Arc<Snapshots>,
     pub settings: Arc<ProxySettings>,
     lifecycle: Arc<Lifecycle>,
     directory: Arc<AgentDirectory>,
@@ -41,6 +43,7 @@ impl Proxy {
     pub fn reload_handle(&self) -> ProxyReload {
         ProxyReload {
             env: self.env.clone(),
+            snapshots: self.observer.snapshots.clone(),
             settings: self.settings.clone(),
             lifecycle: self.lifecycle.clone(),
             directory: self.directory.clone(),
@@ -63,9 +66,41 @@ impl ProxyReload {
     /// # Errors
     /// When the certificates cannot be used, a new ingress cannot listen, or the profile of the proxy is too large
     /// for gossip.
-    pub fn apply(&self, new: ProxySpec) -> Result<Reloaded, StartError> {
+    pub fn apply(&self, mut new: ProxySpec) -> Result<Reloaded, StartError> {
+        let (written, loaded) = (new.clone(), new.deny.clone());
+        if new.follow.is_some() {
+            new.deny = self.settings.denials.with_additions(&loaded);
+            if self.snapshots.copy().is_none() {
+                // Listeners and open streams last until the first snapshot decides.
+                new.take_access(&self.settings.config());
+            }
+        }
+        let reloaded = self.replace(new, Some(loaded))?;
+        self.settings.written.replace(written);
+        self.snapshots.refresh();
+        Ok(reloaded)
+    }
+
+    /// `loaded` is the deny list, if it was read again.
+    pub(super) fn replace(
+        &self,
+        new: ProxySpec,
+        loaded: Option<Arc<DenyList>>,
+    ) -> Result<Reloaded, StartError> {
         let before = self.settings.config();
-        let (mut config, reloaded) = before.apply_reload(new);
+        let unserved = (self.lifecycle.closure() == Some(Closure::Starting)).then(|| new.clone());
+        let (mut config, mut reloaded) = before.apply_reload(new);
+        // A follower that has admitted no one yet needs no second restart for the changes that it has missed.
+        let unserved = unserved.filter(|_| !reloaded.needs_restart.is_empty());
+        let restarts_ingresses = unserved.is_some();
+        if let Some(new) = unserved {
+            let empty = ProxySpec {
+                ingresses: Vec::new(),
+                sites: Arc::default(),
+                ..ProxySpec::clone(&before)
+            };
+            (config, reloaded) = empty.apply_reload(new);
+        }
         let mut ingresses = self.ingresses.lock();
         if self.lifecycle.phase() == Phase::Draining {
             // The listeners are closed, and the next process may have bound the new ports. Several can have the port 0.
@@ -86,7 +121,10 @@ impl ProxyReload {
             &self.settings,
             &self.directory,
         )?;
-        let prepared = ingresses.prepare(&config)?;
+        let prepared = match restarts_ingresses {
+            true => ingresses.prepare_restart(&config)?,
+            false => ingresses.prepare(&config)?,
+        };
         let quic = &config.common.quic;
         let old_quic = &before.common.quic;
         if (&quic.advertise, &quic.peer_advertise)
@@ -109,7 +147,7 @@ impl ProxyReload {
             || before.reconnects_per_second != config.reconnects_per_second
             || before.agent_rebalance != config.agent_rebalance;
         // The deny list applies before a new ingress accepts a client.
-        self.settings.replace(config);
+        self.settings.replace(loaded, config);
         ingresses.replace(prepared, &self.settings.config());
         if notifies_agents {
             self.mesh.notify_agents();

@@ -71,6 +71,7 @@ impl Proxy {
                 links: links.clone(),
                 users: self.users.clone(),
                 history: self.observer.history.clone(),
+                snapshots: self.observer.snapshots.clone(),
                 reads: ReadServer::new(Box::new(self.observer.clone())),
             }),
         });
@@ -145,6 +146,17 @@ impl Proxy {
             problem: self.observer.imbalance.clone(),
         };
         tasks.spawn_until(cut, imbalance.run());
+    }
+
+    /// Publishes or follows the shared config. A reload can begin either.
+    pub(super) fn spawn_snapshots(&mut self, links: Arc<PeerLinks>) {
+        let (reload, snapshots) = (self.reload_handle(), &self.observer.snapshots);
+        let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
+        tasks.spawn_until(cut, snapshots.clone().run());
+        tasks.spawn_until(cut, reload.follow(links));
+        if let Some(state_dir) = self.settings.config().state_dir.clone() {
+            tasks.spawn_until(cut, snapshots.clone().store(state_dir));
+        }
     }
 
     /// Counts the problems of agents, and keeps the list of the offline ones.

@@ -40,6 +40,9 @@ pub const DENY_LISTS_DIFFER: &str = "deny_lists_differ";
 /// The kind for proxies whose grants, sites, tokens or client CAs differ.
 pub const ACCESS_DIFFERS: &str = "access_differs";
 
+/// The kind for a source or a follower whose config is not in step with the other's.
+pub const SHARED_CONFIG: &str = "shared_config";
+
 /// The kind for a signer that has been connected, and is gone.
 pub const SIGNER_MISSING: &str = "signer_missing";
 
@@ -121,6 +124,7 @@ impl Problem {
                 RELOAD_DELAYED,
                 DENY_LISTS_DIFFER,
                 ACCESS_DIFFERS,
+                SHARED_CONFIG,
                 DENIALS_UNSAVED,
                 DEFAULT_ACCESS,
                 SIGNER_MISSING,

@@ -63,11 +63,7 @@ impl Authorities {
 
     /// Returns those of the loaded authorities that `pem` has.
     pub(in crate::config) fn limited_to(&self, pem: &str) -> Self {
-        // Section by section, so that a damaged one does not hide the next.
-        let sections = pem.split_inclusive("-----END CERTIFICATE-----");
-        let present: Vec<_> = sections
-            .flat_map(|section| CertificateDer::from_pem_slice(section.as_bytes()))
-            .collect();
+        let present = Vec::from_iter(sections(pem).map(|(_, certificate)| certificate));
         let loaded = self.certificates().iter().chain(&self.0.withdrawn);
         let (kept, withdrawn) = loaded.cloned().partition(|it| present.contains(it));
         Self::new(kept, self.file(), withdrawn)
@@ -81,6 +77,20 @@ impl Authorities {
     pub fn digest(&self) -> Digest {
         self.0.digest
     }
+}
+
+/// Returns each certificate with its text. A damaged one does not hide the next.
+fn sections(pem: &str) -> impl Iterator<Item = (&str, CertificateDer<'static>)> {
+    let sections = pem.split_inclusive("-----END CERTIFICATE-----");
+    sections.filter_map(|text| Some((text, CertificateDer::from_pem_slice(text.as_bytes()).ok()?)))
+}
+
+/// Returns the text of the `loaded` authorities that `current` has too.
+pub(in crate::config) fn remaining_authorities(loaded: &str, current: &str) -> String {
+    let present = Vec::from_iter(sections(current).map(|(_, certificate)| certificate));
+    let kept = sections(loaded).filter(|(_, certificate)| present.contains(certificate));
+    kept.flat_map(|(text, _)| [text.trim_start(), "\n"])
+        .collect()
 }
 
 impl From<Vec<CertificateDer<'static>>> for Authorities {

@@ -20,6 +20,7 @@ use crate::config::key::Effect;
 use crate::config::reload::{IngressChanges, Reloaded};
 use crate::config::role::Role;
 use crate::config::setting::Setting;
+use crate::config::sharing::{FOLLOW_KEY, SERVE_KEY};
 use crate::config::spec::ProxySpec;
 use crate::config::units::format_duration;
 use crate::config::values::{
@@ -54,7 +55,7 @@ settings! {
         peers: Vec<String> = Vec::new() => dial_addresses(256),
         /// The longest time that `/readyz` waits for the agents and deny lists of all live peers.
         ///
-        /// It applies only with `peers` or `adopt_denials`.
+        /// It applies only with `peers`, `adopt_denials`, `follow` or `serve_config`.
         join_deadline: Duration = seconds(10) => duration(Duration::ZERO..=seconds(600)),
         /// The time after a signal in which the proxy still serves while `/readyz` fails.
         ///
@@ -111,6 +112,16 @@ settings! {
         ///
         /// Otherwise users, tokens and ingresses may dial everything while no [grant](#grant) of `dial` names their kind.
         dial_needs_grant: bool = false => boolean().live(),
+        /// The included directory whose grants, sets, sites and ingresses other proxies may follow.
+        ///
+        /// Every proxy of the cluster can then [fetch](follow.md) these files, with their tokens. It needs `state_dir`
+        /// and `tls.deny`.
+        serve_config: Option<PathBuf> = None => directory().optional().example(r#""shared""#).live(),
+        /// The proxy from which this one takes grants, sets, sites, ingresses and denials.
+        ///
+        /// That proxy must have `serve_config`, and then [controls access](follow.md) here. It needs `state_dir` and
+        /// `tls.deny`.
+        follow: Option<NodeName> = None => name("a name").optional().example(r#""proxy-1""#).live(),
         /// Whether this proxy also enforces the deny lists of its peers.
         ///
         /// It keeps revoked certificates out after the proxy has [missed an entry](certificates.md#adopting-the-entries-of-peers),
@@ -247,6 +258,25 @@ impl ProxySection {
                 "is not set, and quic.listen is not an address to dial: \
                  other proxies and agents discover this proxy, but cannot dial it; write advertise = [\"HOST:7443\"]",
             );
+        }
+        if check.is_set(SERVE_KEY) && check.is_set(FOLLOW_KEY) {
+            let remedy = "keep serve_config at the source, and follow at the other proxies";
+            check.error(FOLLOW_KEY, "is set, but proxy.serve_config is too", remedy);
+        }
+        let key = check.first_set(SERVE_KEY, FOLLOW_KEY);
+        for (needed, remedy) in [
+            (
+                "proxy.state_dir",
+                "set it to a directory that the proxy may write",
+            ),
+            (
+                "tls.deny",
+                "set it to a file that the proxy may write, which can be empty",
+            ),
+        ] {
+            if check.is_set(key) && !check.is_set(needed) {
+                check.error(key, format!("needs {needed}"), remedy);
+            }
         }
         if let (Some(notice), Some(deadline)) = (self.drain_notice, self.drain_deadline)
             && notice >= deadline

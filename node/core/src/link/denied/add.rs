@@ -74,6 +74,8 @@ pub struct DenyAdditions {
 struct Lists {
     loaded: Arc<DenyList>,
     pending: SortedMap<DenyEntry, PendingEntry>,
+    /// The list of the proxy that this one follows.
+    inherited: DenyList,
 }
 
 #[derive(Debug)]
@@ -90,8 +92,13 @@ impl Lists {
     }
 
     fn in_force(&self) -> Arc<DenyList> {
-        let mut list = self.loaded.clone();
-        for entry in self.pending.keys().filter(|it| !self.loaded.includes(it)) {
+        self.with_additions(&self.loaded)
+    }
+
+    fn with_additions(&self, loaded: &Arc<DenyList>) -> Arc<DenyList> {
+        let mut list = loaded.clone();
+        let added = self.pending.keys().chain(&self.inherited.entries);
+        for entry in added.filter(|it| !loaded.includes(it)) {
             Arc::make_mut(&mut list).entries.insert(entry.clone());
         }
         list
@@ -103,7 +110,11 @@ impl DenyAdditions {
         let pending = SortedMap::new();
         Self {
             cluster,
-            lists: Mutex::new(Lists { loaded, pending }),
+            lists: Mutex::new(Lists {
+                loaded,
+                pending,
+                inherited: DenyList::default(),
+            }),
             added: Changes::default(),
             progress: Changes::default(),
         }
@@ -118,6 +129,43 @@ impl DenyAdditions {
         }
         enforce(lists.in_force());
         self.progress.notify();
+    }
+
+    /// Returns the list that would be in force with `loaded`.
+    pub fn with_additions(&self, loaded: &Arc<DenyList>) -> Arc<DenyList> {
+        self.lists.lock().with_additions(loaded)
+    }
+
+    /// Replaces the entries that a follower enforces for its source.
+    pub fn inherit(&self, list: DenyList, enforce: impl FnOnce(Arc<DenyList>)) {
+        let mut lists = self.lists.lock();
+        if lists.inherited.entries != list.entries {
+            lists.inherited = list;
+            enforce(lists.in_force());
+        }
+    }
+
+    /// Adds the entries of another proxy's list to the own one, for [`Self::save`] to write.
+    pub fn merge(&self, list: &DenyList, enforce: impl FnOnce(Arc<DenyList>)) {
+        let mut lists = self.lists.lock();
+        for entry in &list.entries {
+            if !lists.loaded.includes(entry) {
+                let line = NewLine {
+                    entry: entry.clone(),
+                    text: entry.to_string(),
+                    repetition: Repetition::AddsLine,
+                };
+                lists.pending.insert(
+                    entry.clone(),
+                    PendingEntry {
+                        line,
+                        written: None,
+                    },
+                );
+            }
+        }
+        enforce(lists.in_force());
+        self.added.notify();
     }
 
     /// Enforces an entry on behalf of `who`, and waits until [`Self::save`] has written it.

@@ -92,7 +92,7 @@ impl AdoptedDenials {
     ) -> Result<(), String> {
         let found = self.by_peer.iter().find(|(_, list)| denies(list));
         found.map_or(Ok(()), |(peer, _)| {
-            Err(format!("{subject} is denied by {own} (tls.deny of its peer {peer}, through proxy.adopt_denials)"))
+            Err(format!("{subject} is denied by {own} (tls.deny of its peer {peer}, through proxy.adopt_denials or proxy.serve_config)"))
         })
     }
 }

@@ -60,7 +60,7 @@ const SITES: &str = "role = 'proxy'\ntls = { ca = 'ca.pem', cert = 'proxy.pem', 
     ingress = [{ kind = 'sites', listen = '127.0.0.1:8126', tls = { cert = 'proxy.pem', key = 'proxy.key' } }]\n";
 
 /// Changes of the keys whose declarations suggest no valid value, or that need a file or a second key.
-const CHANGES: [(&str, &str); 37] = [
+const CHANGES: [(&str, &str); 39] = [
     ("role", "role = 'agent'\njoin = 'agent.join'"),
     (
         "name",
@@ -99,6 +99,14 @@ const CHANGES: [(&str, &str); 37] = [
         "proxy.expected_agents_file = 'agents.txt'",
     ),
     ("proxy.state_dir", "proxy.state_dir = 'state'"),
+    (
+        "proxy.follow",
+        "proxy = { state_dir = 'state', follow = 'p1' }\ntls.deny = 'denied.txt'",
+    ),
+    (
+        "proxy.serve_config",
+        "include = 'a'\nproxy = { state_dir = 'state', serve_config = 'a' }\ntls.deny = 'denied.txt'",
+    ),
     ("proxy.allow", "proxy.allow = 'db:1'"),
     ("agent.allow", "agent.allow = '127.0.0.0/8:1-9'"),
     ("store.url", "store.url = 'redb:/other'"),

@@ -1,0 +1,352 @@
+//! `proxy.serve_config` and `proxy.follow` during a load: collects the files of a source, and combines those of a
+//! follower with a copy of them.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use mesh_proto::sorted::{SortedMap, SortedSet};
+
+use super::checker::Checker;
+use super::errors::{ConfigError, ConfigErrors, Place, Report};
+use super::files::{ConfigFiles, ConfigTexts};
+use super::input::{self, Unreadable};
+use super::load::{Sources, merge_layers};
+use super::origins::Origins;
+use super::snapshot::{
+    COPY_DIR, SNAPSHOT_BYTES_MAX, SavedSnapshot, SharedFiles, name_in_copy, name_within,
+};
+use super::units::format_size;
+use super::{AuthFiles, ProxyBase, ProxySpec, sections};
+
+pub(super) const SERVE_KEY: &str = "proxy.serve_config";
+pub(super) const FOLLOW_KEY: &str = "proxy.follow";
+
+/// The limit for the texts of a snapshot, in bytes. JSON may double them.
+const TEXTS_BYTES_MAX: usize = 24 << 20;
+
+const OUTSIDE: &str =
+    "names a file outside the directory of proxy.serve_config, which followers do not get";
+const OUTSIDE_REMEDY: &str =
+    "at the source, put the file or a link to it into that directory, and name it without \"..\"";
+const WITHHELD: &str = "has a private key, which followers do not get";
+const WITHHELD_REMEDY: &str = "set proxy.share_acme_keys = true at the source and at each follower";
+
+/// The part of a proxy's settings that comes from `proxy.serve_config` or `proxy.follow`.
+#[derive(Debug, Clone, Default)]
+pub struct Sharing {
+    /// The files that a source offers, or the copy with which the settings of a follower were loaded.
+    pub files: Option<Arc<SharedFiles>>,
+    /// At a source, the errors that each follower would report.
+    pub obstacles: Vec<ConfigError>,
+    /// At a source, `files` before `removals`.
+    pub(super) loaded: Option<Arc<SharedFiles>>,
+    /// The proxy's own files of tokens and authorities, if they have lost entries since the load.
+    pub removals: Arc<AuthFiles>,
+    pub(super) own: Option<Arc<OwnFiles>>,
+}
+
+/// What a follower has loaded besides its copy. A new snapshot thus needs neither its disk nor valid files on it.
+pub(super) struct OwnFiles {
+    sources: Sources,
+    configs: ConfigTexts,
+    named: SortedMap<PathBuf, Arc<str>>,
+}
+
+impl fmt::Debug for OwnFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OwnFiles").finish_non_exhaustive()
+    }
+}
+
+/// The files that the keys of one load name.
+#[derive(Default)]
+pub(super) struct NamedFiles {
+    copy: Option<Arc<SharedFiles>>,
+    /// Only sources and followers need `paths` and `texts`.
+    is_recorded: bool,
+    /// `texts` replaces the disk.
+    is_repeated: bool,
+    /// By their keys.
+    paths: Vec<(String, PathBuf)>,
+    texts: SortedMap<PathBuf, Arc<str>>,
+}
+
+impl NamedFiles {
+    /// Returns `None` if the file is to be read from the disk.
+    pub(super) fn in_memory(&self, path: &Path) -> Option<Result<&str, Unreadable>> {
+        match self.copy.as_ref().zip(name_in_copy(path)) {
+            Some((copy, name)) => Some(copy.read(&name)),
+            None if self.is_repeated => {
+                Some(self.texts.get(path).map(|it| &**it).ok_or(Unreadable {
+                    what: "was not read by the last reload".into(),
+                    remedy: Some("reload this proxy"),
+                }))
+            }
+            None => None,
+        }
+    }
+
+    pub(super) fn record(&mut self, path: &Path, content: &[u8]) {
+        if self.is_recorded {
+            self.texts
+                .insert(path.to_owned(), String::from_utf8_lossy(content).into());
+        }
+    }
+}
+
+impl SharedFiles {
+    pub(super) fn read(&self, name: &str) -> Result<&str, Unreadable> {
+        self.texts.get(name).map(String::as_str).ok_or_else(|| {
+            let (what, remedy) = match self.withheld.iter().any(|it| it == name) {
+                true => (WITHHELD, WITHHELD_REMEDY),
+                false => (
+                    "is not in the snapshot",
+                    "run `mesh config check` at the source",
+                ),
+            };
+            Unreadable {
+                what: what.into(),
+                remedy: Some(remedy),
+            }
+        })
+    }
+}
+
+impl Checker<'_> {
+    /// Prepares a load whose layers include `copy`.
+    pub(super) fn begin_sharing(&mut self, copy: Option<Arc<SharedFiles>>) {
+        self.named.is_recorded = self.is_set(SERVE_KEY) || self.is_set(FOLLOW_KEY);
+        if let Some(copy) = &copy {
+            for (key, is_strict) in [
+                ("proxy.dial_needs_grant", copy.dial_needs_grant),
+                ("proxy.read_needs_grant", copy.read_needs_grant),
+            ] {
+                if is_strict {
+                    self.replace(key, true.into());
+                }
+            }
+        }
+        self.named.copy = copy;
+    }
+
+    /// Records a resolved path. If a file of the copy names it, returns its place in the copy.
+    pub(super) fn confine(&mut self, key: &str, path: PathBuf) -> Option<PathBuf> {
+        if let Some(copy) = &self.named.copy
+            && is_in(&self.origins.find(key).0, &|file| {
+                file.starts_with(COPY_DIR)
+            })
+        {
+            return match name_in_copy(&path).or_else(|| name_within(&copy.directory, &path)) {
+                Some(name) => Some(Path::new(COPY_DIR).join(name)),
+                None => self.reject(key, OUTSIDE, OUTSIDE_REMEDY),
+            };
+        }
+        if self.named.is_recorded {
+            self.named.paths.push((key.to_owned(), path.clone()));
+        }
+        Some(path)
+    }
+}
+
+fn is_in(place: &Place, is_shared: &dyn Fn(&Path) -> bool) -> bool {
+    matches!(place, Place::File { path, .. } if is_shared(path))
+}
+
+/// Reports the keys in shared files that only the own config of a proxy may set.
+pub(super) fn check_keys(
+    origins: &Origins,
+    is_shared: &dyn Fn(&Path) -> bool,
+    report: &mut Report,
+) {
+    for location in origins.all() {
+        let key = location.key.as_str();
+        // Inner keys are covered by the error of their table or list.
+        let is_checked = !key
+            .strip_prefix("proxy.")
+            .unwrap_or(key)
+            .contains(['.', '[']);
+        let may_travel = matches!(
+            key,
+            "grant"
+                | "sets"
+                | "site"
+                | "ingress"
+                | "proxy"
+                | "proxy.dial_needs_grant"
+                | "proxy.read_needs_grant"
+        );
+        if is_checked && !may_travel && is_in(&location.place, is_shared) {
+            report.error(
+                location.place.clone(),
+                key,
+                "cannot be set for followers, which take only grants, sets, sites and ingresses",
+                "at the source, move it to a file outside the directory of proxy.serve_config",
+            );
+        }
+    }
+}
+
+/// Returns the saved copy of a follower. A damaged one counts as absent, so that the proxy can start and replace it.
+pub(super) fn saved_copy(file: &Path) -> Option<Arc<SharedFiles>> {
+    let bytes = input::read_bounded(file, SNAPSHOT_BYTES_MAX as u64).ok()?;
+    SavedSnapshot::from_json(&bytes).ok()?.copy
+}
+
+impl Sharing {
+    /// Ends the load of a proxy's config.
+    pub(super) fn of(
+        check: &mut Checker<'_>,
+        proxy: &ProxyBase,
+        sources: &Sources,
+        configs: &ConfigTexts,
+    ) -> Self {
+        let named = std::mem::take(&mut check.named);
+        if let Some(directory) = &proxy.serve_config {
+            let files = SharedFiles {
+                directory: std::path::absolute(directory).unwrap_or_default(),
+                dial_needs_grant: proxy.dial_needs_grant,
+                read_needs_grant: proxy.read_needs_grant,
+                ..SharedFiles::default()
+            };
+            return Self::collect(check, files, configs, &named, proxy.share_acme_keys);
+        }
+        if proxy.follow.as_ref() == Some(&proxy.common.name) {
+            check.error(
+                FOLLOW_KEY,
+                "names this proxy itself",
+                "name the proxy that has proxy.serve_config",
+            );
+        }
+        let own = proxy.follow.is_some().then(|| OwnFiles {
+            sources: sources.clone(),
+            configs: configs.clone(),
+            named: named.texts,
+        });
+        Self {
+            files: named.copy,
+            own: own.map(Arc::new),
+            ..Self::default()
+        }
+    }
+
+    fn collect(
+        check: &mut Checker<'_>,
+        mut files: SharedFiles,
+        configs: &ConfigTexts,
+        named: &NamedFiles,
+        shares_keys: bool,
+    ) -> Self {
+        let origins = check.origins;
+        let is_inside = |path: &Path| {
+            std::path::absolute(path).is_ok_and(|it| it.starts_with(&files.directory))
+        };
+        if origins.file.as_deref().is_some_and(is_inside)
+            || !origins.includes.iter().any(|it| is_inside(it))
+        {
+            let remedy = "name a directory as `include` does, and keep the main config outside it";
+            check.error(SERVE_KEY, "is not a directory of included files", remedy);
+        }
+        let (mut shared, mut obstacles) = (SortedSet::new(), Report::default());
+        for path in &origins.included {
+            if let Some((name, text)) = files.name_at_source(path).zip(configs.get(path)) {
+                shared.insert(path.as_path());
+                files.configs.push(name.clone());
+                files.texts.insert(name, text.to_string());
+            }
+        }
+        let is_shared = |file: &Path| shared.contains(file);
+        check_keys(origins, &is_shared, &mut obstacles);
+        for (key, path) in &named.paths {
+            let (place, key) = origins.find(key);
+            let may_travel = key.starts_with("site[") || key.starts_with("ingress[");
+            let Some(text) = named
+                .texts
+                .get(path)
+                .filter(|_| may_travel && is_in(&place, &is_shared))
+            else {
+                continue;
+            };
+            let Some(name) = files.name_at_source(path) else {
+                obstacles.error(place, &key, OUTSIDE, OUTSIDE_REMEDY);
+                continue;
+            };
+            if !files.texts.contains_key(&name) {
+                if !shares_keys && mesh_io::message::has_pem_key(text) {
+                    obstacles.error(place, &key, format!("{name} {WITHHELD}"), WITHHELD_REMEDY);
+                }
+                files.texts.insert(name, text.to_string());
+            }
+        }
+        if files.texts.values().map(String::len).sum::<usize>() > TEXTS_BYTES_MAX {
+            let what = format!(
+                "has files of more than {}",
+                format_size(TEXTS_BYTES_MAX as u64)
+            );
+            check.error(
+                SERVE_KEY,
+                what,
+                "remove some, or copy the files to each proxy instead",
+            );
+        }
+        let files = Some(Arc::new(if shares_keys {
+            files
+        } else {
+            files.without_keys()
+        }));
+        Self {
+            loaded: files.clone(),
+            files,
+            obstacles: obstacles.errors,
+            ..Self::default()
+        }
+    }
+}
+
+impl ProxySpec {
+    /// Returns the settings of a follower with another copy. It reads no file. `now` is in Unix seconds.
+    pub fn with_copy(&self, copy: &Arc<SharedFiles>, now: i64) -> Result<Self, ConfigErrors> {
+        let Some(own) = &self.sharing.own else {
+            let mut report = Report::default();
+            let remedy = "start the node with the result of Loaded::into_settings";
+            report.error(
+                Place::Nowhere,
+                FOLLOW_KEY,
+                "needs all settings of the config",
+                remedy,
+            );
+            return Err(report.into_errors());
+        };
+        let configs = ConfigFiles::Previous(own.configs.clone());
+        let (values, origins, mut report, _) = merge_layers(&own.sources, &configs, Some(copy));
+        let mut combined = self.clone();
+        let mut check = Checker::new(values, &origins, &mut report, now);
+        check.begin_sharing(Some(copy.clone()));
+        (check.named.texts, check.named.is_repeated) = (own.named.clone(), true);
+        let read = sections::read_access(&mut check, self);
+        let Some(read) = read.filter(|_| report.errors.is_empty()) else {
+            return Err(report.into_errors());
+        };
+        combined.take_access(&read);
+        // An embedding program may have set them.
+        let before = self.sharing.files.as_deref();
+        combined.base.dial_needs_grant |=
+            self.dial_needs_grant && !before.is_some_and(|it| it.dial_needs_grant);
+        combined.base.read_needs_grant |=
+            self.read_needs_grant && !before.is_some_and(|it| it.read_needs_grant);
+        combined.sharing.files = Some(copy.clone());
+        Ok(combined)
+    }
+
+    /// Takes all settings that a snapshot can change.
+    pub fn take_access(&mut self, other: &Self) {
+        self.ingresses.clone_from(&other.ingresses);
+        self.sites = other.sites.clone();
+        self.sets = other.sets.clone();
+        self.grant_origins = other.grant_origins.clone();
+        self.base.grants.clone_from(&other.grants);
+        self.base.expected_agents.clone_from(&other.expected_agents);
+        self.base.dial_needs_grant = other.dial_needs_grant;
+        self.base.read_needs_grant = other.read_needs_grant;
+    }
+}

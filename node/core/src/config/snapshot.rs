@@ -1,0 +1,242 @@
+//! What a source sends to the proxies that follow it, and what both keep in `proxy.state_dir`. The JSON of these types
+//! is part of the protocol and of the stored formats. Later versions may add fields.
+
+mod lineage;
+
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use certs::{FileKinds, ReadError};
+use data_encoding::HEXLOWER;
+use mesh_io::message::has_pem_key;
+use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::sorted::SortedMap;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub use self::lineage::Lineage;
+use super::secret::digest_of;
+use super::{DenyEntry, DenyList};
+
+/// The largest snapshot as JSON, in bytes.
+pub const SNAPSHOT_BYTES_MAX: usize = 64 << 20;
+
+/// The directory in which a follower's messages show the files of its copy. No path in it is read from the disk.
+pub(super) const COPY_DIR: &str = "(source)";
+
+/// The files that a source has applied from the directory of `proxy.serve_config`.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedFiles {
+    /// The absolute path at the source.
+    pub directory: PathBuf,
+    /// The names of the config files, in the order in which they are read.
+    pub configs: Vec<String>,
+    /// The config files and the files that they name, by their paths within the directory.
+    pub texts: SortedMap<String, String>,
+    /// The names of the files that are left out because they have a private key.
+    pub withheld: Vec<String>,
+    pub dial_needs_grant: bool,
+    pub read_needs_grant: bool,
+}
+
+/// Only the names, because the texts have tokens and keys.
+impl fmt::Debug for SharedFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.texts.keys()).finish()
+    }
+}
+
+impl SharedFiles {
+    /// Identifies the content, wherever its directory is.
+    pub fn digest(&self) -> String {
+        let defaults = (self.dial_needs_grant, self.read_needs_grant);
+        let content = serde_json::to_vec(&(&self.configs, &self.texts, defaults));
+        HEXLOWER.encode(&digest_of(&content.unwrap_or_default()))
+    }
+
+    /// Identifies a snapshot with these files.
+    pub fn digest_with(&self, deny: &DenyList) -> String {
+        let content = format!(
+            "{} {}\n{}",
+            self.digest(),
+            self.directory.display(),
+            deny.to_text()
+        );
+        HEXLOWER.encode(&digest_of(content.as_bytes()))
+    }
+
+    #[must_use]
+    pub fn without_keys(mut self) -> Self {
+        let keys = self.texts.take_where(|_, text| has_pem_key(text));
+        self.withheld.extend(keys.into_iter().map(|(name, _)| name));
+        self
+    }
+
+    /// Returns the name of a file of the source, if it is in the directory.
+    pub(super) fn name_at_source(&self, path: &Path) -> Option<String> {
+        name_within(&self.directory, &std::path::absolute(path).ok()?)
+    }
+
+    fn has_valid_names(&self) -> bool {
+        let mut names = self.texts.keys().chain(&self.configs).chain(&self.withheld);
+        names.all(|name| name_within(Path::new(""), Path::new(name)).as_ref() == Some(name))
+    }
+}
+
+/// Returns the name of a file of a follower, if it is part of the copy.
+pub fn name_in_copy(path: &Path) -> Option<String> {
+    name_within(Path::new(COPY_DIR), path)
+}
+
+/// Returns `None` for a path that may leave `directory`.
+pub(super) fn name_within(directory: &Path, path: &Path) -> Option<String> {
+    let parts = path.strip_prefix(directory).ok()?.components();
+    let parts = parts.map(|it| {
+        it.as_os_str()
+            .to_str()
+            .filter(|_| matches!(it, Component::Normal(_)))
+    });
+    Some(parts.collect::<Option<Vec<_>>>()?.join("/")).filter(|name| !name.is_empty())
+}
+
+/// The last snapshot that a proxy has published or received.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SavedSnapshot {
+    /// The proxy that has published it.
+    pub source: Option<NodeName>,
+    /// The version of that proxy's program.
+    pub version: String,
+    pub lineage: Lineage,
+    /// Identifies the files and the deny list at the source.
+    pub digest: String,
+    /// The lines of the source's deny list. A source does not save its own.
+    pub deny: String,
+    /// The files in force. A source does not save its own.
+    #[serde(serialize_with = "write_copy", deserialize_with = "read_copy")]
+    pub copy: Option<Arc<SharedFiles>>,
+    /// Otherwise the follower has rejected the files, and `copy` has earlier ones without the removed tokens.
+    pub is_current: bool,
+    /// At a source, the proxies for which it waits when it starts.
+    pub followers: Vec<NodeName>,
+    /// At a source, the followers with changes that it lacks.
+    pub ahead: SortedMap<NodeName, Lineage>,
+}
+
+fn write_copy<S: Serializer>(copy: &Option<Arc<SharedFiles>>, to: S) -> Result<S::Ok, S::Error> {
+    copy.as_deref().serialize(to)
+}
+
+fn read_copy<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Arc<SharedFiles>>, D::Error> {
+    Ok(Option::<SharedFiles>::deserialize(from)?.map(Arc::new))
+}
+
+impl SavedSnapshot {
+    /// The file of a source that cannot have followers yet, and therefore starts without waiting for any.
+    pub const NEW_CLUSTER: &str = "{}\n";
+
+    pub fn path(state_dir: &Path) -> PathBuf {
+        state_dir.join("snapshot.json")
+    }
+
+    /// Where a source puts the copy of a follower for `mesh config recover`.
+    pub fn fetched_path(state_dir: &Path) -> PathBuf {
+        state_dir.join("snapshot-fetched.json")
+    }
+
+    /// Returns `None` if the file does not exist. Blocks.
+    pub fn read(file: &Path) -> io::Result<Option<Self>> {
+        match certs::read_file(file, SNAPSHOT_BYTES_MAX as u64, FileKinds::Regular) {
+            Ok(bytes) => Self::from_json(&bytes).map(Some),
+            Err(ReadError::Io(error)) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(ReadError::Io(error)) => Err(error),
+            Err(error) => Err(io::Error::other(error)),
+        }
+    }
+
+    pub fn from_json(bytes: &[u8]) -> io::Result<Self> {
+        // The parser's message could quote a token.
+        let parsed = serde_json::from_slice::<Self>(bytes).ok();
+        let parsed = parsed.filter(|it| it.copy.as_ref().is_none_or(|copy| copy.has_valid_names()));
+        parsed.ok_or_else(|| {
+            io::Error::new(
+                ErrorKind::InvalidData,
+                "the snapshot is incomplete or invalid",
+            )
+        })
+    }
+
+    /// Leaves out the kinds of entries that only later versions have.
+    pub fn deny_list(&self, cluster: &Cluster) -> DenyList {
+        let entries = self
+            .deny
+            .lines()
+            .filter_map(|line| DenyEntry::parse(line, cluster).ok());
+        DenyList {
+            file: None,
+            entries: entries.collect(),
+        }
+    }
+}
+
+/// What a proxy reports to its peers about its last snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SnapshotReport {
+    /// The proxy that the sender follows, or the sender if it is a source.
+    pub source: Option<NodeName>,
+    pub lineage: Lineage,
+    pub digest: String,
+    /// A source offers this snapshot, or a follower has applied it.
+    pub is_current: bool,
+    /// Why a follower has rejected it.
+    pub error: Option<String>,
+    pub needs_restart: Vec<String>,
+    pub shares_keys: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_file(name: &str) -> io::Result<SavedSnapshot> {
+        let json = format!(
+            r#"{{"source":"p1","lineage":[[7,3]],"deny":"user:eve\nlater kind\n","later":1,"copy":{{"directory":"/s",
+            "configs":[],"texts":{{"{name}":"secret"}},"withheld":[],"dial_needs_grant":true,"read_needs_grant":false}}}}"#
+        );
+        SavedSnapshot::from_json(json.as_bytes())
+    }
+
+    #[test]
+    fn the_first_format_opens_also_with_later_additions() {
+        let saved = with_file("sub/a.tokens").unwrap();
+        assert_eq!(saved.lineage.number(), 3);
+        assert_eq!(
+            saved
+                .deny_list(&"example.com".parse().unwrap())
+                .entries
+                .len(),
+            1
+        );
+        assert!(!format!("{saved:?}").contains("secret"));
+        assert_eq!(saved.copy.unwrap().texts["sub/a.tokens"], "secret");
+    }
+
+    #[test]
+    fn no_name_leaves_the_copy() {
+        for name in [
+            "",
+            ".",
+            "..",
+            "../a",
+            "a/../../b",
+            "/etc/passwd",
+            "./a",
+            "a//b",
+            "a/",
+        ] {
+            assert!(with_file(name).is_err(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! A follower takes each snapshot of its source that descends from its own.
+
+use std::sync::Arc;
+
+use certs::{Identity, Kind};
+use mesh_core::config::snapshot::{SavedSnapshot, SharedFiles, SnapshotReport};
+use mesh_core::config::{DenyEntry, DenyList};
+use mesh_io::message::truncated;
+use mesh_proto::name::NodeName;
+
+use super::{LOG_TARGET, Snapshots, State};
+use crate::context::lifecycle::Closure;
+use crate::directory::peer_links::PeerLink;
+
+/// The longest reason for a rejection, in characters, so that a report fits into a frame.
+const REJECTION_CHARS_MAX: usize = 2000;
+
+impl Snapshots {
+    pub(super) fn refresh_follower(&self, state: &mut State, source: &NodeName) -> Option<Closure> {
+        state.offer = None;
+        if state.saved.source.as_ref() == Some(&self.settings.name) {
+            // The operator has chosen the other source, so the last changes of this one must not close it.
+            state.saved = SavedSnapshot::default();
+            self.changes.notify();
+        }
+        if !std::mem::replace(&mut state.has_inherited, true) {
+            self.inherit(self.denials_of(&state.saved));
+        }
+        let has_last = self
+            .offered(source)
+            .is_some_and(|(_, report)| report.lineage == state.saved.lineage);
+        state.is_starting &= !(has_last && (state.saved.is_current || state.rejection.is_some()));
+        match state.is_starting {
+            true => Some(Closure::Starting),
+            false => state.saved.copy.is_none().then_some(Closure::NoCopy),
+        }
+    }
+
+    pub(super) fn end_following(&self, state: &mut State) {
+        (state.rejection, state.fetch_error) = (None, None);
+        if std::mem::take(&mut state.has_inherited) {
+            self.inherit(DenyList::default());
+        }
+    }
+
+    fn inherit(&self, list: DenyList) {
+        self.settings
+            .denials
+            .inherit(list, |deny| self.settings.set_deny_list(&deny));
+    }
+
+    /// Leaves out the name of the source itself, because no later snapshot could arrive to withdraw that entry.
+    fn denials_of(&self, snapshot: &SavedSnapshot) -> DenyList {
+        let cluster = self.settings.cluster.clone();
+        let mut list = snapshot.deny_list(&cluster);
+        if let Some(name) = snapshot.source.clone() {
+            list.entries.remove(&DenyEntry::Identity(Identity {
+                cluster,
+                kind: Kind::Proxy,
+                name,
+            }));
+        }
+        list
+    }
+
+    /// Returns the connection to the source and its report, if it offers a snapshot.
+    fn offered(&self, source: &NodeName) -> Option<(Arc<PeerLink>, Arc<SnapshotReport>)> {
+        let link = self.links.best(source)?;
+        let report = link.snapshot_report()?;
+        (report.is_current && report.source.as_ref() == Some(source)).then_some((link, report))
+    }
+
+    /// Like [`Self::offered`], if this follower should apply that snapshot and has not.
+    pub(crate) fn wanted(&self) -> Option<(Arc<PeerLink>, Arc<SnapshotReport>)> {
+        let (link, report) = self.offered(self.settings.config().follow.as_ref()?)?;
+        let saved = &self.state.lock().saved;
+        let is_applied = saved.is_current && saved.lineage == report.lineage;
+        (!is_applied && report.lineage.covers(&saved.lineage)).then_some((link, report))
+    }
+
+    /// Whether `snapshot` comes from the source of this follower, and descends from its own.
+    pub(crate) fn accepts(&self, snapshot: &SavedSnapshot) -> bool {
+        snapshot.source == self.settings.config().follow
+            && snapshot.lineage.covers(&self.state.lock().saved.lineage)
+    }
+
+    /// The files in force at a follower.
+    pub(crate) fn copy(&self) -> Option<Arc<SharedFiles>> {
+        self.state.lock().saved.copy.clone()
+    }
+
+    /// Enforces the new denials of a snapshot before its files can grant anything.
+    pub(crate) fn add_denials(&self, snapshot: &SavedSnapshot) {
+        let mut list = self.denials_of(snapshot);
+        list.entries
+            .extend(self.denials_of(&self.state.lock().saved).entries);
+        self.inherit(list);
+    }
+
+    /// Records a snapshot whose `copy` is in force. After a `rejection`, that has the earlier files.
+    pub(crate) fn record(&self, mut snapshot: SavedSnapshot, rejection: Option<String>) {
+        let mut state = self.state.lock();
+        let (own, theirs) = (env!("CARGO_PKG_VERSION"), &snapshot.version);
+        let rejection = rejection.map(|reason| {
+            let reason = match own == theirs {
+                true => reason,
+                false => {
+                    format!("this proxy has version {own}, and the source has {theirs}: {reason}")
+                }
+            };
+            truncated(&reason, REJECTION_CHARS_MAX).replace(char::is_control, " ")
+        });
+        if let Some(error) = &rejection {
+            // A lifted denial may go with the removal of a grant, which is not in force here.
+            let mut denials = snapshot.deny_list(&self.settings.cluster);
+            denials
+                .entries
+                .extend(state.saved.deny_list(&self.settings.cluster).entries);
+            snapshot.deny = denials.to_text();
+            if rejection != state.rejection {
+                let number = snapshot.lineage.number();
+                tracing::error!(target: LOG_TARGET, number, error, "rejected a snapshot of the source; only its denials and its removals from tokens_file and client_ca apply");
+            }
+        }
+        snapshot.is_current = rejection.is_none();
+        (state.rejection, state.fetch_error) = (rejection, None);
+        if state.saved != snapshot {
+            (state.saved, state.has_inherited) = (snapshot, false);
+            self.changes.notify();
+        }
+        self.refresh_locked(&mut state);
+    }
+
+    pub(crate) fn record_fetch_error(&self, error: String) {
+        let mut state = self.state.lock();
+        if state.fetch_error.as_ref() != Some(&error) {
+            tracing::warn!(target: LOG_TARGET, error, "cannot fetch the snapshot of the source; retrying");
+        }
+        state.fetch_error = Some(error);
+    }
+}

@@ -1,0 +1,142 @@
+//! What the admin API shows of a source or a follower.
+
+use mesh_core::api::admin_api::{Problem, SHARED_CONFIG, SharedConfig};
+use mesh_core::config::snapshot::SavedSnapshot;
+use mesh_core::observe::problems::listed;
+use mesh_proto::name::NodeName;
+
+use super::{Reports, Snapshots, State};
+use crate::context::lifecycle::Closure;
+
+/// A problem and its remedy.
+type Finding = (String, String);
+
+impl Snapshots {
+    pub(crate) fn describe(&self) -> SharedConfig {
+        let mut state = self.state.lock();
+        // A caller that waits for its change must not see the followers of the previous one.
+        self.refresh_locked(&mut state);
+        let Some(source) = self.report.now().source.clone() else {
+            return SharedConfig::default();
+        };
+        let files = state
+            .offer
+            .as_ref()
+            .map(|it| &it.files)
+            .or(state.saved.copy.as_ref())
+            .cloned();
+        let mut described = SharedConfig {
+            source: Some(source.to_string()),
+            number: state.saved.lineage.number(),
+            digest: String::new(),
+            closed: self.lifecycle.closure().map(|it| it.to_string()),
+            error: state.rejection.clone(),
+            followers: self.followers(&state.saved),
+        };
+        drop(state);
+        described.digest.extend(files.map(|it| it.digest()));
+        described
+    }
+
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let Some(source) = self.report.now().source.clone() else {
+            return Vec::new();
+        };
+        let (reports, state) = (self.reports(), self.state.lock());
+        let of_role = if self.lifecycle.closure() == Some(Closure::Starting) {
+            vec![Some((
+                Closure::Starting.to_string(),
+                "wait for at most proxy.join_deadline".into(),
+            ))]
+        } else if source == self.settings.name {
+            vec![behind(&state.saved), other_sources(&state.saved, &reports)]
+        } else {
+            vec![rejected(&state, &source), self.cut_off(&state, &source)]
+        };
+        let unsaved = Option::clone(&self.save_error.now()).map(|error| {
+            (
+                format!("the snapshot of the shared config is in force, but cannot be saved, so a restart would begin with an older one: {error}"),
+                "repair the disk or the permissions of proxy.state_dir".into(),
+            )
+        });
+        let findings = of_role.into_iter().flatten().chain(unsaved);
+        findings
+            .map(|(what, remedy)| Problem::named(SHARED_CONFIG, what, remedy))
+            .collect()
+    }
+
+    /// Finds the reason why changes do not reach a follower.
+    fn cut_off(&self, state: &State, source: &NodeName) -> Option<Finding> {
+        let (why, remedy) = match self.links.best(source).map(|link| link.snapshot_report()) {
+            None => (
+                "is not connected".to_owned(),
+                "start it, or check the name in proxy.follow and its address in `mesh peers`; if it is lost, run `mesh setup source` at one follower",
+            ),
+            Some(None) => return None,
+            Some(Some(report)) if report.source.as_ref() != Some(source) => (
+                "offers no config".to_owned(),
+                "set proxy.serve_config there, which may need an upgrade, or correct proxy.follow here",
+            ),
+            Some(Some(report))
+                if !report.is_current || !report.lineage.covers(&state.saved.lineage) =>
+            {
+                (
+                    "may have outdated files".to_owned(),
+                    "run `mesh status` on its host",
+                )
+            }
+            Some(Some(_)) => (
+                format!(
+                    "has not delivered its snapshot ({})",
+                    state.fetch_error.as_ref()?
+                ),
+                "check the connection to it in `mesh peers`",
+            ),
+        };
+        Some((
+            format!("the source {source} {why}, so this proxy {}", effect(state)),
+            remedy.into(),
+        ))
+    }
+}
+
+fn effect(follower: &State) -> &'static str {
+    match follower.saved.copy {
+        Some(_) => "serves its last copy",
+        None => "has no copy and admits no one",
+    }
+}
+
+fn rejected(state: &State, source: &NodeName) -> Option<Finding> {
+    let (number, reason) = (state.saved.lineage.number(), state.rejection.as_ref()?);
+    Some((
+        format!("this proxy has rejected snapshot {number} of {source}, so it {}: {reason}", effect(state)),
+        "correct that at the source or here: until then, only denials and removals from tokens_file and client_ca take effect".into(),
+    ))
+}
+
+fn behind(saved: &SavedSnapshot) -> Option<Finding> {
+    let (newest, _) = saved.ahead.iter().max_by_key(|(_, it)| it.number())?;
+    let peers = listed(&Vec::from_iter(saved.ahead.keys()))?;
+    Some((
+        format!(
+            "this source lacks changes that have reached {peers}, as after a restore from a backup, so it admits no one"
+        ),
+        format!(
+            "on its host, run `mesh config recover --from {newest}` to take the newer files, \
+             or `mesh config recover --keep` to replace them with its own"
+        ),
+    ))
+}
+
+/// Finds the proxies that once had the same source as this one, and now have another.
+fn other_sources(saved: &SavedSnapshot, reports: &Reports) -> Option<Finding> {
+    let split = reports
+        .iter()
+        .filter(|(_, it)| it.source != saved.source && it.lineage.is_related(&saved.lineage));
+    let peers = listed(&Vec::from_iter(split.map(|(peer, _)| peer)))?;
+    Some((
+        format!("the source of the shared config differs at {peers}, so changes here do not apply there"),
+        "choose one source, and point each other proxy to it with proxy.follow, as in `mesh setup follow proxy-2`".into(),
+    ))
+}

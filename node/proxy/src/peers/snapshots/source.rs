@@ -1,0 +1,195 @@
+//! A source publishes what it has applied, unless a follower has changes that it lacks.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mesh_core::api::admin_api::{Follower, FollowerState};
+use mesh_core::config::DenyList;
+use mesh_core::config::snapshot::{SavedSnapshot, SharedFiles};
+use mesh_proto::name::NodeName;
+use mesh_proto::wire::MEMBERS_MAX;
+
+use super::{LOG_TARGET, Reports, Snapshots, State};
+use crate::context::lifecycle::Closure;
+
+pub(super) const NO_SOURCE: &str =
+    "this proxy is no source: run the command at the one with proxy.serve_config";
+
+/// The files and the deny list in force at a source.
+pub(super) struct Offer {
+    pub(super) files: Arc<SharedFiles>,
+    pub(super) deny: Arc<DenyList>,
+    digest: String,
+    /// The published snapshot without and with private keys, once a follower has requested it.
+    pub(super) encoded: [Option<Bytes>; 2],
+}
+
+impl fmt::Debug for Offer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Offer").finish_non_exhaustive()
+    }
+}
+
+impl Snapshots {
+    pub(super) fn refresh_source(
+        &self,
+        state: &mut State,
+        files: &Arc<SharedFiles>,
+    ) -> Option<Closure> {
+        let before = state.saved.clone();
+        if state.saved.source.as_ref() != Some(&self.settings.name) {
+            self.become_source(state);
+        }
+        let deny = self.settings.config().deny.clone();
+        let known = state
+            .offer
+            .take()
+            .filter(|it| Arc::ptr_eq(&it.files, files) && Arc::ptr_eq(&it.deny, &deny));
+        let mut offer = known.unwrap_or_else(|| Offer {
+            digest: files.digest_with(&deny),
+            files: files.clone(),
+            deny,
+            encoded: Default::default(),
+        });
+        let (reports, saved) = (self.reports(), &mut state.saved);
+        self.record_followers(saved, &reports, &offer.digest);
+        state.is_starting &=
+            state.lacks_followers || saved.followers.iter().any(|it| !reports.contains_key(it));
+        let closure = match saved.ahead.is_empty() {
+            true => state.is_starting.then_some(Closure::Starting),
+            false => Some(Closure::Behind),
+        };
+        if closure.is_none() {
+            // The history omits the peers that were forgotten or denied.
+            let known = self.history.peers();
+            saved
+                .followers
+                .retain(|it| reports.contains_key(it) || known.iter().any(|peer| peer.name == *it));
+            if saved.digest != offer.digest {
+                saved.lineage.advance(
+                    *state
+                        .run
+                        .get_or_insert_with(|| u64::from_be_bytes(self.env.random.bytes())),
+                );
+                saved.digest.clone_from(&offer.digest);
+                offer.encoded = Default::default();
+                tracing::info!(target: LOG_TARGET, number = saved.lineage.number(), "published a snapshot of the shared config");
+            }
+        }
+        if *saved != before {
+            self.changes.notify();
+        }
+        state.offer = Some(offer);
+        closure
+    }
+
+    /// A former follower continues the lineage of its copy, and keeps the denials of its former source.
+    fn become_source(&self, state: &mut State) {
+        let former = std::mem::take(&mut state.saved);
+        self.merge_denials(&former.deny_list(&self.settings.cluster));
+        self.end_following(state);
+        state.run = None;
+        state.saved = SavedSnapshot {
+            source: Some(self.settings.name.clone()),
+            lineage: former.lineage,
+            is_current: true,
+            ..SavedSnapshot::default()
+        };
+    }
+
+    fn merge_denials(&self, list: &DenyList) {
+        self.settings
+            .denials
+            .merge(list, |deny| self.settings.set_deny_list(&deny));
+    }
+
+    fn record_followers(&self, saved: &mut SavedSnapshot, reports: &Reports, own_digest: &str) {
+        for (peer, report) in reports {
+            let follows = report.source.as_ref() == Some(&self.settings.name);
+            match saved.followers.binary_search(peer) {
+                Err(at) if follows && saved.followers.len() < MEMBERS_MAX => {
+                    saved.followers.insert(at, peer.clone());
+                }
+                Ok(at) if !follows => drop(saved.followers.remove(at)),
+                Ok(_) | Err(_) => {}
+            }
+            if !follows || saved.lineage.covers(&report.lineage) {
+                continue;
+            }
+            if report.digest == own_digest {
+                // Only the number was lost, as on a full disk.
+                saved.lineage.merge(&report.lineage);
+                saved.digest.clear();
+            } else if saved.ahead.len() < MEMBERS_MAX {
+                saved.ahead.insert(peer.clone(), report.lineage.clone());
+            }
+        }
+        saved
+            .ahead
+            .retain(|_, theirs| !saved.lineage.covers(theirs));
+    }
+
+    /// Lets the files with this digest replace the copies of the connected followers. One that is ahead and not
+    /// connected closes this source again when it returns, because its denials are unknown.
+    pub(crate) fn keep(&self, digest: &str, who: &str) -> Result<(), String> {
+        let mut state = self.state.lock();
+        self.refresh_locked(&mut state);
+        let offer = state.offer.as_ref().ok_or(NO_SOURCE)?;
+        if offer.files.digest() != digest {
+            return Err("other shared files are in force: reload the proxy, correct what `mesh status` shows, and try again".into());
+        }
+        for (peer, lineage) in std::mem::take(&mut state.saved.ahead) {
+            tracing::info!(target: "audit", %who, action = "keep-shared-config", %peer, number = lineage.number(), "the files of this source replace the copy of a follower");
+            if let Some(denials) = self
+                .links
+                .best(&peer)
+                .and_then(|link| link.deny_list().complete())
+            {
+                self.merge_denials(&denials);
+                state.saved.lineage.merge(&lineage);
+            }
+            state.saved.digest.clear();
+        }
+        self.changes.notify();
+        self.refresh_locked(&mut state);
+        Ok(())
+    }
+
+    pub(super) fn followers(&self, saved: &SavedSnapshot) -> Vec<Follower> {
+        let is_published = self.lifecycle.closure().is_none();
+        let describe = |name: &NodeName| {
+            let link = self
+                .links
+                .best(name)
+                .filter(|link| !link.connection.is_silent());
+            let report = link
+                .as_ref()
+                .and_then(|link| link.snapshot_report())
+                .unwrap_or_default();
+            let has_last = is_published && report.lineage == saved.lineage;
+            Follower {
+                name: name.to_string(),
+                state: match link {
+                    None => FollowerState::Down,
+                    Some(_) if saved.ahead.contains_key(name) => FollowerState::Ahead,
+                    Some(_) if has_last && report.is_current => FollowerState::Applied,
+                    Some(_) if has_last && report.error.is_some() => FollowerState::Rejected,
+                    Some(_) => FollowerState::Pending,
+                },
+                error: report.error.as_deref().filter(|_| has_last).map(printable),
+                needs_restart: report
+                    .needs_restart
+                    .iter()
+                    .map(|it| printable(it))
+                    .collect(),
+                shares_keys: report.shares_keys,
+            }
+        };
+        saved.followers.iter().map(describe).collect()
+    }
+}
+
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

@@ -1,0 +1,137 @@
+//! Sends and fetches a snapshot, as the answer to a read between peers.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mesh_core::config::snapshot::{SNAPSHOT_BYTES_MAX, SavedSnapshot};
+use mesh_core::link::quic::state_dir;
+use mesh_io::disk::write_in_time;
+use mesh_proto::name::NodeName;
+use mesh_proto::refusal::Reason;
+use mesh_proto::wire::acme::PeerOpening;
+use mesh_proto::wire::read::PeerRead;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::Snapshots;
+use crate::directory::peer_links::PeerLink;
+use crate::peers::reads::{self, ReadError, ReadLimits};
+use crate::router::InboundStream;
+
+/// The queries for a snapshot without and with private keys.
+const QUERIES: [&str; 2] = [r#""snapshot""#, r#""snapshot_with_keys""#];
+
+/// The limit for a whole transfer. All followers fetch at once, over one uplink.
+const DEADLINE: Duration = Duration::from_secs(300);
+
+const LIMITS: ReadLimits = ReadLimits {
+    silence_max: Duration::from_secs(10),
+    bytes_max: SNAPSHOT_BYTES_MAX,
+};
+
+/// Returns `None` unless a proxy requests a snapshot for itself.
+pub(in crate::peers) fn wants_keys(read: &PeerRead) -> Option<bool> {
+    let index = QUERIES.iter().position(|it| *it == read.query)?;
+    read.caller.is_empty().then_some(index == 1)
+}
+
+impl Snapshots {
+    pub(in crate::peers) async fn serve(
+        &self,
+        peer: &NodeName,
+        inbound: InboundStream<'_>,
+        wants_keys: bool,
+    ) {
+        match self.encoded(peer, wants_keys) {
+            Some(json) => reads::send_answer(inbound, &json, DEADLINE).await,
+            None => {
+                inbound
+                    .refuse(Reason::NotAllowed, "it offers no snapshot to this proxy")
+                    .await;
+            }
+        }
+    }
+
+    /// A source answers every peer, and a follower only its source.
+    fn encoded(&self, peer: &NodeName, wants_keys: bool) -> Option<Bytes> {
+        let (config, state) = (self.settings.config(), &mut *self.state.lock());
+        let has_keys = wants_keys && config.share_acme_keys;
+        let encode = |mut snapshot: SavedSnapshot| {
+            if !has_keys {
+                snapshot.copy = Some(Arc::new(
+                    Arc::unwrap_or_clone(snapshot.copy?).without_keys(),
+                ));
+            }
+            serde_json::to_vec(&snapshot).ok().map(Bytes::from)
+        };
+        if config.follow.as_ref() == Some(peer) {
+            return encode(state.saved.clone());
+        }
+        let offer = state
+            .offer
+            .as_mut()
+            .filter(|_| self.lifecycle.closure().is_none())?;
+        let encoded = &mut offer.encoded[usize::from(has_keys)];
+        if encoded.is_none() {
+            *encoded = encode(SavedSnapshot {
+                version: env!("CARGO_PKG_VERSION").into(),
+                deny: offer.deny.to_text(),
+                copy: Some(offer.files.clone()),
+                followers: Vec::new(),
+                ..state.saved.clone()
+            });
+        }
+        encoded.clone()
+    }
+
+    /// Returns the snapshot of a peer as JSON.
+    pub(crate) async fn fetch(&self, link: &PeerLink) -> Result<Vec<u8>, ReadError> {
+        let read = PeerRead {
+            caller: String::new(),
+            is_own_view: false,
+            query: QUERIES[usize::from(self.settings.config().share_acme_keys)].into(),
+            ext: Vec::new(),
+        };
+        let opening = self
+            .env
+            .hooks
+            .encode(&PeerOpening::Read(read))
+            .map_err(|_| ReadError::TooLarge)?;
+        // Reports for users must not delay a removal, so it shares no budget with them.
+        let budget = Semaphore::new(LIMITS.bytes_max);
+        let answer = timeout(
+            DEADLINE,
+            Box::pin(reads::read(link, &opening, &budget, LIMITS)),
+        )
+        .await;
+        Ok(answer.map_err(|_| ReadError::Silent)??.0)
+    }
+
+    /// Saves the copy of a follower for `mesh config recover`.
+    pub(crate) async fn save_copy_of(&self, peer: &str) -> Result<(), String> {
+        let config = self.settings.config();
+        let state_dir = config
+            .serve_config
+            .as_ref()
+            .and(config.state_dir.as_deref());
+        let path = SavedSnapshot::fetched_path(state_dir.ok_or(super::source::NO_SOURCE)?);
+        let link = peer.parse().ok().and_then(|name| self.links.best(&name));
+        let link = link.ok_or_else(|| {
+            format!("{peer:?} is not connected to this proxy: start it, or name another follower")
+        })?;
+        let json = self
+            .fetch(&link)
+            .await
+            .map_err(|error| format!("cannot fetch the copy of {peer}: {error}"))?;
+        let file = path.clone();
+        let write = move || {
+            SavedSnapshot::from_json(&json)?;
+            state_dir::replace(&file, &json).map_err(io::Error::other)
+        };
+        write_in_time(&path, write)
+            .await
+            .map_err(|error| format!("cannot save the copy of {peer}: {error}"))
+    }
+}
