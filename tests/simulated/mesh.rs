@@ -8,6 +8,7 @@ mod joining;
 mod membership;
 mod outages;
 mod routes;
+mod seeds;
 mod silence;
 mod slow_readers;
 mod support;

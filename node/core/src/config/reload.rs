@@ -191,6 +191,7 @@ mod tests {
                 "tls.cert",
                 "quic.keepalive",
                 "log.level",
+                "proxy.peers",
                 "proxy.dial_deadline",
                 "ingress[0].auth",
                 "ingress[0].hosts",
@@ -201,12 +202,7 @@ mod tests {
         );
         assert_eq!(
             reloaded.needs_restart,
-            [
-                "quic.mtu_max",
-                "log.format",
-                "metrics.listen",
-                "proxy.peers",
-            ]
+            ["quic.mtu_max", "log.format", "metrics.listen",]
         );
         assert_eq!(applied.common.quic.mtu_max, now.common.quic.mtu_max);
         assert_eq!(applied.dial_deadline, new.dial_deadline);

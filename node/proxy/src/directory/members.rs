@@ -315,6 +315,7 @@ pub(crate) async fn run(driver: GossipDriver) {
     let mesh = &driver.mesh;
     // Members that left or are down, and when their routes are removed.
     let mut orphaned: Vec<(NodeName, Instant)> = Vec::new();
+    let mut config = driver.settings.changes();
     measure(&driver);
     loop {
         let wake = step(&driver, &mut orphaned);
@@ -326,6 +327,7 @@ pub(crate) async fn run(driver: GossipDriver) {
             () = driver.cut.cancelled() => break,
             () = mesh.driver.notified() => {}
             () = asleep => {}
+            () = config.changed() => measure(&driver),
         }
     }
 }

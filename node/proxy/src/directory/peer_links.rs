@@ -258,8 +258,8 @@ impl PeerLinks {
         failures.insert(peer_or_address.to_owned(), (why, Instant::now()));
     }
 
-    /// Removes the failure of a peer, because it has been reached.
-    pub(crate) fn succeeded(&self, peer_or_address: &str) {
+    /// Removes the failure of a peer or address that has been reached, or is no longer dialled.
+    pub(crate) fn clear_failure(&self, peer_or_address: &str) {
         let mut failures = self.failures.lock();
         failures.remove(peer_or_address);
     }

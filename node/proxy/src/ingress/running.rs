@@ -119,12 +119,18 @@ impl Ingresses {
         let mut target_configs = TargetConfigs::new(&self.system_tls, clock);
         let mut prepared = Vec::new();
         for (index, (ingress, same)) in ingresses.iter().zip(same).enumerate() {
-            // A reload keeps the previous values of `state_dir` and `peers`.
+            // A reload keeps the previous value of `state_dir`, and the settings of a program are not validated.
             let lacks_sharing = !config.peers.is_empty() && !config.share_acme_keys;
             if ingress.acme.is_some() && (config.state_dir.is_none() || lacks_sharing) {
+                let why = match lacks_sharing {
+                    true => {
+                        "ACME with proxy.peers needs proxy.share_acme_keys: set it on each proxy"
+                    }
+                    false => "ACME needs a proxy that was started with proxy.state_dir: restart it",
+                };
                 return Err(IngressError::Tls {
                     address: ingress.listen,
-                    why: "ACME needs a proxy that was started with proxy.state_dir, and without proxy.peers unless it has proxy.share_acme_keys: restart it".into(),
+                    why: why.into(),
                 });
             }
             let target_tls = match ingress.protocol {

@@ -16,6 +16,7 @@ use mesh_proto::wire::{MemberState, Profile};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::Peers;
 use super::dial::{DialEndpoints, DialledPeer, list};
@@ -58,9 +59,8 @@ impl Peers {
             keys: EndpointKeys::random(&mut self.env.random.generator()),
         });
         let mut tasks = Tasks::new("connection to a peer");
-        for address in &self.settings.config().peers {
-            tasks.spawn(self.clone().maintain_seed(source.clone(), address.clone()));
-        }
+        let (mut config, mut seeds) = (self.settings.changes(), SortedMap::new());
+        self.update_seeds(&source, &mut seeds, &mut tasks);
         tasks.spawn_until(
             &self.lifecycle.cut,
             self.clone().poll_while_superseded(source.clone()),
@@ -81,11 +81,44 @@ impl Peers {
             tokio::select! {
                 biased;
                 () = self.lifecycle.cut.cancelled() => break,
+                () = config.changed() => self.update_seeds(&source, &mut seeds, &mut tasks),
                 () = changes.changed() => {}
                 () = tasks.reap() => {}
             }
         }
         tasks.join_all().await;
+    }
+
+    /// Starts a task for each new address of `proxy.peers`, and ends the dials of each removed one.
+    fn update_seeds(
+        self: &Arc<Self>,
+        source: &Arc<DialEndpoints>,
+        seeds: &mut SortedMap<String, CancellationToken>,
+        tasks: &mut Tasks,
+    ) {
+        let config = self.settings.config();
+        seeds.retain(|address, removed| {
+            if !config.peers.contains(address) {
+                removed.cancel();
+            }
+            !removed.is_cancelled()
+        });
+        for address in &config.peers {
+            if seeds.contains_key(address) {
+                continue;
+            }
+            let removed = CancellationToken::new();
+            seeds.insert(address.clone(), removed.clone());
+            let (peers, source, address) = (self.clone(), source.clone(), address.clone());
+            tasks.spawn(async move {
+                let mut connections = Tasks::new("connection to a peer");
+                let dials = Box::pin(peers.maintain_seed(&source, &address, &mut connections));
+                removed.run_until_cancelled(dials).await;
+                peers.links.clear_failure(&address);
+                // The proxies at a removed address remain members.
+                connections.join_all().await;
+            });
+        }
     }
 
     /// Waits while this proxy is superseded. Returns `false` when the proxy ends.
@@ -199,14 +232,18 @@ impl Peers {
     /// Dials an address of the config until the proxy there is connected, and again from time to time, because the
     /// name may resolve to further addresses. Behind the address of a load balancer, each dial from a new port may
     /// reach another proxy.
-    async fn maintain_seed(self: Arc<Self>, source: Arc<DialEndpoints>, address: String) {
-        let mut attempts = RetryState::new(&self, address.clone());
-        let mut tasks = Tasks::new("connection to a peer");
+    async fn maintain_seed(
+        self: &Arc<Self>,
+        source: &Arc<DialEndpoints>,
+        address: &str,
+        tasks: &mut Tasks,
+    ) {
+        let mut attempts = RetryState::new(self, address.to_owned());
         let mut known: SortedMap<Remote, NodeName> = SortedMap::new();
         let mut interval = Backoff::new(SEED_INTERVAL_FIRST, SEED_INTERVAL);
         let mut again = false;
         while self.wait_until_active().await {
-            let dial_seed = self.dial_seed(&source, &address, &mut known, &mut tasks, again);
+            let dial_seed = self.dial_seed(source, address, &mut known, tasks, again);
             again = true;
             let wait = match dial_seed.await {
                 Ok(SeedResult::Incomplete) => {
@@ -222,7 +259,7 @@ impl Peers {
                     interval.next_delay().mul_f64(jitter)
                 }
                 Err(error) => {
-                    attempts.failed(&address, &error);
+                    attempts.failed(address, &error);
                     attempts.wait()
                 }
             };
@@ -254,7 +291,6 @@ impl Peers {
                 }
             }
         }
-        tasks.join_all().await;
     }
 
     /// Whether a proxy advertises this address. It then leads to that proxy only, and not to a load balancer.
@@ -367,7 +403,7 @@ impl<'a> RetryState<'a> {
     fn succeeded(&mut self) {
         self.backoff.reset();
         self.warnings.reset();
-        self.peers.links.succeeded(&self.peer_or_address);
+        self.peers.links.clear_failure(&self.peer_or_address);
     }
 
     fn failed(&mut self, address: &str, error: &PeerError) {

@@ -130,9 +130,7 @@ pub(crate) enum ReadError {
     Down,
     #[error("it is not connected to the queried proxy")]
     NotConnected,
-    #[error(
-        "it is in proxy.peers, and cannot be reached: start it, or remove it there and restart this proxy"
-    )]
+    #[error("it is in proxy.peers, and cannot be reached: start it, or remove it there")]
     Unreached,
     #[error("it did not answer in time")]
     Silent,

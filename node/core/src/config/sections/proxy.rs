@@ -52,7 +52,7 @@ settings! {
         /// A name may resolve to several proxies, and an address may be a load balancer. To find the proxies behind it,
         /// this proxy contacts it again after a second and then every 30 s, each time from another port. If your
         /// balancer hashes only the source address, list several peers.
-        peers: Vec<String> = Vec::new() => dial_addresses(256),
+        peers: Vec<String> = Vec::new() => dial_addresses(256).live(),
         /// The longest time that `/readyz` waits for the agents and deny lists of all live peers.
         ///
         /// It applies only with `peers`, `adopt_denials`, `follow` or `serve_config`.
