@@ -11,7 +11,7 @@
 //!
 //! 1. During `drain_notice`, the proxy serves everything, but `/readyz` fails and users with a certificate are notified.
 //!    If no other proxy serves, users are notified only at its end, and it lasts until no long stream is open
-//!    or the deadline is near.
+//!    or the deadline is near. A proxy in this phase does not count as serving for its peers.
 //!    `mesh drain --cancel` can end the drain only in this phase.
 //! 2. Ingresses close, and new dials of users are refused. Peers and agents are notified. An agent connects to another
 //!    proxy before it leaves; until then, peers can still dial it through this proxy.
@@ -272,12 +272,13 @@ impl Proxy {
             tracing::info!(target: LOG_TARGET, ?notice, ?deadline, "draining");
             let until = self.env.clock.unix_seconds() + deadline.as_secs();
             self.env.node_metrics.set_draining(until);
-            self.lifecycle.begin_notice(!self.mesh.others_serve());
+            self.lifecycle.begin_notice(!self.mesh.has_substitute());
+            self.mesh.set_notice(!notice.is_zero());
             (Drain::proxy(notice, deadline), Instant::now())
         });
         let close_idle = || self.lifecycle.drain_rounds.notify();
         let gate = &self.lifecycle.gate;
-        let stop = gate.run(drain, *since, || self.mesh.others_serve(), close_idle);
+        let stop = gate.run(drain, *since, || self.mesh.has_substitute(), close_idle);
         (stop.await, *since)
     }
 
@@ -287,6 +288,7 @@ impl Proxy {
         self.drain_deadline = None;
         self.env.node_metrics.set_not_draining();
         self.lifecycle.cancel_notice();
+        self.mesh.set_notice(false);
         tracing::info!(target: LOG_TARGET, "cancelled the drain");
     }
 
@@ -369,7 +371,7 @@ impl Proxy {
         let mut changes = self.mesh.changes();
         let left = self.directory.connections.none();
         tokio::pin!(left);
-        while self.mesh.others_serve() {
+        while self.mesh.has_substitute() {
             tokio::select! {
                 biased;
                 () = &mut left => return,

@@ -2,10 +2,10 @@
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::sim::run;
+use mesh_harness::sim::{Fleet, Service, echoes, run};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::mesh::support::{SECOND, agent_at, is_meshed, mesh, reaches};
+use crate::mesh::support::{MS, SECOND, agent_at, is_meshed, mesh, reaches};
 
 /// The time that a drain may take after its deadline, to close connections and sockets.
 const GRACE: std::time::Duration = SECOND.saturating_mul(5);
@@ -83,4 +83,44 @@ fn drain_without_streams_ends_early() -> Result {
         }
         Ok(())
     })
+}
+
+/// Each proxy has a long stream. Neither leaves the clients to the other, until one of them has restarted.
+#[test]
+fn proxies_that_drain_together_keep_serving() -> Result {
+    for apart_ms in [0, 2, 300] {
+        run("proxies_that_drain_together_keep_serving", async |world| {
+            let fleet = Fleet::builder(2, 1).allow("10.0.0.0/8:7").connected(2);
+            let Fleet {
+                proxies, agents, ..
+            } = fleet.settle(3 * SECOND).start(world).await?;
+            let target = world.serve(agents[0], 7, Service::Echo)?.rule();
+            let (mut dialers, mut streams) = (Vec::new(), Vec::new());
+            for proxy in &proxies {
+                dialers.push(world.proxy(*proxy)?.dialer(world.name(agents[0]))?);
+                streams.push(world.dial(*proxy, agents[0], &target).await?);
+            }
+            let mut drains = tokio::task::JoinSet::new();
+            for proxy in &proxies {
+                drains.spawn(world.leave(*proxy)?);
+                world.run_for(apart_ms * MS).await;
+            }
+            world.run_for(10 * SECOND).await;
+            for dialer in &dialers {
+                echoes(dialer.dial(&target).await?, b"served").await?;
+            }
+
+            echoes(streams.remove(1), b"the end").await?;
+            ensure!(drains.join_next().await.transpose()? == Some(0));
+            dialers.truncate(1);
+            echoes(dialers[0].dial(&target).await?, b"served").await?;
+            world.restart(proxies[1]).await?;
+            world.run_for(3 * SECOND).await;
+            ensure!(dialers[0].dial(&target).await.is_err(), "no handover");
+            echoes(streams.remove(0), b"the end").await?;
+            ensure!(drains.join_next().await.transpose()? == Some(0));
+            Ok(())
+        })?;
+    }
+    Ok(())
 }

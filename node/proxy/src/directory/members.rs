@@ -191,7 +191,16 @@ impl Mesh {
 
     /// Marks this proxy as draining.
     pub(crate) fn drain(&self) {
-        if let Err(error) = self.update_own(|own| own.draining = true) {
+        self.announce_drain(|own| own.draining = true);
+    }
+
+    /// Announces the start or the cancellation of this proxy's notice.
+    pub(crate) fn set_notice(&self, has_begun: bool) {
+        self.announce_drain(|own| own.set_notice(has_begun));
+    }
+
+    fn announce_drain(&self, change: impl FnOnce(&mut Profile)) {
+        if let Err(error) = self.update_own(change) {
             tracing::error!(target: LOG_TARGET, %error, "gossip cannot announce that this proxy drains: this is a defect of the program");
         }
     }
@@ -244,11 +253,14 @@ impl Mesh {
         self.lock().member(name).map(|known| known.state)
     }
 
-    /// Whether another proxy serves.
-    pub(crate) fn others_serve(&self) -> bool {
+    /// Whether another proxy serves, and has not begun its notice. Two proxies whose notices end together would
+    /// otherwise each leave the clients to the other.
+    pub(crate) fn has_substitute(&self) -> bool {
         let core = self.lock();
-        core.members()
-            .any(|known| matches!(known.state, MemberState::Alive | MemberState::Suspect))
+        core.members().any(|known| {
+            matches!(known.state, MemberState::Alive | MemberState::Suspect)
+                && !known.profile.has_given_notice()
+        })
     }
 
     /// The state of a peer's routes that gossip announced last.
