@@ -4,6 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "real programs run in real time")]
 
 mod programs;
+mod revoked;
 mod site;
 mod sockets;
 mod workload;

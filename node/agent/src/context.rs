@@ -54,7 +54,7 @@ impl AgentContext {
     }
 
     /// Applies the parts of a new config of the same identity that a running agent can change. Open connections
-    /// continue, except those to proxies that the new config does not trust.
+    /// continue, except those to proxies that the new config does not trust, and those that `end_revoked` ends.
     pub fn reload(&self, new: AgentSpec) -> Reloaded {
         let (config, reloaded) = self.config().apply_reload(new);
         self.pool

@@ -5,6 +5,7 @@
 //! | `context.rs` | what the streams share, and what the agent announces to its proxies |
 //! | `targets.rs`, `split.rs` | connects to a target; or to the sessions that intercept it |
 //! | `access.rs` | the access log |
+//! | `revocation.rs` | checks open streams and flows again after each reload |
 //! | `resume/` | streams that outlast their path, and requests to resume them |
 //! | `health/`, `service_listener.rs` | health checks of services; the listeners of `service.listen` |
 //! | `share/` | the agent of `mesh share`, and the requests that it reports or rewrites |
@@ -13,6 +14,7 @@ mod access;
 mod context;
 pub(crate) mod health;
 mod resume;
+mod revocation;
 pub(crate) mod service_listener;
 pub mod share;
 mod split;
@@ -46,7 +48,8 @@ use tokio::time::Instant;
 use self::access::AccessEntry;
 pub(crate) use self::context::ServeContext;
 use self::resume::NewStream;
-use self::targets::{TargetConnection, connect_flow, connect_target, while_allowed};
+use self::revocation::{flow_revoked, stream_revoked};
+use self::targets::{TargetConnection, connect_flow, connect_target, is_exposed};
 use crate::develop::{kubernetes, workload};
 use crate::identity::signer::sso::{self, SsoConnection};
 use crate::identity::signer::{self, Signer};
@@ -147,13 +150,23 @@ async fn stream(
     let recv = TunnelRecv::new(recv, meter, &context.pool.budget);
     match destination {
         Destination::Socket(socket) => {
-            if let Err(error) = forward::socket(socket, TunnelStream::of(send, recv)).await {
-                tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+            let peer = socket.peer_addr();
+            tokio::select! {
+                biased;
+                () = stream_revoked(&context, dial, &peer) => access.note_revoked(),
+                forwarded = forward::socket(socket, TunnelStream::of(send, recv)) => if let Err(error) = forwarded {
+                    tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+                },
             }
         }
         // The others are boxed, so that plain streams do not pay for their state.
         Destination::Split(target) => {
-            Box::pin(forward_split(target, TunnelStream::of(send, recv))).await;
+            let peer = target.socket.peer_addr();
+            tokio::select! {
+                biased;
+                () = stream_revoked(&context, dial, &peer) => access.note_revoked(),
+                () = Box::pin(forward_split(target, TunnelStream::of(send, recv))) => {}
+            }
         }
         Destination::Flow(target) => {
             Box::pin(pass_flow(
@@ -241,12 +254,10 @@ async fn pass_flow(
     let leaving = pin!(async {
         let _ = leave.wait_for(Option::is_some).await;
     });
+    let revoked = flow_revoked(context, dial, target.addresses());
     flow::pass(
         flow::over(stream),
-        flow::until(
-            while_allowed(context, dial, target),
-            context.pool.refuses_dials(),
-        ),
+        flow::until(flow::until(target, revoked), context.pool.refuses_dials()),
         &context.pool.node_metrics.flows,
         leaving,
     )
@@ -409,8 +420,9 @@ async fn connect<'a>(
         });
     }
     // A probe checks the original, unless there is none.
-    let is_exposed = || matches!(&dial.target, Target::Service(name) if context.develop.intercepts.exposed(name).is_some());
-    if !context.config().sessions.workloads.is_empty() && (!dial.is_probe() || is_exposed()) {
+    if !context.config().sessions.workloads.is_empty()
+        && (!dial.is_probe() || is_exposed(context, &dial.target))
+    {
         return Box::pin(split::connect(context, &dial.target, started, deadline))
             .await
             .map(Destination::Split);

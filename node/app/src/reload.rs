@@ -55,7 +55,8 @@ impl ReloadError {
 
 impl Bound {
     /// Applies the settings that a running node can change. The others take effect at the next start. Open
-    /// connections continue, except those to peers that the new settings do not trust. An error changes nothing.
+    /// connections continue, except those to peers that the new settings do not trust, and those that `end_revoked`
+    /// ends. An error changes nothing.
     ///
     /// # Errors
     /// Returns a [`ReloadError`] if the settings do not fit the running node.

@@ -9,6 +9,7 @@
 //! | `flow.rs` | relays the packets of UDP flows |
 //! | `targets.rs` | checks a target against an allow list, and connects to it |
 //! | `trust.rs`, `denied.rs` | trusted clusters, and denied identities and certificates, which can change while connections are open |
+//! | `revocation.rs` | reports a stream that ends because it is no longer allowed |
 //! | `final_end.rs` | ends connections at the `--until` of a certificate |
 //! | `renewal.rs` | renews the node's certificate |
 //! | `web.rs` | requests to ACME authorities and identity providers |
@@ -29,6 +30,7 @@ pub mod hooks;
 pub mod instance;
 pub mod quic;
 pub mod renewal;
+pub mod revocation;
 pub mod targets;
 pub mod trust;
 pub mod web;

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Poll, Waker};
 
 use tokio::sync::Notify;
 
@@ -17,6 +18,8 @@ pub struct Changes {
 #[derive(Debug, Default)]
 struct ChangeCounter {
     version: AtomicU64,
+    /// The changes whose watchers have all been woken.
+    delivered: AtomicU64,
     notify: Notify,
 }
 
@@ -32,11 +35,38 @@ impl Changes {
     pub fn notify(&self) {
         self.counter.version.fetch_add(1, Ordering::AcqRel);
         self.counter.notify.notify_waiters();
+        self.counter.delivered.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Returns the number of changes so far.
     pub fn version(&self) -> u64 {
         self.counter.version.load(Ordering::Acquire)
+    }
+
+    /// Runs `check` now and after each change, and completes with its first error.
+    ///
+    /// Busy streams poll this beside their bytes, so it allocates nothing, and takes no lock between changes.
+    pub async fn first_error<E>(&self, mut check: impl FnMut() -> Result<(), E>) -> E {
+        loop {
+            // It receives each change after its creation, also one during the check.
+            let mut notified = std::pin::pin!(self.counter.notify.notified());
+            if let Err(error) = check() {
+                return error;
+            }
+            let mut registered: Option<(u64, Waker)> = None;
+            std::future::poll_fn(move |cx| {
+                if let Some((delivered, waker)) = &registered
+                    && *delivered == self.version()
+                    && waker.will_wake(cx.waker())
+                {
+                    return Poll::Pending;
+                }
+                let delivered = self.counter.delivered.load(Ordering::Acquire);
+                registered = Some((delivered, cx.waker().clone()));
+                notified.as_mut().poll(cx)
+            })
+            .await;
+        }
     }
 
     /// Returns a watcher of later changes.
@@ -73,6 +103,28 @@ impl Watcher {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_check_runs_for_each_change_and_wakes_its_current_task() {
+        let (changes, mut checks) = (Changes::default(), 0);
+        let mut error = Box::pin(changes.first_error(|| {
+            checks += 1;
+            match checks {
+                1 => changes.notify(),
+                2 => {}
+                _ => return Err(checks),
+            }
+            Ok(())
+        }));
+        let mut former = std::task::Context::from_waker(Waker::noop());
+        for _ in 0..3 {
+            assert!(error.as_mut().poll(&mut former).is_pending());
+        }
+        let mut error = std::pin::pin!(crate::tasks::when_woken(error));
+        assert!(error.as_mut().poll(&mut former).is_pending());
+        changes.notify();
+        assert_eq!(error.poll(&mut former), Poll::Ready(3));
+    }
 
     #[tokio::test]
     async fn watchers_wake_once_and_in_order() {

@@ -51,6 +51,11 @@ impl<T> Live<T> {
         self.changes.version()
     }
 
+    /// Runs `check` now and after each replacement: see [`Changes::first_error`].
+    pub fn first_error<E>(&self, check: impl FnMut() -> Result<(), E>) -> impl Future<Output = E> {
+        self.changes.first_error(check)
+    }
+
     /// Returns a watcher of later replacements.
     pub fn changes(&self) -> Watcher {
         self.changes.watch()

@@ -15,6 +15,7 @@ mod https;
 mod open_files;
 mod ports;
 mod proxy_protocol;
+mod revocation;
 mod running;
 mod shards;
 mod sites;
@@ -136,11 +137,13 @@ pub(super) struct IngressContext {
     pub(super) acme: Arc<Acme>,
     pub(super) shards: Arc<Shards>,
     pub(super) udp_ports: Arc<NodePorts>,
+    /// The ingresses of the current config.
+    pub(super) running: Live<Vec<Weak<Ingress>>>,
 }
 
 /// A bound ingress.
 #[derive(Debug)]
-struct Ingress {
+pub(super) struct Ingress {
     context: Arc<IngressContext>,
     /// The current settings, which a reload replaces.
     settings: Live<IngressSettings>,

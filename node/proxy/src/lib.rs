@@ -210,7 +210,9 @@ impl Proxy {
     /// Replaces the set of trusted clusters. Closes the connections to clusters that are no longer trusted, or
     /// whose certificates are not from the configured authority, and sends them the reason.
     pub fn set_trust(&self, trust: Vec<TrustConfig>) -> TrustChange {
-        self.settings.set_trust(trust)
+        let change = self.settings.set_trust(trust);
+        self.settings.access_changes.notify();
+        change
     }
 
     /// Replaces the set of expected agents. Those that are connected to no proxy are reported as missing.

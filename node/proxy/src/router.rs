@@ -18,6 +18,7 @@
 //! | `near.rs` | the distances of those agents |
 //! | `usage.rs` | the load and the pauses of those agents |
 //! | `destination.rs` | resolves an agent name, and authorizes the dial |
+//! | `revocation.rs` | checks open streams and flows again after each reload |
 //! | `signer.rs` | dials for the renewal of certificates |
 //! | `direct.rs` | targets to which this proxy connects itself |
 //! | `flow.rs` | dials of UDP flows |
@@ -52,6 +53,7 @@ pub(crate) mod open_streams;
 mod record;
 pub(crate) mod refusals;
 mod request;
+mod revocation;
 mod search;
 mod signer;
 pub(crate) mod stream;
@@ -89,6 +91,7 @@ use self::refusals::Refusals;
 pub(crate) use self::request::FailedDial;
 pub(super) use self::request::{DialEntry, DialScope, Refusal};
 pub use self::request::{DialError, DialRequest};
+pub(super) use self::revocation::Readmission;
 use self::search::Search;
 use self::stream::Stream;
 pub(super) use self::stream_route::StreamRoute;
@@ -241,9 +244,18 @@ impl Router {
             ) => Some(gate.continued()),
             (IpProtocol::Tcp, _) => Some(gate.enter().await),
         };
+        let version = self.settings.access_changes.version();
         // Boxed because this future takes 4 KB, which the caller's future would otherwise hold for the life of the
         // stream.
-        let (path, result) = Box::pin(self.route(request, scope, early)).await;
+        let (path, mut result) = Box::pin(self.route(request, scope, early)).await;
+        // A reload during the dial has found no stream to check.
+        if version != self.settings.access_changes.version()
+            && self.settings.config().end_revoked
+            && let Ok(stream) = &result
+            && let Err(why) = self.check_open(request, stream.direct_peer())
+        {
+            result = Err(Refusal::new(Reason::NotAllowed, why));
+        }
         self.record(request, path, started, result)
     }
 

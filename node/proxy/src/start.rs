@@ -244,6 +244,7 @@ impl Proxy {
         )?;
         let acme = Arc::new(Acme::new());
         let context = IngressContext {
+            running: Live::new(Vec::new()),
             udp_ports: NodePorts::new(env.node_metrics.flows.clone()),
             acme: acme.clone(),
             websocket: websocket.clone(),

@@ -1,6 +1,7 @@
-//! Each way to take access away, against each way in, in each state of the node. [`Removal::effect`] is the table of
-//! "Revoking access" in `docs/reference/security.md`.
+//! Each way to take access away, against each way in, in each state of the node. [`Removal::effect`] is what
+//! "Revoking access" in `docs/reference/security.md` lists for nodes without `end_revoked`.
 
+mod end_revoked;
 mod ways;
 
 use std::fs;
@@ -119,6 +120,7 @@ struct Revocation {
     /// A `tcp` ingress that never changes. Its connection keeps a drain from ending.
     bystander: SocketAddr,
     notice: &'static str,
+    end_revoked: bool,
 }
 
 impl Revocation {
@@ -129,6 +131,7 @@ impl Revocation {
             ways: Way::all(admin)?,
             quic: free_port()?,
             bystander: free_port()?,
+            end_revoked: false,
             notice,
         })
     }
@@ -138,6 +141,7 @@ impl Revocation {
             quic,
             notice,
             target,
+            end_revoked,
             ..
         } = self;
         if kind == Kind::Agent {
@@ -146,7 +150,7 @@ impl Revocation {
                 _ => format!("'{}', 'udp:{}'", target.tcp.addr, target.udp),
             };
             return format!(
-                "deny = 'denied'\n[agent]\nproxies = ['{quic}']\nallow = [{allow}]\ndrain_deadline = '2h'\n"
+                "deny = 'denied'\n[agent]\nproxies = ['{quic}']\nallow = [{allow}]\nend_revoked = {end_revoked}\ndrain_deadline = '2h'\n"
             );
         }
         let who = match removal {
@@ -171,7 +175,7 @@ impl Revocation {
         });
         format!(
             "deny = 'denied'\n[quic]\nlisten = '{quic}'\nshards = 1\n\
-             [proxy]\ndrain_notice = '{notice}'\ndrain_deadline = '2h'\ndial_needs_grant = true\n\
+             [proxy]\ndrain_notice = '{notice}'\ndrain_deadline = '2h'\ndial_needs_grant = true\nend_revoked = {end_revoked}\n\
              [[grant]]\nwho = [{who}]\nmay = ['dial']\n{}{}",
             port(self.bystander, target.tcp.addr),
             tables.collect::<String>()
@@ -209,14 +213,15 @@ async fn logged(node: &Reloading, text: &str) -> Result {
     found.await.with_context(|| node.process.log())
 }
 
-async fn take_access_away(removal: Removal, state: State) -> Result {
+async fn take_access_away(removal: Removal, state: State, end_revoked: bool) -> Result {
     let is_closed = state == State::Draining;
     let admin = if removal == Removal::AddAuth {
         Auth::Open
     } else {
         Auth::Token
     };
-    let fleet = Revocation::new(admin, if is_closed { "0s" } else { "1h" }).await?;
+    let mut fleet = Revocation::new(admin, if is_closed { "0s" } else { "1h" }).await?;
+    fleet.end_revoked = end_revoked;
     let proxy = fleet.start(Kind::Proxy, "p1").await?;
     let agent = fleet.start(Kind::Agent, "a1").await?;
     let forward = fleet.forward(&proxy)?;
@@ -279,6 +284,8 @@ async fn take_access_away(removal: Removal, state: State) -> Result {
     for (way, connection) in &open {
         let effect = if waits {
             Effect::None
+        } else if end_revoked && removal.effect(*way) == Effect::Refuses {
+            Effect::Ends
         } else {
             removal.effect(*way)
         };
@@ -310,6 +317,9 @@ async fn take_access_away(removal: Removal, state: State) -> Result {
         };
         probe::eventually(&format!("{effect:?} at {way:?}"), check).await?;
     }
+    if end_revoked && !waits && matches!(removal, Removal::Grant | Removal::AgentAllow) {
+        return bystander.expect_reset().await;
+    }
     bystander.check().await
 }
 
@@ -317,8 +327,16 @@ async fn check_all_removals(state: State) -> Result {
     let removals = Removal::ALL
         .into_iter()
         .filter(|it| state != State::Draining || !it.is_at_agent());
-    let cases = removals.map(|removal| async move {
-        let result = Box::pin(take_access_away(removal, state)).await;
+    check_removals(removals, state, false).await
+}
+
+async fn check_removals(
+    removals: impl IntoIterator<Item = Removal>,
+    state: State,
+    end_revoked: bool,
+) -> Result {
+    let cases = removals.into_iter().map(|removal| async move {
+        let result = Box::pin(take_access_away(removal, state, end_revoked)).await;
         result.with_context(|| format!("{removal:?}"))
     });
     try_join_all(cases).await.map(drop)

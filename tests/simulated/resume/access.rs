@@ -2,14 +2,14 @@
 
 use anyhow::{bail, ensure};
 use mesh_harness::Result;
-use mesh_harness::sim::{NodeId, World, run};
+use mesh_harness::sim::{Link, NodeId, World, run};
 use mesh_proto::allow::AllowList;
 use node::config::NodeConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::sockets::expect_reset;
 use super::support::{
-    DETECTION, Resumable, SECOND, expect_no_request_to_resume, grant, resumptions,
+    DETECTION, Resumable, SECOND, detached_streams, expect_no_request_to_resume, grant, resumptions,
 };
 
 const KICK: &[u8] = b"POST /api/v1/agents/a-1/kick HTTP/1.1\r\nhost: localhost\r\n\
@@ -154,6 +154,75 @@ fn a_stream_survives_a_refused_move() -> Result {
         ensure!(cut > 0, "the stream has moved without a grant");
         sockets.exchange().await
     })
+}
+
+/// Only one of the two proxies on the path loses the grant.
+#[test]
+fn each_proxy_on_the_path_ends_a_revoked_stream() -> Result {
+    run(
+        "each_proxy_on_the_path_ends_a_revoked_stream",
+        async |world| {
+            let fleet = Resumable::start_with(world, 2, &|plan| {
+                plan.config.connection_count = Some(1);
+                Ok(())
+            })
+            .await?;
+            for timeout_secs in [120, 0] {
+                fleet.user.client.set_resume_timeout(timeout_secs * SECOND);
+                for &proxy in &fleet.proxies {
+                    let mut sockets = fleet.open().await?;
+                    world.settings(proxy).set_end_revoked(true);
+                    grant_only(world, proxy, "user:*")?;
+                    sockets.exchange().await?;
+                    grant_only(world, proxy, "user:bob")?;
+                    sockets.expect_resets(SECOND).await?;
+                    grant_only(world, proxy, "user:alice")?;
+                }
+            }
+            expect_no_request_to_resume(world, fleet.agent)
+        },
+    )
+}
+
+#[test]
+fn a_revoked_stream_frees_its_target_without_its_user() -> Result {
+    run(
+        "a_revoked_stream_frees_its_target_without_its_user",
+        async |world| {
+            let fleet = Resumable::start(world).await?;
+            let mut sockets = fleet.open().await?;
+            world.net().set_link(
+                fleet.user_host,
+                fleet.proxies[0],
+                Link::latency(60 * SECOND),
+            );
+            world.settings(fleet.proxies[0]).set_end_revoked(true);
+            grant_only(world, fleet.proxies[0], "user:bob")?;
+            expect_reset(&mut sockets.target, SECOND).await.map(drop)
+        },
+    )
+}
+
+#[test]
+fn an_agent_ends_a_revoked_stream_that_has_no_path() -> Result {
+    run(
+        "an_agent_ends_a_revoked_stream_that_has_no_path",
+        async |world| {
+            let fleet = Resumable::start_with(world, 1, &|_| Ok(())).await?;
+            let mut sockets = fleet.open().await?;
+            world.kill(fleet.proxies[0]);
+            world.run_for(DETECTION).await;
+            ensure!(detached_streams(world, fleet.agent)? == 1.0);
+            world
+                .settings(fleet.agent)
+                .set_end_revoked(true)
+                .deny("user:alice")?;
+            world.reload(fleet.agent)?;
+            expect_reset(&mut sockets.target, SECOND).await?;
+            ensure!(detached_streams(world, fleet.agent)? == 0.0);
+            Ok(())
+        },
+    )
 }
 
 fn grant_only(world: &mut World, proxy: NodeId, who: &str) -> Result {

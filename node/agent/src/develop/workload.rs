@@ -93,18 +93,17 @@ pub(crate) async fn serve(
             return;
         }
     };
-    let mut reloads = agent.config.changes();
+    let version = agent.config.version();
     let check = || denied::check_certificate(&agent.config(), &certificate);
     // A certificate that is denied already gets a response with the reason.
     let denial = check().err();
-    let denied_later = async {
-        loop {
-            reloads.changed().await;
-            if let Err(why) = check() {
-                return why;
-            }
+    let denied_later = agent.config.first_error(|| {
+        if agent.config.version() == version {
+            Ok(())
+        } else {
+            check()
         }
-    };
+    });
     let developer = Developer {
         agent: agent.clone(),
         user: actor,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use mesh_core::link::revocation;
 use mesh_core::observe::metrics::{StreamMeter, StreamTotals};
 use mesh_io::clock::whole_ms;
 use mesh_proto::name::{Cluster, NodeName};
@@ -34,6 +35,12 @@ impl Drop for AccessEntry<'_> {
 }
 
 impl AccessEntry<'_> {
+    pub(super) fn note_revoked(&self) {
+        if let Some(meter) = &self.meter {
+            meter.note_cut(revocation::CUT);
+        }
+    }
+
     /// `resumptions` is the number of later paths of a resumable stream.
     pub(super) fn log(&self, totals: StreamTotals, resumptions: Option<u64>) {
         let (result, why) = match &self.result {

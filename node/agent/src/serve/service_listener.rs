@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, select_all};
+use futures_util::future::{OptionFuture, join, select_all};
 use mesh_io::forward;
 use mesh_io::net::{Listener, Socket};
 use mesh_io::tasks::{Tasks, sleep_until};
@@ -18,6 +18,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::TaskTracker;
 
+use super::revocation::local_client_revoked;
 use super::{ServeContext, split};
 use crate::develop::intercepts::split::CONNECT_TIMEOUT;
 
@@ -173,10 +174,13 @@ async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn S
             return;
         }
     };
-    if let (Err(error), _) = tokio::join!(
-        forward::sockets(client, target.socket),
-        OptionFuture::from(target.relay)
-    ) {
+    let revoked = local_client_revoked(&agent, &service, target.socket.peer_addr());
+    let (forwarded, _) = tokio::select! {
+        biased;
+        () = revoked => return,
+        both = join(forward::sockets(client, target.socket), OptionFuture::from(target.relay)) => both,
+    };
+    if let Err(error) = forwarded {
         tracing::debug!(target: LOG_TARGET, %service, %error, "a connection to service.listen failed");
     }
 }

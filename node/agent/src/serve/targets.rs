@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::config::{AgentSpec, ServiceConfig};
-use mesh_core::link::denied;
-use mesh_core::link::flow::{self, FlowEnd, TargetEnd};
+use mesh_core::link::flow::TargetEnd;
 use mesh_core::link::targets::Targets;
 use mesh_io::net::{BoxFuture, Socket};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
-use mesh_proto::wire::{Dial, Refused};
+use mesh_proto::wire::Refused;
 use tokio::time::{Instant, timeout_at};
 
 use super::ServeContext;
@@ -66,38 +65,22 @@ pub(super) async fn connect_flow(
     .map_err(Refused::from)
 }
 
-/// Makes the flow of `dial` end when the agent would refuse that dial, or connect it to another address.
-pub(super) fn while_allowed<'a>(
-    context: &'a ServeContext,
-    dial: &'a Dial,
-    end: Box<TargetEnd>,
-) -> Box<dyn FlowEnd + 'a> {
-    let addresses = end.addresses();
-    let changes = [
-        context.pool.config.changes(),
-        context.develop.kubernetes.services.changes(),
-    ];
-    flow::while_valid(end, changes, move || {
-        let settings = DialSettings::now(context, &dial.target);
-        denied::check_principal(&settings.config, &dial.principal).is_ok()
-            && settings
-                .targets(context)
-                .permits_flow(&dial.target, &addresses)
-    })
-}
-
 /// Checks that an open connection to `target`, which has reached `peer`, would still be allowed.
 pub(super) async fn check_connected(
     context: &ServeContext,
     target: &Target,
     peer: Option<SocketAddr>,
 ) -> Result<(), Refused> {
-    if matches!(target, Target::Service(name) if context.develop.intercepts.exposed(name).is_some())
-    {
+    if is_exposed(context, target) {
         return Ok(());
     }
     let settings = DialSettings::now(context, target);
     Ok(settings.targets(context).check(target, peer).await?)
+}
+
+/// Whether `target` is a port of a developer session, which needs no rule in `agent.allow`.
+pub(super) fn is_exposed(context: &ServeContext, target: &Target) -> bool {
+    matches!(target, Target::Service(name) if context.develop.intercepts.exposed(name).is_some())
 }
 
 pub(super) fn timed_out(target: &Target, deadline: Duration) -> Refused {
@@ -106,14 +89,14 @@ pub(super) fn timed_out(target: &Target, deadline: Duration) -> Refused {
 }
 
 /// The settings that apply to one dial, whatever a reload changes meanwhile.
-struct DialSettings {
+pub(super) struct DialSettings {
     config: Arc<AgentSpec>,
     /// The dialled service, if it was discovered and the config has none of its name.
     discovered: Option<Box<ServiceConfig>>,
 }
 
 impl DialSettings {
-    fn now(context: &ServeContext, target: &Target) -> Self {
+    pub(super) fn now(context: &ServeContext, target: &Target) -> Self {
         let (config, discovered) = (context.config(), context.develop.kubernetes.services.now());
         let found = discovered
             .iter()
@@ -126,7 +109,7 @@ impl DialSettings {
         }
     }
 
-    fn targets<'a>(&'a self, context: &'a ServeContext) -> Targets<'a> {
+    pub(super) fn targets<'a>(&'a self, context: &'a ServeContext) -> Targets<'a> {
         let discovered = self.discovered.as_deref();
         Targets {
             network: &context.pool.network,

@@ -19,6 +19,7 @@ use axum::middleware::{self, Next};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use mesh_core::config::IngressAuth;
+use mesh_core::link::revocation;
 use mesh_io::http::web;
 use mesh_io::live::Live;
 use mesh_proxy::{Caller, LoginLog, RefusedLogin, Secret};
@@ -49,8 +50,8 @@ impl Guard {
     }
 
     async fn check(State(guard): State<Self>, mut request: Request, next: Next) -> Response {
-        match guard.authenticate(request.method(), request.headers()) {
-            Ok(caller) => request.extensions_mut().insert(caller),
+        let caller = match guard.authenticate(request.method(), request.headers()) {
+            Ok(caller) => caller,
             Err(response) => {
                 if response.status() == StatusCode::UNAUTHORIZED {
                     guard.log_refusal(&request);
@@ -58,6 +59,7 @@ impl Guard {
                 return *response;
             }
         };
+        request.extensions_mut().insert(caller.clone());
         let (method, headers) = (request.method().clone(), request.headers().clone());
         let response = next.run(request).await;
         let content_type = response.headers().get(header::CONTENT_TYPE);
@@ -66,10 +68,13 @@ impl Guard {
         }
         // A viewer of events sends no further request that could be rejected.
         let rejected = async move {
-            let mut changes = guard.auth.changes();
-            while guard.authenticate(&method, &headers).is_ok() {
-                changes.changed().await;
-            }
+            let check = || guard.authenticate(&method, &headers).map(drop);
+            guard.auth.first_error(check).await;
+            revocation::log(
+                &caller,
+                None,
+                "admin.auth no longer admits this viewer of events",
+            );
         };
         response.map(|body| Body::from_stream(body.into_data_stream().take_until(rejected)))
     }

@@ -196,10 +196,20 @@ impl TokenTable {
     /// Returns the name of the presented token, or `None` if the table does not have it.
     #[must_use]
     pub fn matches(&self, presented: &[u8]) -> Option<&TokenName> {
-        if presented.len() > TOKEN_CHARS_MAX {
-            return None;
-        }
-        self.by_digest.get(&digest_of(presented))
+        self.find(presented).map(|(_, name)| name)
+    }
+
+    /// Like [`Self::matches`]. Also returns the digest, by which a later table can be checked.
+    #[doc(hidden)]
+    pub fn find(&self, presented: &[u8]) -> Option<(Digest, &TokenName)> {
+        let digest = (presented.len() <= TOKEN_CHARS_MAX).then(|| digest_of(presented))?;
+        Some((digest, self.name_of(&digest)?))
+    }
+
+    /// Returns the name of the token with this digest.
+    #[doc(hidden)]
+    pub fn name_of(&self, digest: &Digest) -> Option<&TokenName> {
+        self.by_digest.get(digest)
     }
 
     /// Whether one of `tables` has the presented token, which is hashed only once.

@@ -91,6 +91,15 @@ impl Settings {
         self
     }
 
+    /// Sets `proxy.end_revoked` or `agent.end_revoked`: whether a reload ends the streams that the node would now refuse.
+    pub fn set_end_revoked(&mut self, ends: bool) -> &mut Self {
+        match &mut self.0.base {
+            RoleBase::Proxy(proxy) => proxy.end_revoked = ends,
+            RoleBase::Agent(agent) => agent.end_revoked = ends,
+        }
+        self
+    }
+
     /// Sets `proxy.adopt_denials`: whether this proxy also enforces the deny lists of its peers.
     pub fn set_adopt_denials(&mut self, adopts: bool) -> &mut Self {
         if let RoleBase::Proxy(proxy) = &mut self.0.base {

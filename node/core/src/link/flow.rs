@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::port::FlowPorts;
 pub use self::port::{FlowOrigin, NodePorts};
-pub use self::revocable::{until, while_valid};
+pub use self::revocable::until;
 pub use self::route::FlowAddresses;
 pub(crate) use self::route::RouteWatch;
 pub use self::target::TargetEnd;

@@ -128,8 +128,35 @@ impl Targets<'_> {
             .ok_or_else(|| self.not_allowed(target, ""))
     }
 
-    /// Whether `target` still means the `addresses` of an open flow, and these are allowed. It resolves no host name.
-    pub fn permits_flow(&self, target: &Target, addresses: &FlowAddresses) -> bool {
+    /// Checks the right to an open connection to `target`, which has reached `peer`. It resolves no host name, and a
+    /// service may have moved to another allowed address.
+    pub fn check_open(&self, target: &Target, peer: Option<SocketAddr>) -> Result<(), String> {
+        let (allow, tcp) = (self.allow, IpProtocol::Tcp);
+        let text = |error: TargetError| error.diagnosis.to_string();
+        let target = self.resolve_service(tcp, target).map_err(text)?;
+        let is_allowed = if let Target::Host { host, port } = target {
+            peer.is_none_or(|peer| allow.permits_resolved(tcp, host, (peer.ip(), *port).into()))
+        } else {
+            allow.permits(tcp, target)
+        };
+        if is_allowed || peer.is_some_and(|peer| allow.permits_address(peer)) {
+            return Ok(());
+        }
+        Err(text(self.not_allowed(target, "")))
+    }
+
+    /// Checks that `target` still means the `addresses` of an open flow, and that these are allowed. It resolves no host name.
+    pub fn check_flow(&self, target: &Target, addresses: &FlowAddresses) -> Result<(), String> {
+        if self.permits_flow(target, addresses) {
+            return Ok(());
+        }
+        let (target, list) = (IpProtocol::Udp.to(target), self.list);
+        Err(format!(
+            "{target} has another address, or is no longer in {list}"
+        ))
+    }
+
+    fn permits_flow(&self, target: &Target, addresses: &FlowAddresses) -> bool {
         let (udp, remotes) = (IpProtocol::Udp, &addresses.remotes);
         match self.resolve_service(udp, target) {
             Ok(target @ Target::Address(address)) => {

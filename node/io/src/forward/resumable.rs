@@ -294,10 +294,14 @@ impl Drop for Relay {
 
 /// Forwards between two tunnels of a resumable stream. Unlike [`super::tunnels`], it passes a failure on at once: the
 /// ends keep the bytes, and their timeouts run. When `superseded` completes, it ends the path, so that they find a better one.
+///
+/// When `revoked` completes, the stream ends for good at `b`. The origin at `a` requests another path, and so receives
+/// the reason.
 pub async fn pass(
     mut a: TunnelStream,
     mut b: TunnelStream,
     superseded: impl Future<Output = ()>,
+    revoked: impl Future<Output = ()>,
 ) -> Result<(), ForwardError> {
     let both = try_join(
         relay(&mut a.recv, &mut b.send),
@@ -305,8 +309,14 @@ pub async fn pass(
     );
     let relayed = tokio::select! {
         biased;
-        relayed = both => relayed.map_err(|(error, _)| error),
-        () = superseded => Err(StreamError::Closed),
+        () = revoked => None,
+        relayed = both => Some(relayed.map_err(|(error, _)| error)),
+        () = superseded => Some(Err(StreamError::Closed)),
+    };
+    let Some(relayed) = relayed else {
+        a.abort(ResetCode::Cancelled);
+        b.abort(ResetCode::Refused);
+        return Err(StreamError::Closed.into());
     };
     let Err(error) = relayed else {
         tokio::join!(a.send.stopped(), b.send.stopped());

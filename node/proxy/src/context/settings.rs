@@ -3,7 +3,6 @@
 mod adoption;
 mod default_access;
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +10,11 @@ use certs::Credentials;
 use mesh_core::config::secret::Digest;
 use mesh_core::config::{AccessRules, DenyList, ProxySpec, TrustConfig};
 use mesh_core::link::connections::TrackedConnection;
+use mesh_core::link::denied;
 use mesh_core::link::denied::DenyAdditions;
 use mesh_core::link::quic::{Connection, identity};
 use mesh_core::link::renewal::RenewalHistory;
 use mesh_core::link::trust::{Trust, TrustChange};
-use mesh_core::link::{denied, final_end};
 use mesh_core::observe::metrics::NodeMetrics;
 use mesh_core::observe::problems::{LastReload, Rejection};
 use mesh_io::changes::{Changes, Watcher};
@@ -43,6 +42,9 @@ pub struct ProxySettings {
     pub renewals: RenewalHistory,
     /// The changes of `proxy.allow`.
     pub(crate) allow_changes: Changes,
+    /// Makes open streams check their rights again. A reload notifies it after its last step, so that no stream is
+    /// judged by a mix of two configs.
+    pub(crate) access_changes: Changes,
     pub(crate) config: Arc<Live<ProxySpec>>,
     /// The last accepted config, also with the keys that wait for a restart. A follower combines it with each snapshot.
     pub(crate) written: Live<ProxySpec>,
@@ -74,6 +76,7 @@ impl ProxySettings {
             )),
             renewals: RenewalHistory::default(),
             allow_changes: Changes::default(),
+            access_changes: Changes::default(),
             policy: Live::new(config.policy()),
             deny_digest: Live::new(config.deny.digest()),
             config_digests: Live::new(config.config_digests()),
@@ -176,6 +179,7 @@ impl ProxySettings {
         self.deny_digest.replace(deny.digest());
         // A renewal may replace the credentials meanwhile.
         self.config.edit(|config| config.deny = deny.clone());
+        self.access_changes.notify();
     }
 
     /// Adopts the lists of the `connected` peers, or forgets all lists if this proxy adopts none.
@@ -186,6 +190,7 @@ impl ProxySettings {
         if self.adoption.update(connected) {
             // Open connections are checked again after each change of the config.
             self.config.edit(|_| {});
+            self.access_changes.notify();
         }
     }
 
@@ -252,26 +257,6 @@ impl ProxySettings {
         Box::pin(self.clock.sleep_past(not_after)).await;
         let expired = certs::format_utc(not_after);
         format!("the certificate with which the client uses service:kube expired at {expired}")
-    }
-
-    /// Completes with the reason when `tls.deny` denies the client certificate of an ingress connection, or its final
-    /// end has passed. Never completes for `None`.
-    pub async fn denied(&self, certificate: Option<&CertificateDer<'_>>) -> String {
-        let Some(certificate) = certificate else {
-            return std::future::pending().await;
-        };
-        let mut changes = self.config.changes();
-        let mut ended = pin!(final_end::passed(certificate, &self.clock));
-        loop {
-            if let Err(why) = self.check_certificate(certificate) {
-                return why;
-            }
-            tokio::select! {
-                biased;
-                why = &mut ended => return why,
-                () = changes.changed() => {}
-            }
-        }
     }
 }
 

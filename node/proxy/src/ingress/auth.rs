@@ -2,8 +2,10 @@
 
 use http::header::{AUTHORIZATION, COOKIE, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method};
+use mesh_core::config::secret::Digest;
 use mesh_core::config::{AuthSpec, TokenTable};
 use mesh_io::http::web;
+use mesh_proto::name::TokenName;
 use mesh_proto::principal::Principal;
 
 use crate::access_log::logins::Secret;
@@ -13,6 +15,20 @@ const TOKEN_HEADER: &str = "x-mesh-token";
 
 /// The cookie with the proof of a token. Browsers let only the host itself set a cookie with this prefix.
 const PROOF_COOKIE: &str = "__Host-mesh-token=";
+
+/// The token of an authenticated request.
+pub(super) struct AcceptedToken {
+    pub(super) principal: Principal,
+    pub(super) digest: Digest,
+}
+
+impl AcceptedToken {
+    fn of(found: Option<(Digest, &TokenName)>) -> Result<Self, AuthError> {
+        let (digest, name) = found.ok_or(AuthError::Unknown)?;
+        let principal = Principal::Token(name.clone());
+        Ok(Self { principal, digest })
+    }
+}
 
 /// Why a request could not be authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -58,7 +74,7 @@ impl AuthError {
     }
 }
 
-/// Returns the principal of the request's token, and removes the token, so that the target does not
+/// Returns the request's token, and removes it, so that the target does not
 /// receive it.
 ///
 /// `Authorization` is used only without an `X-Mesh-Token`, and is otherwise forwarded to the target.
@@ -68,13 +84,13 @@ impl AuthError {
 pub(super) fn by_token(
     tokens: &TokenTable,
     headers: &mut HeaderMap,
-) -> Result<Principal, AuthError> {
+) -> Result<AcceptedToken, AuthError> {
     let token = web::presented_token(headers).ok_or(AuthError::Missing)?;
-    let name = tokens.matches(token).ok_or(AuthError::Unknown)?.clone();
+    let token = AcceptedToken::of(tokens.find(token))?;
     if headers.remove(TOKEN_HEADER).is_none() {
         headers.remove(AUTHORIZATION);
     }
-    Ok(Principal::Token(name))
+    Ok(token)
 }
 
 /// Like [`by_token_or_password`], for a site of the name `host`. Also returns a `Set-Cookie` for the response.
@@ -87,13 +103,13 @@ pub(super) fn at_site(
     method: &Method,
     headers: &mut HeaderMap,
     is_own_origin: impl Fn(&HeaderValue) -> bool,
-) -> Result<(Principal, Option<HeaderValue>), AuthError> {
+) -> Result<(AcceptedToken, Option<HeaderValue>), AuthError> {
     let is_page = headers
         .get("sec-fetch-dest")
         .is_some_and(|destination| destination == "document");
     let password = is_page.then(|| web::browser_password(headers)).flatten();
     match by_token_or_password(tokens, method, headers, &is_own_origin) {
-        Ok(principal) => {
+        Ok(token) => {
             let cookie = password
                 .filter(|password| tokens.matches(password).is_some())
                 .map(|password| TokenTable::proof(&password, host))
@@ -101,7 +117,7 @@ pub(super) fn at_site(
                 .map(|proof| {
                     format!("{PROOF_COOKIE}{proof}; Path=/; Secure; HttpOnly; SameSite=Strict")
                 });
-            Ok((principal, cookie.and_then(|cookie| cookie.try_into().ok())))
+            Ok((token, cookie.and_then(|cookie| cookie.try_into().ok())))
         }
         Err(error)
             if headers.contains_key(TOKEN_HEADER) || !headers.contains_key(AUTHORIZATION) =>
@@ -110,14 +126,13 @@ pub(super) fn at_site(
         }
         Err(error) => {
             let proof = presented_proof(headers).ok_or(error)?;
-            let name = tokens.matches_proof(proof, host);
+            let found = tokens.matches_proof(proof, host);
             // A token that was compared must be reported as unknown, or guesses would not be logged as such.
-            let is_guess = error == AuthError::Unknown && name.is_none();
+            let is_guess = error == AuthError::Unknown && found.is_none();
             if !is_guess && is_cross_site(method, headers, is_own_origin) {
                 return Err(AuthError::CrossSite);
             }
-            let name = name.ok_or(AuthError::Unknown)?;
-            Ok((Principal::Token(name.clone()), None))
+            Ok((AcceptedToken::of(found)?, None))
         }
     }
 }
@@ -145,22 +160,22 @@ fn by_token_or_password(
     method: &Method,
     headers: &mut HeaderMap,
     is_own_origin: impl Fn(&HeaderValue) -> bool,
-) -> Result<Principal, AuthError> {
+) -> Result<AcceptedToken, AuthError> {
     let Some(password) = web::browser_password(headers) else {
         return by_token(tokens, headers);
     };
-    let name = tokens.matches(&password);
-    let principal = if headers.contains_key(TOKEN_HEADER) {
+    let found = tokens.find(&password);
+    let token = if headers.contains_key(TOKEN_HEADER) {
         by_token(tokens, headers)?
     } else if is_cross_site(method, headers, is_own_origin) {
         return Err(AuthError::CrossSite);
     } else {
-        Principal::Token(name.ok_or(AuthError::Unknown)?.clone())
+        AcceptedToken::of(found)?
     };
-    if name.is_some() {
+    if found.is_some() {
         headers.remove(AUTHORIZATION);
     }
-    Ok(principal)
+    Ok(token)
 }
 
 /// Removes each `Authorization` that contains a token of one of `auths`, and the cookie of [`at_site`], whether or not
@@ -307,7 +322,7 @@ mod tests {
                     headers.insert(name, value.parse().unwrap());
                 }
             }
-            let found = by_token(&tokens, &mut headers);
+            let found = by_token(&tokens, &mut headers).map(|token| token.principal);
             let expected = result.map(|()| Principal::Token("ci".parse().unwrap()));
             assert_eq!(found, expected, "{mesh:?} {authorization:?}");
             assert_eq!(

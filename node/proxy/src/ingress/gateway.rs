@@ -13,7 +13,6 @@ use mesh_io::http::connection::ConnectionState;
 use mesh_io::http::refusal;
 use mesh_io::net::Socket;
 use mesh_io::slots::Slot;
-use mesh_io::tasks::when_woken;
 use mesh_io::throttle::Throttle;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::Cluster;
@@ -24,6 +23,7 @@ use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::revocation::{AdmittedClient, CurrentStream};
 use super::tls::{ClientTls, ONLY_USERS, has_client_left};
 use super::{Ingress, IngressError, ServeConnection, shards, tcp};
 use crate::access_log::logins::{LoginLog, RefusedLogin, Secret};
@@ -88,13 +88,14 @@ impl ServeConnection for Server {
             peer,
             tls,
             admitted: Mutex::default(),
+            stream: CurrentStream::default(),
             slot: Mutex::default(),
             last_response: OnceLock::new(),
         });
         tokio::select! {
             // A denied certificate must not cause a dial.
             biased;
-            why = when_woken(client.revoked()) => {
+            why = ingress.revoked(&client.tls, || client.check()) => {
                 tracing::warn!(target: LOG_TARGET, listen = %ingress.address, ?peer, why, "ended a connection of a user");
             }
             () = gateway::serve(socket, &client, ingress.leaving()) => {}
@@ -134,6 +135,7 @@ struct GatewayClient {
     tls: ClientTls,
     /// The password of the last admitted request, which each reload checks again.
     admitted: Mutex<Option<Vec<u8>>>,
+    stream: CurrentStream,
     /// Counts the connection for the target of its last request.
     slot: Mutex<Option<Slot>>,
     /// Makes a drain wait until the client has read the response after which the connection ends.
@@ -177,48 +179,46 @@ impl GatewayClient {
         }
     }
 
-    /// Completes with the reason when the client's token or certificate no longer permits its connection. A tunnel has no
-    /// next request that could be refused.
-    async fn revoked(&self) -> String {
+    /// Checks that the connection may continue. Its token or certificate counts even without `end_revoked`, because a
+    /// tunnel has no next request that could be refused.
+    fn check(&self) -> Result<(), String> {
         let ingress = &self.server.ingress;
-        let no_longer_admitted = async {
-            let mut changes = ingress.settings.changes();
-            loop {
-                changes.changed().await;
-                let admitted = self.admitted.lock().clone();
-                if let Some(Err(error)) = admitted.map(|password| self.actor(&password)) {
-                    return error.to_string();
-                }
-            }
+        let mut client = AdmittedClient {
+            address: self.peer.map(|peer| peer.ip()),
+            tls: Some(&self.tls),
+            ..AdmittedClient::default()
         };
-        tokio::select! {
-            biased;
-            why = self.token_removed_with_ingress() => why.to_owned(),
-            why = ingress.denied(&self.tls) => why,
-            why = no_longer_admitted => why,
+        let password = self.admitted.lock().clone();
+        match (password, ingress.ends_revoked()) {
+            (Some(password), true) => {
+                if let AuthSpec::Tokens(tokens) = &ingress.settings().config.auth {
+                    client.token = tokens.find(&password).map(|(digest, _)| digest);
+                }
+                self.stream
+                    .check(&ingress.context.router, ingress.readmit(&client))
+            }
+            (None, true) => ingress.settings_for(&client).map(drop),
+            (Some(password), false) => {
+                self.actor(&password).map_err(|error| error.to_string())?;
+                self.check_after_removal(&password)
+            }
+            (None, false) => Ok(()),
         }
     }
 
     /// A removed ingress gets no new settings. Its tunnels continue while another ingress accepts their token.
-    async fn token_removed_with_ingress(&self) -> &'static str {
+    fn check_after_removal(&self, password: &[u8]) -> Result<(), String> {
         let ingress = &self.server.ingress;
-        let proxy = &ingress.context.settings;
-        ingress.removed.cancelled().await;
-        let had_tokens = self.needs_password();
-        let mut changes = proxy.changes();
-        loop {
-            let password = self.admitted.lock().clone().filter(|_| had_tokens);
-            let is_known = |password: Vec<u8>| {
-                let accepts = |auth: &AuthSpec| matches!(auth, AuthSpec::Tokens(tokens) if tokens.matches(&password).is_some());
-                let config = proxy.config();
-                let bound = config.ingresses.iter().map(|other| &other.auth);
-                bound.chain(&config.unbound_auth).any(accepts)
-            };
-            if !password.is_none_or(is_known) {
-                return "the ingress was removed, and no other one accepts the token";
-            }
-            changes.changed().await;
+        let config = ingress.context.settings.config();
+        let accepts = |auth: &AuthSpec| matches!(auth, AuthSpec::Tokens(tokens) if tokens.matches(password).is_some());
+        let bound = config.ingresses.iter().map(|other| &other.auth);
+        if ingress.removed.is_cancelled()
+            && self.needs_password()
+            && !bound.chain(&config.unbound_auth).any(accepts)
+        {
+            return Err("the ingress was removed, and no other one accepts the token".to_owned());
         }
+        Ok(())
     }
 }
 
@@ -322,6 +322,7 @@ impl Gateway for GatewayClient {
                 trace: Some(trace),
             }
         })?;
+        self.stream.set(&context.router, &stream);
         if self.is_about_to_leave() {
             self.last_response
                 .get_or_init(|| context.lifecycle.gate.continued());

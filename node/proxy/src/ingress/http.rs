@@ -23,6 +23,7 @@
 //! | `body` | forwarding of bodies |
 //! | `upgrade` | forwarding after `101 Switching Protocols` |
 //! | `notice` | moves clients off their connections during the notice of a drain |
+//! | `revocation` | ends the open requests that are no longer allowed |
 //! | `access` | the access log |
 //! | `timing` | divides the time of a request into waiting, tunnel and application |
 
@@ -43,6 +44,7 @@ mod pool;
 mod preflight;
 mod resets;
 mod respond;
+mod revocation;
 mod route;
 mod site_path;
 pub(crate) mod target_tls;
@@ -146,8 +148,9 @@ impl Server {
         };
         tokio::select! {
             biased;
-            why = self.ingress.denied(&user.tls) => why,
+            why = self.ingress.revoked(&user.tls, || Ok(())), if user.tls.certificate().is_some() => why,
             why = expired, if user.tls.not_after.is_some() => why,
+            else => std::future::pending().await,
         }
     }
 
@@ -202,8 +205,11 @@ impl Server {
         service_fn(move |mut request| {
             let (server, user) = (server.clone(), user.clone());
             shards::in_connection(pin_in_place(|| async move {
-                // A client can delay the end of an HTTP/2 connection, and a removed ingress gets no new `auth`.
-                if server.ingress.removed.is_cancelled() && !user.state.is_http1() {
+                // A client can delay the end of an HTTP/2 connection, and a removed ingress gets no new `auth`. With
+                // `end_revoked`, the last request of an HTTP/1 connection is refused too.
+                if server.ingress.removed.is_cancelled()
+                    && (!user.state.is_http1() || server.ingress.ends_revoked())
+                {
                     return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
                 }
                 let last = LastRequest::of(&request);
@@ -280,7 +286,7 @@ impl ServeConnection for Server {
     }
 
     async fn background(self: Arc<Self>) {
-        let mut watching = std::pin::pin!(self.open_requests.watch());
+        let mut watching = std::pin::pin!(self.open_requests.watch(&self.ingress));
         tokio::select! {
             () = self.ingress.leaving() => {}
             () = self.upstream.sweep() => {}

@@ -158,7 +158,7 @@ impl Ingresses {
     }
 
     /// Replaces the ingresses with those that were prepared for `config`. Removed ones accept no further
-    /// connections, but their open connections continue.
+    /// connections. This is the last step of a reload, after which all open streams check their rights.
     pub(crate) fn replace(&mut self, prepared: Vec<PreparedIngress>, config: &ProxySpec) {
         let env = &self.context.env;
         let staying: SortedSet<_> = prepared
@@ -224,6 +224,9 @@ impl Ingresses {
         self.addresses.replace(addresses);
         let ports = self.running.iter().filter_map(|ingress| ingress.as_port());
         self.ports.replace(ports.collect());
+        let running = self.running.iter().map(Arc::downgrade).collect();
+        self.context.running.replace(running);
+        self.context.settings.access_changes.notify();
     }
 }
 

@@ -10,6 +10,7 @@ use mesh_io::net::rewound::Rewound;
 use tokio::io::AsyncWriteExt as _;
 
 use super::client_hello::{self, Opening};
+use super::revocation::{AdmittedClient, CurrentStream, SiteVisit};
 use super::tls::{ClientTls, has_client_left};
 use super::{Ingress, IngressError, ServeConnection, http, shards, tcp};
 
@@ -28,8 +29,14 @@ pub(super) struct Server {
 
 enum SiteConnection {
     Http(Box<dyn Socket>, ClientTls),
-    /// Has the label of the site.
-    Passthrough(Box<dyn Socket>, String, Backend),
+    Passthrough(Box<dyn Socket>, PassthroughSite),
+}
+
+struct PassthroughSite {
+    label: String,
+    /// The server name of the client's handshake.
+    host: String,
+    backend: Backend,
 }
 
 impl Server {
@@ -62,6 +69,39 @@ impl Server {
                 }
             }
             Opening::Tls(name) => self.accept_named(socket, name).await,
+        }
+    }
+
+    async fn pass_through(&self, socket: Box<dyn Socket>, site: &PassthroughSite) {
+        let (ingress, current) = (&self.ingress, CurrentStream::default());
+        let client = AdmittedClient {
+            address: socket.peer_addr().map(|peer| peer.ip()),
+            ..AdmittedClient::default()
+        };
+        let check = || {
+            if !ingress.ends_revoked() {
+                return Ok(());
+            }
+            let stream = current.get();
+            let visit = SiteVisit {
+                label: &site.label,
+                is_http_target: false,
+                host: &site.host,
+                path: "/",
+                destination: stream
+                    .as_ref()
+                    .map(|it| (&it.request.agent, &it.request.target)),
+            };
+            current.check(
+                &ingress.context.router,
+                ingress.readmit_at_site(&client, &visit),
+            )
+        };
+        socket.set_reset_on_close(true);
+        tokio::select! {
+            biased;
+            _ = ingress.context.settings.access_changes.first_error(check) => {}
+            () = tcp::forward_to(ingress, Some(&site.label), &site.backend, socket, None, &current) => {}
         }
     }
 
@@ -123,9 +163,13 @@ impl Server {
                     let is_admitted = [&settings.config.allow_from, &site.allow_from]
                         .into_iter()
                         .all(|networks| tcp::admits(&self.ingress, "sites", networks, &*socket));
-                    return Ok(is_admitted.then(|| {
-                        SiteConnection::Passthrough(socket, site.label.clone(), backend)
-                    }));
+                    let (label, host) = (site.label.clone(), name.clone());
+                    let site = PassthroughSite {
+                        label,
+                        host,
+                        backend,
+                    };
+                    return Ok(is_admitted.then(|| SiteConnection::Passthrough(socket, site)));
                 }
                 (_, None) => format!("no site for {name}"),
                 (_, Some(_)) => {
@@ -166,16 +210,9 @@ impl ServeConnection for Server {
             Ok(Some(SiteConnection::Http(socket, client))) => {
                 self.http.clone().serve_accepted(socket, client).await;
             }
-            Ok(Some(SiteConnection::Passthrough(socket, label, backend))) => {
+            Ok(Some(SiteConnection::Passthrough(socket, site))) => {
                 shards::pin_to_home();
-                Box::pin(tcp::forward_to(
-                    &self.ingress,
-                    Some(&label),
-                    &backend,
-                    socket,
-                    None,
-                ))
-                .await;
+                Box::pin(self.pass_through(socket, &site)).await;
             }
             Ok(None) => {}
             Err(error) if has_client_left(&error) => {}

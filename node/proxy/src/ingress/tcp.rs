@@ -1,16 +1,17 @@
 //! TCP ports, each of which forwards to one target of an agent.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_core::api::kube;
 use mesh_core::config::{AuthSpec, Backend, ClientNetworks, IngressProtocol};
 use mesh_core::link::dial::EarlyBytes;
 use mesh_io::net::Socket;
-use mesh_io::tasks::when_woken;
 use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
+use super::revocation::{AdmittedClient, CurrentStream};
 use super::tls::{ClientTls, ONLY_USERS, has_client_left};
 use super::{Ingress, IngressError, ServeConnection, proxy_protocol};
 use crate::context::metrics::outcomes::Outcome;
@@ -57,20 +58,60 @@ impl ServeConnection for Server {
             Ok((socket, client)) => {
                 let identity = client.identity.as_ref();
                 socket.set_reset_on_close(true);
-                tokio::select! {
-                    // A rejected client must not cause a dial.
-                    biased;
-                    why = when_woken(rejected(&self.ingress, &client, &backend)) => {
-                        tracing::warn!(target: LOG_TARGET, listen = %self.ingress.name, ?peer, why, "ended a connection of a user");
+                let current = CurrentStream::default();
+                let why = if is_of_former_authority(&self.ingress, &client) {
+                    "the client's certificate is not from the current auth.client_ca".to_owned()
+                } else {
+                    let check = || self.check(peer, &client, &current);
+                    let end = client
+                        .not_after
+                        .filter(|_| kube::is_target(&backend.target));
+                    tokio::select! {
+                        // A rejected client must not cause a dial.
+                        biased;
+                        why = self.ingress.revoked(&client, check) => why,
+                        why = self.ingress.context.settings.kube_access_expired(end) => why,
+                        () = forward_to(&self.ingress, None, &backend, socket, identity, &current) => return,
                     }
-                    () = forward_to(&self.ingress, None, &backend, socket, identity) => {}
-                }
+                };
+                tracing::warn!(target: LOG_TARGET, listen = %self.ingress.name, ?peer, why, "ended a connection of a user");
             }
             Err(error) if has_client_left(&error) => {}
             Err(error) => {
                 tracing::info!(target: LOG_TARGET, listen = %self.ingress.name, ?peer, %error, "TLS with a user failed");
             }
         }
+    }
+}
+
+impl Server {
+    /// Checks that a connection may continue. Without `end_revoked`, only another kind of `auth` ends it.
+    fn check(
+        &self,
+        peer: Option<SocketAddr>,
+        tls: &ClientTls,
+        current: &CurrentStream,
+    ) -> Result<(), String> {
+        let ingress = &self.ingress;
+        if ingress.ends_revoked() {
+            let client = AdmittedClient {
+                address: peer.map(|peer| peer.ip()),
+                tls: Some(tls),
+                ..AdmittedClient::default()
+            };
+            let admitted = ingress.readmit_at_port(&client, ingress.address.port() + self.offset);
+            return current.check(&ingress.context.router, admitted);
+        }
+        let auth = &ingress.settings().config.auth;
+        if *auth != AuthSpec::Open && tls.certificate().is_none() {
+            return Err(
+                "the ingress has auth, and the client has presented no certificate".to_owned(),
+            );
+        }
+        if *auth == AuthSpec::Users && tls.identity.is_none() {
+            return Err(ONLY_USERS.to_owned());
+        }
+        Ok(())
     }
 }
 
@@ -91,49 +132,14 @@ pub(super) fn admits(
     is_admitted
 }
 
-/// Completes with the reason when the client's certificate is denied, past its final end or of a former authority,
-/// when it is no user's and the ingress has `auth.users`, or when it has none and the ingress has `auth`.
-async fn rejected(ingress: &Ingress, client: &ClientTls, backend: &Backend) -> String {
-    if client.certificate().is_some() {
-        // The handshake may have begun before a reload.
-        let settings = ingress.settings();
-        if let AuthSpec::ClientCa(required) = &settings.config.auth
-            && client.client_ca.as_ref() != Some(required)
-            && !settings
-                .tls
-                .as_ref()
-                .is_some_and(|tls| tls.verifies(client, required))
-        {
-            return "the client's certificate is not from the current auth.client_ca".to_owned();
-        }
-        drop(settings);
-        // Boxed, so that connections without a certificate do not pay for its state.
-        return Box::pin(revoked(ingress, client, backend)).await;
-    }
-    let mut changes = ingress.settings.changes();
-    while ingress.settings().config.auth == AuthSpec::Open {
-        changes.changed().await;
-    }
-    "the ingress has auth, and the client has presented no certificate".to_owned()
-}
-
-async fn revoked(ingress: &Ingress, client: &ClientTls, backend: &Backend) -> String {
-    let proxy = &ingress.context.settings;
-    let end = client
-        .not_after
-        .filter(|_| kube::is_target(&backend.target));
-    let needs_user = async {
-        let mut changes = ingress.settings.changes();
-        while ingress.settings().config.auth != AuthSpec::Users {
-            changes.changed().await;
-        }
+/// Whether a reload has removed the client's authority during its handshake.
+fn is_of_former_authority(ingress: &Ingress, client: &ClientTls) -> bool {
+    let settings = ingress.settings();
+    let AuthSpec::ClientCa(required) = &settings.config.auth else {
+        return false;
     };
-    tokio::select! {
-        biased;
-        () = needs_user, if client.identity.is_none() => ONLY_USERS.to_owned(),
-        why = ingress.denied(client) => why,
-        why = proxy.kube_access_expired(end) => why,
-    }
+    let tls = settings.tls.as_ref();
+    client.certificate().is_some() && !tls.is_some_and(|tls| tls.verifies_open(client, required))
 }
 
 /// Dials the backend, and forwards the connection to its end. `site` is the label of a passthrough site.
@@ -143,6 +149,7 @@ pub(super) async fn forward_to(
     backend: &Backend,
     mut socket: Box<dyn Socket>,
     identity: Option<&Actor>,
+    current: &CurrentStream,
 ) {
     let (context, peer) = (&ingress.context, socket.peer_addr());
     // If an error occurs before the tunnel is open, the user receives a reset. An orderly end
@@ -199,6 +206,7 @@ pub(super) async fn forward_to(
     count(dialled.as_ref().err().map(|error| error.reason));
     match dialled {
         Ok((tunnel, trace)) => {
+            current.set(&context.router, &tunnel);
             if let Err(error) = ingress.forward(socket, tunnel).await {
                 tracing::debug!(target: LOG_TARGET, listen = %ingress.name, ?peer, trace = %trace.id(), %error, "a connection failed");
             }

@@ -8,14 +8,14 @@ use mesh_io::live::Live;
 use mesh_io::net::Socket;
 use mesh_proto::actor::Actor;
 use rustls::ServerConfig;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
+use super::IngressContext;
 use super::certificates::CertificateResolver;
 use super::tls_context::ServerContext;
-use super::{Ingress, IngressContext};
 use crate::context::settings::ProxySettings;
 use crate::context::web_tls::HANDSHAKE_TIMEOUT;
 
@@ -43,26 +43,13 @@ pub(super) struct ClientTls {
     pub(super) client_ca: Option<Authorities>,
     /// The context that has determined `identity`.
     verified_by: Weak<ServerContext>,
+    verified_at: Option<UnixTime>,
 }
 
 impl ClientTls {
     /// Returns the client's own certificate.
     pub(super) fn certificate(&self) -> Option<&CertificateDer<'static>> {
         self.chain.first()
-    }
-}
-
-impl Ingress {
-    /// Completes with the reason when the client's certificate is denied, and keeps that of a user for `mesh explain`.
-    pub(super) async fn denied(&self, client: &ClientTls) -> String {
-        let why = self.context.settings.denied(client.certificate()).await;
-        if let Some(user) = &client.identity {
-            self.context
-                .router
-                .refusals
-                .record_connection(&user.principal, &why);
-        }
-        why
     }
 }
 
@@ -160,11 +147,12 @@ impl Acceptor {
             .first()
             .and_then(|leaf| certs::Inspection::from_der(leaf).ok());
         let client = ClientTls {
-            identity: self.context.user(chain),
+            identity: self.context.user(chain, None),
             chain: chain.into(),
             not_after: leaf.map(|leaf| leaf.not_after),
             client_ca,
             verified_by: Arc::downgrade(&self.context),
+            verified_at: self.context.time.current_time(),
         };
         let adoption = &self.settings.adoption;
         if client.certificate().is_some() && !adoption.is_learned() {
@@ -179,7 +167,7 @@ impl Acceptor {
 
     /// Whether a new handshake with these authorities would accept the client's certificate.
     pub(super) fn verifies(&self, client: &ClientTls, authorities: &Authorities) -> bool {
-        self.context.verifies(authorities, &client.chain)
+        self.context.verifies(authorities, &client.chain, None)
     }
 
     /// Returns the client's principal, if the current authorities confirm it as a user of this cluster.
@@ -187,8 +175,22 @@ impl Acceptor {
         if client.verified_by.as_ptr() == Arc::as_ptr(&self.context) {
             client.identity.clone()
         } else {
-            self.context.user(&client.chain)
+            self.context.user(&client.chain, None)
         }
+    }
+
+    /// Like [`Self::verifies`], for an open stream, which outlasts the expiry of its certificate.
+    pub(super) fn verifies_open(&self, client: &ClientTls, authorities: &Authorities) -> bool {
+        client.client_ca.as_ref() == Some(authorities)
+            || self
+                .context
+                .verifies(authorities, &client.chain, client.verified_at)
+    }
+
+    /// Like [`Self::user`], for an open stream.
+    pub(super) fn user_of_open(&self, client: &ClientTls) -> Option<Actor> {
+        self.user(client)
+            .or_else(|| self.context.user(&client.chain, client.verified_at))
     }
 
     fn resolver(&self) -> io::Result<Arc<dyn ResolvesServerCert>> {

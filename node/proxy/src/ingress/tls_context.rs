@@ -12,7 +12,7 @@ use mesh_proto::actor::Actor;
 use mesh_proto::name::Cluster;
 use mesh_proto::site::SiteTable;
 use mesh_proto::sorted::SortedMap;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::time_provider::TimeProvider;
@@ -83,29 +83,45 @@ impl ServerContext {
         self.verifiers.get(&authorities.digest())
     }
 
-    /// Whether one of these authorities has issued the chain of a client.
-    pub(super) fn verifies(&self, authorities: &Authorities, chain: &[CertificateDer<'_>]) -> bool {
+    /// Whether one of these authorities has issued the chain of a client, which must be valid now or at `earlier`.
+    pub(super) fn verifies(
+        &self,
+        authorities: &Authorities,
+        chain: &[CertificateDer<'_>],
+        earlier: Option<UnixTime>,
+    ) -> bool {
         self.verifier(authorities)
-            .is_some_and(|verifier| self.is_valid(&**verifier, chain))
+            .is_some_and(|verifier| self.is_valid(&**verifier, chain, earlier))
     }
 
     /// Distinguishes users of this cluster from other clients with a certificate of `client_ca`.
-    pub(super) fn user(&self, chain: &[CertificateDer<'_>]) -> Option<Actor> {
+    pub(super) fn user(
+        &self,
+        chain: &[CertificateDer<'_>],
+        earlier: Option<UnixTime>,
+    ) -> Option<Actor> {
         let leaf = chain.first()?;
         let identity = Identity::from_certificate(leaf).ok()?;
         let is_user = identity.kind == Kind::User
             && identity.cluster == self.cluster
-            && self.is_valid(&*self.user_verifier, chain);
+            && self.is_valid(&*self.user_verifier, chain, earlier);
         is_user.then(|| identity::user(identity.name, leaf))
     }
 
-    fn is_valid(&self, verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> bool {
-        match (chain.split_first(), self.time.current_time()) {
-            (Some((leaf, intermediates)), Some(now)) => verifier
-                .verify_client_cert(leaf, intermediates, now)
-                .is_ok(),
-            _ => false,
-        }
+    fn is_valid(
+        &self,
+        verifier: &dyn ClientCertVerifier,
+        chain: &[CertificateDer<'_>],
+        earlier: Option<UnixTime>,
+    ) -> bool {
+        let mut times = earlier.into_iter().chain(self.time.current_time());
+        chain.split_first().is_some_and(|(leaf, intermediates)| {
+            times.any(|time| {
+                verifier
+                    .verify_client_cert(leaf, intermediates, time)
+                    .is_ok()
+            })
+        })
     }
 
     fn add_verifier(&mut self, auth: &AuthSpec) -> Result<(), String> {

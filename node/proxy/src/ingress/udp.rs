@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::ports::UdpPort;
+use super::revocation::check_address;
 use super::{Ingress, IngressSettings};
 use crate::context::lifecycle::Phase;
 use crate::router::{DialRequest, FlowVerdict, on_verdict};
@@ -94,15 +95,18 @@ struct Origin {
 }
 
 impl Origin {
-    /// Whether the port still admits the client of an open flow, and leads to the agent and the target of its dial.
-    fn still_serves(&self, path: UdpPath, dial: &DialRequest) -> bool {
+    /// Checks that the port still admits the client of an open flow, and leads to the agent and the target of its dial.
+    fn check_flow(&self, path: UdpPath, dial: &DialRequest) -> Result<(), String> {
         let (settings, router) = (self.ingress.settings(), &self.ingress.context.router);
-        let Some(UdpSpec { ports, .. }) = spec_of(&settings) else {
-            return false;
-        };
-        ports.choice().includes(&dial.agent, router.cluster())
-            && ports.targets.at(self.offset).target == dial.target
-            && settings.config.allow_from.admits(Some(path.remote.ip()))
+        check_address(&settings.config.allow_from, Some(path.remote.ip()))?;
+        let has_target = spec_of(&settings).is_some_and(|UdpSpec { ports, .. }| {
+            ports.choice().includes(&dial.agent, router.cluster())
+                && ports.targets.at(self.offset).target == dial.target
+        });
+        if !has_target {
+            return Err("the ingress leads to another agent or target".to_owned());
+        }
+        Ok(())
     }
 
     /// Counts a refusal, and logs it unless a similar one was logged recently.
@@ -164,17 +168,18 @@ impl FlowOrigin for Origin {
             }
         }
         let (dialled, request) = dialled.map_err(|error| error.reason)?;
-        let (origin, [config, trust]) = (self.clone(), context.router.access_changes());
-        let changes = [config, trust, self.ingress.settings.changes()];
+        let origin = self.clone();
         let (ingress, took) = (self.ingress.clone(), started.elapsed());
         let end = on_verdict(dialled.end, move |verdict| {
             let refused = (verdict == FlowVerdict::Refused).then_some(Reason::Refused);
             ingress.record_outcome(refused, true, took);
         });
-        Ok(flow::while_valid(end, changes, move || {
+        Ok(flow::until(end, async move {
             let router = &origin.ingress.context.router;
-            origin.still_serves(path, &request)
-                && router.permits_flow(&request, dialled.direct.as_ref())
+            let check_port = || origin.check_flow(path, &request);
+            router
+                .flow_revoked(&request, dialled.direct, check_port)
+                .await;
         }))
     }
 

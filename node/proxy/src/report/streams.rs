@@ -125,7 +125,7 @@ fn report(id: u64, stream: &OpenStream) -> StreamReport {
     let (path, connection, peer) = match &stream.path {
         StreamPath::Agent(connection) => ("local", Some(*connection), None),
         StreamPath::Peer(peer) => ("peer", None, Some(peer.to_string())),
-        StreamPath::Direct => ("local", None, None),
+        StreamPath::Direct(_) => ("local", None, None),
     };
     StreamReport {
         id,

@@ -1,9 +1,10 @@
 //! Dials that this proxy makes itself, under the name of its cluster, so that services next to a proxy need no
 //! agent.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_core::link::flow::{FlowAddresses, FlowEnd as _};
+use mesh_core::link::flow::FlowEnd as _;
 use mesh_core::link::targets::{TargetError, Targets};
 use mesh_core::observe::metrics::StreamMeter;
 use mesh_proto::allow::AllowList;
@@ -32,6 +33,7 @@ impl Router {
         let until = Instant::now() + request.deadline;
         let connect = async |targets: &Targets<'_>| targets.connect(&request.target, until).await;
         let socket = self.with_targets(request, connect).await?;
+        let peer = socket.peer_addr();
         let mut stream = DirectStream::new(socket, meter.clone());
         stream.write_all(header).await.map_err(|error| {
             let message = format!(
@@ -40,7 +42,7 @@ impl Router {
             );
             Refusal::new(Reason::Lost, message)
         })?;
-        self.add_direct(request, &meter);
+        self.add_direct(request, &meter, peer);
         Ok(Stream::Direct(stream))
     }
 
@@ -60,7 +62,7 @@ impl Router {
         if let Some(first) = first {
             end.send(first);
         }
-        self.add_direct(request, &meter);
+        self.add_direct(request, &meter, None);
         Ok(DialledFlow {
             route: StreamRoute::default(),
             direct: Some(end.addresses()),
@@ -69,20 +71,25 @@ impl Router {
         })
     }
 
-    /// Whether the allow list still permits an open flow to a target of this proxy.
-    pub(super) fn permits_direct_flow(
+    /// Calls `check` with the targets of this proxy that `principal` may reach now.
+    pub(super) fn check_direct(
         &self,
-        request: &DialRequest,
-        addresses: &FlowAddresses,
-    ) -> bool {
-        self.direct_rules(&request.principal)
-            .targets(&self.env)
-            .permits_flow(&request.target, addresses)
+        principal: &Principal,
+        check: impl FnOnce(&Targets<'_>) -> Result<(), String>,
+    ) -> Result<(), String> {
+        check(&self.direct_rules(principal).targets(&self.env))
     }
 
     /// Lists a stream until it ends, and logs it then.
-    fn add_direct(&self, request: &DialRequest, meter: &Arc<StreamMeter>) {
-        let open = self.streams.add(request, StreamPath::Direct, meter, None);
+    fn add_direct(
+        &self,
+        request: &DialRequest,
+        meter: &Arc<StreamMeter>,
+        peer: Option<SocketAddr>,
+    ) {
+        let open = self
+            .streams
+            .add(request, StreamPath::Direct(peer), meter, None);
         meter.on_end(Box::new(move |totals| {
             record_end(&open, Path::Local, totals);
         }));

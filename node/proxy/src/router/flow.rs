@@ -5,7 +5,6 @@ use std::sync::Arc;
 use mesh_core::config::Backend;
 use mesh_core::link::flow::{self, FlowAddresses, FlowEnd, FlowError};
 use mesh_core::observe::metrics::StreamMeter;
-use mesh_io::changes::Watcher;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::DialTarget;
 use tokio::time::Instant;
@@ -64,21 +63,6 @@ impl DialledFlow {
 }
 
 impl Router {
-    /// Whether this proxy still permits an open flow. `direct` is that of its [`DialledFlow`].
-    pub(crate) fn permits_flow(
-        &self,
-        request: &DialRequest,
-        direct: Option<&FlowAddresses>,
-    ) -> bool {
-        self.check_access(request).is_ok()
-            && direct.is_none_or(|addresses| self.permits_direct_flow(request, addresses))
-    }
-
-    /// Subscribes to the changes on which [`Self::permits_flow`] depends.
-    pub(crate) fn access_changes(&self) -> [Watcher; 2] {
-        [self.settings.changes(), self.settings.trust.changes()]
-    }
-
     /// Like [`Self::dial`], for a request of UDP. Sends the `first` packet.
     pub(crate) async fn dial_flow(
         &self,

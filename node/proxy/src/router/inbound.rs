@@ -271,14 +271,24 @@ impl InboundStream<'_> {
                 let recv = TunnelRecv::new(recv, meter, &router.budget);
                 let client = TunnelStream::of(send, recv);
                 let route = is_resumable.then(|| router.route_of(&request, &tunnel));
+                let revoked = pin!(router.stream_revoked(&request, &tunnel));
                 let forwarded = match (tunnel, route) {
                     (Stream::Tunnel(tunnel), Some(route)) => {
                         let superseded =
                             Box::pin(router.superseded(&route, &request, scope, None).map(drop));
-                        forward::resumable::pass(client, tunnel, when_woken(superseded)).await
+                        forward::resumable::pass(client, tunnel, when_woken(superseded), revoked)
+                            .await
                     }
-                    (Stream::Tunnel(tunnel), None) => forward::tunnels(client, tunnel).await,
-                    (Stream::Direct(socket), _) => forward::socket(Box::new(socket), client).await,
+                    (Stream::Tunnel(tunnel), None) => tokio::select! {
+                        biased;
+                        () = revoked => return,
+                        forwarded = forward::tunnels(client, tunnel) => forwarded,
+                    },
+                    (Stream::Direct(socket), _) => tokio::select! {
+                        biased;
+                        () = revoked => return,
+                        forwarded = forward::socket(Box::new(socket), client) => forwarded,
+                    },
                 };
                 if let Err(error) = forwarded {
                     tracing::debug!(target: LOG_TARGET, who, trace = %request.trace.id(), %error, "a stream failed");
@@ -345,9 +355,8 @@ impl Router {
             ));
             let leaving = pin!(self.lifecycle.wait_for(|phase| phase == Phase::Draining));
             let route = target.route;
-            let target = flow::while_valid(target.end, self.access_changes(), move || {
-                self.permits_flow(request, target.direct.as_ref())
-            });
+            let revoked = self.flow_revoked(request, target.direct, || Ok(()));
+            let target = flow::until(target.end, revoked);
             let target = flow::until(target, async {
                 let superseded = self.superseded(&route, request, scope, None);
                 self.lifecycle

@@ -1,6 +1,6 @@
 //! The open streams of dials at this proxy, for the reports of the admin API and the samples of their traffic.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::{Bound, Deref};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -32,8 +32,8 @@ pub(crate) enum StreamPath {
     Agent(u64),
     /// The connection to this peer.
     Peer(NodeName),
-    /// A socket of this proxy.
-    Direct,
+    /// A socket of this proxy, with the address of its target if it uses TCP.
+    Direct(Option<SocketAddr>),
 }
 
 /// A successful dial whose stream is open.
@@ -42,7 +42,7 @@ pub(crate) struct OpenStream {
     pub(crate) request: DialRequest,
     pub(crate) path: StreamPath,
     pub(crate) since: Instant,
-    meter: Weak<StreamMeter>,
+    pub(super) meter: Weak<StreamMeter>,
     /// The agent's name in the ledger.
     agent: AgentRef,
     usage: Mutex<StreamUsage>,

@@ -1,6 +1,7 @@
 //! The result of a dial: a stream through the mesh, or a socket of this proxy.
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -39,6 +40,14 @@ impl Stream {
         match self {
             Self::Tunnel(stream) => stream.meter(),
             Self::Direct(stream) => &stream.meter,
+        }
+    }
+
+    /// The address of the target, if this proxy has connected to it itself.
+    pub(crate) fn direct_peer(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tunnel(_) => None,
+            Self::Direct(stream) => stream.socket.peer_addr(),
         }
     }
 

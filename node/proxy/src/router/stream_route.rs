@@ -1,5 +1,6 @@
 //! The route of an open stream: whether it is silent, and how long data takes between this proxy and the agent.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ pub(crate) struct StreamRoute {
     /// `None` if the first hop ends at the agent.
     onward_rtt: Option<Duration>,
     onward_bytes_per_second: Option<u32>,
+    /// See [`Stream::direct_peer`].
+    pub(crate) direct_peer: Option<SocketAddr>,
 }
 
 impl Router {
@@ -32,7 +35,10 @@ impl Router {
     pub(crate) fn route_of(&self, request: &DialRequest, stream: &Stream) -> StreamRoute {
         let agent = self.resolve(&request.agent).and_then(|it| it.name());
         let (Stream::Tunnel(tunnel), Some(agent)) = (stream, agent) else {
-            return StreamRoute::default();
+            return StreamRoute {
+                direct_peer: stream.direct_peer(),
+                ..StreamRoute::default()
+            };
         };
         let here = self.directory.connections.of(&agent);
         let peers = std::iter::once_with(|| self.links.including_superfluous()).flatten();
@@ -50,6 +56,7 @@ impl Router {
         });
         StreamRoute {
             hop: hop.zip(Some(agent)),
+            direct_peer: None,
             onward_rtt,
             onward_bytes_per_second: report
                 .onward

@@ -217,6 +217,17 @@ pub(super) enum Connection {
 }
 
 impl Connection {
+    /// Waits for the end of an idle stream, and returns whether that is an error.
+    pub(super) async fn is_reset(&mut self) -> bool {
+        let Self::Echo(stream) = self else {
+            return false;
+        };
+        matches!(
+            timeout(probe::PATIENCE, stream.read(&mut [0])).await,
+            Ok(Err(_))
+        )
+    }
+
     /// Fails if the connection has ended.
     pub(super) async fn check(&mut self) -> Result {
         match self {
@@ -290,7 +301,7 @@ async fn request(stream: &mut impl Stream, head: &str, status: &str) -> Result {
     Ok(())
 }
 
-async fn read_head(stream: &mut impl Stream) -> std::io::Result<String> {
+pub(super) async fn read_head(stream: &mut impl Stream) -> std::io::Result<String> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         head.push(stream.read_u8().await?.into());

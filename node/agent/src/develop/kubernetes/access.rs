@@ -70,18 +70,18 @@ impl ApiRelay {
 
     /// Completes with the reason when the user loses the access, or a group.
     async fn revoked(&self) -> String {
-        let mut reloads = self.agent.config.changes();
-        let mut before = self.impersonation().ok();
-        loop {
-            reloads.changed().await;
-            match (before, self.impersonation()) {
-                (Some(_), Err(refusal)) => return refusal.message,
-                (Some(before), Ok(now)) if !now.has_groups_of(&before) => {
-                    return "a group was removed from kubernetes.access".to_owned();
-                }
-                (_, now) => before = now.ok(),
+        let mut before: Option<Impersonation> = None;
+        let check = || match (before.take(), self.impersonation()) {
+            (Some(_), Err(refusal)) => Err(refusal.message),
+            (Some(before), Ok(now)) if !now.has_groups_of(&before) => {
+                Err("a group was removed from kubernetes.access".to_owned())
             }
-        }
+            (_, now) => {
+                before = now.ok();
+                Ok(())
+            }
+        };
+        self.agent.config.first_error(check).await
     }
 
     async fn forward(

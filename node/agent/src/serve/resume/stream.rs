@@ -12,6 +12,7 @@ use hyper::rt::Executor as _;
 use mesh_core::link::drain::Work;
 use mesh_core::link::quic::stall::{KeptBytes, StreamClient};
 use mesh_core::link::quic::{StreamError, TunnelStream, frames};
+use mesh_core::link::revocation;
 use mesh_core::observe::metrics::{GaugeGuard, StreamTotals};
 use mesh_io::forward::resumable::{RECONNECT_GRACE, Relay, RelayError, RelayEvent};
 use mesh_io::tasks::{or_pending, when_woken};
@@ -26,6 +27,7 @@ use super::{LOG_TARGET, NewStream};
 use crate::pool::connections::ProxyConnectionHandle;
 use crate::serve::ServeContext;
 use crate::serve::access::AccessEntry;
+use crate::serve::revocation::stream_revoked;
 
 /// How long a request to move may wait behind bytes that the origin does not read, while the proxy drains.
 const MOVE_PATIENCE: Duration = Duration::from_secs(3);
@@ -67,7 +69,12 @@ pub(super) fn spawn(
     let splitting = new.target.relay;
     tasks.execute(async move {
         let forwarding = async move {
-            stream.run().await;
+            let (context, entry) = (stream.context.clone(), stream.entry.clone());
+            tokio::select! {
+                biased;
+                () = stream_revoked(&context, &entry.dial.dial, &entry.peer) => stream.cut = Some(revocation::CUT),
+                () = stream.run() => {}
+            }
             // The relay in front of an intercepted target ends when the socket is dropped.
             drop(stream);
         };

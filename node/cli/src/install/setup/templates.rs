@@ -169,7 +169,7 @@ impl ProxyTemplate<'_> {
              include = \"shared\"  # grants, sets, ingresses and sites belong there, for all proxies\n\n\
              [tls]\ndeny = {deny}\n\n\
              [quic]\nlisten = \"{listen}\"\nadvertise = [{advertise}]\n\n\
-             [proxy]\nstate_dir = {state}\ndial_needs_grant = true\n",
+             [proxy]\nstate_dir = {state}\ndial_needs_grant = true\nend_revoked = true\n",
             deny = quoted(&host.deny_list(name).to_string_lossy()),
             advertise = quoted(self.advertise),
             state = quoted(&host.state_dir(name).to_string_lossy()),

@@ -19,9 +19,9 @@ impl TokenTable {
         BASE64URL_NOPAD.encode(&[&digest[..HINT_BYTES], tag.as_ref()].concat())
     }
 
-    /// Returns the name of the token whose proof for `host` this is.
+    /// Returns the digest and the name of the token whose proof for `host` this is.
     #[doc(hidden)]
-    pub fn matches_proof(&self, proof: &[u8], host: &str) -> Option<&TokenName> {
+    pub fn matches_proof(&self, proof: &[u8], host: &str) -> Option<(Digest, &TokenName)> {
         let proof = BASE64URL_NOPAD.decode(proof).ok()?;
         let (hint, tag) = proof.split_at_checked(HINT_BYTES)?;
         let mut first = Digest::default();
@@ -30,7 +30,7 @@ impl TokenTable {
             .range(first..)
             .take_while(|(digest, _)| digest.starts_with(hint))
             .find(|(digest, _)| hmac::verify(&key(digest), host.as_bytes(), tag).is_ok())
-            .map(|(_, name)| name)
+            .map(|(digest, name)| (*digest, name))
     }
 }
 
@@ -48,7 +48,7 @@ mod tests {
         let name = |proof: &str, host| {
             table
                 .matches_proof(proof.as_bytes(), host)
-                .map(TokenName::as_str)
+                .map(|(_, name)| name.as_str())
         };
         let proof = TokenTable::proof(b"fedcba9876543210", "shop");
         assert_eq!(name(&proof, "shop"), Some("b"));

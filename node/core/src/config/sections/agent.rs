@@ -59,6 +59,10 @@ settings! {
         /// An empty list causes a warning when a config is loaded.
         allow: AllowList = AllowList::default() =>
             allow_list().if_absent("the addresses of the services").live(),
+        /// Whether a reload ends the open streams that this agent would now refuse.
+        ///
+        /// A mistake in `allow` then also [ends the ssh session](security.md#revoking-access) in which you could repair it.
+        end_revoked: bool = false => boolean().live(),
         /// The time for which streams continue after a signal; they are then cut.
         drain_deadline: Duration => drain_deadline(),
         /// The longest time for which the agent keeps a stream that has lost its path; `"0s"` turns resuming off.

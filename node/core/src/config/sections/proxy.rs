@@ -122,6 +122,10 @@ settings! {
         /// That proxy must have `serve_config`, and then [controls access](follow.md) here. It needs `state_dir` and
         /// `tls.deny`.
         follow: Option<NodeName> = None => name("a name").optional().example(r#""proxy-1""#).live(),
+        /// Whether a reload ends the open streams and requests that this proxy would now refuse.
+        ///
+        /// Without it, most of them [outlast a removed grant or token](security.md#revoking-access).
+        end_revoked: bool = false => boolean().live(),
         /// Whether this proxy also enforces the deny lists of its peers.
         ///
         /// It keeps revoked certificates out after the proxy has [missed an entry](certificates.md#adopting-the-entries-of-peers),

@@ -5,33 +5,12 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures_util::future::select_all;
-use mesh_io::changes::Watcher;
 use mesh_io::net::BoxFuture;
 use mesh_io::tasks::when_woken;
 
 use super::{FlowEnd, FlowError};
 
-/// Returns an end that closes in order when `is_valid` returns `false`. The client's next packet then dials again.
-/// `is_valid` runs after each of the `changes`, and at the start, because a reload may have overtaken the dial.
-pub fn while_valid<'a, const N: usize>(
-    end: Box<dyn FlowEnd>,
-    mut changes: [Watcher; N],
-    is_valid: impl Fn() -> bool + Send + 'a,
-) -> Box<dyn FlowEnd + 'a> {
-    until(end, async move {
-        while is_valid() {
-            select_all(
-                changes
-                    .iter_mut()
-                    .map(|watcher| Box::pin(watcher.changed())),
-            )
-            .await;
-        }
-    })
-}
-
-/// Returns an end that closes in order when `revoked` completes.
+/// Returns an end that closes in order when `revoked` completes. The client's next packet then dials again.
 pub fn until<'a>(
     end: Box<dyn FlowEnd + 'a>,
     revoked: impl Future<Output = ()> + Send + 'a,

@@ -10,6 +10,7 @@ use futures_util::future::AbortHandle;
 use http::Method;
 use mesh_core::link::quic::StreamError;
 use mesh_core::link::quic::stall::StreamClient;
+use mesh_core::link::revocation;
 use mesh_io::clock::whole_ms;
 use mesh_io::digits;
 use mesh_io::http::connection::ConnectionState;
@@ -24,6 +25,7 @@ use mesh_proto::wire::TraceContext;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::revocation::RequestAdmission;
 use super::timing::RequestTimer;
 use crate::access_log::logins::{RefusedLogin, Secret};
 use crate::access_log::{FullName, OpenLine, OpenLines};
@@ -44,7 +46,7 @@ const UNANSWERED_AFTER: Duration = Duration::from_secs(60);
 /// exactly once. The bodies of request and response hold a reference, and so does an upgraded connection.
 #[derive(Debug)]
 pub(super) struct AccessLogEntry {
-    ingress: Arc<Ingress>,
+    pub(super) ingress: Arc<Ingress>,
     connection: Arc<ConnectionState>,
     started: Instant,
     pub(super) trace: TraceContext,
@@ -53,14 +55,16 @@ pub(super) struct AccessLogEntry {
     dialled_by: OnceLock<TraceContext>,
     method: Method,
     /// Without the query, which may contain secrets.
-    path: String,
-    peer: Option<SocketAddr>,
+    pub(super) path: String,
+    pub(super) peer: Option<SocketAddr>,
     actor: OnceLock<Actor>,
     /// The address that a trusted proxy has reported.
     client: OnceLock<IpAddr>,
     /// The name and path of the site, as in the config.
     site: OnceLock<Arc<str>>,
-    destination: Mutex<Option<(AgentRef, Target)>>,
+    pub(super) destination: Mutex<Option<(AgentRef, Target)>>,
+    /// `None` unless the request has a route.
+    pub(super) admission: Mutex<Option<RequestAdmission>>,
     load: OnceLock<LoadGuard>,
     pub(super) ingress_slot: OnceLock<Arc<Slot>>,
     pub(super) site_slot: OnceLock<Slot>,
@@ -112,6 +116,7 @@ impl AccessLogEntry {
             client: OnceLock::new(),
             site: OnceLock::new(),
             destination: Mutex::default(),
+            admission: Mutex::default(),
             load: OnceLock::new(),
             ingress_slot: OnceLock::new(),
             site_slot: OnceLock::new(),
@@ -136,7 +141,7 @@ impl AccessLogEntry {
         &self.ingress.context.env.metrics
     }
 
-    fn client_address(&self) -> Option<IpAddr> {
+    pub(super) fn client_address(&self) -> Option<IpAddr> {
         let peer = self.peer.map(|peer| peer.ip().to_canonical());
         self.client.get().copied().or(peer)
     }
@@ -183,7 +188,7 @@ impl AccessLogEntry {
         let _ = self.actor.set(actor.clone());
     }
 
-    fn principal(&self) -> Option<&Principal> {
+    pub(super) fn principal(&self) -> Option<&Principal> {
         self.actor.get().map(|actor| &actor.principal)
     }
 
@@ -201,7 +206,7 @@ impl AccessLogEntry {
         let _ = self.site.set(label);
     }
 
-    fn site(&self) -> Option<&str> {
+    pub(super) fn site(&self) -> Option<&str> {
         self.site.get().map(Arc::as_ref)
     }
 
@@ -340,6 +345,18 @@ impl AccessLogEntry {
         let _ = self.cut.set(cause);
     }
 
+    /// Ends the request, even if its client does not read.
+    pub(super) fn abort(&self, cause: &'static str) {
+        self.cut(cause);
+        if let Some(abort) = &self.abort {
+            abort.abort();
+        }
+    }
+
+    pub(super) fn is_revoked(&self) -> bool {
+        self.cut.get() == Some(&revocation::CUT)
+    }
+
     /// More data follows the response, because the connection was upgraded.
     pub(super) fn continue_after_response(&self) {
         self.set_open_ended();
@@ -359,10 +376,7 @@ impl StreamClient for AccessLogEntry {
 
     /// Ends the request, which would otherwise keep its buffers and one of the agent's streams.
     fn stream_was_cut(&self) {
-        self.cut(StreamError::Stalled.cause());
-        if let Some(abort) = &self.abort {
-            abort.abort();
-        }
+        self.abort(StreamError::Stalled.cause());
     }
 }
 
@@ -396,7 +410,10 @@ impl Drop for AccessLogEntry {
         if is_abandoned {
             self.cut("abandoned");
         }
-        if status == 0 && (is_abandoned || self.started.elapsed() >= ABANDONED_AFTER) {
+        if status == 0
+            && !self.is_revoked()
+            && (is_abandoned || self.started.elapsed() >= ABANDONED_AFTER)
+        {
             self.count_as_unanswered();
         }
         let (address, own) = (

@@ -102,6 +102,10 @@ impl Body for UserBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, UserBodyError>>> {
         let this = self.get_mut();
+        // An upload can outlast the response, and with it the task that a revocation aborts.
+        if this.access.is_revoked() {
+            return Poll::Ready(Some(Err(UserBodyError::Closed)));
+        }
         if let Some(frame) = this.read_ahead.pop_front() {
             this.access.body_polled(true);
             return Poll::Ready(Some(Ok(frame)));

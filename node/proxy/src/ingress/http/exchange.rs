@@ -44,7 +44,7 @@ const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 pub(super) struct UserConnection {
     pub(super) state: Arc<ConnectionState>,
     pub(super) peer: Option<SocketAddr>,
-    pub(super) tls: ClientTls,
+    pub(super) tls: Arc<ClientTls>,
     /// Cancelled to close the connection after its current requests.
     pub(super) closing: CancellationToken,
     /// Cancelled by the first request for `service:kube`.
@@ -67,7 +67,7 @@ impl UserConnection {
         Self {
             state,
             peer,
-            tls,
+            tls: Arc::new(tls),
             closing: CancellationToken::new(),
             uses_kube: CancellationToken::new(),
             slots: ConnectionSlots::default(),

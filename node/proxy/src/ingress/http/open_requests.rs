@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 
 use super::access::AccessLogEntry;
 use crate::context::metrics::traffic;
+use crate::ingress::Ingress;
 use crate::ingress::shards::{PerShard, Shards};
 
 /// The open requests of an ingress, among at most as many that have ended.
@@ -37,23 +38,50 @@ impl OpenRequests {
         list.push(Arc::downgrade(request));
     }
 
+    /// Runs beside the connections of `ingress`.
+    pub(super) async fn watch(&self, ingress: &Ingress) -> Infallible {
+        tokio::select! {
+            biased;
+            never = self.end_revoked(ingress) => never,
+            never = self.sample() => never,
+        }
+    }
+
+    /// Checks all requests after each reload, so that no request has to wait for reloads itself.
+    async fn end_revoked(&self, ingress: &Ingress) -> Infallible {
+        let mut changes = ingress.context.settings.access_changes.watch();
+        loop {
+            if ingress.ends_revoked() {
+                self.for_each(AccessLogEntry::end_if_revoked).await;
+            }
+            changes.changed().await;
+        }
+    }
+
     /// Writes the lines of open requests when they are due, and counts those that hang.
-    pub(super) async fn watch(&self) -> Infallible {
+    async fn sample(&self) -> Infallible {
         loop {
             self.filled.notified().await;
             while self.lists.iter().any(|list| !list.lock().is_empty()) {
                 tokio::time::sleep(traffic::INTERVAL).await;
-                for list in self.lists.iter() {
-                    remove_ended(&mut list.lock());
-                    let open = list.lock().clone();
-                    for request in open {
-                        if let Some(request) = request.upgrade() {
-                            request.log_open();
-                            request.check_for_hang();
-                        }
-                        tokio::task::consume_budget().await;
-                    }
+                self.for_each(|request| {
+                    request.log_open();
+                    request.check_for_hang();
+                })
+                .await;
+            }
+        }
+    }
+
+    async fn for_each(&self, visit: fn(&AccessLogEntry)) {
+        for list in self.lists.iter() {
+            remove_ended(&mut list.lock());
+            let open = list.lock().clone();
+            for request in open {
+                if let Some(request) = request.upgrade() {
+                    visit(&request);
                 }
+                tokio::task::consume_budget().await;
             }
         }
     }

@@ -26,6 +26,7 @@ use super::hosts::{self, Hosts};
 use super::login::{IdentityFields, LoginQuery};
 use super::path::{self, PathError, Scheme};
 use super::respond::ErrorResponse;
+use super::revocation::RequestAdmission;
 use super::site_path::UrlMapping;
 use super::{headers, preflight, webdav};
 use crate::ingress::{Ingress, IngressSettings, auth};
@@ -81,6 +82,8 @@ struct Lookup<'a> {
     access: &'a AccessLogEntry,
     client: Client,
     is_preflight: bool,
+    /// That of `access_changes`, before `settings` were read.
+    version: u64,
 }
 
 /// A request at an ingress with `redirect`, whose visitor has used HTTPS with a trusted proxy.
@@ -98,6 +101,7 @@ impl Server {
         request: &mut Request<ReceivedBody>,
         access: &AccessLogEntry,
     ) -> Result<Route, ErrorResponse> {
+        let access_version = self.ingress.context.settings.access_changes.version();
         let settings = self.ingress.settings();
         let config = &settings.config;
         let is_sites = matches!(config.protocol, IngressProtocol::Sites { .. });
@@ -158,6 +162,7 @@ impl Server {
             access,
             client,
             is_preflight: preflight::is_preflight(request),
+            version: access_version,
         };
         if !is_sites {
             return lookup.by_path(request, host.as_ref());
@@ -170,7 +175,7 @@ impl Server {
             .filter(|name| !name.split('.').any(str::is_empty))
             .ok_or_else(|| ErrorResponse::bad_request("the request's Host is malformed"))?;
         if !redirects || lookup.has_http_target(&name) {
-            return lookup.by_site(request, host, &name);
+            return lookup.by_site(request, host, name);
         }
         let Some(HttpsVisit {
             ingress,
@@ -193,7 +198,7 @@ impl Server {
             client,
             ..lookup
         };
-        lookup.by_site(request, host, &name)
+        lookup.by_site(request, host, name)
     }
 
     /// Reads the forwarded fields as the HTTPS ingress would, if it trusts the peer and finds that the visitor used HTTPS.
@@ -226,10 +231,14 @@ impl Lookup<'_> {
             .check(host, request.headers())
             .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
         let login = settings.config.auth.login();
+        let mut admission = self.admission(&settings.config.auth);
         let actor = match &settings.config.auth {
-            AuthSpec::Tokens(tokens) => auth::by_token(tokens, request.headers_mut())
-                .map_err(ErrorResponse::unauthorized)?
-                .into(),
+            AuthSpec::Tokens(tokens) => {
+                let token = auth::by_token(tokens, request.headers_mut())
+                    .map_err(ErrorResponse::unauthorized)?;
+                admission.token = Some(token.digest);
+                token.principal.into()
+            }
             AuthSpec::Open | AuthSpec::Login(_) => server.ingress.actor(None),
             AuthSpec::Users => self.by_user()?,
             AuthSpec::ClientCa(required) => {
@@ -276,7 +285,18 @@ impl Lookup<'_> {
             let map_path = |path: &str| mapping.to_target(path).or_else(|| Some(path.to_owned()));
             webdav::map_urls(request, &route, map_path)?;
         }
+        access.set_admission(admission, self.version);
         Ok(route)
+    }
+
+    fn admission(&self, auth: &AuthSpec) -> RequestAdmission {
+        let tls = &self.connection.tls;
+        RequestAdmission {
+            tls: tls.certificate().map(|_| tls.clone()),
+            has_login: auth.login().is_some(),
+            is_https_visit: !std::ptr::eq(self.ingress, &*self.server.ingress),
+            ..RequestAdmission::default()
+        }
     }
 
     fn auth<'a>(&'a self, site: &'a Site) -> &'a AuthSpec {

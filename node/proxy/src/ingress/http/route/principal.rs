@@ -9,15 +9,17 @@ use mesh_proto::refusal::Reason;
 use super::Lookup;
 use crate::ingress::auth;
 use crate::ingress::http::respond::ErrorResponse;
+use crate::ingress::http::revocation::RequestAdmission;
 use crate::ingress::tls::ONLY_USERS;
 
 impl Lookup<'_> {
-    /// Returns the principal, and a `Set-Cookie` for the response.
+    /// Returns the principal, and a `Set-Cookie` for the response. Records a token in `admission`.
     pub(super) fn authenticate(
         &self,
         request: &mut Request<ReceivedBody>,
         auth: &AuthSpec,
         name: &str,
+        admission: &mut RequestAdmission,
     ) -> Result<(Actor, Option<HeaderValue>), ErrorResponse> {
         let (ingress, tls) = (self.ingress, &self.connection.tls);
         match (auth, &tls.client_ca) {
@@ -28,7 +30,8 @@ impl Lookup<'_> {
                 auth::at_site(tokens, name, &method, request.headers_mut(), |origin| {
                     self.client.is_own_origin(origin)
                 })
-                .map(|(token, cookie)| (token.into(), cookie))
+                .inspect(|(token, _)| admission.token = Some(token.digest))
+                .map(|(token, cookie)| (token.principal.into(), cookie))
                 .map_err(|error| ErrorResponse::unauthorized_at_site(error, request.uri().path()))
             }
             (AuthSpec::ClientCa(required), _) => Ok((self.by_certificate(required, name)?, None)),

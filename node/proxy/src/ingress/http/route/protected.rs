@@ -3,11 +3,10 @@
 use http::Request;
 use mesh_core::config::{AuthSpec, Site};
 use mesh_io::http::body::ReceivedBody;
-use mesh_proto::principal::Principal;
 use mesh_proto::site::NameMatch;
 
 use super::{Lookup, Route, mapping_of};
-use crate::ingress::auth;
+use crate::ingress::auth::{self, AcceptedToken};
 use crate::ingress::http::respond::ErrorResponse;
 use crate::ingress::http::site_path::{PathReadings, UrlMapping};
 use crate::ingress::http::webdav;
@@ -45,18 +44,18 @@ impl Lookup<'_> {
     }
 
     /// Rejects a request that affects all paths below its own, unless the client has access to them. Returns the
-    /// principal of the token that gives this access, if one is needed.
+    /// token that gives this access, if one is needed.
     pub(super) fn check_paths_below(
         &self,
         request: &Request<ReceivedBody>,
         name: &str,
         site: &Site,
         found: &NameMatch<'_, Site>,
-    ) -> Result<Option<Principal>, ErrorResponse> {
+    ) -> Result<Option<AcceptedToken>, ErrorResponse> {
         if !webdav::is_recursive(request.method(), request.headers()) {
             return Ok(None);
         }
-        let mut principal = None;
+        let mut accepted = None;
         for other in self.protected_below(request.uri().path(), site, found) {
             let (AuthSpec::Tokens(tokens), true) = (self.auth(other), self.admits_client(other))
             else {
@@ -68,9 +67,9 @@ impl Lookup<'_> {
                     self.client.is_own_origin(origin)
                 })
                 .map_err(|error| ErrorResponse::protected_below().caused_by(error))?;
-            principal = Some(token);
+            accepted = Some(token);
         }
-        Ok(principal)
+        Ok(accepted)
     }
 
     /// Checks and maps the URLs in the header fields of WebDAV.

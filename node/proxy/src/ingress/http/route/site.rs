@@ -8,7 +8,6 @@ use http::{HeaderMap, HeaderValue, Request};
 use mesh_core::config::{AuthSpec, Site, SiteScheme};
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::{request_target, web};
-use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::site::SiteTable;
@@ -32,8 +31,9 @@ impl Lookup<'_> {
         self,
         request: &mut Request<ReceivedBody>,
         host: HeaderValue,
-        name: &str,
+        host_name: String,
     ) -> Result<Route, ErrorResponse> {
+        let name = host_name.as_str();
         let (sites, config) = (&self.settings.sites, &self.settings.config);
         // A request for a site of other ingresses must not reach a less specific one, which may have the same target.
         let is_served = |site: &Site| config.serves(site) || config.serves_http_target(site);
@@ -99,10 +99,12 @@ impl Lookup<'_> {
         };
         // Before the credentials are removed. Its refusal comes second, so that the client is challenged first.
         let below = self.check_paths_below(request, name, site, &found);
-        let (actor, cookie) = self.authenticate(request, auth, name)?;
-        let actor = below?
-            .filter(|_| matches!(actor.principal, Principal::Ingress(_)))
-            .map_or(actor, Actor::from);
+        let mut admission = self.admission(auth);
+        let (mut actor, cookie) = self.authenticate(request, auth, name, &mut admission)?;
+        if let (Some(token), Principal::Ingress(_)) = (below?, &actor.principal) {
+            actor = token.principal.into();
+            (admission.token, admission.reaches_below) = (Some(token.digest), true);
+        }
         if is_open_preflight {
             preflight::reduce_request(request.headers_mut());
         }
@@ -152,6 +154,8 @@ impl Lookup<'_> {
         if webdav::has_urls(request.headers()) {
             self.map_webdav_urls(request, &route, site, &found)?;
         }
+        (admission.host, admission.is_open_preflight) = (Some(host_name), is_open_preflight);
+        self.access.set_admission(admission, self.version);
         Ok(route)
     }
 

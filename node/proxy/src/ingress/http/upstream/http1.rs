@@ -280,7 +280,7 @@ impl Upstream {
         }
         // An upload that is given up must free its stream although the target does not read.
         let upload = (!request.body().is_end_stream()).then(|| connection.cut.clone().drop_guard());
-        delivery.access.timer.lock().sending(&connection.route);
+        delivery.access.sending(&connection.route);
         let sent_at = Instant::now();
         let mut sent = pin!(connection.sender.try_send_request(request));
         let response = tokio::select! {

@@ -117,7 +117,7 @@ impl Upstream {
                 continue;
             }
             delivery.access.set_dial_trace(sender.dialled_by);
-            delivery.access.timer.lock().sending(&sender.route);
+            delivery.access.sending(&sender.route);
             let mut repeated = repetition(&request, delivery.access);
             let SendFailure { error, unprocessed } = tokio::select! {
                 biased;

@@ -1,0 +1,74 @@
+//! Checks open streams and flows again after each reload. The agent's own services have their own checks.
+
+use std::net::SocketAddr;
+
+use mesh_core::link::flow::FlowAddresses;
+use mesh_core::link::{denied, revocation};
+use mesh_proto::target::Target;
+use mesh_proto::wire::Dial;
+
+use super::ServeContext;
+use super::targets::{DialSettings, is_exposed};
+
+/// Completes when `agent.end_revoked` ends the stream of `dial`, which has reached `peer`.
+pub(super) fn stream_revoked(
+    context: &ServeContext,
+    dial: &Dial,
+    peer: &Option<SocketAddr>,
+) -> impl Future<Output = ()> {
+    context.pool.config.first_error(move || {
+        let config = context.config();
+        if !config.end_revoked {
+            return Ok(());
+        }
+        denied::check_principal(&config, &dial.principal)
+            .and_then(|()| check_target(context, &dial.target, *peer))
+            .map_err(|why| revocation::log(&dial.principal, dial.trace, &why))
+    })
+}
+
+/// Like [`stream_revoked`], for a client of `service.listen`, which has no principal.
+pub(super) fn local_client_revoked(
+    context: &ServeContext,
+    service: &Target,
+    peer: Option<SocketAddr>,
+) -> impl Future<Output = ()> {
+    context.pool.config.first_error(move || {
+        if !context.config().end_revoked {
+            return Ok(());
+        }
+        check_target(context, service, peer)
+            .map_err(|why| revocation::log(&"service.listen", None, &why))
+    })
+}
+
+/// Completes when the agent would refuse the flow of `dial`, or connect it to other `addresses`.
+pub(super) async fn flow_revoked(context: &ServeContext, dial: &Dial, addresses: FlowAddresses) {
+    let check = || {
+        denied::check_principal(&context.config(), &dial.principal)?;
+        let settings = DialSettings::now(context, &dial.target);
+        settings
+            .targets(context)
+            .check_flow(&dial.target, &addresses)
+    };
+    let why = tokio::select! {
+        biased;
+        why = context.pool.config.first_error(check) => why,
+        why = context.develop.kubernetes.services.first_error(check) => why,
+    };
+    if context.config().end_revoked {
+        revocation::log(&dial.principal, dial.trace, &why);
+    }
+}
+
+fn check_target(
+    context: &ServeContext,
+    target: &Target,
+    peer: Option<SocketAddr>,
+) -> Result<(), String> {
+    if is_exposed(context, target) {
+        return Ok(());
+    }
+    let settings = DialSettings::now(context, target);
+    settings.targets(context).check_open(target, peer)
+}

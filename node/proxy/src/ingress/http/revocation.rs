@@ -1,0 +1,131 @@
+//! Ends the open requests and upgraded connections that `proxy.end_revoked` no longer allows.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_core::config::AuthSpec;
+use mesh_core::config::secret::Digest;
+use mesh_core::link::revocation;
+use mesh_proto::actor::Actor;
+use mesh_proto::principal::Principal;
+
+use super::access::AccessLogEntry;
+use crate::ingress::Ingress;
+use crate::ingress::revocation::{AdmittedClient, SITE_REMOVED, SiteVisit};
+use crate::ingress::tls::ClientTls;
+use crate::router::{DialRequest, StreamRoute};
+
+/// What has admitted a request, beyond the fields of its log entry. It takes no allocation, and keeps no config alive.
+#[derive(Clone, Default)]
+pub(super) struct RequestAdmission {
+    /// The name that has selected the site.
+    pub(super) host: Option<String>,
+    /// Set if the client has a certificate.
+    pub(super) tls: Option<Arc<ClientTls>>,
+    pub(super) token: Option<Digest>,
+    /// The token was needed for protected paths below the requested one.
+    pub(super) reaches_below: bool,
+    pub(super) has_login: bool,
+    pub(super) is_open_preflight: bool,
+    /// The rules of the HTTPS ingress apply, to which the request's own one redirects.
+    pub(super) is_https_visit: bool,
+    pub(super) direct_peer: Option<SocketAddr>,
+}
+
+/// Omits the digest, which could confirm a guessed token.
+impl fmt::Debug for RequestAdmission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RequestAdmission").finish_non_exhaustive()
+    }
+}
+
+impl AccessLogEntry {
+    /// Lets later reloads check the request. `version` is that of `access_changes` before the request was routed.
+    pub(super) fn set_admission(&self, admission: RequestAdmission, version: u64) {
+        *self.admission.lock() = Some(admission);
+        let has_missed_reload = version != self.ingress.context.settings.access_changes.version();
+        if has_missed_reload && self.ingress.ends_revoked() {
+            self.end_if_revoked();
+        }
+    }
+
+    /// Records that the request is sent on a connection with this route.
+    pub(super) fn sending(&self, route: &StreamRoute) {
+        self.timer.lock().sending(route);
+        if route.direct_peer.is_some()
+            && let Some(admission) = &mut *self.admission.lock()
+        {
+            admission.direct_peer = route.direct_peer;
+        }
+    }
+
+    /// Resets an HTTP/2 request, or the connection of an HTTP/1 request, if it would now be refused.
+    pub(super) fn end_if_revoked(&self) {
+        let admission = self.admission.lock().clone();
+        if let (Some(admission), Some(principal)) = (admission, self.principal())
+            && let Err(why) = self.check(&admission)
+        {
+            *self.admission.lock() = None;
+            revocation::log(principal, Some(self.trace), &why);
+            self.abort(revocation::CUT);
+        }
+    }
+
+    fn check(&self, admission: &RequestAdmission) -> Result<(), String> {
+        let client = AdmittedClient {
+            address: self.client_address(),
+            tls: admission.tls.as_deref(),
+            token: admission.token,
+            has_login: admission.has_login,
+            is_preflight: admission.is_open_preflight,
+        };
+        let ingress = if admission.is_https_visit {
+            self.ingress.settings_for(&client)?;
+            let https = self.ingress.https_for(self.peer.map(|peer| peer.ip()));
+            https.map_or_else(|| self.ingress.clone(), |(https, _)| https)
+        } else {
+            self.ingress.clone()
+        };
+        let destination = self.destination.lock().clone();
+        let readmitted = if let Some((host, label)) = admission.host.as_deref().zip(self.site()) {
+            let of_http_target = label.strip_prefix("http://");
+            let visit = SiteVisit {
+                label: of_http_target.unwrap_or(label),
+                is_http_target: of_http_target.is_some(),
+                host,
+                path: &self.path,
+                destination: destination.as_ref().map(|(agent, target)| (agent, target)),
+            };
+            let mut readmitted = ingress.readmit_at_site(&client, &visit)?;
+            if let Some(token) = admission.token.filter(|_| admission.reaches_below) {
+                readmitted.actor = token_at_host(&ingress, host, &token)?;
+            }
+            readmitted
+        } else {
+            ingress.readmit(&client)?
+        };
+        // The grants apply when the request chooses its agent.
+        let Some((agent, target)) = destination else {
+            return Ok(());
+        };
+        let (router, actor) = (&ingress.context.router, readmitted.actor.clone());
+        let dial = DialRequest::of_actor(agent, target, actor, Duration::ZERO, self.trace);
+        router.check_readmitted(dial, admission.direct_peer, readmitted)
+    }
+}
+
+/// Returns the principal of a token that any site of `host` accepts.
+fn token_at_host(ingress: &Ingress, host: &str, token: &Digest) -> Result<Actor, String> {
+    let settings = ingress.settings();
+    let found = settings.sites.lookup(host).ok_or(SITE_REMOVED)?;
+    for site in found.sites() {
+        if let AuthSpec::Tokens(tokens) = site.auth_at(&settings.config)
+            && let Some(name) = tokens.name_of(token)
+        {
+            return Ok(Principal::Token(name.clone()).into());
+        }
+    }
+    Err("the sites below the path no longer accept the token".to_owned())
+}

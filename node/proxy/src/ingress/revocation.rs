@@ -1,0 +1,255 @@
+//! Checks the clients of open connections and requests against the current rules of their ingress and site.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+
+use mesh_core::config::secret::Digest;
+use mesh_core::config::{AuthSpec, Backend, ClientNetworks, IngressProtocol, Site};
+use mesh_core::link::final_end;
+use mesh_io::tasks::or_pending;
+use mesh_proto::actor::Actor;
+use mesh_proto::name::AgentRef;
+use mesh_proto::principal::Principal;
+use mesh_proto::target::Target;
+use parking_lot::Mutex;
+
+use super::tls::{ClientTls, ONLY_USERS};
+use super::{Ingress, IngressSettings};
+use crate::router::open_streams::OpenStream;
+use crate::router::stream::Stream;
+use crate::router::{Readmission, Router};
+
+pub(super) const SITE_REMOVED: &str = "the ingress no longer serves the site";
+
+/// What a client has proved when it was admitted.
+#[derive(Clone, Copy, Default)]
+pub(super) struct AdmittedClient<'a> {
+    pub(super) address: Option<IpAddr>,
+    pub(super) tls: Option<&'a ClientTls>,
+    pub(super) token: Option<Digest>,
+    /// A login service decides about the request. It is not queried again.
+    pub(super) has_login: bool,
+    /// It needs no credentials at a site with `open_preflight`.
+    pub(super) is_preflight: bool,
+}
+
+/// The use of a site by an open request or a passthrough connection.
+pub(super) struct SiteVisit<'a> {
+    /// That of the site that has admitted the client.
+    pub(super) label: &'a str,
+    pub(super) is_http_target: bool,
+    pub(super) host: &'a str,
+    pub(super) path: &'a str,
+    /// `None` until an agent is chosen.
+    pub(super) destination: Option<(&'a AgentRef, &'a Target)>,
+}
+
+/// The stream that a connection has dialled last, while it is open.
+#[derive(Default)]
+pub(super) struct CurrentStream(Mutex<Weak<OpenStream>>);
+
+impl CurrentStream {
+    pub(super) fn set(&self, router: &Router, stream: &Stream) {
+        let open = router.streams.find(stream.meter());
+        *self.0.lock() = open.as_ref().map(Arc::downgrade).unwrap_or_default();
+    }
+
+    pub(super) fn get(&self) -> Option<Arc<OpenStream>> {
+        self.0.lock().upgrade()
+    }
+
+    /// Checks the stream's dial for a client that was `admitted` again, and reports the stream if either has failed.
+    pub(super) fn check(
+        &self,
+        router: &Router,
+        admitted: Result<Readmission, String>,
+    ) -> Result<(), String> {
+        let Some(stream) = self.get() else {
+            return admitted.map(drop);
+        };
+        admitted
+            .and_then(|client| {
+                router.check_readmitted(stream.request.clone(), stream.direct_peer(), client)
+            })
+            .inspect_err(|why| stream.report_revoked(why))
+    }
+}
+
+impl Ingress {
+    pub(super) fn ends_revoked(&self) -> bool {
+        self.context.settings.config().end_revoked
+    }
+
+    /// Completes with the reason when `check` fails, now or after a reload, or when the client's certificate is denied or
+    /// past its final end.
+    pub(super) async fn revoked(
+        &self,
+        client: &ClientTls,
+        check: impl Fn() -> Result<(), String>,
+    ) -> String {
+        let check = || {
+            if let Some(certificate) = client.certificate() {
+                let checked = self.context.settings.check_certificate(certificate);
+                checked.map_err(|why| self.record_denial(client, why))?;
+            }
+            check()
+        };
+        let passed = |certificate| final_end::passed(certificate, &self.context.env.clock);
+        tokio::select! {
+            biased;
+            why = self.context.settings.access_changes.first_error(check) => why,
+            why = or_pending(client.certificate().map(passed)) => self.record_denial(client, why),
+        }
+    }
+
+    /// Returns the principal that the client would have now, or why this ingress would refuse it.
+    pub(super) fn readmit(&self, client: &AdmittedClient<'_>) -> Result<Readmission, String> {
+        let settings = self.settings_for(client)?;
+        let actor = self.identify(&settings, &settings.config.auth, client)?;
+        Ok(Readmission {
+            actor,
+            backend: None,
+        })
+    }
+
+    /// Like [`Self::readmit`], at a site.
+    pub(super) fn readmit_at_site(
+        &self,
+        client: &AdmittedClient<'_>,
+        visit: &SiteVisit<'_>,
+    ) -> Result<Readmission, String> {
+        let settings = self.settings_for(client)?;
+        let found = settings.sites.lookup(visit.host).ok_or(SITE_REMOVED)?;
+        let site = found.for_path(visit.path).ok_or(SITE_REMOVED)?;
+        let actor = self.check_site(&settings, site, client)?;
+        let is_destination = |backend: &Backend| {
+            visit.destination.is_some_and(|(agent, target)| {
+                backend.target == *target
+                    && backend
+                        .choice()
+                        .includes(agent, self.context.router.cluster())
+            })
+        };
+        let backend = if visit.is_http_target {
+            site.http_backend(found.covered)
+        } else {
+            site.backend(found.covered)
+        };
+        if site.label == visit.label || backend.as_ref().is_some_and(is_destination) {
+            return Ok(Readmission { actor, backend });
+        }
+        // The URL now leads to another application, whose rules cannot permit the use of the first one.
+        let first = settings.sites.iter().find(|site| site.label == visit.label);
+        let actor = self.check_site(&settings, first.ok_or(SITE_REMOVED)?, client)?;
+        Ok(Readmission {
+            actor,
+            backend: None,
+        })
+    }
+
+    /// Like [`Self::readmit`], at a port of a `tcp` ingress. After a change of its range, another ingress has that port.
+    pub(super) fn readmit_at_port(
+        &self,
+        client: &AdmittedClient<'_>,
+        port: u16,
+    ) -> Result<Readmission, String> {
+        let has_port = |other: &Arc<Self>| {
+            other.address.ip() == self.address.ip() && other.backend_at(port).is_some()
+        };
+        let running = self
+            .removed
+            .is_cancelled()
+            .then(|| self.context.running.now());
+        let successor = running.and_then(|all| all.iter().filter_map(Weak::upgrade).find(has_port));
+        let ingress = successor.as_deref().unwrap_or(self);
+        Ok(Readmission {
+            backend: ingress.backend_at(port),
+            ..ingress.readmit(client)?
+        })
+    }
+
+    /// Returns the current settings, if the ingress still exists and admits the client's address.
+    pub(super) fn settings_for(
+        &self,
+        client: &AdmittedClient<'_>,
+    ) -> Result<Arc<IngressSettings>, String> {
+        if self.removed.is_cancelled() {
+            return Err("the ingress was removed".to_owned());
+        }
+        let settings = self.settings();
+        check_address(&settings.config.allow_from, client.address)?;
+        Ok(settings)
+    }
+
+    fn backend_at(&self, port: u16) -> Option<Backend> {
+        let config = &self.settings().config;
+        let IngressProtocol::Tcp(ports) = &config.protocol else {
+            return None;
+        };
+        let offset = port.checked_sub(self.address.port())?;
+        (offset < config.port_count).then(|| ports.backend(offset))
+    }
+
+    fn check_site(
+        &self,
+        settings: &IngressSettings,
+        site: &Site,
+        client: &AdmittedClient<'_>,
+    ) -> Result<Actor, String> {
+        let config = &settings.config;
+        let is_served = config.serves(site) || config.serves_http_target(site);
+        if !is_served || site.redirect().is_some() {
+            return Err(SITE_REMOVED.to_owned());
+        }
+        check_address(&site.allow_from, client.address)?;
+        if client.is_preflight && site.open_preflight {
+            return Ok(self.actor(None));
+        }
+        self.identify(settings, site.auth_at(config), client)
+    }
+
+    fn identify(
+        &self,
+        settings: &IngressSettings,
+        auth: &AuthSpec,
+        client: &AdmittedClient<'_>,
+    ) -> Result<Actor, String> {
+        let tls = settings.tls.as_ref().zip(client.tls);
+        let user = || tls.and_then(|(acceptor, client)| acceptor.user_of_open(client));
+        let actor = match auth {
+            AuthSpec::Open => Ok(self.actor(None)),
+            AuthSpec::Tokens(tokens) => client
+                .token
+                .and_then(|digest| tokens.name_of(&digest))
+                .map(|name| Principal::Token(name.clone()).into())
+                .ok_or("the client has presented no token of the current auth.tokens_file"),
+            AuthSpec::ClientCa(required) => tls
+                .filter(|(acceptor, client)| acceptor.verifies_open(client, required))
+                .map(|_| self.actor(user().as_ref()))
+                .ok_or("the client has presented no certificate of the current auth.client_ca"),
+            AuthSpec::Users => user().ok_or(ONLY_USERS),
+            AuthSpec::Login(_) if client.has_login => Ok(self.actor(None)),
+            AuthSpec::Login(_) => Err("the client has not passed auth.forward_auth"),
+        };
+        actor.map_err(str::to_owned)
+    }
+
+    /// Keeps the denial of a user for `mesh explain`.
+    fn record_denial(&self, client: &ClientTls, why: String) -> String {
+        if let Some(user) = &client.identity {
+            let refusals = &self.context.router.refusals;
+            refusals.record_connection(&user.principal, &why);
+        }
+        why
+    }
+}
+
+pub(super) fn check_address(
+    allow_from: &ClientNetworks,
+    address: Option<IpAddr>,
+) -> Result<(), String> {
+    if !allow_from.admits(address) {
+        return Err("the client's address is not in allow_from".to_owned());
+    }
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! Checks the dials of open streams and flows again: the deny list, trust, grants and this proxy's own allow lists.
+//! The authorizer of an embedding application is not called, because a reload does not change it.
+
+use std::net::SocketAddr;
+
+use mesh_core::config::Backend;
+use mesh_core::link::flow::FlowAddresses;
+use mesh_core::link::revocation;
+use mesh_proto::actor::Actor;
+
+use super::open_streams::{OpenStream, StreamPath};
+use super::stream::Stream;
+use super::{Destination, DialRequest, Router};
+
+/// What an ingress would make of a client if it connected again.
+pub(crate) struct Readmission {
+    pub(crate) actor: Actor,
+    /// That of the site or port. `None` if the client chooses its target.
+    pub(crate) backend: Option<Backend>,
+}
+
+impl Router {
+    /// Checks that `request` is still allowed. `direct_peer` is that of its [`Stream`].
+    pub(super) fn check_open(
+        &self,
+        request: &DialRequest,
+        direct_peer: Option<SocketAddr>,
+    ) -> Result<(), String> {
+        match self.check_rights(request)? {
+            Destination::Here => self.check_direct(&request.principal, |targets| {
+                targets.check_open(&request.target, direct_peer)
+            }),
+            Destination::Agent(_) | Destination::Cluster(_) => Ok(()),
+        }
+    }
+
+    /// Like [`Self::check_open`], for the client of an ingress. If its site or port has moved, the right to dial the new
+    /// destination is enough, because a narrow grant moves with it.
+    pub(crate) fn check_readmitted(
+        &self,
+        mut request: DialRequest,
+        direct_peer: Option<SocketAddr>,
+        client: Readmission,
+    ) -> Result<(), String> {
+        request.principal = client.actor.principal;
+        request.attributes = client.actor.attributes;
+        let checked = self.check_open(&request, direct_peer);
+        let Some(backend) = client.backend.filter(|_| checked.is_err()) else {
+            return checked;
+        };
+        let choice = backend.choice();
+        let agent = if choice.includes(&request.agent, self.cluster()) {
+            (backend.target != request.target).then(|| request.agent.clone())
+        } else {
+            choice.only_agent().cloned().or_else(|| {
+                let target = request.protocol.to(&backend.target);
+                let candidates = self.matching(choice, &target, &request.actor());
+                candidates.allowed.first().cloned().map(Into::into)
+            })
+        };
+        let Some(agent) = agent else {
+            return checked;
+        };
+        (request.agent, request.target) = (agent, backend.target);
+        self.check_open(&request, None)
+    }
+
+    /// Completes when `proxy.end_revoked` ends the stream of a user, an agent or another proxy.
+    pub(super) fn stream_revoked<'a>(
+        &'a self,
+        request: &'a DialRequest,
+        stream: &Stream,
+    ) -> impl Future<Output = ()> + use<'a> {
+        let (meter, direct_peer) = (stream.meter().clone(), stream.direct_peer());
+        self.settings.access_changes.first_error(move || {
+            if !self.settings.config().end_revoked {
+                return Ok(());
+            }
+            self.check_open(request, direct_peer).map_err(|why| {
+                meter.note_cut(revocation::CUT);
+                revocation::log(&request.principal, Some(request.trace), &why);
+            })
+        })
+    }
+
+    /// Completes when this proxy would refuse a flow, or `check_port` fails. `direct` is that of its `DialledFlow`.
+    pub(crate) async fn flow_revoked(
+        &self,
+        request: &DialRequest,
+        direct: Option<FlowAddresses>,
+        check_port: impl Fn() -> Result<(), String>,
+    ) {
+        let check = || {
+            check_port()?;
+            self.check_rights(request)?;
+            direct.as_ref().map_or(Ok(()), |addresses| {
+                self.check_direct(&request.principal, |targets| {
+                    targets.check_flow(&request.target, addresses)
+                })
+            })
+        };
+        let why = self.settings.access_changes.first_error(check).await;
+        if self.settings.config().end_revoked {
+            revocation::log(&request.principal, Some(request.trace), &why);
+        }
+    }
+
+    fn check_rights(&self, request: &DialRequest) -> Result<Destination, String> {
+        match self.check_access(request) {
+            Ok((destination, _)) => Ok(destination),
+            Err(refusal) => Err(refusal.diagnosis.to_string()),
+        }
+    }
+}
+
+impl OpenStream {
+    /// See [`Stream::direct_peer`].
+    pub(crate) fn direct_peer(&self) -> Option<SocketAddr> {
+        match self.path {
+            StreamPath::Direct(peer) => peer,
+            StreamPath::Agent(_) | StreamPath::Peer(_) => None,
+        }
+    }
+
+    /// Reports that `proxy.end_revoked` ends this stream.
+    pub(crate) fn report_revoked(&self, why: &str) {
+        if let Some(meter) = self.meter.upgrade() {
+            meter.note_cut(revocation::CUT);
+        }
+        revocation::log(&self.request.principal, Some(self.request.trace), why);
+    }
+}

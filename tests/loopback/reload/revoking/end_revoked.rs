@@ -1,0 +1,311 @@
+//! With `end_revoked`, a connection ends exactly if a new one would be refused for lack of a right.
+
+use anyhow::ensure;
+use bytes::Bytes;
+use certs::{BACKDATED_SECS, Credentials, Kind, Validity};
+use http::Request;
+use http_body_util::{BodyExt as _, Empty};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use mesh_harness::binary::free_port;
+use mesh_harness::pki::Pki;
+use mesh_harness::services::Service;
+use mesh_harness::{Result, probe};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+use super::ways::{Auth, Connection, Listener, TOKEN, Way, read_head};
+use super::{EchoConnection, Reloading, Removal, Revocation, State, check_removals, logged, port};
+
+const ENDED: &str = "ended a stream that is no longer allowed";
+
+#[tokio::test]
+async fn each_removal_ends_what_it_refuses() -> Result {
+    check_removals(Removal::ALL, State::Serving, true).await
+}
+
+#[tokio::test]
+async fn removals_end_connections_during_a_drain_and_beside_a_broken_config() -> Result {
+    let removals = [Removal::Token, Removal::Authority, Removal::DenyAtAgent];
+    check_removals(removals, State::BrokenConfig, true).await?;
+    check_removals([Removal::Token], State::Draining, true).await
+}
+
+#[tokio::test]
+async fn the_key_applies_to_earlier_connections_and_to_a_replaced_token() -> Result {
+    let mut mesh = Mesh::start(|way| way.auth == Auth::Token).await?;
+    mesh.edit("end_revoked = true", "end_revoked = false")
+        .await?;
+    mesh.enter().await?;
+    mesh.edit("end_revoked = false", "end_revoked = true")
+        .await?;
+    mesh.expect_open().await?;
+    mesh.proxy
+        .replace_file("tokens", "bob:another-token-of-bob-012345\n")?;
+    mesh.expect_ended().await?;
+    logged(&mesh.proxy, ENDED).await?;
+    ensure!(!mesh.proxy.process.log().contains(TOKEN));
+    Ok(())
+}
+
+#[tokio::test]
+async fn another_target_and_expiry_end_nothing() -> Result {
+    let mut mesh = Mesh::start(|_| true).await?;
+    let start = Validity::days(1)?.not_before();
+    let validity = Validity::between(start, start + BACKDATED_SECS + 8)?;
+    let bob = mesh.fleet.pki.issue_for(Kind::User, "bob", &validity)?;
+    mesh.enter_as(&bob).await?;
+    let way = mesh
+        .fleet
+        .ways
+        .iter()
+        .find(|way| way.has_certificate())
+        .expect("a way");
+    probe::eventually("the expiry", || async {
+        ensure!(way.enter(&mesh.fleet.target, &bob).await.is_err());
+        Ok(())
+    })
+    .await?;
+
+    let other = Pki::new("other.test")?;
+    let both = [&other, &mesh.fleet.pki].map(|pki| pki.authority().ca_pem());
+    mesh.proxy.replace_file("more.pem", &both.concat())?;
+    mesh.config = mesh.config.replace("clients.pem", "more.pem");
+    let target = mesh.fleet.target.tcp.addr.to_string();
+    mesh.edit(&target, &free_port()?.to_string()).await?;
+    mesh.expect_open().await
+}
+
+/// `mesh setup` writes such grants.
+#[tokio::test]
+async fn a_grant_may_move_with_the_target_of_its_site_or_port() -> Result {
+    let mut mesh = Mesh::start(has_fixed_target).await?;
+    let target = mesh.fleet.target.tcp.addr.to_string();
+    let narrow = format!("[[grant]]\nagents = ['a1']\ntargets = ['{target}']");
+    mesh.edit("[[grant]]", &narrow).await?;
+    mesh.enter().await?;
+    mesh.edit(&target, &free_port()?.to_string()).await?;
+    mesh.edit("'a1'", "'a2'").await?;
+    mesh.expect_open().await?;
+    mesh.edit("['a2']", "['a3']").await?;
+    mesh.expect_ended().await
+}
+
+#[tokio::test]
+async fn a_renamed_token_and_a_site_that_becomes_public_end_nothing() -> Result {
+    let mut mesh = Mesh::start(|way| way.auth == Auth::Token).await?;
+    mesh.enter().await?;
+    mesh.proxy
+        .replace_file("renamed", &format!("robert:{TOKEN}\n"))?;
+    mesh.config = mesh.config.replace("token:bob", "token:robert");
+    mesh.edit("'tokens'", "'renamed'").await?;
+    mesh.expect_open().await?;
+    mesh.config = mesh.config.replace("'token:robert',", "");
+    mesh.edit("auth.tokens_file = 'renamed'", "").await?;
+    mesh.expect_open().await
+}
+
+#[tokio::test]
+async fn a_wildcard_replaces_a_removed_site_only_with_the_same_target() -> Result {
+    let mut mesh =
+        Mesh::start(|way| (way.listener, way.auth) == (Listener::Site, Auth::Token)).await?;
+    mesh.enter().await?;
+    let name = format!("s{}.localhost", mesh.fleet.ways[0].address.port());
+    mesh.edit(&name, "*.localhost").await?;
+    mesh.expect_open().await?;
+    mesh.edit("agent = 'a1'", "agent = 'a2'").await?;
+    mesh.expect_ended().await
+}
+
+#[tokio::test]
+async fn a_narrowed_allow_list_of_the_proxy_ends_its_own_connections() -> Result {
+    let mut mesh = Mesh::start(has_fixed_target).await?;
+    mesh.config = mesh
+        .config
+        .replace("agent = 'a1'", "agent = 'test.example.com'")
+        .replace("target = '127.0.0.1", "target = 'localhost");
+    mesh.edit("[proxy]", "[proxy]\nallow = ['localhost:*']")
+        .await?;
+    mesh.enter().await?;
+    mesh.edit("localhost:*", "127.0.0.1:*").await?;
+    mesh.expect_open().await?;
+    mesh.edit("127.0.0.1:*", "127.0.0.2:*").await?;
+    mesh.expect_ended().await
+}
+
+#[tokio::test]
+async fn a_port_keeps_its_connections_when_its_range_changes() -> Result {
+    let mut mesh = Mesh::start(|_| false).await?;
+    // No other test uses this address, so the next port is free too.
+    let first = free_port()?.port();
+    let listen = format!("127.0.44.2:{first}");
+    let target = mesh.fleet.target.tcp.addr;
+    let single = port(listen.parse()?, target);
+    mesh.edit("[[grant]]", &format!("{single}[[grant]]"))
+        .await?;
+    let mut connection = EchoConnection::connect(listen.parse()?).await?;
+    let range = single
+        .replace(&listen, &format!("{listen}-{}", first + 1))
+        .replace(
+            &target.to_string(),
+            &format!("{target}-{}", target.port() + 1),
+        );
+    mesh.edit(&single, &range).await?;
+    connection.check().await?;
+    mesh.edit(&range, &format!("{range}allow_from = []\n"))
+        .await?;
+    connection.expect_reset().await
+}
+
+#[tokio::test]
+async fn a_service_may_move_but_its_removal_ends_its_streams() -> Result {
+    let mut mesh = Mesh::start(|way| way.listener == Listener::Tcp).await?;
+    let (quic, target) = (mesh.fleet.quic, mesh.fleet.target.tcp.addr);
+    let config = |name: &str, address| {
+        format!(
+            "[agent]\nproxies = ['{quic}']\nend_revoked = true\n[[service]]\nname = '{name}'\naddress = '{address}'\n"
+        )
+    };
+    reload(&mesh.agent, &config("db", target)).await?;
+    mesh.edit(&target.to_string(), "service:db").await?;
+    mesh.enter().await?;
+    reload(&mesh.agent, &config("db", free_port()?)).await?;
+    mesh.expect_open().await?;
+    reload(&mesh.agent, &config("other", target)).await?;
+    mesh.expect_ended().await?;
+    logged(&mesh.agent, ENDED).await
+}
+
+/// Neither client reads, so the proxy does not poll their bodies.
+#[tokio::test]
+async fn only_the_revoked_download_of_an_http2_connection_ends() -> Result {
+    const OTHER: &str = "the-token-of-ann-0123456789";
+    let endless = Service::start(|mut stream, _| async move {
+        read_head(&mut stream).await?;
+        stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
+        tokio::io::copy(&mut tokio::io::repeat(0), &mut stream)
+            .await
+            .map(drop)
+    })
+    .await?;
+    let mut mesh =
+        Mesh::start(|way| (way.listener, way.auth) == (Listener::Http, Auth::Token)).await?;
+    let rule = format!("allow = ['{}', ", endless.addr);
+    reload(
+        &mesh.agent,
+        &mesh
+            .fleet
+            .config(Kind::Agent, None)
+            .replace("allow = [", &rule),
+    )
+    .await?;
+    mesh.proxy
+        .replace_file("both", &format!("ann:{OTHER}\nbob:{TOKEN}\n"))?;
+    mesh.config = mesh.config.replace("token:bob", "token:*");
+    mesh.edit("'tokens'", "'both'").await?;
+
+    let socket = TokioIo::new(TcpStream::connect(mesh.fleet.ways[0].address).await?);
+    let (mut sender, connection) = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
+        .initial_stream_window_size(64 << 10)
+        .handshake(socket)
+        .await?;
+    let mut tasks = JoinSet::new();
+    tasks.spawn(connection);
+    let request = |token| {
+        Request::get(format!("http://localhost/client/a1/http/{}/", endless.addr))
+            .header("x-mesh-token", token)
+            .body(Empty::<Bytes>::new())
+    };
+    let mut of_ann = sender.send_request(request(OTHER)?).await?;
+    let of_bob = sender.send_request(request(TOKEN)?).await?;
+    mesh.proxy.wait_for_metric("mesh_dials_open", 2.0).await?;
+    mesh.proxy.replace_file("both", &format!("ann:{OTHER}\n"))?;
+    mesh.proxy.wait_for_metric("mesh_dials_open", 1.0).await?;
+    ensure!(of_bob.collect().await.is_err(), "a cut body looks complete");
+    for _ in 0..100 {
+        of_ann.frame().await.expect("the download has ended")?;
+    }
+    Ok(())
+}
+
+/// A proxy and its agent, both with `end_revoked`.
+struct Mesh {
+    fleet: Revocation,
+    proxy: Reloading,
+    agent: Reloading,
+    /// That of the proxy.
+    config: String,
+    open: Vec<(Way, Connection)>,
+}
+
+impl Mesh {
+    /// Starts the TCP ingresses that `select` accepts.
+    async fn start(select: fn(&Way) -> bool) -> Result<Self> {
+        use Listener::{Admin, Forward, Udp};
+        let mut fleet = Revocation::new(Auth::Open, "0s").await?;
+        fleet.end_revoked = true;
+        fleet
+            .ways
+            .retain(|way| select(way) && !matches!(way.listener, Admin | Forward | Udp));
+        let proxy = fleet.start(Kind::Proxy, "p1").await?;
+        let agent = fleet.start(Kind::Agent, "a1").await?;
+        logged(&agent, "connected to a proxy").await?;
+        Ok(Self {
+            config: fleet.config(Kind::Proxy, None),
+            open: Vec::new(),
+            fleet,
+            proxy,
+            agent,
+        })
+    }
+
+    async fn edit(&mut self, old: &str, new: &str) -> Result {
+        ensure!(self.config.contains(old), "{old}");
+        self.config = self.config.replace(old, new);
+        reload(&self.proxy, &self.config).await
+    }
+
+    async fn enter(&mut self) -> Result {
+        let bob = self.fleet.pki.issue(Kind::User, "bob")?;
+        self.enter_as(&bob).await
+    }
+
+    async fn enter_as(&mut self, client: &Credentials) -> Result {
+        for &way in &self.fleet.ways {
+            let enter = || way.enter(&self.fleet.target, client);
+            let connection = probe::eventually(&format!("{way:?}"), enter).await?;
+            self.open.push((way, connection));
+        }
+        Ok(())
+    }
+
+    async fn expect_open(&mut self) -> Result {
+        for (way, connection) in &mut self.open {
+            let checked = connection.check().await;
+            ensure!(checked.is_ok(), "{way:?}: {}", self.proxy.process.log());
+        }
+        Ok(())
+    }
+
+    async fn expect_ended(&mut self) -> Result {
+        for (way, connection) in &mut self.open {
+            ensure!(connection.is_reset().await, "{way:?}");
+        }
+        Ok(())
+    }
+}
+
+fn has_fixed_target(way: &Way) -> bool {
+    matches!(
+        way.listener,
+        Listener::Site | Listener::Passthrough | Listener::Tcp
+    )
+}
+
+async fn reload(node: &Reloading, config: &str) -> Result {
+    let reloads = || node.process.log().matches(": changed: ").count();
+    let before = reloads();
+    node.configure(config)?;
+    let reloaded = probe::until("the reload", || reloads() > before).await;
+    reloaded.map_err(|error| error.context(node.process.log()))
+}
