@@ -27,7 +27,12 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
     ]),
     ("mesh setup renew", &["mesh setup renew"]),
     ("mesh setup remove", &["mesh setup remove", "mesh setup remove a1"]),
-    ("mesh setup proxy", &["mesh setup proxy proxy-2.join --advertise 203.0.113.11 --shared shared --deny denied.txt"]),
+    ("mesh setup proxy", &[
+        "mesh setup proxy proxy-2.join --advertise 203.0.113.11 --follow proxy-1 --share-acme-keys",
+        "mesh setup proxy proxy-2.join --advertise 203.0.113.11 --shared shared --deny denied.txt",
+    ]),
+    ("mesh setup source", &["mesh setup source"]),
+    ("mesh setup follow", &["mesh setup follow proxy-2", "mesh setup follow proxy-2 --proxy 203.0.113.11"]),
     ("mesh setup allow", &[
         "mesh setup allow shop=http://127.0.0.1:8080",
         "mesh setup allow 127.0.0.1:5432 --remove",
@@ -88,6 +93,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh config check --config proxy.toml",
         "mesh config check --config /etc/mesh/proxy-1.toml --staged new.toml",
     ]),
+    ("mesh config recover", &["mesh config recover --from proxy-2", "mesh config recover --keep --config proxy.toml"]),
     ("mesh config show", &["mesh config show --config proxy.toml"]),
     ("mesh tunnel ls", &["mesh tunnel ls --watch"]),
     ("mesh tunnel upsert", &[

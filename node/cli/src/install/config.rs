@@ -1,4 +1,4 @@
-//! `mesh config`: create, check or show a configuration.
+//! `mesh config`: create, check, show or recover a configuration.
 
 mod init;
 
@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use mesh_core::config::{self, ConfigFiles, ReloadPlan, ReplacedCertificates, Resolved};
 use serde_json::json;
 
+use super::setup::recover;
 pub use crate::process::sources::SourceArgs;
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, print_unrenamed, remark};
@@ -30,6 +31,8 @@ enum Verb {
     Show(ShowArgs),
     /// Print the JSON Schema of a config file, for editors and pipelines.
     Schema,
+    /// Bring back a source that is behind its followers, as after a restore from a backup. Run it on that proxy's host.
+    Recover(recover::RecoverArgs),
 }
 
 #[derive(Debug, Args)]
@@ -79,6 +82,7 @@ pub fn run(args: ConfigArgs) -> Result<(), CliError> {
                 CliError::Failed(format!("the configuration cannot be written: {error}"))
             })?
         }
+        Verb::Recover(args) => return recover::run(&args),
         Verb::Schema => format!("{:#}\n", config::schema()),
     };
     print(&text)

@@ -7,20 +7,25 @@ mod cluster;
 mod copies;
 mod execute;
 mod exposure;
+mod followers;
 mod host;
 mod issuer;
 mod joining;
+mod main_config;
 mod node;
 mod password;
 mod plan;
 mod port;
+pub(super) mod recover;
 mod renew;
 mod service;
+mod sharing;
 mod signer;
 mod site;
 mod sso;
 mod templates;
 mod temporary;
+mod unpack;
 mod user;
 mod verify;
 
@@ -49,8 +54,12 @@ enum Verb {
     Cluster(cluster::ClusterArgs),
     /// Set up an agent from its join file, or from an enrolment file.
     Agent(agent::AgentArgs),
-    /// Set up a further proxy from its join file and the files of the first proxy.
+    /// Set up a further proxy from its join file. It follows the config of another proxy, or gets a copy of it.
     Proxy(joining::ProxyArgs),
+    /// Make the proxy of this host the source of the shared config. A follower starts from its copy.
+    Source(sharing::SourceArgs),
+    /// Let the proxy of this host take its grants, sites and revocations from another proxy.
+    Follow(sharing::FollowArgs),
     /// Let the agent of this host reach a further target.
     Allow(allow::AllowArgs),
     /// Publish an HTTPS site at the proxy of this host, for all visitors or with a password.
@@ -61,7 +70,7 @@ enum Verb {
     Port(port::PortArgs),
     /// Add a user who may reach some agents. Run it on the hosts of a proxy and of the CA key.
     User(user::UserArgs),
-    /// Let people log in with their company account. Run it on the hosts of the signer and of each proxy.
+    /// Let people log in with their company account. Run it on the hosts of the signer and of each proxy that follows no other.
     Sso(sso::SsoArgs),
     /// Issue the expired certificates of this host's proxy and signer again. Run it on the host with the CA key.
     Renew(renew::RenewArgs),
@@ -102,6 +111,8 @@ pub(crate) fn run(args: &SetupArgs) -> Result<(), CliError> {
         Verb::Cluster(args) => cluster::run(args),
         Verb::Agent(args) => agent::run(args),
         Verb::Proxy(args) => joining::proxy(args),
+        Verb::Source(args) => sharing::source(args),
+        Verb::Follow(args) => sharing::follow(args),
         Verb::Allow(args) => allow::run(args),
         Verb::Site(args) => site::run(args),
         Verb::Password(args) => password::run(args),

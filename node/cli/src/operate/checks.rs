@@ -121,7 +121,7 @@ impl Finding {
         }
     }
 
-    fn error(check: &str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub(crate) fn error(check: &str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self {
             state: Health::Error,
             remedy: Some(remedy.into()),

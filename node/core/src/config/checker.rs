@@ -8,6 +8,7 @@ use mesh_os::fs::OtherReaders;
 use mesh_proto::sorted::{Sort as _, SortedSet};
 use serde_json::{Map, Value};
 
+use super::deny_list::DenyEntry;
 use super::errors::{ERRORS_MAX, Report, Warning, WarningKind, located, quoted, shortened};
 use super::files::ConfigFiles;
 use super::input::{self, Unreadable};
@@ -48,6 +49,8 @@ pub(super) struct Checker<'a> {
     pub(super) named: NamedFiles,
     /// The sets that other keys can name.
     pub(super) sets: Arc<Sets>,
+    /// The deny entries in the join file.
+    pub(super) join_denials: Vec<DenyEntry>,
     /// Returns the default of `quic.shards` for a proxy.
     pub(super) proxy_shards: fn() -> u16,
     /// Returns whether this system has a feature.
@@ -76,6 +79,7 @@ impl<'a> Checker<'a> {
             loaded: LoadedFiles::default(),
             named: NamedFiles::default(),
             sets: Arc::default(),
+            join_denials: Vec::new(),
             proxy_shards: || 1,
             is_supported: mesh_os::Feature::is_supported,
             memory_limit_bytes: None,

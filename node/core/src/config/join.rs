@@ -15,6 +15,9 @@ use super::input::{self, Unreadable};
 /// The version of the format. Later versions are rejected, because their keys may have another meaning.
 const VERSION: i64 = 1;
 
+/// Begins a line with an entry of a deny list. It is a comment, because earlier releases reject unknown keys.
+const DENIAL_PREFIX: &str = "# deny: ";
+
 /// The contents of a join file. It does not implement `Debug` or `Display`, because it contains a
 /// private key.
 #[derive(Serialize)]
@@ -28,6 +31,10 @@ pub struct JoinFile {
     pub ca: String,
     /// The private key of the certificate, PEM.
     pub key: String,
+    /// The deny entries that a follower enforces until it has a copy of its source's config.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub denials: Vec<String>,
 }
 
 /// An error in a join file. It quotes no part of the file except names of keys.
@@ -54,6 +61,7 @@ impl JoinFile {
             cert,
             ca,
             key,
+            denials: Vec::new(),
         }
     }
 
@@ -66,6 +74,10 @@ impl JoinFile {
         for line in comment.lines() {
             text.push_str(format!("# {line}").trim_end());
             text.push('\n');
+        }
+        // They come first, so that a file that has lost them by being cut off is invalid.
+        for entry in &self.denials {
+            text.extend([DENIAL_PREFIX, entry, "\n"]);
         }
         text.push_str(&toml::to_string_pretty(self)?);
         Ok(text)
@@ -165,7 +177,14 @@ impl JoinFile {
                 RECREATE,
             ));
         }
-        Ok(Self::new(proxies, ca, cert, key))
+        let comments = plain
+            .lines()
+            .take_while(|line| line.is_empty() || line.starts_with('#'));
+        let denials = comments.filter_map(|line| line.strip_prefix(DENIAL_PREFIX));
+        Ok(Self {
+            denials: denials.map(str::to_owned).collect(),
+            ..Self::new(proxies, ca, cert, key)
+        })
     }
 }
 
@@ -251,7 +270,9 @@ mod tests {
 
     #[test]
     fn a_pasted_file_is_read_like_the_original() {
-        let text = file().to_text("For a1.").unwrap();
+        let denials = vec!["proxy:p9".into(), "serial 4f".into()];
+        let text = JoinFile { denials, ..file() }.to_text("For a1.").unwrap();
+        assert!(text.contains("# deny: proxy:p9\n# deny: serial 4f\nversion"));
         for (indent, end) in [
             ("    ", "\n"),
             ("\t", " \r\n"),

@@ -17,6 +17,9 @@ pub const STATE_ROOT: &str = "/var/lib/mesh";
 pub const SIGNER_SUBDIR: &str = "signer";
 pub const STATE_SUBDIR: &str = "state";
 
+/// The deny list in the directory of the signer, and in that of a proxy's state.
+pub const DENY_FILE: &str = "denied.txt";
+
 /// Also `true` for a broken link, and for a file in a directory that this user may not search.
 pub fn may_exist(path: &Path) -> bool {
     !path

@@ -17,7 +17,7 @@ use super::snapshot::{
     COPY_DIR, SNAPSHOT_BYTES_MAX, SavedSnapshot, SharedFiles, name_in_copy, name_within,
 };
 use super::units::format_size;
-use super::{AuthFiles, ProxyBase, ProxySpec, sections};
+use super::{AuthFiles, DenyEntry, ProxyBase, ProxySpec, sections};
 
 pub(super) const SERVE_KEY: &str = "proxy.serve_config";
 pub(super) const FOLLOW_KEY: &str = "proxy.follow";
@@ -128,6 +128,14 @@ impl Checker<'_> {
             }
         }
         self.named.copy = copy;
+    }
+
+    /// Returns the entries of the join file while a follower has no copy. Afterwards its source's list decides.
+    pub(super) fn first_contact_denials(&mut self) -> Vec<DenyEntry> {
+        match self.is_set(FOLLOW_KEY) && self.named.copy.is_none() {
+            true => std::mem::take(&mut self.join_denials),
+            false => Vec::new(),
+        }
     }
 
     /// Records a resolved path. If a file of the copy names it, returns its place in the copy.

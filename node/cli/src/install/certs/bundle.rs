@@ -1,5 +1,7 @@
 //! `mesh certs bundle`: everything that a node needs to join, or a user to log in, in one file.
 
+mod denials;
+
 use std::path::{Path, PathBuf};
 
 use certs::{Access, Issued, Kind, NewFile, format_utc, write_new};
@@ -32,6 +34,10 @@ pub(super) struct BundleArgs {
     /// Write this file, which must not exist, instead of standard output.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// For a proxy: a deny list, whose revoked proxies it must not follow. The lists of this host's signer and proxies
+    /// always count.
+    #[arg(long, value_name = "FILE")]
+    deny: Option<PathBuf>,
     #[command(flatten)]
     leaf: LeafArgs,
 }
@@ -57,6 +63,11 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
         BundleKind::Enrol => (None, "an agent"),
         BundleKind::User => (Some(Kind::User), "a user"),
     };
+    if args.deny.is_some() && kind != Some(Kind::Proxy) {
+        return Err(CliError::Usage(format!(
+            "the join file of {holder} has no deny entries: remove --deny"
+        )));
+    }
     let proxies = match (role, &args.proxies[..]) {
         // The first proxy of a cluster has no peers.
         (BundleKind::Proxy, []) => Vec::new(),
@@ -90,12 +101,16 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
         has_proxies: !proxies.is_empty(),
     };
     let (next, for_pipe) = (advice.for_file(file), advice.for_pipe());
-    let join = JoinFile::new(
+    let mut join = JoinFile::new(
         proxies,
         found.authority.ca_pem().to_owned(),
         issued.cert_pem,
         issued.key_pem,
     );
+    if kind == Some(Kind::Proxy) {
+        join.denials =
+            denials::collect(&found.dir, args.deny.as_deref(), found.authority.cluster())?;
+    }
     let text = join.to_text(&next).map_err(failed)?;
     match file {
         Some(path) => {
@@ -207,7 +222,7 @@ impl Advice<'_> {
         match self.role {
             BundleKind::Proxy => self
                 .has_proxies
-                .then(|| format!("setup proxy {file} --advertise HOST --shared DIR --deny FILE")),
+                .then(|| format!("setup proxy {file} --advertise HOST --follow proxy-1")),
             BundleKind::Agent if self.is_signer() => None,
             BundleKind::Agent | BundleKind::Enrol => {
                 Some(format!("setup agent {file} --allow 127.0.0.1:22"))

@@ -43,6 +43,11 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
         for line in denial.missed() {
             remark(&format!("warning: {line}\n"));
         }
+        for name in &denial.absent_followers {
+            remark(&format!(
+                "warning: not denied at {name} yet: it is stopped or cut off, and gets the entry when it reaches its source\n"
+            ));
+        }
         let reports = Vec::from_iter(denial.reports());
         for line in matches::describe(&entry, &reports, denial.signer.is_some()) {
             remark(&format!("{line}\n"));

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use certs::{AUTHORITY_CERT_FILE, AUTHORITY_DAYS, AUTHORITY_KEY_FILE, Authority, Kind, Validity};
 use clap::Args;
+use mesh_core::config::snapshot::SavedSnapshot;
 use mesh_core::config::{ConfigFiles, DenyList, Lifetimes};
 use mesh_io::message::shell_word;
 use mesh_proto::name::{Cluster, NodeName};
@@ -12,6 +13,7 @@ use mesh_proto::target::IpProtocol;
 
 use super::host::{Host, Ownership};
 use super::issuer::Issuer;
+use super::main_config::{SharingRole, only_at_source};
 use super::plan::{Content, Plan, PlannedPort, installed_credentials, read_if_present};
 use super::templates::{ACCESS_FILE, FIRST_PROXY, ProxyTemplate, host_of, public_address, quoted};
 use super::verify::Check;
@@ -39,6 +41,9 @@ pub(super) struct ClusterArgs {
     /// Exchange the keys of ACME certificates with the other proxies of the cluster.
     #[arg(long, requires = "email")]
     share_acme_keys: bool,
+    /// Let other proxies follow the shared config of this one, including its passwords. A new cluster always does.
+    #[arg(long)]
+    serve_config: bool,
     /// The first administrator, who may reach every target and manage the mesh.
     #[arg(long, value_name = "NAME", default_value = "admin")]
     user: NodeName,
@@ -129,6 +134,54 @@ fn plan_for(args: &ClusterArgs, host: &Host) -> Result<Plan, CliError> {
             shell_word(&address),
         );
     }
+    let role = sharing_role(args, host)?;
+    if let SharingRole::Follower(source) = &role {
+        plan.notices.push(format!(
+            "this proxy follows {source}, so --user and --email change no grant and no ingress"
+        ));
+    } else {
+        add_shared(&mut plan, host, args, listen.ip())?;
+    }
+    let proxy = ProxyTemplate {
+        name,
+        listen,
+        advertise: &advertise,
+        ports: &args.ports,
+        share_acme_keys: args.share_acme_keys,
+        role,
+    };
+    proxy.add_to(&mut plan, host, "");
+    Ok(plan)
+}
+
+/// An existing proxy keeps its role.
+fn sharing_role(args: &ClusterArgs, host: &Host) -> Result<SharingRole, CliError> {
+    let name = &args.name;
+    Ok(match SharingRole::of(&host.config(name)) {
+        Some(SharingRole::Follower(source)) if args.serve_config => {
+            return Err(only_at_source(&source));
+        }
+        _ if args.serve_config => SharingRole::Source,
+        Some(role) => role,
+        None => {
+            let is_new = !host.join_file(name).exists()
+                && !host.signer_dir.join(AUTHORITY_KEY_FILE).exists();
+            if is_new || SavedSnapshot::path(&host.state_dir(name)).exists() {
+                SharingRole::Source
+            } else {
+                SharingRole::Independent
+            }
+        }
+    })
+}
+
+fn add_shared(
+    plan: &mut Plan,
+    host: &Host,
+    args: &ClusterArgs,
+    ip: IpAddr,
+) -> Result<(), CliError> {
+    let user = &args.user;
     let path = host.shared_dir().join(ACCESS_FILE);
     // An existing cluster keeps its choice. Further proxies get the setting with their copy of the file.
     let is_restricted = read_if_present(&path)?.is_none_or(|old| old.contains(READ_NEEDS_GRANT));
@@ -140,17 +193,9 @@ fn plan_for(args: &ClusterArgs, host: &Host) -> Result<Plan, CliError> {
     plan.file(path, &access, Content::List, host.config_owner);
     if let Some(email) = &args.email {
         let acme = args.acme.as_deref().unwrap_or("letsencrypt");
-        add_ingresses(&mut plan, host, listen.ip(), acme, email);
+        add_ingresses(plan, host, ip, acme, email);
     }
-    let proxy = ProxyTemplate {
-        name,
-        listen,
-        advertise: &advertise,
-        ports: &args.ports,
-        share_acme_keys: args.share_acme_keys,
-    };
-    proxy.add_to(&mut plan, host, "");
-    Ok(plan)
+    Ok(())
 }
 
 /// Returns `None` unless the proxy has a valid config.
@@ -219,6 +264,13 @@ fn find_or_add_authority(
         );
         lifetimes
     });
+    let snapshot = SavedSnapshot::path(&host.state_dir(proxy));
+    plan.file(
+        snapshot,
+        SavedSnapshot::NEW_CLUSTER,
+        Content::Opaque,
+        host.state_owner,
+    );
     plan.file(cert, authority.ca_pem(), Content::Opaque, public);
     plan.file(key, authority.key_pem(), Content::Opaque, host.signer_owner);
     Ok(Some(Issuer {

@@ -1,4 +1,4 @@
-//! What the other proxies need after a change of the directory `shared`.
+//! What the proxies that do not follow this one need after a change of the directory `shared`.
 
 use std::path::Path;
 
@@ -38,6 +38,7 @@ impl Copies {
         host: &Host,
         config: &Path,
         node: Option<&Running>,
+        followers: &[String],
     ) -> Result<Self, CliError> {
         let shared = &host.shared_dir();
         let names = |exists: bool| {
@@ -54,10 +55,11 @@ impl Copies {
         let reported = node
             .map(|node| block_on(async { Ok(reported_by(node).await) }))
             .transpose()?;
-        let others = reported
+        let mut others = reported
             .flatten()
             .or_else(|| stored_by(config))
             .unwrap_or_default();
+        others.retain(|it| !followers.contains(&it.name));
         let (mut local, mut remote) = (String::new(), format!("cd {dir}"));
         if !written.is_empty() {
             local = format!("tar -C {dir} -c {written} | ");

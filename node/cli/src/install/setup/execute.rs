@@ -6,7 +6,9 @@ use std::path::Path;
 use mesh_core::config::{AdminListen, ConfigFiles, Warning};
 
 use super::copies::Copies;
+use super::followers::{self, Propagation};
 use super::host::Host;
+use super::node::proxy_spec;
 use super::plan::{Changes, Doctor, Plan, PlannedPort};
 use super::templates::host_of;
 use super::verify::{self, Running};
@@ -20,6 +22,7 @@ use crate::terminal::print::print;
 
 pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<(), CliError> {
     let changes = plan.changes(args.replace)?;
+    followers::check_obstacles(&plan, &changes, args.replace)?;
     plan.check_ports(&|| own_admin_port(&plan))?;
     check_own_address(&plan, &changes, args.dry_run)?;
     if let Some(finding) = agent::name_in_use(&plan) {
@@ -62,7 +65,9 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
         ));
     }
     let loaded = load(&sources(&plan.config), &ConfigFiles::Disk)?;
-    plan.warnings.extend(exposure::findings(loaded.settings));
+    let proxy = proxy_spec(loaded.settings).ok();
+    plan.warnings
+        .extend(proxy.iter().flat_map(|it| exposure::of_proxy(it)));
 
     // An earlier run may have ended between its files and the restart. Only the ports of a node can rule that out.
     let is_current = plan.starts_node
@@ -85,11 +90,24 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     findings.extend(block_on(async {
         Ok(verify::findings(&plan.checks, node.as_ref()).await)
     })?);
-    let copies = match plan.doctor {
-        Doctor::OfNode => Copies::default(),
-        Doctor::OfChange | Doctor::Skipped => {
-            Copies::of(&changes, host, &plan.config, node.as_ref())?
+    let propagation = match (&proxy, &node) {
+        (Some(spec), Some(node)) => {
+            block_on(async { Ok(followers::wait(node, &sources(&plan.config), spec).await) })?
         }
+        (Some(spec), None) => followers::unchecked(spec),
+        (None, _) => Propagation::default(),
+    };
+    findings.extend(propagation.findings);
+    let copies = if plan.doctor == Doctor::OfNode || plan.changes_role {
+        Copies::default()
+    } else {
+        Copies::of(
+            &changes,
+            host,
+            &plan.config,
+            node.as_ref(),
+            &propagation.followers,
+        )?
     };
     findings.extend(copies.warnings);
     let examination = Examination::from(findings);

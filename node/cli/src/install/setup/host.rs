@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use mesh_core::config::setup_layout::{SIGNER_DIR, SIGNER_SUBDIR, STATE_ROOT, STATE_SUBDIR};
+use mesh_core::config::setup_layout::{
+    DENY_FILE, SIGNER_DIR, SIGNER_SUBDIR, STATE_ROOT, STATE_SUBDIR,
+};
 use mesh_io::message::shell_word;
 pub(super) use mesh_os::service::files::Ownership;
 use mesh_os::service::{files, manager};
@@ -14,6 +16,9 @@ use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::program;
 
 const DEFAULT_DIR: &str = "mesh-setup";
+
+/// Within the directory of the main configs.
+pub(super) const SHARED_DIR: &str = "shared";
 
 fn private_to(account: &str) -> Result<Ownership, CliError> {
     files::private_to(account).ok_or_else(|| {
@@ -139,7 +144,7 @@ impl Host {
 
     /// The directory of the config files that are the same on every proxy.
     pub(super) fn shared_dir(&self) -> PathBuf {
-        self.config_dir.join("shared")
+        self.config_dir.join(SHARED_DIR)
     }
 
     pub(super) fn state_dir(&self, node: &NodeName) -> PathBuf {
@@ -173,12 +178,12 @@ impl Host {
     }
 
     pub(super) fn deny_list(&self, node: &NodeName) -> PathBuf {
-        self.state_dir(node).join("denied.txt")
+        self.state_dir(node).join(DENY_FILE)
     }
 
     /// The signer's join file and its deny list.
     pub(super) fn signer_files(&self) -> [PathBuf; 2] {
-        ["signer.join", "denied.txt"].map(|file| self.signer_dir.join(file))
+        ["signer.join", DENY_FILE].map(|file| self.signer_dir.join(file))
     }
 
     pub(super) fn unit(&self, node: &NodeName) -> Unit {

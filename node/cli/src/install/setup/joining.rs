@@ -6,10 +6,12 @@ use std::{fs, io};
 
 use certs::{Credentials, Kind};
 use clap::Args;
+use mesh_proto::name::NodeName;
 use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::IpProtocol;
 
 use super::host::Host;
+use super::main_config::SharingRole;
 use super::plan::{
     Content, Plan, PlannedPort, installed_credentials, is_same_identity, parse_join, read,
 };
@@ -31,12 +33,20 @@ pub(super) struct ProxyArgs {
     /// Listen on IPv6 as well as IPv4. An IPv6 address of this host implies it.
     #[arg(long)]
     ipv6: bool,
-    /// A copy of /etc/mesh/shared of the first proxy, with its grants, sets, ingresses and sites.
-    #[arg(long, value_name = "DIR")]
-    shared: PathBuf,
-    /// A copy of the first proxy's deny list, /var/lib/mesh/NAME/denied.txt.
+    /// The proxy from which this one takes its grants, sites, passwords and revocations, now and after each change.
+    #[arg(
+        long,
+        value_name = "NAME",
+        required_unless_present = "shared",
+        conflicts_with = "shared"
+    )]
+    follow: Option<NodeName>,
+    /// In place of --follow: a copy of /etc/mesh/shared of the first proxy, which you keep in step yourself.
+    #[arg(long, value_name = "DIR", requires = "deny")]
+    shared: Option<PathBuf>,
+    /// A copy of the first proxy's deny list, /var/lib/mesh/NAME/denied.txt. Required with --shared.
     #[arg(long, value_name = "FILE")]
-    deny: PathBuf,
+    deny: Option<PathBuf>,
     /// Exchange the keys of ACME certificates with the other proxies, which must do so too. Required with ACME.
     #[arg(long)]
     share_acme_keys: bool,
@@ -50,15 +60,27 @@ pub(super) fn proxy(args: &ProxyArgs) -> Result<(), CliError> {
     let (credentials, join) = read_join(&args.file, Kind::Proxy)?;
     let name = &credentials.identity().name;
     let (advertise, listen) = public_address(&args.advertise, args.ipv6)?;
-    let (shared, denied) = (read_shared(&args.shared)?, read(&args.deny)?);
-    let proxy = ProxyTemplate {
-        name,
-        listen,
-        advertise: &advertise,
-        ports: &args.ports,
-        share_acme_keys: args.share_acme_keys,
-    };
+    let shared = args
+        .shared
+        .as_deref()
+        .map(read_shared)
+        .transpose()?
+        .unwrap_or_default();
+    let denied = args
+        .deny
+        .as_deref()
+        .map(read)
+        .transpose()?
+        .unwrap_or_default();
     set_up_node(&args.host, |host| {
+        let proxy = ProxyTemplate {
+            name,
+            listen,
+            advertise: &advertise,
+            ports: &args.ports,
+            share_acme_keys: args.share_acme_keys,
+            role: sharing_role(args, host, name)?,
+        };
         let mut plan = plan_with_identity(host, &credentials, &join, args.host.replace);
         for (file, text) in &shared {
             let path = host.shared_dir().join(file);
@@ -68,15 +90,38 @@ pub(super) fn proxy(args: &ProxyArgs) -> Result<(), CliError> {
             plan.file(path, text, Content::Opaque, host.config_owner);
         }
         proxy.add_to(&mut plan, host, &denied);
+        let place = match &proxy.role {
+            SharingRole::Independent => format!("of {} on each proxy", host.shared_dir().display()),
+            SharingRole::Source => "on this host".to_owned(),
+            SharingRole::Follower(source) => format!("on the host of {source}"),
+        };
         plan.next += &format!(
-            "Make every later change of {} on each proxy. When this proxy lists your agents, put its address into DNS.\n\
+            "Make every later change {place}. When this proxy lists your agents, put its address into DNS.\n\
              next: {} agents --admin http://127.0.0.1:{}\n",
-            host.shared_dir().display(),
             program::name(),
             args.ports.admin_port,
         );
         Ok(plan)
     })
+}
+
+/// A repetition of the first command must not undo `mesh setup source`.
+fn sharing_role(args: &ProxyArgs, host: &Host, name: &NodeName) -> Result<SharingRole, CliError> {
+    match (&args.follow, SharingRole::of(&host.config(name))) {
+        (Some(source), None | Some(SharingRole::Follower(_))) => {
+            Ok(SharingRole::Follower(source.clone()))
+        }
+        (Some(source), Some(_)) => Err(usage(format!(
+            "{name} has shared files of its own, so nothing was changed: give them up with `mesh setup follow {source}`, \
+             or keep them with --shared {} --deny {} in place of --follow",
+            host.shared_dir().display(),
+            host.deny_list(name).display()
+        ))),
+        (None, Some(SharingRole::Follower(source))) => Err(usage(format!(
+            "{name} follows {source}, so nothing was changed: write --follow {source} in place of --shared, or run `mesh setup source`"
+        ))),
+        (None, role) => Ok(role.unwrap_or(SharingRole::Independent)),
+    }
 }
 
 /// Begins the plan of a node whose join file has the text `join` and the credentials `given`.

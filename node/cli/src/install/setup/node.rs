@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use mesh_core::config::{self, ConfigFiles, ProxySpec, ReloadPlan, Resolved, RoleSpec};
+use mesh_core::config::{self, ConfigFiles, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings};
 use mesh_os::fs::Lock;
 use mesh_proto::name::NodeName;
 use toml_edit::DocumentMut;
 
 use super::host::Host;
+use super::main_config::{SharingRole, only_at_source};
 use super::plan::{Doctor, Plan, read};
 use super::{HostArgs, checksum, load, sources, temporary};
 use crate::operate::checks::Finding;
@@ -54,6 +55,9 @@ impl Proxy {
         let Some(config) = find_config(host, name, "proxy")? else {
             return Ok(None);
         };
+        if let Some(SharingRole::Follower(source)) = SharingRole::of(&config) {
+            return Err(only_at_source(&source));
+        }
         let not_ours = || {
             usage(format!(
                 "{} is not the config of a proxy that includes {}, as `mesh setup` writes it: correct --name, or \
@@ -91,24 +95,39 @@ impl Proxy {
 
     /// The addresses at which users reach the proxies.
     pub(super) fn addresses(&self) -> Vec<String> {
-        let common = &self.spec.common;
-        let advertised = &common.quic.advertise;
-        let own = advertised
-            .first()
-            .and_then(|it| it.parse::<SocketAddr>().ok());
-        // One of several proxies advertises only its own address, so no file has their common name.
-        if let Some(own) = own.filter(|own| !own.ip().is_loopback()) {
-            let usual = format!("proxy.{}:{}", common.cluster, own.port());
-            if resolves_to(&usual, own.ip()) {
-                return vec![usual];
-            }
-        }
-        advertised.clone()
+        public_addresses(&self.spec)
     }
 
     /// Whether principals of this kind can dial only with a grant. If not, a first grant would lock the others out.
     pub(super) fn needs_grant(&self, kind: &str) -> bool {
         !self.spec.policy().unrestricted_kinds().contains(&kind)
+    }
+}
+
+/// See [`Proxy::addresses`].
+pub(super) fn public_addresses(spec: &ProxySpec) -> Vec<String> {
+    let common = &spec.common;
+    let advertised = &common.quic.advertise;
+    let own = advertised
+        .first()
+        .and_then(|it| it.parse::<SocketAddr>().ok());
+    // One of several proxies advertises only its own address, so no file has their common name.
+    if let Some(own) = own.filter(|own| !own.ip().is_loopback()) {
+        let usual = format!("proxy.{}:{}", common.cluster, own.port());
+        if resolves_to(&usual, own.ip()) {
+            return vec![usual];
+        }
+    }
+    advertised.clone()
+}
+
+pub(super) fn proxy_spec(settings: Settings) -> Result<Box<ProxySpec>, CliError> {
+    match settings.0.into_role() {
+        RoleSpec::Proxy(spec) => Ok(spec),
+        RoleSpec::Agent(spec) => Err(usage(format!(
+            "{} is an agent: run this command for a proxy",
+            spec.common.name
+        ))),
     }
 }
 

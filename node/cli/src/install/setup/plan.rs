@@ -53,6 +53,8 @@ pub(super) enum Content {
     Changed,
     /// Like `Changed`, with secrets and without a checksum.
     ChangedSecret,
+    /// A file from a follower's copy, which replaces one that differs in any byte.
+    Exact,
 }
 
 impl Content {
@@ -65,6 +67,7 @@ impl Content {
                 | Self::Login
                 | Self::NewJoin
                 | Self::ChangedSecret
+                | Self::Exact
         )
     }
 }
@@ -103,6 +106,8 @@ pub(super) struct Plan {
     pub(super) units: Vec<Unit>,
     /// Whether one of `units` is the node. Otherwise, the node reloads its files.
     pub(super) starts_node: bool,
+    /// Whether the proxy becomes a source or a follower, which gives its peers nothing to copy.
+    pub(super) changes_role: bool,
     /// Keeps other runs from changing the files that this one has read.
     pub(super) lock: Option<Lock>,
     /// The effects on a running node, as `mesh config check --staged` prints them.
@@ -153,9 +158,7 @@ impl Plan {
         sources: &Sources,
         further: Option<(&Path, &str)>,
     ) -> Result<Resolved, CliError> {
-        let is_kept = |file: &PlannedFile| {
-            read(&file.path).is_ok_and(|old| file.is_met_by(checksum::strip(&old)))
-        };
+        let is_kept = |file: &PlannedFile| read(&file.path).is_ok_and(|old| file.is_met_by(&old));
         let changed = self.files.iter().filter(|file| !is_kept(file));
         let texts = changed.map(|file| (&*file.path, file.text.as_deref().unwrap_or_default()));
         super::load(sources, &ConfigFiles::of_texts(texts.chain(further)))
@@ -187,8 +190,11 @@ impl Plan {
                     )));
                 }
             };
-            let keeps_edits = matches!(file.content, Content::Changed | Content::ChangedSecret);
-            if file.is_met_by(checksum::strip(&old)) {
+            let keeps_edits = matches!(
+                file.content,
+                Content::Changed | Content::ChangedSecret | Content::Exact
+            );
+            if file.is_met_by(&old) {
                 changes.add(file, Action::Keep, old);
             } else if !keeps_edits && !checksum::is_unedited(&old) && !file.is_renewal(&old) {
                 edited.push(file);
@@ -213,7 +219,9 @@ impl Plan {
                 (_, Content::Join | Content::Login) => {
                     "has expired, or has another identity, CA or proxy"
                 }
-                (_, Content::Changed | Content::ChangedSecret) => "is not a regular file",
+                (_, Content::Changed | Content::ChangedSecret | Content::Exact) => {
+                    "is not a regular file"
+                }
                 _ => "exists and differs from the file that this command would create",
             };
             format!("{} {problem}", file.path.display())
@@ -237,7 +245,8 @@ impl Plan {
 }
 
 impl PlannedFile {
-    fn is_met_by(&self, existing: &str) -> bool {
+    fn is_met_by(&self, whole: &str) -> bool {
+        let existing = checksum::strip(whole);
         let Some(text) = self.text.as_deref().map(checksum::strip) else {
             return false;
         };
@@ -248,6 +257,7 @@ impl PlannedFile {
             | Content::NewJoin
             | Content::Changed
             | Content::ChangedSecret => existing.lines().eq(text.lines()),
+            Content::Exact => self.text.as_deref() == Some(whole),
             Content::Beginning => {
                 let beginning = existing.lines().take(text.lines().count());
                 beginning.eq(text.lines())
@@ -273,7 +283,9 @@ impl PlannedFile {
     fn written(&self, old: &str) -> String {
         let text = self.text.as_deref().unwrap_or_default();
         match self.content {
-            Content::Opaque | Content::DenyList | Content::ChangedSecret => text.to_owned(),
+            Content::Opaque | Content::DenyList | Content::ChangedSecret | Content::Exact => {
+                text.to_owned()
+            }
             Content::Changed if !checksum::is_unedited(old) => checksum::strip(text).to_owned(),
             Content::Config
             | Content::Join

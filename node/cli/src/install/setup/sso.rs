@@ -120,8 +120,13 @@ pub(super) fn run(args: &SsoArgs) -> Result<(), CliError> {
     let mut plan = Plan::default();
     (plan.doctor, plan.previews_next) = (Doctor::Skipped, true);
     plan.lock = super::node::lock(&host)?;
-    let signer = Signer::find(&host)?;
-    let proxy = Proxy::find(&host, args.name.as_ref(), proxy::SITE_FILE)?;
+    let (signer, proxy) = match Signer::beside_follower(&host, args.name.as_ref())? {
+        Some(signer) => (Some(signer), None),
+        None => (
+            Signer::find(&host)?,
+            Proxy::find(&host, args.name.as_ref(), proxy::SITE_FILE)?,
+        ),
+    };
     let (cluster, own_addresses) = match (&proxy, &signer) {
         (Some(proxy), _) => (&proxy.spec.common.cluster, proxy.addresses()),
         (None, Some(signer)) => (signer.issuer.authority.cluster(), signer.proxies.clone()),
@@ -133,7 +138,7 @@ pub(super) fn run(args: &SsoArgs) -> Result<(), CliError> {
     let port = match &proxy {
         Some(proxy) => proxy.prepare(&mut plan, args, &host, &site)?,
         None => {
-            plan.next += "Run the same command on the host of each proxy.\n";
+            plan.next += "Run the same command on the host of each proxy that follows no other.\n";
             SitePort::Https(443)
         }
     };

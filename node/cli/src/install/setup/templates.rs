@@ -5,10 +5,11 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use mesh_proto::name::NodeName;
 use mesh_proto::target::IpProtocol;
 
-use super::LoopbackPorts;
 use super::allow::with_additions;
-use super::host::{Host, Ownership};
+use super::host::{Host, Ownership, SHARED_DIR};
+use super::main_config::{MainConfig, SharingRole};
 use super::plan::{Content, Plan, PlannedPort, read};
+use super::{LoopbackPorts, checksum};
 use crate::client::identity;
 use crate::terminal::error::{CliError, usage};
 
@@ -95,7 +96,12 @@ pub(super) fn add_node(
          [metrics]\nlisten = \"{metrics}\"\n",
         join = quoted(&host.join_file(name).to_string_lossy()),
     );
-    let text = with_additions(&text, &read(&host.config(name)).unwrap_or_default());
+    let old = read(&host.config(name)).unwrap_or_default();
+    let text = if is_same_proxy(&text, &old) {
+        old
+    } else {
+        with_additions(&text, &old)
+    };
     add_unit(plan, host, name);
     plan.file(host.config(name), &text, Content::Config, host.config_owner);
     plan.admin_address = Some(admin);
@@ -110,6 +116,12 @@ pub(super) fn add_node(
             remedy,
         });
     }
+}
+
+/// `mesh setup source` and `follow` leave the keys in another order, which is no reason to replace the file.
+fn is_same_proxy(new: &str, old: &str) -> bool {
+    let values = |text| toml::from_str::<serde_json::Value>(text).unwrap_or_default();
+    checksum::is_unedited(old) && values(new)["role"] == "proxy" && values(new) == values(old)
 }
 
 /// Adds the state directory of a node, and what starts it.
@@ -135,6 +147,7 @@ pub(super) struct ProxyTemplate<'a> {
     pub(super) advertise: &'a str,
     pub(super) ports: &'a LoopbackPorts,
     pub(super) share_acme_keys: bool,
+    pub(super) role: SharingRole,
 }
 
 impl ProxyTemplate<'_> {
@@ -142,7 +155,6 @@ impl ProxyTemplate<'_> {
     pub(super) fn add_to(&self, plan: &mut Plan, host: &Host, denied: &str) {
         let (name, listen) = (self.name, self.listen);
         plan.own_address = Some(self.advertise.to_owned());
-        plan.dirs.push((host.shared_dir(), host.config_owner));
         plan.file(
             host.deny_list(name),
             denied,
@@ -161,22 +173,47 @@ impl ProxyTemplate<'_> {
             .ports
             .iter()
             .any(|it| it.address.port() < UNPRIVILEGED_PORT_MIN);
-        if host.uses_systemd() && has_low_port {
+        let is_follower = matches!(self.role, SharingRole::Follower(_));
+        // The source may add such a port at any time.
+        if host.uses_systemd() && (has_low_port || is_follower) {
             add_low_ports(plan, host, name);
         }
-        let mut settings = format!(
-            "role = \"proxy\"\n\
-             include = \"shared\"  # grants, sets, ingresses and sites belong there, for all proxies\n\n\
-             [tls]\ndeny = {deny}\n\n\
+        let mut settings = "role = \"proxy\"\n".to_owned();
+        if !is_follower {
+            plan.dirs.push((host.shared_dir(), host.config_owner));
+            settings += "include = \"shared\"  # grants, sets, ingresses and sites belong there, for all proxies\n";
+        }
+        settings += &format!(
+            "\n[tls]\ndeny = {deny}\n\n\
              [quic]\nlisten = \"{listen}\"\nadvertise = [{advertise}]\n\n\
-             [proxy]\nstate_dir = {state}\ndial_needs_grant = true\nend_revoked = true\n",
+             [proxy]\nstate_dir = {state}\ndial_needs_grant = true\n",
             deny = quoted(&host.deny_list(name).to_string_lossy()),
             advertise = quoted(self.advertise),
             state = quoted(&host.state_dir(name).to_string_lossy()),
         );
-        if self.share_acme_keys {
-            settings += "share_acme_keys = true\n";
-        }
+        settings += &self.further_keys(MainConfig::read(&host.config(name)).ok().as_ref());
         add_node(plan, host, name, self.ports, &settings);
+    }
+
+    /// An `installed` proxy keeps the keys for which the command has no option.
+    fn further_keys(&self, installed: Option<&MainConfig>) -> String {
+        let mut lines = String::new();
+        if installed.is_none_or(|it| it.get("end_revoked").is_some()) {
+            lines += "end_revoked = true\n";
+        }
+        if self.share_acme_keys {
+            lines += "share_acme_keys = true\n";
+        }
+        match &self.role {
+            SharingRole::Independent => return lines,
+            SharingRole::Source => lines += &format!("serve_config = \"{SHARED_DIR}\"\n"),
+            SharingRole::Follower(source) => lines += &format!("follow = \"{source}\"\n"),
+        }
+        for key in ["peers", "read_needs_grant"] {
+            if let Some(value) = installed.and_then(|it| it.get(key)) {
+                lines += &format!("{key} = {}\n", value.to_string().trim());
+            }
+        }
+        lines
     }
 }

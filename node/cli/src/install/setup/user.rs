@@ -86,11 +86,16 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
     let host = Host::detect(options.dir.as_deref())?;
     let user = &args.user.name(&host, args.change.name.as_ref())?;
     let lock = lock(&host)?;
-    let proxy = Proxy::find(
-        &host,
-        args.change.name.as_ref(),
-        &format!("user-{user}.toml"),
-    );
+    let name = args.change.name.as_ref();
+    let signer = if args.change.remove {
+        None
+    } else {
+        Signer::beside_follower(&host, name)?
+    };
+    let proxy = match signer {
+        Some(_) => Ok(None),
+        None => Proxy::find(&host, name, &format!("user-{user}.toml")),
+    };
     let proxy = proxy.map_err(|error| {
         if args.change.remove {
             with_revocation(error, user)
@@ -100,7 +105,10 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
     })?;
     let is_sso = matches!(args.user, Account::Address(_)) || is_of_sso(user, &host, proxy.as_ref());
     let Some(proxy) = proxy else {
-        let signer = Signer::find(&host)?.ok_or_else(|| Signer::none_and_no_proxy(&host))?;
+        let signer = match signer {
+            Some(signer) => signer,
+            None => Signer::find(&host)?.ok_or_else(|| Signer::none_and_no_proxy(&host))?,
+        };
         let mut plan = plan_at_signer(args, user, is_sso, &host, &signer)?;
         plan.lock = lock;
         return execute(plan, &host, options);

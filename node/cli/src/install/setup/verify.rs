@@ -18,16 +18,16 @@ use crate::client::admin::{self, AdminClient, ClientError};
 use crate::operate::checks::{self, Finding, Health};
 use crate::terminal::progress::Progress;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The time limit for the first answer of the node.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// The time for a reload. A node waits 5 s after a file was removed, and longer while others change.
-const RELOAD_MAX: Duration = Duration::from_secs(20);
+pub(super) const RELOAD_MAX: Duration = Duration::from_secs(20);
 
 /// A shorter wait needs no explanation.
-const QUIET_WAIT: Duration = Duration::from_secs(2);
+pub(super) const QUIET_WAIT: Duration = Duration::from_secs(2);
 
 /// The time for a node that has just started to connect to others.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -79,7 +79,7 @@ pub(super) struct Running {
     name: String,
     /// The last load of its config before this run.
     reloaded: Option<Load>,
-    is_new: bool,
+    pub(super) is_new: bool,
 }
 
 impl Running {
@@ -183,7 +183,7 @@ impl Running {
                 findings.push(Finding::warning(
                     "peers",
                     format!("the proxy {} is {}", peer.name, peer.state),
-                    "start it, and give it the same shared files; `mesh peers` has its last error",
+                    "start it; `mesh peers` has its last error",
                 ));
             }
         }

@@ -19,7 +19,10 @@ pub(super) fn load(check: &mut Checker<'_>, path: PathBuf, own: &Credentials) ->
     })?;
     let list = DenyList {
         file: Some(path),
-        entries: entries.into_iter().collect(),
+        entries: entries
+            .into_iter()
+            .chain(check.first_contact_denials())
+            .collect(),
     };
     if list.denies(own) {
         check.warn(KEY, "denies this node itself, which has no effect here");

@@ -8,6 +8,7 @@ use data_encoding::BASE64;
 use super::renewal::CredentialFiles;
 use super::saved::REPAIR;
 use super::tls::{CredentialsProblem, LoadedCredentials, check_time};
+use crate::config::DenyEntry;
 use crate::config::checker::Checker;
 use crate::config::join::{JoinFile, JoinFileError};
 use crate::config::origins::Origin;
@@ -49,7 +50,13 @@ pub(super) fn load(
             check.error(key, what, "remove one of the two");
         }
     }
-    let Some((credentials, proxies)) = read(check, &path, content, is_saved) else {
+    let Some((
+        credentials,
+        JoinFile {
+            proxies, denials, ..
+        },
+    )) = read(check, &path, content, is_saved)
+    else {
         // The file may contain the missing values.
         check.ignore_missing_keys();
         return None;
@@ -70,6 +77,12 @@ pub(super) fn load(
     if check.written("role")? == role.as_str() {
         check.set_if_absent(proxies_key, proxies.clone());
     }
+    // Later versions may have further kinds of entries.
+    let cluster = &credentials.identity().cluster;
+    check.join_denials = denials
+        .iter()
+        .flat_map(|line| DenyEntry::parse(line, cluster))
+        .collect();
     Some(LoadedCredentials {
         credentials,
         files: CredentialFiles::Join(path),
@@ -84,7 +97,7 @@ fn read(
     path: &Path,
     content: Option<String>,
     is_saved: bool,
-) -> Option<(Credentials, Vec<String>)> {
+) -> Option<(Credentials, JoinFile)> {
     let text = content.or_else(|| {
         let text = check.read_text(KEY, path, PEM_BYTES_MAX)?;
         check.warn_if_readable(KEY, path);
@@ -106,7 +119,7 @@ fn read(
             for address in &file.proxies {
                 parse_dial_address(check, KEY, address)?;
             }
-            Some((credentials, file.proxies))
+            Some((credentials, file))
         }
         Err(error) => check.reject(
             KEY,

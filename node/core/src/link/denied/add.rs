@@ -283,8 +283,10 @@ impl DenyAdditions {
 
     /// Whether the entry would outlast a restart.
     pub fn is_stored(&self, text: &str) -> bool {
-        DenyEntry::parse(text, &self.cluster)
-            .is_ok_and(|entry| self.lists.lock().loaded.includes(&entry))
+        DenyEntry::parse(text, &self.cluster).is_ok_and(|entry| {
+            let lists = self.lists.lock();
+            lists.loaded.includes(&entry) || lists.inherited.includes(&entry)
+        })
     }
 
     pub fn problem(&self) -> Option<Problem> {

@@ -8,10 +8,11 @@ use std::time::Duration;
 use futures_util::future::maybe_done;
 use futures_util::{StreamExt as _, stream};
 use http::Method;
-use mesh_core::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope};
+use mesh_core::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope, SharedConfig};
 use mesh_core::link::denied::AddEntryError;
 use mesh_core::user::UserConfig;
 use mesh_proto::sorted::SortedMap;
+use tokio::time::Instant;
 
 use crate::client::admin::{self, AdminClient, ClientError, json};
 use crate::terminal::error::CliError;
@@ -19,6 +20,7 @@ use crate::terminal::print::print;
 use crate::terminal::program;
 
 const PATH: &str = "/api/v1/deny";
+const SHARED_CONFIG_PATH: &str = "/api/v1/shared-config";
 const MATCHES_PATH: &str = "/api/v1/deny/matches";
 
 /// The longest that the query for matches delays an entry. The entry is sent whatever its result.
@@ -26,6 +28,10 @@ const MATCHES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest that the signer delays the proxies. It enforces an entry before it waits for its disk.
 const SIGNER_LEAD: Duration = Duration::from_secs(2);
+
+/// The time for followers to fetch an entry from their source, and the pause between two checks.
+const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(10);
+const FOLLOWERS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The most proxies that are contacted at one time.
 const CONCURRENT_PROXIES_MAX: usize = 32;
@@ -78,6 +84,8 @@ pub(crate) struct Denial {
     results: SortedMap<String, Delivery>,
     /// The proxies that are stopped, and so were not contacted.
     absent: Vec<String>,
+    /// Further ones, which will fetch the entry from their source.
+    pub(super) absent_followers: Vec<String>,
     /// See [`DenyScope::signer`].
     pub(super) signer: Option<bool>,
     /// Why the connected signer has not stored the entry.
@@ -115,23 +123,16 @@ impl Denial {
             Some(Delivery::Denied(_)) => print("denied at the signer\n").map(|()| None)?,
             other => other.and_then(|it| it.failure("the signer")),
         };
-        if results
-            .values()
-            .any(|it| matches!(it, Delivery::Unreachable(_)))
-        {
-            for name in matches(client, text, true)
-                .await
-                .unwrap_or_default()
-                .listed_at
-            {
-                if let Some(result @ Delivery::Unreachable(_)) = results.get_mut(&name) {
-                    *result = Delivery::Denied(Some(DenyMatches {
-                        is_listed: true,
-                        ..DenyMatches::default()
-                    }));
-                }
-            }
-        }
+        let is_incomplete = !scope.absent.is_empty()
+            || results
+                .values()
+                .any(|it| matches!(it, Delivery::Unreachable(_)));
+        let followers = if is_incomplete && matches!(first, Delivery::Denied(_)) {
+            followers(client, &scope.node).await
+        } else {
+            Vec::new()
+        };
+        find_listed(client, text, &followers, &mut results).await;
         results.insert(scope.node, first);
         if let Some(user) = user {
             send_through_balancer(user, text, &mut results).await;
@@ -147,9 +148,12 @@ impl Denial {
         // A stopped proxy does not need its own entry.
         let is_missed =
             |name: &String| !results.contains_key(name) && text != format!("proxy:{name}");
+        let absent = scope.absent.into_keys().filter(is_missed);
+        let (absent_followers, absent) = absent.partition(|it| followers.contains(it));
         Ok(Self {
             text: text.to_owned(),
-            absent: scope.absent.into_keys().filter(is_missed).collect(),
+            absent,
+            absent_followers,
             results,
             signer: scope.signer,
             signer_error,
@@ -169,7 +173,7 @@ impl Denial {
             .collect()
     }
 
-    /// Describes each stopped proxy.
+    /// Describes each stopped proxy that will not get the entry by itself.
     pub(crate) fn missed(&self) -> impl Iterator<Item = String> {
         self.absent.iter().map(|name| {
             format!(
@@ -206,6 +210,51 @@ pub(crate) fn how_to_retire(proxy: &str) -> String {
         "if it is gone for good, run `{} peers forget {proxy}`",
         program::name()
     )
+}
+
+/// Returns no names unless the node of `client` is a source.
+async fn followers(client: &AdminClient, node: &str) -> Vec<String> {
+    let state = client.get::<SharedConfig>(SHARED_CONFIG_PATH).await.ok();
+    let state = state
+        .filter(|it| it.source.as_deref() == Some(node))
+        .unwrap_or_default();
+    state.followers.into_iter().map(|it| it.name).collect()
+}
+
+/// Marks the unreachable proxies that have the entry all the same, and gives followers the time to fetch it.
+async fn find_listed(
+    client: &AdminClient,
+    entry: &str,
+    followers: &[String],
+    results: &mut SortedMap<String, Delivery>,
+) {
+    let is_missing = |delivery: &Delivery| matches!(delivery, Delivery::Unreachable(_));
+    let until = Instant::now() + FOLLOWERS_TIMEOUT;
+    while results.values().any(is_missing) {
+        for name in matches(client, entry, true)
+            .await
+            .unwrap_or_default()
+            .listed_at
+        {
+            if let Some(result @ Delivery::Unreachable(_)) = results.get_mut(&name) {
+                // A follower has closed its matching connections without a report.
+                let report = DenyMatches {
+                    is_listed: true,
+                    ..DenyMatches::default()
+                };
+                *result = Delivery::Denied((!followers.contains(&name)).then_some(report));
+            }
+        }
+        if Instant::now() >= until
+            || !followers
+                .iter()
+                .filter_map(|it| results.get(it))
+                .any(is_missing)
+        {
+            return;
+        }
+        tokio::time::sleep(FOLLOWERS_INTERVAL).await;
+    }
 }
 
 async fn send(client: &AdminClient, entry: &str, signer: bool) -> Delivery {

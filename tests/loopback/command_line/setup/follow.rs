@@ -1,0 +1,377 @@
+//! A source in the directory `first`, and its follower in `second`.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, ensure};
+use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::command_line::checked;
+use mesh_harness::{Result, probe};
+
+use super::{cluster, expect, ports, words};
+
+const FIRST: &str = "first/proxy-1.toml";
+const SECOND: &str = "second/proxy-2.toml";
+const SITE: &str = "site app.localhost --agent a1 --target service:web";
+const APPLIED: &str = "proxy-2 has applied the change";
+
+struct Hosts {
+    dir: tempfile::TempDir,
+    source: SocketAddr,
+    /// The command that has set up the source.
+    cluster: String,
+    /// The follower's ingress. It is not shared, because both proxies are on one host.
+    ingress: SocketAddr,
+}
+
+impl Hosts {
+    fn with_source() -> Result<Self> {
+        let source = free_port()?;
+        let hosts = Self {
+            dir: tempfile::tempdir()?,
+            source,
+            cluster: cluster(source.port())?,
+            ingress: free_port()?,
+        };
+        hosts.run(&hosts.cluster, 0, "wrote")?;
+        Ok(hosts)
+    }
+
+    fn add_follower(&self) -> Result {
+        let command = |line: String| binary::command(self.dir.path(), &words(&line));
+        let mut bundle = command(format!(
+            "certs bundle proxy proxy-2 --dir first/signer --proxy {}",
+            self.source
+        ))?;
+        let mut bundle = bundle.stdout(Stdio::piped()).spawn()?;
+        let mut setup = command(format!(
+            "setup proxy - --advertise {} --follow proxy-1 --dir second {}",
+            free_port()?,
+            ports()?
+        ))?;
+        checked(
+            &setup
+                .stdin(bundle.stdout.take().context("no pipe")?)
+                .output()?,
+            0,
+        )?;
+        ensure!(bundle.wait()?.success() && !self.path("second/shared").exists());
+        Ok(())
+    }
+
+    /// Starts both proxies with a site. Also returns bob's password for it.
+    async fn running() -> Result<(Self, [Process; 2], String)> {
+        let hosts = Self::with_source()?;
+        let first = hosts.start(FIRST)?;
+        hosts.add_follower()?;
+        for (config, listen) in [(FIRST, free_port()?), (SECOND, hosts.ingress)] {
+            hosts.edit(
+                config,
+                "[admin]",
+                &format!("[[ingress]]\nkind = 'sites'\nlisten = '{listen}'\nopen = true\n[admin]"),
+            )?;
+        }
+        let second = hosts.start(SECOND)?;
+        hosts
+            .saves("first/state/proxy-1/snapshot.json", "proxy-2")
+            .await?;
+        hosts
+            .saves("first/state/proxy-1/history.json", "proxy-2")
+            .await?;
+        let bob = password(&hosts.change(&format!("{SITE} --password bob"), 0, APPLIED)?)?;
+        Ok((hosts, [first, second], bob))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn edit(&self, file: &str, old: &str, new: &str) -> Result {
+        let text = fs::read_to_string(self.path(file))?;
+        ensure!(text.contains(old), "no {old} in {file}");
+        Ok(fs::write(self.path(file), text.replace(old, new))?)
+    }
+
+    async fn saves(&self, file: &str, part: &str) -> Result {
+        probe::until(&format!("{file} has {part}"), || {
+            fs::read_to_string(self.path(file)).is_ok_and(|it| it.contains(part))
+        })
+        .await
+    }
+
+    fn copy(&self, from: &str, to: &str) -> Result {
+        let _ = fs::remove_dir_all(self.path(to));
+        checked(
+            &Command::new("cp")
+                .arg("-a")
+                .args([from, to].map(|it| self.path(it)))
+                .output()?,
+            0,
+        )
+        .map(drop)
+    }
+
+    fn start(&self, config: &str) -> Result<Process> {
+        let mut proxy = Process::start(self.dir.path(), &["--config", config])?;
+        proxy.wait_for_log("proxy started")?;
+        Ok(proxy)
+    }
+
+    fn run(&self, line: &str, code: i32, part: &str) -> Result<String> {
+        let output = expect(self.dir.path(), line, code, part)?;
+        ensure!(!output.contains("\ncopy: "), "{output}");
+        Ok(output)
+    }
+
+    fn change(&self, line: &str, code: i32, part: &str) -> Result<String> {
+        self.run(&format!("setup {line} --dir first"), code, part)
+    }
+
+    /// Whether the follower accepts a password. It then answers that the agent is missing.
+    fn admits(&self, password: &str) -> Result<bool> {
+        let (mut stream, mut response) = (TcpStream::connect(self.ingress)?, String::new());
+        let request = format!(
+            "GET / HTTP/1.1\r\nHost: app.localhost\r\nAuthorization: Bearer {password}\r\nConnection: close\r\n\r\n"
+        );
+        stream.write_all(request.as_bytes())?;
+        stream.read_to_string(&mut response)?;
+        let is_admitted = response.contains("no_agent");
+        ensure!(
+            is_admitted || response.starts_with("HTTP/1.1 401"),
+            "{response}"
+        );
+        Ok(is_admitted)
+    }
+}
+
+fn password(output: &str) -> Result<String> {
+    let found = output.lines().find_map(|it| it.strip_prefix("password: "));
+    Ok(found.context("no password")?.to_owned())
+}
+
+#[tokio::test]
+async fn a_change_waits_for_a_follower_and_names_a_stopped_one() -> Result {
+    let (hosts, [mut first, second], bob) = Hosts::running().await?;
+    let carol = password(&hosts.change("password app.localhost carol", 0, APPLIED)?)?;
+    ensure!(hosts.admits(&bob)? && hosts.admits(&carol)?);
+    hosts.change("password app.localhost bob --remove", 0, APPLIED)?;
+    ensure!(!hosts.admits(&bob)?);
+    hosts.change("user eve --remove", 0, "denied at proxy-1 and proxy-2")?;
+    for line in [SITE, "user bob --agent a1", "port 2222 --remove"] {
+        hosts.run(&format!("setup {line} --dir second"), 2, "follows proxy-1")?;
+    }
+
+    second.signal("TERM")?;
+    first.wait_for_log("disconnected from a peer")?;
+    drop(second);
+    hosts.change(
+        "password app.localhost carol --remove",
+        0,
+        "proxy-2 is stopped",
+    )?;
+    hosts.change("user dave --remove", 0, "proxy-2 is stopped")?;
+    let _second = hosts.start(SECOND)?;
+    ensure!(!probe::eventually("the follower answers", || async { hosts.admits(&carol) }).await?);
+
+    drop(first);
+    hosts
+        .change(
+            "user bob --agent a1",
+            0,
+            "reaches proxy-2 only while proxy-1 runs",
+        )
+        .map(drop)
+}
+
+#[tokio::test]
+async fn a_rejection_fails_the_change_and_the_promotion_but_passwords_still_go() -> Result {
+    let (hosts, [first, _second], bob) = Hosts::running().await?;
+    // The source takes the port of this host first.
+    let port = free_port()?;
+    hosts.change(
+        &format!("port {} --agent a1 --target service:ssh", port.port()),
+        1,
+        "proxy-2 rejects the change",
+    )?;
+
+    fs::write(hosts.path("first/outside.tokens"), "")?;
+    let site = "[[site]]\nname = 'b.localhost'\nagent = 'a1'\ntarget = 'service:b'\nauth.tokens_file = '../outside.tokens'\n";
+    fs::write(hosts.path("first/shared/b.toml"), site)?;
+    hosts.change("user carol --agent a1", 1, "proxy-2 would reject")?;
+    ensure!(!hosts.path("first/shared/user-carol.toml").exists() && hosts.admits(&bob)?);
+    hosts.change(
+        "password app.localhost bob --remove",
+        1,
+        "outside the directory",
+    )?;
+    ensure!(!hosts.admits(&bob)?);
+
+    drop(first);
+    let saved = hosts.path("second/state/proxy-2/snapshot.json");
+    probe::until("the removal is saved", || {
+        fs::read_to_string(&saved).is_ok_and(|it| !it.contains(&bob))
+    })
+    .await?;
+    hosts.run("setup source --dir second", 1, "--accept-outdated")?;
+    ensure!(!hosts.path("second/shared").exists());
+    hosts.run(
+        "setup source --dir second --accept-outdated",
+        0,
+        "setup follow proxy-2",
+    )?;
+    ensure!(!hosts.admits(&bob)?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_follower_takes_over_and_the_former_source_follows_it() -> Result {
+    let (hosts, [first, _second], bob) = Hosts::running().await?;
+    // Each proxy is stricter than the other in one key.
+    hosts.edit(SECOND, "dial_needs_grant = true", "read_needs_grant = true")?;
+    hosts.edit(
+        "first/shared/access.toml",
+        "read_needs_grant = true",
+        "read_needs_grant = false",
+    )?;
+    hosts.change("user eve --remove", 0, APPLIED)?;
+    for part in ["user/eve", "read_needs_grant = false"] {
+        hosts
+            .saves("second/state/proxy-2/snapshot.json", part)
+            .await?;
+    }
+    drop(first);
+    hosts.run("setup source --dir second", 0, "wrote")?;
+    hosts.run("setup source --dir second", 0, "kept")?;
+    for key in ["dial_needs_grant = true", "read_needs_grant = true"] {
+        hosts.run(&format!("config show --config {SECOND}"), 0, key)?;
+    }
+    hosts
+        .saves("second/state/proxy-2/denied.txt", "user/eve")
+        .await?;
+    ensure!(hosts.admits(&bob)?);
+
+    let _first = hosts.start(FIRST)?;
+    hosts.change("follow proxy-9", 2, "knows no address")?;
+    hosts.change("follow proxy-2", 0, "has the config of proxy-2")?;
+    ensure!(
+        !hosts.path("first/shared").exists()
+            && hosts.path("first/shared.replaced-1/access.toml").exists()
+    );
+    hosts.run(
+        "setup password app.localhost bob --remove --dir second",
+        0,
+        "proxy-1 has applied",
+    )?;
+    // The CA key has stayed on the first host.
+    hosts.change("user carol --agent a1", 0, "follows proxy-2")?;
+    ensure!(hosts.path("first/carol.join").exists());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restored_source_recovers_in_either_direction() -> Result {
+    let (hosts, [mut first, _second], bob) = Hosts::running().await?;
+    let recover = |line: &str, code, part| {
+        hosts.run(
+            &format!("config recover {line} --config {FIRST}"),
+            code,
+            part,
+        )
+    };
+    recover("--from proxy-2", 0, "is not behind")?;
+    hosts.copy("first", "backup")?;
+    fs::write(
+        hosts.path("backup/shared/old.toml"),
+        "[[grant]]\nwho = ['user:eve']\nmay = ['dial']\n",
+    )?;
+    hosts.change("password app.localhost bob --remove", 0, APPLIED)?;
+    hosts.change("user carol --agent a1", 0, APPLIED)?;
+    for (direction, is_old) in [("--from proxy-2", false), ("--keep", true)] {
+        drop(first);
+        hosts.copy("backup", "first")?;
+        first = hosts.start(FIRST)?;
+        recover("--from proxy-9", 1, "or name proxy-2")?;
+        ensure!(!hosts.admits(&bob)?);
+        recover(direction, 0, APPLIED)?;
+        assert_eq!(hosts.admits(&bob)?, is_old);
+        assert_eq!(hosts.path("first/shared/old.toml").exists(), is_old);
+        assert_eq!(hosts.path("first/shared/user-carol.toml").exists(), !is_old);
+        ensure!(
+            !hosts
+                .path("first/state/proxy-1/snapshot-fetched.json")
+                .exists()
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn a_revoked_proxy_is_no_source_at_the_first_contact() -> Result {
+    let hosts = Hosts::with_source()?;
+    let _first = hosts.start(FIRST)?;
+    fs::write(
+        hosts.path("first/signer/denied.txt"),
+        "user:eve\nproxy:proxy-1 # stolen\n",
+    )?;
+    fs::write(
+        hosts.path("first/state/proxy-1/denied.txt"),
+        "serial 4f:0a\n",
+    )?;
+    hosts.add_follower()?;
+    let join = fs::read_to_string(hosts.path("second/state/proxy-2/proxy-2.join"))?;
+    let entries = Vec::from_iter(join.lines().filter_map(|it| it.strip_prefix("# deny: ")));
+    assert_eq!(
+        entries,
+        ["spiffe://example.com/proxy/proxy-1", "serial 4f0a"]
+    );
+    let mut second = hosts.start(SECOND)?;
+    second.wait_for_log("denied")?;
+    ensure!(
+        !second.log().contains("connected to a peer"),
+        "{}",
+        second.log()
+    );
+    Ok(())
+}
+
+#[test]
+fn a_repeated_command_keeps_the_role_of_the_proxy() -> Result {
+    let hosts = Hosts::with_source()?;
+    let repeat = || {
+        let before = fs::read(hosts.path(FIRST))?;
+        hosts.run(&hosts.cluster, 0, "kept")?;
+        ensure!(fs::read(hosts.path(FIRST))? == before);
+        Ok(())
+    };
+    let original = fs::read_to_string(hosts.path(FIRST))?;
+    // The config of version 0.4.0.
+    hosts.edit(FIRST, "serve_config = \"shared\"\n", "")?;
+    hosts.edit(FIRST, "end_revoked = true\n", "")?;
+    repeat()?;
+    hosts.run(
+        &format!("{} --serve-config", hosts.cluster),
+        1,
+        "proxy-1.toml exists and differs",
+    )?;
+    hosts.change("source", 0, "+ serve_config")?;
+    repeat()?;
+
+    fs::write(hosts.path(FIRST), original)?;
+    let _peer = hosts.start(FIRST)?;
+    hosts.add_follower()?;
+    hosts.run(
+        "setup source --dir second --accept-outdated",
+        1,
+        "has no copy",
+    )?;
+    let again = format!("setup follow proxy-3 --proxy {} --dir second", free_port()?);
+    let output = hosts.run(&again, 0, "+ follow = \"proxy-3\"")?;
+    ensure!(
+        output.contains(&format!("+ peers = [\"{}\", ", hosts.source)),
+        "{output}"
+    );
+    Ok(())
+}
