@@ -16,7 +16,9 @@
 //! A grant for a group is one for users. A user who has logged in by single sign-on has no defaults.
 //! An agent refuses whatever its own allow list does not permit, in any case.
 
+mod glob;
 mod index;
+mod listing;
 mod pattern;
 mod permissions;
 mod review;
@@ -27,6 +29,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use self::index::GrantIndex;
+#[doc(hidden)]
+pub use self::listing::{OfferedAgents, OfferedTargets, glob_intersection};
 pub use self::pattern::{AgentPattern, DialScope, InvalidPattern, PrincipalPattern, TargetPattern};
 #[doc(hidden)]
 pub use self::permissions::Permissions;

@@ -6,6 +6,7 @@
 //! | `binary` | the binary with grants in its config file |
 //! | `users` | grants for users, tokens and ingresses |
 //! | `reading` | what users see with `proxy.read_needs_grant` |
+//! | `listing` | `mesh access`, compared with real dials and requests |
 //! | `sets` | named sets in a running proxy, and the explanation of a decision |
 //! | `groups` | groups in users' certificates, and the rights of single sign-on |
 //! | `hostile` | false principals, floods, and dials before the hello |
@@ -16,6 +17,7 @@ mod binary;
 mod floods;
 mod groups;
 mod hostile;
+mod listing;
 mod reading;
 mod sets;
 pub(crate) mod support;

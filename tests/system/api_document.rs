@@ -51,6 +51,8 @@ const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
     ("get", "/api/v1/mesh/streams", "?sort=oldest", None, 200),
     ("get", "/api/v1/mesh/traffic", "?by=agent", None, 200),
     ("get", "/api/v1/mesh/sites", "", None, 200),
+    ("get", "/api/v1/mesh/access-list", "", None, 200),
+    ("get", "/api/v1/mesh/access-list", "?who=bob", None, 400),
     (
         "post",
         "/api/v1/mesh/explain",

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use super::glob::{check_filled, glob_matches, glob_matches_in_label, globs_overlap};
 use super::set::NameSet;
 use crate::actor::{GROUP_PREFIX, UserAttributes};
 use crate::allow::AllowRule;
@@ -45,7 +46,7 @@ impl Names {
         Self::Set(Arc::new(NameSet::new(name, globs.map(String::as_str))))
     }
 
-    fn globs(&self) -> &[String] {
+    pub(super) fn globs(&self) -> &[String] {
         match self {
             Self::Glob(glob) => std::slice::from_ref(&glob.0),
             Self::Set(set) => set.members(),
@@ -147,6 +148,25 @@ impl PrincipalPattern {
     #[must_use]
     pub fn has_groups(&self) -> bool {
         self.groups.is_some()
+    }
+
+    /// Returns the members of a set, or else this pattern.
+    #[doc(hidden)]
+    pub fn members(&self) -> impl Iterator<Item = Self> {
+        let single = move |glob: &String, is_group: bool| {
+            let glob = Some(Names::Glob(Glob(glob.clone())));
+            let (names, groups) = if is_group { (None, glob) } else { (glob, None) };
+            let kind = self.kind;
+            Self {
+                kind,
+                names,
+                groups,
+            }
+        };
+        let [names, groups] =
+            [&self.names, &self.groups].map(|it| it.iter().flat_map(Names::globs));
+        let names = names.map(move |it| single(it, false));
+        names.chain(groups.map(move |it| single(it, true)))
     }
 
     /// Names this pattern if it matches, and for a set also the member.
@@ -459,47 +479,6 @@ impl Glob {
     fn matches(&self, text: &str) -> bool {
         glob_matches(&self.0, text)
     }
-}
-
-fn glob_matches(glob: &str, text: &str) -> bool {
-    match glob.split_once('*') {
-        None => glob == text,
-        // The two ends must not share characters: `ab*ba` does not match `aba`.
-        Some((start, end)) => text
-            .strip_prefix(start)
-            .is_some_and(|rest| rest.ends_with(end)),
-    }
-}
-
-/// Whether some text matches both globs.
-fn globs_overlap(one: &str, other: &str) -> bool {
-    match (one.split_once('*'), other.split_once('*')) {
-        (None, _) => glob_matches(other, one),
-        (_, None) => glob_matches(one, other),
-        (Some((start, end)), Some((other_start, other_end))) => {
-            (start.starts_with(other_start) || other_start.starts_with(start))
-                && (end.ends_with(other_end) || other_end.ends_with(end))
-        }
-    }
-}
-
-/// Like [`glob_matches`], but the star matches no dot.
-fn glob_matches_in_label(glob: &str, text: &str) -> bool {
-    // Only the star can match additional dots.
-    glob_matches(glob, text) && glob.matches('.').count() == text.matches('.').count()
-}
-
-/// Checks that a pattern can match a valid name, by parsing it with some text in place of the star.
-/// Otherwise returns the error for the most likely text.
-fn check_filled<T, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Result<T, E> {
-    let first = parse(&text.replace('*', "x"));
-    if first.is_ok() || !text.contains('*') {
-        return first;
-    }
-    // Empty, for a name of the maximum length; two labels, for a cluster.
-    parse(&text.replace('*', ""))
-        .or_else(|_| parse(&text.replace('*', "x.x")))
-        .or(first)
 }
 
 fn invalid(text: &str, rule: String) -> InvalidPattern {

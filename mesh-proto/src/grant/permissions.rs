@@ -180,7 +180,9 @@ impl<'p, 'a> Permissions<'p, 'a> {
         of_principal().flatten().copied().find(allows)
     }
 
-    fn is_default(&self, may: Permission) -> bool {
+    /// Whether the principal has this permission without a grant.
+    #[must_use]
+    pub fn is_default(&self, may: Permission) -> bool {
         match (self.principal, may) {
             _ if self.attributes.is_sso() => false,
             (Principal::User(_), Permission::Read) => self.policy.has_default_read,

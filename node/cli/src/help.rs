@@ -43,6 +43,7 @@ const GROUPS: [(&str, &[&str]); 4] = [
             "agents",
             "services",
             "sites",
+            "access",
             "peers",
             "routes",
             "streams",

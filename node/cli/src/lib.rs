@@ -26,7 +26,7 @@ pub use self::daemon::run;
 pub use self::help::{completions, manual};
 use self::install::setup;
 pub use self::install::{certs, config, demo, tunnel};
-use self::operate::sites;
+use self::operate::{access, sites};
 pub use self::operate::{
     agents, checks, debug, doctor, drain, explain, log, services, status, streams,
 };
@@ -78,6 +78,8 @@ enum Verb {
     Services(services::ServicesArgs),
     /// List a proxy's sites and ports, and whether they are public.
     Sites(sites::SitesArgs),
+    /// List who can reach what, and by which rule.
+    Access(access::AccessArgs),
     /// List the open streams of a proxy, with their traffic.
     Streams(streams::StreamsArgs),
     /// Drain and stop a running node, as SIGTERM does.
@@ -162,6 +164,7 @@ pub fn run(cli: Cli) -> Result<(), CliError> {
         Some(Verb::Doctor(args)) => doctor::run(&args),
         Some(Verb::Services(args)) => services::run(&args),
         Some(Verb::Sites(args)) => sites::run(&args),
+        Some(Verb::Access(args)) => access::run(&args),
         Some(Verb::Streams(args)) => streams::run(&args),
         Some(Verb::Drain(args)) => drain::run(&args),
         Some(Verb::LogLevel(args)) => log::run(&args),

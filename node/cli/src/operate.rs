@@ -1,5 +1,6 @@
 //! The verbs that examine and control running nodes.
 
+pub(crate) mod access;
 pub mod agents;
 pub mod checks;
 pub mod debug;

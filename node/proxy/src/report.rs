@@ -1,5 +1,6 @@
 //! The reports of the admin API about a proxy.
 
+mod access_list;
 mod acme_retry;
 mod agents;
 mod deny;

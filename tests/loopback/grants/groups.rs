@@ -164,7 +164,7 @@ async fn single_sign_on_has_no_default_rights_at_a_peer() -> Result {
 }
 
 /// Sends a request with the certificate of `user`, and returns the status.
-async fn status(
+pub(super) async fn status(
     pki: &Pki,
     user: &str,
     ingress: SocketAddr,

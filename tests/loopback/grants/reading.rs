@@ -94,6 +94,10 @@ async fn users_without_a_grant_see_only_their_streams_and_agents() -> Result {
         assert_eq!(counted.as_u64(), at_first, "{user}");
     }
     assert_eq!(json(&fleet, "auditor", "sites")?["proxy"], "proxy-1");
+    assert_eq!(
+        json(&fleet, "auditor", "access user:alice")?["rows"][0]["agent"],
+        "web-1"
+    );
     let route = json(&fleet, "alice", "routes web-1")?;
     assert_eq!(route["holders"][0]["sessions"][0]["streams"], 1);
 
@@ -111,6 +115,8 @@ async fn users_without_a_grant_see_only_their_streams_and_agents() -> Result {
         ("status", 1, refused),
         ("peers", 1, refused),
         ("sites", 1, refused),
+        ("access", 1, refused),
+        ("access user:alice", 1, refused),
         ("tunnel ls", 1, refused),
         (
             "debug bundle --output bundle.tar.gz",

@@ -1,4 +1,4 @@
-//! The chart, the busiest names and the ports, on a phone and on a desktop.
+//! The chart, the busiest names, the ports and the access, on a phone and on a desktop.
 
 use anyhow::ensure;
 use mesh_harness::binary::free_port;
@@ -65,6 +65,20 @@ async fn page_shows_earlier_traffic_and_ports_at_both_widths() -> Result {
             .wait_for("#site-rows", "tokens and loopback")
             .await?;
         browser.wait_for("#port-rows", "local").await?;
+        let link = browser.value("sites.querySelector('a').href").await?;
+        assert_eq!(link, mesh.http("shop", "/"));
+        browser.wait_for("#access-rows", "anyone").await?;
+        browser
+            .value("access.querySelector('[name=site]').focus()")
+            .await?;
+        browser.write("shop.example.localhost").await?;
+        browser
+            .value("access.querySelector('button').click()")
+            .await?;
+        browser
+            .until("!access.innerText.includes('anyone')")
+            .await?;
+        browser.wait_for("#access-rows", "token:alice").await?;
         browser.until(NO_GAPS).await?;
         browser.value(FOLLOW_STREAMS).await?;
         browser.until(OPEN_STREAMS_AGREE).await?;

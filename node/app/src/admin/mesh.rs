@@ -227,7 +227,7 @@ pub(super) async fn authorize_access(
 }
 
 /// Makes a remote caller the default principal. Another one, or other groups, need the right `admin`, because the answer
-/// reveals their grants, and a test dial uses them.
+/// reveals their deny entries, and a test dial uses their grants.
 async fn authorize_principal(
     proxy: &Observer,
     caller: &Caller,

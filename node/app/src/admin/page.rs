@@ -10,7 +10,7 @@ use super::events::{self, EventSource};
 use super::rights;
 use super::state::Node;
 
-const FILES: [PageFile; 15] = [
+const FILES: [PageFile; 16] = [
     ("/", HTML, include_str!("page/index.html")),
     ("/page/style.css", CSS, include_str!("page/style.css")),
     ICON,
@@ -21,6 +21,7 @@ const FILES: [PageFile; 15] = [
     ("/page/rates.js", JS, include_str!("page/rates.js")),
     ("/page/traffic.js", JS, include_str!("page/traffic.js")),
     ("/page/sites.js", JS, include_str!("page/sites.js")),
+    ("/page/access.js", JS, include_str!("page/access.js")),
     ("/page/agents.js", JS, include_str!("page/agents.js")),
     (
         "/page/proxy-role.js",

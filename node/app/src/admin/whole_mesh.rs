@@ -4,8 +4,9 @@ use axum::extract::Query;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::{Extension, Json};
 use mesh_core::api::admin_api::{
-    AccessRequest, AgentsQuery, ExplainRequest, MeshAccessDecision, MeshAgents, MeshExplanation,
-    MeshSites, MeshStatus, MeshStreams, MeshTraffic, SitesQuery, StreamsQuery, TrafficQuery,
+    AccessList, AccessListQuery, AccessRequest, AgentsQuery, ExplainRequest, MeshAccessDecision,
+    MeshAgents, MeshExplanation, MeshSites, MeshStatus, MeshStreams, MeshTraffic, SitesQuery,
+    StreamsQuery, TrafficQuery,
 };
 use mesh_proto::grant::Permission;
 use mesh_proxy::{Caller, Reader, View};
@@ -24,6 +25,7 @@ pub(super) fn endpoints() -> Endpoints {
         (Permission::Read, routes!(sites)),
         (Permission::Read, routes!(explain)),
         (Permission::Read, routes!(access)),
+        (Permission::Read, routes!(access_list)),
     ]
 }
 
@@ -110,6 +112,23 @@ async fn sites(
 ) -> ApiResult<Json<MeshSites>> {
     let (proxy, Query(query)) = (api.proxy()?, query?);
     Ok(Json(proxy.mesh_sites(reader(&caller, &view), query).await))
+}
+
+/// Lists who can reach what, with the rule of each row and the proxies that differ.
+#[utoipa::path(
+    get, path = "/api/v1/mesh/access-list", tag = "whole mesh", operation_id = "mesh_access_list",
+    params(AccessListQuery),
+    responses((status = 200, description = "The selected rows", body = AccessList))
+)]
+async fn access_list(
+    api: Api,
+    Extension(caller): Extension<Caller>,
+    Extension(view): Extension<View>,
+    query: Result<Query<AccessListQuery>, QueryRejection>,
+) -> ApiResult<Json<AccessList>> {
+    let (proxy, Query(query)) = (api.proxy()?, query?);
+    let list = proxy.mesh_access_list(reader(&caller, &view), query).await;
+    Ok(Json(list.map_err(bad_request)?))
 }
 
 /// Dials a target from this proxy, and adds the faults, refusals and request times of the others.

@@ -130,6 +130,21 @@ pub(crate) enum ClientError {
     InvalidResponse { url: String, reason: String },
 }
 
+impl ClientError {
+    /// Replaces the reason if the node does not have the route.
+    pub(crate) fn if_too_old(mut self, text: &str) -> Self {
+        if let Self::Refused {
+            reason,
+            is_unknown_route: true,
+            ..
+        } = &mut self
+        {
+            text.clone_into(reason);
+        }
+        self
+    }
+}
+
 impl From<ClientError> for CliError {
     fn from(error: ClientError) -> Self {
         Self::Failed(error.to_string())

@@ -184,6 +184,12 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh sites shop.example.com --json",
         "mesh sites udp:53",
     ]),
+    ("mesh access", &[
+        "mesh access",
+        "mesh access user:bob",
+        "mesh access group:ops --agent a1",
+        "mesh access --site shop.example.com --json",
+    ]),
     ("mesh peers", &["mesh peers --watch"]),
     ("mesh routes", &["mesh routes a1"]),
     ("mesh streams", &[

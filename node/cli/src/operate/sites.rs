@@ -106,17 +106,8 @@ fn entries(report: &Scoped<SiteList, MeshSites>) -> (&str, Vec<(&SiteEntry, Stri
     (owner, entries.collect())
 }
 
-fn name_old_node(mut error: ClientError) -> ClientError {
-    if let ClientError::Refused {
-        reason,
-        is_unknown_route: true,
-        ..
-    } = &mut error
-    {
-        "it is too old to list its sites: upgrade it, or run `mesh config show` on the proxy's host"
-            .clone_into(reason);
-    }
-    error
+fn name_old_node(error: ClientError) -> ClientError {
+    error.if_too_old("it is too old to list its sites: upgrade it, or run `mesh config show` on the proxy's host")
 }
 
 /// Each entry has the names of its proxies, which are empty for a single proxy.

@@ -5,6 +5,7 @@
 //!
 //! Only `#[non_exhaustive]` structs get new fields. Before another one does, `node::report` needs a copy of it.
 
+mod access_list;
 mod acme;
 mod agents;
 mod deny;
@@ -26,6 +27,7 @@ use mesh_proto::transport_selection::PacketTransport;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use self::access_list::*;
 pub use self::acme::*;
 pub use self::agents::*;
 pub use self::deny::*;

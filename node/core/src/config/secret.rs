@@ -230,6 +230,12 @@ impl TokenTable {
         self.file.as_deref()
     }
 
+    /// The names of the accepted tokens.
+    #[doc(hidden)]
+    pub fn names(&self) -> impl Iterator<Item = &TokenName> {
+        self.by_digest.values()
+    }
+
     /// The number of tokens.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -108,6 +108,15 @@ impl Trust {
         self.now().get(cluster).map(|trust| trust.allow.clone())
     }
 
+    /// Like [`Self::allow`], for all trusted clusters.
+    pub fn allow_lists(&self) -> Vec<(Cluster, AllowList)> {
+        let all = self.now();
+        Vec::from_iter(
+            all.iter()
+                .map(|(cluster, trust)| (cluster.clone(), trust.allow.clone())),
+        )
+    }
+
     /// Checks that the peer of an open connection, a proxy of `cluster`, is still trusted.
     ///
     /// # Errors

@@ -1,8 +1,8 @@
 //! The problems of sites and ports, and their lists for the page.
 
-mod access;
+pub(super) mod access;
 pub(super) mod faults;
-mod list;
+pub(super) mod list;
 mod merge;
 mod tls;
 
@@ -31,6 +31,9 @@ pub struct SitesReport {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct SiteReport {
     site: String,
+    /// Absent for a port, a wildcard, and a site that no ingress serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    url: Option<String>,
     destination: String,
     state: SiteState,
     access: SiteAccess,
@@ -75,7 +78,7 @@ impl Observer {
             let (name, path) = health.label.split_at(health.label.find('/')?);
             let site = config.sites.lookup(name)?.for_path(path)?;
             let entry = (site.label == health.label).then(|| catalog.site(site, Some(health)))?;
-            Some((entry.state, entry.access))
+            Some((entry.state, entry.access, catalog.site_url(site)))
         })
     }
 
@@ -87,13 +90,13 @@ impl Observer {
         let ports: HashMap<_, _> = ports.map(|it| (it.0.name.to_string(), it)).collect();
         report(&self.ports.now(), &|health| {
             let entry = catalog.port(ports.get(&health.label)?, Some(health));
-            Some((entry.state, entry.access))
+            Some((entry.state, entry.access, None))
         })
     }
 }
 
-/// Returns `None` for a site that a reload has removed since the sample.
-type Describe<'a> = &'a dyn Fn(&SiteHealth) -> Option<(SiteState, SiteAccess)>;
+/// The text is the URL. Returns `None` for a site that a reload has removed since the sample.
+type Describe<'a> = &'a dyn Fn(&SiteHealth) -> Option<(SiteState, SiteAccess, Option<String>)>;
 
 /// Chooses the sites by the sample, and describes only those.
 fn report(sites: &[SiteHealth], describe: Describe<'_>) -> SitesReport {
@@ -106,9 +109,10 @@ fn report(sites: &[SiteHealth], describe: Describe<'_>) -> SitesReport {
         })
     });
     let reports = ordered.into_iter().take(SITES_MAX).filter_map(|site| {
-        let ((state, access), recent) = (describe(site)?, site.recent);
+        let ((state, access, url), recent) = (describe(site)?, site.recent);
         Some(SiteReport {
             site: site.label.clone(),
+            url,
             destination: site.destination.clone(),
             state,
             access,
@@ -151,7 +155,7 @@ mod tests {
                 protected_by: Vec::new(),
                 detail: None,
             };
-            Some((health_state(site), access))
+            Some((health_state(site), access, None))
         });
         assert_eq!((report.count, report.sites.len()), (4096, SITES_MAX));
         let names = [0, 12, 13].map(|index| report.sites[index].site.as_str());

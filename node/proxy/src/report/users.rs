@@ -21,7 +21,7 @@ pub(super) struct ConnectedUser {
 
 impl Observer {
     /// Gives a user without groups those of the newest certificate with which that user is connected to any proxy.
-    /// `caller` must have the right to check others.
+    /// `caller` must have the right `read`.
     pub async fn add_connected_groups(&self, caller: &Caller, actor: &mut Actor) {
         let Principal::User(name) = &actor.principal else {
             return;

@@ -1,5 +1,6 @@
 //! The reports about the whole mesh. Each file has the part of one proxy, and how the queried proxy combines the parts.
 
+mod access_list;
 mod agent_problems;
 mod agents;
 mod offline;
@@ -11,7 +12,7 @@ mod traffic;
 use std::time::Duration;
 
 use mesh_core::api::admin_api::{
-    AgentsQuery, Coverage, ExplainRequest, SitesQuery, StreamsQuery, TrafficQuery,
+    AccessListQuery, AgentsQuery, Coverage, ExplainRequest, SitesQuery, StreamsQuery, TrafficQuery,
 };
 use mesh_io::net::BoxFuture;
 use mesh_proto::actor::Actor;
@@ -39,6 +40,11 @@ pub(super) enum Query {
     Traffic(TrafficQuery),
     Sites(SitesQuery),
     Explain(ExplainRequest),
+    /// `known` is the digest of the rows that the sender has.
+    AccessList {
+        query: AccessListQuery,
+        known: u64,
+    },
     Overview,
     User(NodeName),
     Denial(String),
@@ -135,6 +141,9 @@ impl Observer {
             Query::Sites(query) => serde_json::to_vec(&self.site_list(&query).await),
             Query::Explain(request) => {
                 serde_json::to_vec(&self.explain_part(user.as_ref(), &view, &request).await?)
+            }
+            Query::AccessList { query, known } => {
+                serde_json::to_vec(&self.access_part_for_peer(&query, known).await?)
             }
             Query::Denial(entry) => serde_json::to_vec(&self.settings.denials.is_stored(&entry)),
             Query::User(name) => serde_json::to_vec(&self.connected_user(&name)),

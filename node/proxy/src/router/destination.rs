@@ -79,6 +79,20 @@ impl Router {
         }
     }
 
+    /// Checks that a principal is neither denied nor an untrusted cluster.
+    pub(crate) fn check_principal(&self, principal: &Principal) -> Result<(), String> {
+        if let Principal::Cluster(cluster) = principal
+            && !self.settings.trust.contains(cluster)
+        {
+            let own = &self.settings.cluster;
+            return Err(format!(
+                "the cluster {cluster} is not trusted by this one, {own}"
+            ));
+        }
+        // A principal that is denied here may have connected to another proxy.
+        self.settings.check_principal(principal)
+    }
+
     /// Resolves the destination of a dial, and checks that its principal may dial it. Also returns the rule that
     /// allows the dial.
     pub(crate) fn check_access(
@@ -87,16 +101,10 @@ impl Router {
     ) -> Result<(Destination, AllowedBy), Refusal> {
         let own = &self.settings.cluster;
         let not_allowed = |why: String| Refusal::new(Reason::NotAllowed, why);
-        // A principal that is denied here may have connected to another proxy.
-        self.settings
-            .check_principal(&request.principal)
+        self.check_principal(&request.principal)
             .map_err(not_allowed)?;
         let destination = self.resolve(&request.agent);
         if let Principal::Cluster(cluster) = &request.principal {
-            if !self.settings.trust.contains(cluster) {
-                let why = format!("the cluster {cluster} is not trusted by this one, {own}");
-                return Err(not_allowed(why));
-            }
             // Checked before an unknown name is reported, so that the answer does not reveal which other clusters are
             // connected.
             if !matches!(destination, Some(Destination::Agent(_) | Destination::Here)) {

@@ -165,7 +165,7 @@ export function listenForSearch() {
   byId("previous").addEventListener("click", () => updateView({ from: view.from - PAGE }));
   byId("next").addEventListener("click", () => updateView({ from: view.from + PAGE }));
   document.addEventListener("keydown", (event) => {
-    if (event.key === "/" && document.activeElement !== search && !event.ctrlKey && !event.metaKey && !event.altKey) {
+    if (event.key === "/" && document.activeElement.type !== "search" && !event.ctrlKey && !event.metaKey && !event.altKey) {
       event.preventDefault();
       search.focus();
       search.select();

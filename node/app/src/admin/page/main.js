@@ -1,5 +1,6 @@
 // The admin page of a node: the state of the fleet as this node and its peers know it.
 
+import { listenForAccess, showAccess } from "./access.js";
 import { countAgents, listenForSearch, showAgents } from "./agents.js";
 import { byId, setState, setText } from "./dom.js";
 import { time } from "./format.js";
@@ -21,7 +22,7 @@ function show(fleet) {
   setText(byId("age"), "");
   setState(byId("live"), "good", "live");
   const isProxy = Boolean(fleet.status.proxy);
-  for (const id of ["agents", "proxies", "refusals"]) byId(id).hidden = !isProxy;
+  for (const id of ["agents", "access", "proxies", "refusals"]) byId(id).hidden = !isProxy;
   for (const id of ["connections", "services"]) byId(id).hidden = isProxy;
   const rates = updateRates(fleet);
   showSummary(fleet, countAgents(fleet), rates);
@@ -29,6 +30,7 @@ function show(fleet) {
   if (isProxy) {
     showAgents(fleet);
     showSites(fleet);
+    showAccess(fleet);
     showProxyRole(fleet);
   } else {
     showAgentRole(fleet);
@@ -48,6 +50,7 @@ function showLost(reason, receivedMs) {
 }
 
 listenForSearch();
+listenForAccess();
 listenForMore(() => showProxyRole(latest));
 listenForAllSites(() => showSites(latest));
 watch(show, showLost);

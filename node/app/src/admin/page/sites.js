@@ -8,6 +8,7 @@ import { count, latency, names } from "./format.js";
  * @typedef {{ healthy: number, unhealthy: number, remote: number }} Agents
  * @typedef {object} Site
  * @property {string} site
+ * @property {string} [url]
  * @property {string} destination
  * @property {keyof typeof STATES} state
  * @property {{ level: string, detail?: string }} access
@@ -49,7 +50,7 @@ function agentsText(agents) {
 /** @param {string} rowsId */
 function createRow(rowsId) {
   const tr = row(byId(rowsId));
-  tr.children[0].append(element("div"), element("small"));
+  tr.children[0].append(element("div", {}, element("a", { target: "_blank", rel: "noreferrer" })), element("small"));
   tr.children[1].append(element("span"), " ", element("small"));
   tr.children[2].append(element("span", { class: "level" }), " ", element("small"));
   return tr;
@@ -62,7 +63,10 @@ function createRow(rowsId) {
 function updateRow(tr, site) {
   const cells = tr.children;
   const [kind, state] = STATES[site.state];
-  setText(cells[0].firstChild, site.site);
+  const link = cells[0].querySelector("a");
+  setText(link, site.site);
+  // The URL can come from a peer.
+  updateAttribute(link, "href", /^https?:\/\//.test(site.url ?? "") && site.url);
   setText(cells[0].lastChild, site.destination);
   setState(cells[1].firstChild, kind, state);
   setText(cells[1].lastChild, site.proxies ? `at ${names(site.proxies)}` : "");

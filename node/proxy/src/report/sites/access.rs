@@ -28,7 +28,7 @@ impl Conditions {
         other.protections().all(is_own)
     }
 
-    fn describe(self) -> String {
+    fn names(self) -> Vec<&'static str> {
         let names = self.protections().map(|protection| match protection {
             Protection::Tokens => "tokens",
             Protection::ClientCa => "client_ca",
@@ -37,7 +37,7 @@ impl Conditions {
             Protection::AllowFrom => "allow_from",
             Protection::Loopback => "loopback",
         });
-        Vec::from_iter(names).join(" and ")
+        names.collect()
     }
 }
 
@@ -86,7 +86,7 @@ impl<'a> Entrances<'a> {
             [] => return unprotected(AccessLevel::Closed, Some(self.why_closed())),
             [Protection::Loopback] => (AccessLevel::Local, None),
             _ => {
-                let alternatives = Vec::from_iter(needed.iter().map(|it| it.describe()));
+                let alternatives = Vec::from_iter(needed.iter().map(|it| it.names().join(" and ")));
                 (AccessLevel::Protected, Some(alternatives.join(", or ")))
             }
         };
@@ -202,6 +202,17 @@ impl Catalog<'_> {
     }
 }
 
+/// Names the [`conditions`] apart from the grants, or returns `None` if the ingress admits no client.
+pub(in crate::report) fn needs(
+    ingress: &NamedIngress<'_>,
+    auth: &AuthSpec,
+    reads_http: bool,
+    networks: &ClientNetworks,
+) -> Option<Vec<&'static str>> {
+    let found = conditions(ingress, auth, reads_http, networks, &|| true);
+    found.ok().map(Conditions::names)
+}
+
 /// `networks` apply besides those of the ingress. `reads_http` is false where the proxy only copies bytes.
 fn conditions(
     ingress: &NamedIngress<'_>,
@@ -228,10 +239,8 @@ fn conditions(
             return Err(Closed::UncheckedAuth);
         }
     };
-    // A load balancer on this host brings the clients of other hosts.
-    let has_front = !spec.kind_keys.accept_proxy.is_empty() || !spec.trusted_proxies().is_empty();
     Ok(Conditions {
-        needs_loopback: spec.listen.ip().to_canonical().is_loopback() && !has_front,
+        needs_loopback: ingress.is_local(),
         needs_network: !spec.allow_from.shares_whole_family(networks),
         auth,
     })

@@ -8,7 +8,8 @@ use mesh_core::api::admin_api::{
     AccessLevel, SiteAccess, SiteEntry, SiteList, SiteState, SiteTls, SiteTlsState, SitesQuery,
 };
 use mesh_core::config::{
-    IngressProtocol, IngressSpec, ListenRange, PortSpec, Preference, ProxySpec, Site,
+    AgentSelector, IngressProtocol, IngressSpec, ListenRange, PortSpec, Preference, ProxySpec,
+    Site, SiteScheme,
 };
 use mesh_proto::grant::Policy;
 use mesh_proto::principal::Principal;
@@ -23,30 +24,44 @@ use crate::report::Observer;
 const ENTRIES_PER_TURN: usize = 32;
 
 /// An ingress, with what all its sites share.
-pub(super) struct NamedIngress<'a> {
-    pub(super) spec: &'a IngressSpec,
-    pub(super) name: ListenRange,
-    pub(super) anonymous: Principal,
+pub(in crate::report) struct NamedIngress<'a> {
+    pub(in crate::report) spec: &'a IngressSpec,
+    pub(in crate::report) name: ListenRange,
+    pub(in crate::report) anonymous: Principal,
     pub(super) expiries: HashMap<&'a str, i64>,
 }
 
+impl NamedIngress<'_> {
+    fn has_front(&self) -> bool {
+        !self.spec.kind_keys.accept_proxy.is_empty() || !self.spec.trusted_proxies().is_empty()
+    }
+
+    /// Whether only this host can connect. A load balancer on this host brings the clients of other hosts.
+    pub(super) fn is_local(&self) -> bool {
+        self.spec.listen.ip().to_canonical().is_loopback() && !self.has_front()
+    }
+}
+
 /// One version of the config, prepared for the description of many sites.
-pub(super) struct Catalog<'a> {
+pub(in crate::report) struct Catalog<'a> {
     pub(super) proxy: &'a Observer,
-    pub(super) policy: Arc<Policy>,
+    pub(in crate::report) policy: Arc<Policy>,
     /// In Unix seconds.
     pub(super) now: i64,
     /// The host name for which the sites were selected.
     pub(super) host: Option<&'a str>,
     /// The ingresses of the kind `sites`.
-    pub(super) of_sites: Vec<NamedIngress<'a>>,
-    pub(super) ports: Vec<(NamedIngress<'a>, &'a PortSpec)>,
+    pub(in crate::report) of_sites: Vec<NamedIngress<'a>>,
+    pub(in crate::report) ports: Vec<(NamedIngress<'a>, &'a PortSpec)>,
+    /// The ingresses at which the client chooses the target, each with its description and its agents.
+    pub(in crate::report) gateways:
+        Vec<(NamedIngress<'a>, &'static str, Option<&'a AgentSelector>)>,
 }
 
 impl<'a> Catalog<'a> {
-    pub(super) fn new(proxy: &'a Observer, config: &'a ProxySpec) -> Self {
+    pub(in crate::report) fn new(proxy: &'a Observer, config: &'a ProxySpec) -> Self {
         let bound = proxy.ingress_addrs.now();
-        let (mut of_sites, mut ports) = (Vec::new(), Vec::new());
+        let (mut of_sites, mut ports, mut gateways) = (Vec::new(), Vec::new(), Vec::new());
         for (index, spec) in config.ingresses.iter().enumerate() {
             // A reload replaces the bound addresses after the config, so they are used only for the port 0.
             let name = bound.get(index).filter(|_| spec.listen.port() == 0);
@@ -61,9 +76,15 @@ impl<'a> Catalog<'a> {
                 IngressProtocol::Sites { .. } => of_sites.push(named(tls::expiries_by_name(spec))),
                 IngressProtocol::Tcp(tcp) => ports.push((named(HashMap::new()), tcp)),
                 IngressProtocol::Udp(udp) => ports.push((named(HashMap::new()), &udp.ports)),
-                IngressProtocol::Http
-                | IngressProtocol::Socks5(_)
-                | IngressProtocol::Connect(_) => {}
+                IngressProtocol::Http => {
+                    gateways.push((named(HashMap::new()), "http ingress", None));
+                }
+                IngressProtocol::Socks5(it) => {
+                    gateways.push((named(HashMap::new()), "socks5 ingress", it.agents.as_ref()));
+                }
+                IngressProtocol::Connect(it) => {
+                    gateways.push((named(HashMap::new()), "connect ingress", it.agents.as_ref()));
+                }
             }
         }
         Self {
@@ -73,6 +94,7 @@ impl<'a> Catalog<'a> {
             host: None,
             of_sites,
             ports,
+            gateways,
         }
     }
 
@@ -93,6 +115,19 @@ impl<'a> Catalog<'a> {
             access,
             certificate,
         }
+    }
+
+    /// Returns the URL at the ingress that most visitors can use. A load balancer is assumed to serve HTTPS at port 443.
+    pub(super) fn site_url(&self, site: &Site) -> Option<String> {
+        let serving = self.of_sites.iter().filter(|it| it.spec.serves(site));
+        let ingress = serving.min_by_key(|it| (it.is_local(), !it.spec.has_tls()))?;
+        let has_tls = ingress.spec.has_tls() || site.scheme == SiteScheme::Passthrough;
+        let (name, path) = (&site.name, &site.path);
+        (!name.contains('*')).then(|| match (has_tls, ingress.name.first.port()) {
+            _ if ingress.has_front() => format!("https://{name}{path}"),
+            (true, port) => format!("https://{name}:{port}{path}"),
+            (false, port) => format!("http://{name}:{port}{path}"),
+        })
     }
 
     pub(super) fn port(
@@ -196,7 +231,7 @@ impl Observer {
 
 /// The parameter `name`.
 #[derive(Debug, PartialEq, Eq)]
-enum Selection {
+pub(in crate::report) enum Selection {
     Host(String),
     /// Without a protocol, it selects both.
     Port(Option<IpProtocol>, u16),
@@ -204,7 +239,7 @@ enum Selection {
 
 impl Selection {
     /// Also accepts a URL, and the names in the list. Of a range, it takes the first port.
-    fn parse(text: &str) -> Self {
+    pub(in crate::report) fn parse(text: &str) -> Self {
         let text = text.to_ascii_lowercase();
         let (protocol, rest) = match text.split_once(':') {
             Some(("tcp", rest)) => (Some(IpProtocol::Tcp), rest),
@@ -223,7 +258,7 @@ impl Selection {
         Self::Host(host.trim_end_matches('.').to_owned())
     }
 
-    fn has_port_of(&self, range: ListenRange) -> bool {
+    pub(in crate::report) fn has_port_of(&self, range: ListenRange) -> bool {
         matches!(self, Self::Port(protocol, port)
             if protocol.is_none_or(|it| it == range.protocol) && range.ports().contains(port))
     }

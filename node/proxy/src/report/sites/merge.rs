@@ -45,6 +45,7 @@ impl SiteReport {
                 self.slowest = Some((proxy.to_owned(), mean));
             }
         }
+        self.url = self.url.take().or_else(|| other.url.clone());
         self.requests = self.requests.saturating_add(other.requests);
         self.failed = self.failed.saturating_add(other.failed);
         add_name(&mut self.proxies, proxy);

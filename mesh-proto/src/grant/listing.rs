@@ -1,0 +1,126 @@
+//! Lists what grants cover, with the comparisons that decide dials.
+
+use super::glob::{glob_matches, globs_overlap};
+use super::{DialScope, Grant, Permission, Policy};
+use crate::name::Cluster;
+use crate::target::{IpProtocol, Target, TargetRange};
+
+/// Stands for the agents or the targets of a grant that does not restrict them. It is not a valid name.
+const UNRESTRICTED: &str = "(any)";
+
+/// The agents that the clients of a listener can request.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub enum OfferedAgents<'a> {
+    Any,
+    One(DialScope<'a>),
+    /// The agents of the own cluster that match this pattern.
+    Matching(&'a str),
+}
+
+/// The targets that the clients of a listener can request.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub enum OfferedTargets<'a> {
+    Any,
+    AnyTcp,
+    One(&'a Target),
+    Range(&'a TargetRange),
+    /// A pattern such as `service:app-*`.
+    Services(&'a str),
+}
+
+impl Policy {
+    /// Returns the grants of [`Permission::Dial`] that may cover one of `agents`, with their positions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dial_grants_for(&self, agents: OfferedAgents<'_>) -> Vec<(usize, &Grant)> {
+        let OfferedAgents::One(scope) = agents else {
+            let all = self.grants.iter().enumerate();
+            return Vec::from_iter(all.filter(|(_, it)| it.may.contains(&Permission::Dial)));
+        };
+        let names = scope.spellings(&self.own);
+        let positions = names.iter().flat_map(|it| self.by_agent.matching(it));
+        let grants = positions.flatten();
+        Vec::from_iter(grants.filter_map(|it| Some((*it, self.grants.get(*it)?))))
+    }
+}
+
+impl Grant {
+    /// Returns the names and patterns of the offered agents that the grant covers, at a proxy of the cluster `own`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn agents_among(&self, offered: OfferedAgents<'_>, own: &Cluster) -> Vec<String> {
+        let globs = self
+            .agents
+            .iter()
+            .flatten()
+            .flat_map(|it| it.names().globs());
+        let globs = globs.map(|glob| short_name(glob, own));
+        match (offered, &self.agents) {
+            (OfferedAgents::One(scope), _) if !self.covers_agent(scope, own) => Vec::new(),
+            (OfferedAgents::One(DialScope::Agent(name)), _) => vec![name.to_string()],
+            (OfferedAgents::One(DialScope::Cluster(name)), _) => vec![name.to_string()],
+            (OfferedAgents::Any, None) => vec![UNRESTRICTED.to_owned()],
+            (OfferedAgents::Any, Some(_)) => globs.map(str::to_owned).collect(),
+            (OfferedAgents::Matching(pattern), None) => vec![short_name(pattern, own).to_owned()],
+            (OfferedAgents::Matching(pattern), Some(_)) => globs
+                .filter(|glob| !glob.contains('.'))
+                .filter_map(|glob| glob_intersection(short_name(pattern, own), glob))
+                .collect(),
+        }
+    }
+
+    /// Returns the names and patterns of the offered targets that the grant covers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn targets_among(&self, offered: OfferedTargets<'_>) -> Vec<String> {
+        let patterns = self.targets.iter().flatten();
+        match (offered, &self.targets) {
+            (OfferedTargets::One(target), _) => match self.covers_target(IpProtocol::Tcp, target) {
+                true => vec![target.to_string()],
+                false => Vec::new(),
+            },
+            (OfferedTargets::Range(range), _) => {
+                let all = (0..range.count()).map(|offset| range.at(offset));
+                let covered = all.filter(|it| self.covers_target(it.protocol, &it.target));
+                match covered.clone().count() == usize::from(range.count()) {
+                    true => vec![range.to_string()],
+                    false => covered.map(|it| it.to_string()).collect(),
+                }
+            }
+            (OfferedTargets::Any | OfferedTargets::AnyTcp, None) => vec![UNRESTRICTED.to_owned()],
+            (OfferedTargets::Any, Some(_)) => patterns.map(ToString::to_string).collect(),
+            (OfferedTargets::AnyTcp, Some(_)) => patterns
+                .map(ToString::to_string)
+                .filter(|it| IpProtocol::split(it).0 == IpProtocol::Tcp)
+                .collect(),
+            (OfferedTargets::Services(pattern), None) => vec![pattern.to_owned()],
+            (OfferedTargets::Services(pattern), Some(_)) => patterns
+                .filter(|it| it.is_for_services(IpProtocol::Tcp))
+                .filter_map(|it| glob_intersection(pattern, &it.to_string()))
+                .collect(),
+        }
+    }
+}
+
+/// Describes the texts that match both patterns, if there are any: by the narrower one, or as `a* & *b`.
+#[must_use]
+pub fn glob_intersection(one: &str, other: &str) -> Option<String> {
+    // A pattern includes another one if it matches that one's text, with the star as a character.
+    if glob_matches(one, other) {
+        Some(other.to_owned())
+    } else if glob_matches(other, one) {
+        Some(one.to_owned())
+    } else {
+        globs_overlap(one, other).then(|| format!("{one} & {other}"))
+    }
+}
+
+/// Removes the cluster from a pattern for agents of the cluster `own`.
+fn short_name<'a>(glob: &'a str, own: &Cluster) -> &'a str {
+    let parts = glob.split_once('.');
+    parts
+        .filter(|it| it.1 == own.as_str())
+        .map_or(glob, |it| it.0)
+}

@@ -1,0 +1,94 @@
+//! What the rows do not show. Equal notes of several proxies become one.
+
+use mesh_core::api::admin_api::{AccessNote, EntranceKind};
+use mesh_io::message::list_first;
+use mesh_proto::actor::GROUP_PREFIX;
+use mesh_proto::principal::Principal;
+
+use super::Listing;
+
+/// The most denied principals that a note names.
+const NAMES_MAX: usize = 10;
+
+impl Listing<'_> {
+    pub(super) fn notes(&self) -> Vec<AccessNote> {
+        let mut notes = Vec::new();
+        let mut add = |applies: bool, kind: &str, text: &str| {
+            notes.extend(applies.then(|| AccessNote {
+                kind: kind.to_owned(),
+                text: text.to_owned(),
+            }));
+        };
+        let (paths, settings) = (|| self.rows.keys(), &self.proxy.settings);
+        let needs = |name: &str| paths().any(|path| path.needs.iter().any(|it| it == name));
+        add(
+            paths().any(|it| !it.agent.is_empty()),
+            "agents",
+            "each agent also decides which targets it offers; `mesh explain` tests one",
+        );
+        add(
+            needs("users") || paths().any(|it| it.kind == EntranceKind::Certificate),
+            "certificates",
+            "a proxy does not know who has a certificate that is valid and not revoked",
+        );
+        add(
+            needs("client_ca"),
+            "client_ca",
+            "a proxy does not know who has a certificate from a client_ca",
+        );
+        add(
+            needs("forward_auth"),
+            "forward_auth",
+            "a proxy does not know whom the login service of forward_auth accepts",
+        );
+        add(
+            self.proxy.env.hooks.authorizer.is_some(),
+            "authorizer",
+            "the application that embeds the proxy can refuse further dials",
+        );
+        let denied = list_first(&Vec::from_iter(&self.denied), NAMES_MAX);
+        add(
+            !self.denied.is_empty(),
+            "denied",
+            &format!(
+                "a proxy has no rows for {denied}, because of its deny list or a missing [[trust]]"
+            ),
+        );
+        for problem in settings.last_reload.problems() {
+            add(
+                true,
+                "config",
+                &format!("at {}: {}", settings.name, problem.what),
+            );
+        }
+        if let Some(actor) = self.filter.actor()
+            && let Principal::User(name) = &actor.principal
+        {
+            let groups = match actor.attributes.groups() {
+                [] => format!(
+                    "{actor} was checked without groups; if the certificate has some, write {actor},group:NAME"
+                ),
+                _ => format!(
+                    "checked as {}; another certificate can have other groups",
+                    actor.describe()
+                ),
+            };
+            add(self.policy.has_dial_grants_for_groups(), "groups", &groups);
+            let sso = format!(
+                "{actor} was checked as a login by single sign-on, which has no default rights"
+            );
+            add(actor.attributes.is_sso(), "sso", &sso);
+            let others = format!(
+                "the person can also use the rows of `anyone`, and may have passwords: try `mesh access 'token:*{name}'`"
+            );
+            add(true, "person", &others);
+        } else {
+            add(
+                paths().any(|it| it.who.starts_with(GROUP_PREFIX)),
+                "groups",
+                "a proxy does not know the members of a group; your CA or your identity provider assigns them",
+            );
+        }
+        notes
+    }
+}
