@@ -4,6 +4,7 @@ mod addresses;
 mod deny_lists;
 mod drain;
 mod epochs;
+mod follow;
 mod joining;
 mod membership;
 mod outages;

@@ -281,7 +281,8 @@ impl Router {
             return Err(Refusal::new(Reason::Draining, message));
         }
         // A peer has checked the dials that it forwards against its own config.
-        if let (DialScope::Mesh, Some(closure)) = (scope, self.lifecycle.closure())
+        if let Some(closure) = self.lifecycle.closure()
+            && !matches!(request.entry, DialEntry::Peer)
             && !self.is_renewal(request)
         {
             return Err(Refusal::new(Reason::Draining, closure.to_string()));

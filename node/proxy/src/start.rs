@@ -260,7 +260,20 @@ impl Proxy {
         };
         let mut ingresses = Ingresses::new(context, first.clone());
         // All ingresses are bound before any is served, so that a port in use leaves nothing running.
-        let prepared = ingresses.prepare(&config)?;
+        let (prepared, config) = match ingresses.prepare(&config) {
+            Err(error) if config.follow.is_some() && snapshots.copy().is_some() => {
+                snapshots.reject_saved(error.to_string());
+                settings.replace(
+                    None,
+                    ProxySpec {
+                        ingresses: Vec::new(),
+                        ..ProxySpec::clone(&config)
+                    },
+                );
+                (Vec::new(), settings.config())
+            }
+            prepared => (prepared?, config),
+        };
         // All listeners and tasks except the acceptors run on the first shard.
         let _entered = first.enter();
         let is_shared = prepared.iter().any(|ingress| ingress.accepts_nodes());

@@ -202,7 +202,9 @@ fn load_layers(
     let proxy = &values["proxy"];
     let state_dir = proxy["follow"].as_str().and(proxy["state_dir"].as_str());
     let saved = state_dir.map(|dir| SavedSnapshot::path(&origins.resolve("proxy.state_dir", dir)));
-    let copy = saved.as_deref().and_then(sharing::saved_copy);
+    let copy = saved
+        .as_deref()
+        .and_then(|file| sharing::read_saved(file)?.copy);
     if copy.is_some() {
         (values, origins, report, texts) = merge_layers(sources, files, copy.as_deref());
     }
@@ -228,6 +230,9 @@ fn load_layers(
         return Err(report.into_errors().and(misspelt));
     };
     warnings.extend(misspelt.iter().map(|it| Warning::from(it.to_string())));
+    if let RoleBase::Proxy(proxy) = &spec.base {
+        warnings.extend(spec.sharing.warnings(proxy));
+    }
     warnings.extend(ignored_variable.map(Warning::from));
     let http_proxy = spec.transport.http_proxy.as_ref();
     Ok(Resolved {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::checker::Checker;
-use super::errors::{ConfigError, ConfigErrors, Place, Report};
+use super::errors::{ConfigError, ConfigErrors, Place, Report, Warning};
 use super::files::{ConfigFiles, ConfigTexts};
 use super::input::{self, Unreadable};
 use super::load::{Sources, merge_layers};
@@ -195,10 +195,9 @@ pub(super) fn check_keys(
     }
 }
 
-/// Returns the saved copy of a follower. A damaged one counts as absent, so that the proxy can start and replace it.
-pub(super) fn saved_copy(file: &Path) -> Option<Arc<SharedFiles>> {
-    let bytes = input::read_bounded(file, SNAPSHOT_BYTES_MAX as u64).ok()?;
-    SavedSnapshot::from_json(&bytes).ok()?.copy
+/// A damaged file counts as absent, so that the proxy can start and replace it.
+pub(super) fn read_saved(file: &Path) -> Option<SavedSnapshot> {
+    SavedSnapshot::from_json(&input::read_bounded(file, SNAPSHOT_BYTES_MAX as u64).ok()?).ok()
 }
 
 impl Sharing {
@@ -236,6 +235,21 @@ impl Sharing {
             own: own.map(Arc::new),
             ..Self::default()
         }
+    }
+
+    /// Returns the obstacles as warnings, if the source has followers.
+    pub(super) fn warnings(&self, proxy: &ProxyBase) -> Vec<Warning> {
+        let state_dir = proxy
+            .state_dir
+            .as_deref()
+            .filter(|_| !self.obstacles.is_empty());
+        let saved = state_dir.and_then(|dir| read_saved(&SavedSnapshot::path(dir)));
+        let has_followers = saved.is_some_and(|it| !it.followers.is_empty());
+        self.obstacles
+            .iter()
+            .filter(|_| has_followers)
+            .map(|it| it.to_string().into())
+            .collect()
     }
 
     fn collect(

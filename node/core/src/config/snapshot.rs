@@ -111,13 +111,15 @@ pub struct SavedSnapshot {
     pub lineage: Lineage,
     /// Identifies the files and the deny list at the source.
     pub digest: String,
-    /// The lines of the source's deny list. A source does not save its own.
+    /// The lines of the source's deny list. A source saves only those of other proxies that its file still lacks.
     pub deny: String,
     /// The files in force. A source does not save its own.
     #[serde(serialize_with = "write_copy", deserialize_with = "read_copy")]
     pub copy: Option<Arc<SharedFiles>>,
     /// Otherwise the follower has rejected the files, and `copy` has earlier ones without the removed tokens.
     pub is_current: bool,
+    /// At a follower, the snapshot from which `copy` is.
+    pub applied: Lineage,
     /// At a source, the proxies for which it waits when it starts.
     pub followers: Vec<NodeName>,
     /// At a source, the followers with changes that it lacks.

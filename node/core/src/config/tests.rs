@@ -14,6 +14,7 @@ mod ports;
 mod redirects;
 mod sets;
 mod settings;
+mod sharing;
 mod sites;
 mod views;
 mod warnings;

@@ -122,7 +122,7 @@ impl ProxySettings {
         self.config.version() + self.policy.version() + self.trust.version()
     }
 
-    /// `loaded` is the deny list, if it was read again.
+    /// `loaded` is the deny list, unless only a snapshot has arrived.
     pub(crate) fn replace(&self, loaded: Option<Arc<DenyList>>, config: ProxySpec) {
         self.node_metrics
             .set_credentials(&config.common.credentials);
@@ -135,7 +135,10 @@ impl ProxySettings {
                 &DefaultRight::all_of(&config, &self.policy()),
             );
         }
-        self.set_trust(config.trust.clone());
+        // A snapshot must not undo what an embedding program has set.
+        if loaded.is_some() {
+            self.set_trust(config.trust.clone());
+        }
         self.config_digests.replace(config.config_digests());
         self.replace_config(loaded, config);
         if running.allow != self.config().allow {

@@ -170,6 +170,11 @@ impl Snapshots {
             (None, Some(files)) => (Some(&self.settings.name), self.refresh_source(state, files)),
             (None, None) => {
                 self.end_following(state);
+                // It would be outdated when this proxy follows again.
+                if state.saved.copy.take().is_some() {
+                    state.saved.is_current = false;
+                    self.changes.notify();
+                }
                 (state.is_starting, state.offer) = (false, None);
                 (None, None)
             }

@@ -140,9 +140,11 @@ impl ProxyReload {
         }
         self.websocket.set_server_config(&server, quic);
         self.router.budget.set_streams_max(quic.streams_max);
-        self.directory
-            .absent
-            .set_expected(config.expected_agents.clone());
+        if loaded.is_some() || config.expected_agents != before.expected_agents {
+            self.directory
+                .absent
+                .set_expected(config.expected_agents.clone());
+        }
         let notifies_agents = before.agent_connection_count != config.agent_connection_count
             || before.reconnects_per_second != config.reconnects_per_second
             || before.agent_rebalance != config.agent_rebalance;

@@ -289,6 +289,12 @@ impl DenyAdditions {
         })
     }
 
+    /// Like [`Self::is_stored`], for each entry of a list.
+    pub fn are_stored(&self, list: &DenyList) -> bool {
+        let loaded = self.lists.lock().loaded.clone();
+        list.entries.iter().all(|entry| loaded.includes(entry))
+    }
+
     pub fn problem(&self) -> Option<Problem> {
         let lists = self.lists.lock();
         let failed = lists

@@ -123,12 +123,24 @@ impl Snapshots {
             }
         }
         snapshot.is_current = rejection.is_none();
+        snapshot.applied = if snapshot.is_current {
+            snapshot.lineage.clone()
+        } else {
+            state.saved.applied.clone()
+        };
         (state.rejection, state.fetch_error) = (rejection, None);
         if state.saved != snapshot {
             (state.saved, state.has_inherited) = (snapshot, false);
             self.changes.notify();
         }
         self.refresh_locked(&mut state);
+    }
+
+    /// Lets a follower start although it cannot use its saved copy, so that a later snapshot can correct that.
+    pub(crate) fn reject_saved(&self, error: String) {
+        tracing::error!(target: LOG_TARGET, error, "cannot start with the saved copy; waiting for a snapshot of the source");
+        let mut state = self.state.lock();
+        (state.saved.copy, state.saved.is_current, state.rejection) = (None, false, Some(error));
     }
 
     pub(crate) fn record_fetch_error(&self, error: String) {

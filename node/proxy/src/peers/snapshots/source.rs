@@ -41,6 +41,16 @@ impl Snapshots {
         if state.saved.source.as_ref() != Some(&self.settings.name) {
             self.become_source(state);
         }
+        if state.offer.is_none() {
+            self.merge_denials(&state.saved);
+            self.end_following(state);
+        }
+        let denials = &self.settings.denials;
+        if !state.saved.deny.is_empty()
+            && denials.are_stored(&state.saved.deny_list(&self.settings.cluster))
+        {
+            state.saved.deny.clear();
+        }
         let deny = self.settings.config().deny.clone();
         let known = state
             .offer
@@ -54,8 +64,9 @@ impl Snapshots {
         });
         let (reports, saved) = (self.reports(), &mut state.saved);
         self.record_followers(saved, &reports, &offer.digest);
-        state.is_starting &=
-            state.lacks_followers || saved.followers.iter().any(|it| !reports.contains_key(it));
+        let has_answered = |peer: &NodeName| reports.contains_key(peer) && self.has_adopted(peer);
+        state.is_starting = state.is_starting
+            && (state.lacks_followers || !saved.followers.iter().all(has_answered));
         let closure = match saved.ahead.is_empty() {
             true => state.is_starting.then_some(Closure::Starting),
             false => Some(Closure::Behind),
@@ -84,21 +95,34 @@ impl Snapshots {
         closure
     }
 
+    /// Whether the denials of a follower are in force here. Another task adopts them.
+    fn has_adopted(&self, peer: &NodeName) -> bool {
+        let (config, adopted) = (self.settings.config(), self.settings.adoption.denials.now());
+        let list = self
+            .links
+            .best(peer)
+            .and_then(|link| link.deny_list().complete());
+        list.is_some_and(|list| {
+            let mut further = list.entries.difference(&config.deny.entries);
+            further.all(|it| it.names_proxy() || adopted.merged().includes(it))
+        })
+    }
+
     /// A former follower continues the lineage of its copy, and keeps the denials of its former source.
     fn become_source(&self, state: &mut State) {
         let former = std::mem::take(&mut state.saved);
-        self.merge_denials(&former.deny_list(&self.settings.cluster));
-        self.end_following(state);
         state.run = None;
         state.saved = SavedSnapshot {
             source: Some(self.settings.name.clone()),
-            lineage: former.lineage,
+            lineage: former.applied,
+            deny: former.deny,
             is_current: true,
             ..SavedSnapshot::default()
         };
     }
 
-    fn merge_denials(&self, list: &DenyList) {
+    fn merge_denials(&self, saved: &SavedSnapshot) {
+        let list = &saved.deny_list(&self.settings.cluster);
         self.settings
             .denials
             .merge(list, |deny| self.settings.set_deny_list(&deny));
@@ -146,11 +170,14 @@ impl Snapshots {
                 .best(&peer)
                 .and_then(|link| link.deny_list().complete())
             {
-                self.merge_denials(&denials);
+                let mut all = state.saved.deny_list(&self.settings.cluster);
+                all.entries.extend(denials.entries.iter().cloned());
+                state.saved.deny = all.to_text();
                 state.saved.lineage.merge(&lineage);
             }
             state.saved.digest.clear();
         }
+        self.merge_denials(&state.saved);
         self.changes.notify();
         self.refresh_locked(&mut state);
         Ok(())

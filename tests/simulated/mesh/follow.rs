@@ -1,0 +1,360 @@
+//! Proxies that follow the config of a source.
+
+mod hosts;
+mod recovery;
+
+use std::fs;
+
+use anyhow::ensure;
+use mesh_core::api::admin_api::FollowerState;
+use mesh_harness::Result;
+use mesh_harness::sim::{Service, run};
+
+use self::hosts::{FOLLOWER, Hosts, SOURCE, WEB, obstruct, tokens};
+use crate::mesh::support::SECOND;
+
+fn states(hosts: &Hosts<'_>) -> Result<Vec<FollowerState>> {
+    Ok(hosts
+        .shared(0)?
+        .followers
+        .iter()
+        .map(|it| it.state)
+        .collect())
+}
+
+#[test]
+fn a_change_reaches_all_followers_within_two_seconds() -> Result {
+    run(
+        "a_change_reaches_all_followers_within_two_seconds",
+        async |world| {
+            let count = world.size(4, 50);
+            let hosts = Hosts::start(world, count).await?;
+            hosts.write(0, "shared/web.tokens", &tokens(&["ann", "cat"]))?;
+            // Without the source's `dial_needs_grant`, this would let every user in.
+            hosts.write(0, "shared/alice.toml", "")?;
+            hosts.reload(0)?;
+            assert_eq!(states(&hosts)?, vec![FollowerState::Pending; count - 1]);
+            let applied = vec![FollowerState::Applied; count - 1];
+            let took = hosts
+                .world
+                .within(2 * SECOND, "all followers", |_| {
+                    states(&hosts).is_ok_and(|it| it == applied)
+                })
+                .await?;
+            println!("{count} proxies have applied and confirmed the change after {took:?}");
+            for index in 0..count {
+                assert_eq!(hosts.status(index, 80, "bob").await?, 401);
+            }
+            hosts.all_admit("ann cat").await
+        },
+    )
+}
+
+#[test]
+fn a_stopped_follower_has_each_change_before_it_serves() -> Result {
+    run(
+        "a_stopped_follower_has_each_change_before_it_serves",
+        async |world| {
+            let mut hosts = Hosts::start(world, 2).await?;
+
+            let port = "[[ingress]]\nlisten = '0.0.0.0:81'\nopen = true\n";
+            let public = format!(
+                "{port}kind = 'tcp'\nagent = 'a-1'\ntarget = '127.0.0.1:80'\n[[grant]]\nwho = ['ingress:*']\nmay = ['dial']"
+            );
+            hosts.change(0, "shared/port.toml", &public).await?;
+            assert_eq!(hosts.status(1, 81, "cat").await?, 200);
+            hosts.stop(1).await?;
+            // A running proxy needs a restart for another kind.
+            hosts.write(0, "shared/port.toml", &format!("{port}kind = 'sites'"))?;
+            hosts.write(0, "denied", "user:alice\n")?;
+            hosts
+                .change(0, "shared/web.tokens", &tokens(&["ann"]))
+                .await?;
+            assert_eq!(states(&hosts)?, [FollowerState::Down]);
+            hosts.restart(1).await?;
+            assert_eq!(
+                tokio::try_join!(hosts.status(1, 80, "bob"), hosts.status(1, 81, "cat"))?,
+                (401, 401)
+            );
+            hosts.world.run_for(2 * SECOND).await;
+            assert_eq!(hosts.admitted(1).await?, "ann");
+            ensure!(hosts.shared(0)?.followers[0].needs_restart.is_empty());
+            hosts.change(0, "shared/port.toml", &public).await?;
+            ensure!(!hosts.shared(0)?.followers[0].needs_restart.is_empty());
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn without_its_source_a_follower_serves_its_copy_or_no_one() -> Result {
+    run(
+        "without_its_source_a_follower_serves_its_copy_or_no_one",
+        async |world| {
+            let mut hosts = Hosts::start(world, 3).await?;
+
+            hosts.change(0, "denied", "user:alice\n").await?;
+            for index in 0..3 {
+                hosts.stop(index).await?;
+            }
+            fs::write(hosts.saved(2)?, "{\"source\": \"pro")?;
+            for index in [1, 2] {
+                hosts.restart(index).await?;
+            }
+            hosts.world.run_for(60 * SECOND).await;
+            assert_eq!(
+                [hosts.admitted(1).await?, hosts.admitted(2).await?],
+                ["ann bob", ""]
+            );
+            assert_eq!([hosts.is_ready(1)?, hosts.is_ready(2)?], [true, false]);
+            hosts.reports(1, &["proxy-1 is not connected", "its last copy"])?;
+            hosts.reports(2, &["admits no one"])?;
+            hosts.restart(0).await?;
+            hosts.all_admit("ann bob").await
+        },
+    )
+}
+
+#[test]
+fn both_ends_opt_in() -> Result {
+    run("both_ends_opt_in", async |world| {
+        let mut hosts = Hosts::start(world, 3).await?;
+
+        hosts.reconfigure(1, "dial_needs_grant = true").await?;
+        assert_eq!(hosts.admitted(1).await?, "");
+        assert_eq!(states(&hosts)?, [FollowerState::Applied]);
+        ensure!(!fs::read_to_string(hosts.saved(1)?)?.contains("bob"));
+        hosts.reconfigure(2, "follow = 'proxy-2'").await?;
+        hosts.reports(2, &["proxy-2 offers no config", "proxy.serve_config"])?;
+        let source = hosts.world.proxy(hosts.proxies[0])?.observer();
+        for peer in ["proxy-2", "proxy-3"] {
+            ensure!(
+                source
+                    .fetch_shared_config(peer)
+                    .await
+                    .is_err_and(|it| it.contains("offers no snapshot"))
+            );
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn private_keys_travel_only_if_both_ends_share_them() -> Result {
+    run(
+        "private_keys_travel_only_if_both_ends_share_them",
+        async |world| {
+            let mut hosts = Hosts::start(world, 2).await?;
+
+            for name in ["proxy-1.pem", "proxy-1.key"] {
+                fs::copy(hosts.path(0, name), hosts.path(0, "shared").join(name))?;
+            }
+            let tls = "[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:443'\nopen = true\ntls = { cert = 'proxy-1.pem', key = 'proxy-1.key' }";
+            hosts.write(0, "shared/tls.toml", tls)?;
+            for (source, follower) in [(true, false), (false, false), (false, true), (true, true)] {
+                hosts
+                    .reconfigure(0, &format!("{SOURCE}\nshare_acme_keys = {source}"))
+                    .await?;
+                hosts
+                    .reconfigure(1, &format!("{FOLLOWER}\nshare_acme_keys = {follower}"))
+                    .await?;
+                assert_eq!(
+                    fs::read_to_string(hosts.saved(1)?)?.contains("PRIVATE KEY"),
+                    source && follower
+                );
+                assert_eq!(
+                    hosts
+                        .reports(1, &["proxy-1.key", "share_acme_keys"])
+                        .is_err(),
+                    source && follower
+                );
+            }
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn removals_travel_while_a_config_is_invalid() -> Result {
+    run("removals_travel_while_a_config_is_invalid", async |world| {
+        let mut hosts = Hosts::start(world, 2).await?;
+
+        hosts.write(1, "own.tokens", &tokens(&["ann", "bob"]))?;
+        let own =
+            "[[ingress]]\nkind = 'http'\nlisten = '0.0.0.0:81'\nauth.tokens_file = 'own.tokens'";
+        hosts.reconfigure(1, &format!("{FOLLOWER}\n{own}")).await?;
+        hosts.write(1, "own.tokens", &tokens(&["ann"]))?;
+        ensure!(hosts.change(1, "node.toml", "typo").await.is_err());
+        assert_eq!(hosts.admitted(1).await?, "ann bob alice");
+
+        hosts.write(
+            0,
+            "shared/web.tokens",
+            &(tokens(&["ann", "cat"]) + "typo\n"),
+        )?;
+        ensure!(hosts.change(0, "shared/web.toml", "typo").await.is_err());
+        assert_eq!(hosts.admitted(1).await?, "ann alice");
+        // The snapshot has not brought the follower's own token back.
+        assert_eq!(hosts.status(1, 81, "bob").await?, 401);
+        assert_ne!(hosts.status(1, 81, "ann").await?, 401);
+
+        hosts.write(0, "shared/web.tokens", &tokens(&["ann", "cat"]))?;
+        hosts.change(0, "shared/web.toml", WEB).await?;
+        assert_eq!(hosts.admitted(1).await?, "ann cat alice");
+        Ok(())
+    })
+}
+
+#[test]
+fn removals_outlast_a_rejection_and_a_restart() -> Result {
+    run(
+        "removals_outlast_a_rejection_and_a_restart",
+        async |world| {
+            let mut hosts = Hosts::start(world, 2).await?;
+
+            hosts.world.serve(hosts.proxies[1], 81, Service::Silent)?;
+            hosts.write(0, "shared/web.tokens", &tokens(&["ann", "cat"]))?;
+            hosts.write(0, "denied", "user:alice\n")?;
+            hosts
+                .change(
+                    0,
+                    "shared/port.toml",
+                    "[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:81'\nopen = true",
+                )
+                .await?;
+            assert_eq!(states(&hosts)?, [FollowerState::Rejected]);
+            hosts.reports(1, &["has rejected", "0.0.0.0:81"])?;
+            assert_eq!(hosts.admitted(1).await?, "ann");
+            // The follower still has her grant.
+            hosts.write(0, "shared/alice.toml", "")?;
+            hosts.change(0, "denied", "").await?;
+            hosts.reload(1)?;
+            assert_eq!(hosts.admitted(1).await?, "ann");
+            for index in [0, 1] {
+                hosts.stop(index).await?;
+            }
+            // That also frees the port.
+            hosts.restart(1).await?;
+            hosts.world.run_for(60 * SECOND).await;
+            assert_eq!(hosts.admitted(1).await?, "ann");
+            hosts.restart(0).await?;
+            hosts.all_admit("ann cat").await
+        },
+    )
+}
+
+#[test]
+fn changes_travel_although_no_disk_takes_them() -> Result {
+    run(
+        "changes_travel_although_no_disk_takes_them",
+        async |world| {
+            let mut hosts = Hosts::start(world, 2).await?;
+
+            let files = [hosts.saved(0)?, hosts.saved(1)?];
+            let before = fs::read(&files[0])?;
+            files.iter().try_for_each(|file| obstruct(file))?;
+            hosts
+                .change(0, "shared/web.tokens", &tokens(&["ann"]))
+                .await?;
+            hosts.reload(1)?;
+            for index in [0, 1] {
+                assert_eq!(hosts.admitted(index).await?, "ann alice");
+                hosts.reports(index, &["cannot be saved"])?;
+            }
+            // The source has lost only the number, so it needs no command.
+            hosts.stop(0).await?;
+            files.iter().try_for_each(fs::remove_dir)?;
+            fs::write(&files[0], before)?;
+            hosts.restart(0).await?;
+            hosts.all_admit("ann alice").await?;
+            ensure!(!fs::read_to_string(&files[1])?.contains("bob"));
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn denials_apply_in_both_directions_and_against_proxies() -> Result {
+    run(
+        "denials_apply_in_both_directions_and_against_proxies",
+        async |world| {
+            let mut hosts = Hosts::start(world, 3).await?;
+
+            hosts.change(1, "denied", "user:alice\n").await?;
+            assert_eq!(hosts.admitted(0).await?, "ann bob");
+            hosts.change(1, "denied", "").await?;
+            hosts.change(0, "denied", "user:alice\n").await?;
+            hosts.all_admit("ann bob").await?;
+            // The source does not keep its own entry for a follower that is down.
+            hosts.stop(2).await?;
+            hosts.change(0, "denied", "").await?;
+            assert_eq!(hosts.admitted(0).await?, "ann bob alice");
+            hosts.restart(2).await?;
+            hosts.all_admit("ann bob alice").await?;
+
+            hosts
+                .change(0, "denied", "proxy:proxy-3\nproxy:proxy-1\n")
+                .await?;
+            let peers = hosts.world.proxy(hosts.proxies[1])?.reports().peers();
+            let connected = Vec::from_iter(
+                peers
+                    .iter()
+                    .filter(|it| it.connection.is_some())
+                    .map(|it| &it.name),
+            );
+            assert_eq!(connected, ["proxy-1"]);
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn a_follower_that_cannot_start_with_its_copy_takes_the_correction() -> Result {
+    run(
+        "a_follower_that_cannot_start_with_its_copy_takes_the_correction",
+        async |world| {
+            let mut hosts = Hosts::start(world, 2).await?;
+
+            let port = format!(
+                "[[ingress]]\nkind = 'udp'\nagent = 'a-1'\ntarget = 'udp:dns:53'\nlisten = '{}:81'\nopen = true",
+                hosts.world.net().ip(hosts.proxies[0])
+            );
+            hosts.change(0, "shared/port.toml", "# PORT").await?;
+            for index in [1, 0] {
+                hosts.stop(index).await?;
+            }
+            // As though the host had lost that address.
+            let saved = hosts.saved(1)?;
+            fs::write(
+                &saved,
+                fs::read_to_string(&saved)?.replace("# PORT", &port.replace('\n', "\\n")),
+            )?;
+            hosts.restart(1).await?;
+            hosts.world.run_for(20 * SECOND).await;
+            assert_eq!(hosts.admitted(1).await?, "");
+            hosts.reports(1, &["admits no one", ":81"])?;
+            hosts.restart(0).await?;
+            hosts.all_admit("ann bob alice").await
+        },
+    )
+}
+
+#[test]
+fn the_source_warns_of_what_its_followers_would_reject() -> Result {
+    run(
+        "the_source_warns_of_what_its_followers_would_reject",
+        async |world| {
+            let hosts = Hosts::start(world, 2).await?;
+
+            hosts.write(0, "shared/log.toml", "log.level = 'debug'")?;
+            let warnings = node::config::load(&hosts.sources(0))?.warnings;
+            ensure!(
+                warnings
+                    .iter()
+                    .any(|it| it.contains("log.toml:1: log: cannot be set for followers")),
+                "{warnings:?}"
+            );
+            Ok(())
+        },
+    )
+}
