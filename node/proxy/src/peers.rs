@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `maintain.rs` | dials the configured peers and the members of the mesh |
+//! | `source_dial.rs` | dials the source of a follower more often |
 //! | `dial.rs` | connects to an address, exchanges hellos, and replaces the connection |
 //! | `hello.rs` | the hellos at the start of a connection |
 //! | `connection.rs` | the control stream, gossip and streams of an open connection |
@@ -35,6 +36,7 @@ mod maintain;
 pub(crate) mod reads;
 mod routes;
 pub(crate) mod snapshots;
+mod source_dial;
 mod streams;
 
 use std::sync::Arc;

@@ -61,6 +61,7 @@ impl Peers {
         let mut tasks = Tasks::new("connection to a peer");
         let (mut config, mut seeds) = (self.settings.changes(), SortedMap::new());
         self.update_seeds(&source, &mut seeds, &mut tasks);
+        tasks.spawn(self.clone().maintain_source(source.clone()));
         tasks.spawn_until(
             &self.lifecycle.cut,
             self.clone().poll_while_superseded(source.clone()),
@@ -122,7 +123,7 @@ impl Peers {
     }
 
     /// Waits while this proxy is superseded. Returns `false` when the proxy ends.
-    async fn wait_until_active(&self) -> bool {
+    pub(super) async fn wait_until_active(&self) -> bool {
         let mut starts = self.mesh.starts();
         let active = starts.wait_for(|start| !start.is_superseded());
         matches!(
