@@ -316,6 +316,7 @@ impl Proxy {
                     settings.clone(),
                     mesh.clone(),
                     links.clone(),
+                    history.clone(),
                 )),
                 comparison: Arc::default(),
                 history,

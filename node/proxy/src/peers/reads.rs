@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Peers;
+use super::history::History;
 use crate::context::environment::Environment;
 use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
@@ -178,6 +179,7 @@ pub(crate) struct PeerReader {
     settings: Arc<ProxySettings>,
     mesh: Arc<Mesh>,
     links: Arc<PeerLinks>,
+    history: Arc<History>,
     rounds: Semaphore,
     budget: Semaphore,
 }
@@ -188,12 +190,14 @@ impl PeerReader {
         settings: Arc<ProxySettings>,
         mesh: Arc<Mesh>,
         links: Arc<PeerLinks>,
+        history: Arc<History>,
     ) -> Self {
         Self {
             env,
             settings,
             mesh,
             links,
+            history,
             rounds: Semaphore::new(ROUNDS_MAX),
             budget: Semaphore::new(BUDGET_BYTES),
         }
@@ -266,7 +270,7 @@ impl PeerReader {
             }
         }
         // A proxy that was never reached, or has been down for long, is no member. With a member for each configured
-        // address, one that fails is only another way to a known proxy.
+        // address, one that fails is only another way to a known proxy, unless a former member has advertised it.
         let config = self.settings.config();
         let advertises = |profile: &Profile, address: &String| {
             profile.addresses.contains(address) || profile.peer_addresses.contains(address)
@@ -274,12 +278,15 @@ impl PeerReader {
         // Proxies often share one list, and one behind a NAT may not reach its own address.
         let own = self.mesh.own();
         let others = config.peers.iter().filter(|it| !advertises(&own, it));
-        if members.len() < others.clone().count() {
-            for address in others {
-                let is_advertised = members.iter().any(|it| advertises(&it.profile, address));
-                if !is_advertised && self.links.failure(address).is_some() {
-                    coverage.add_missing(ReadError::Unreached.at(address));
-                }
+        let lacks_members = members.len() < others.clone().count();
+        let mut former = self.history.peers();
+        former.retain(|peer| members.iter().all(|it| it.profile.name != peer.name));
+        for address in others.filter(|it| self.links.failure(it).is_some()) {
+            let is_advertised = members.iter().any(|it| advertises(&it.profile, address));
+            if !is_advertised
+                && (lacks_members || former.iter().any(|it| it.addresses.contains(address)))
+            {
+                coverage.add_missing(ReadError::Unreached.at(address));
             }
         }
         coverage
