@@ -15,3 +15,4 @@ mod resume;
 mod sim;
 mod sites;
 mod websocket;
+mod week;

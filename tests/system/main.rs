@@ -36,3 +36,4 @@ mod state_directory;
 mod store;
 mod udp;
 mod websocket;
+mod week;

@@ -25,6 +25,7 @@
 //! | [`machine`] | an isolated system with its own systemd |
 //! | [`scripted`] | a network with the names and failures that a test defines |
 //! | [`sim`] | a fleet in virtual time, on a simulated network |
+//! | [`week`] | random changes and faults on three proxies, and a model of who should get in |
 //! | [`probe`] | waits for conditions, and reads metrics |
 //! | [`logs`] | captures the log of nodes in the test process |
 //! | [`netns`] | network namespaces |
@@ -55,6 +56,7 @@ pub mod sshd;
 pub mod sso;
 pub mod store;
 pub mod web;
+pub mod week;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 

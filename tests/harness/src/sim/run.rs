@@ -26,13 +26,21 @@ type Outcome<T> = (World, std::thread::Result<Result<T>>);
 /// # Errors
 /// If the variable is neither a seed nor a range of seeds.
 pub fn seeds() -> Result<RangeInclusive<u64>> {
+    seeds_up_to(depth(1, 10))
+}
+
+/// Returns the seeds from 1 to `last`, or those of `MESH_SIM_SEED`.
+///
+/// # Errors
+/// As [`seeds`].
+pub fn seeds_up_to(last: u64) -> Result<RangeInclusive<u64>> {
     match std::env::var(SEED_VARIABLE) {
         Ok(text) => parse(&text).with_context(|| {
             format!(
                 "{SEED_VARIABLE}={text} is neither a seed, such as 7, nor a range, such as 1-100"
             )
         }),
-        Err(_) => Ok(1..=depth(1, 10)),
+        Err(_) => Ok(1..=last),
     }
 }
 

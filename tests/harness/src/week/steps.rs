@@ -1,0 +1,184 @@
+//! The steps of a week, and their random choice.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::model::Model;
+use super::{FIRST, PROXIES};
+
+pub(super) const SITES: usize = 3;
+
+/// A change of access at the first proxy. Sites, passwords and users have numbers, and only sites return.
+#[derive(Debug, Clone, Copy)]
+pub enum Change {
+    /// Adds a public site.
+    AddSite(usize),
+    /// Removes a site with its passwords.
+    RemoveSite(usize),
+    /// Adds a password, and protects its site.
+    AddPassword(Password),
+    /// Removes a password. Its site stays protected.
+    RemovePassword(Password),
+    /// Issues a certificate, and grants the first target.
+    AddUser(usize),
+    /// Removes that grant, and adds [`Denial::Certificates`].
+    RemoveUser(usize),
+}
+
+/// A password of a site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Password {
+    /// The site's number.
+    pub site: usize,
+    /// The number of the person who has it.
+    pub person: usize,
+}
+
+/// An entry of a deny list, with the number of its user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Denial {
+    /// The entry `user:NAME`.
+    Name(usize),
+    /// The entry with `issued-before` that the removal of the user has made.
+    Certificates(usize),
+}
+
+/// A bare number is the index of a proxy, and a `bool` begins or ends a fault.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Step {
+    Change(Change),
+    /// Adds or removes a grant of the second target, with an editor.
+    Grant {
+        user: usize,
+        exists: bool,
+    },
+    /// Reaches the proxies that are connected to `at`.
+    Deny {
+        user: usize,
+        at: usize,
+    },
+    /// Gives a proxy the files and the denials that it has missed.
+    Update(usize),
+    Stop(usize),
+    Kill(usize),
+    Start(usize),
+    /// Separates a proxy from its peers, but not from its clients.
+    Partition(usize, bool),
+    Typo(usize, bool),
+    /// Concerns the state directory, which has the deny list.
+    FullDisk(usize, bool),
+    Backup(usize),
+    /// Replaces all files of a proxy with its backup, and starts it.
+    Restore(usize),
+    /// Gives a restored source the copy of a follower, or else the operator's own.
+    Recover {
+        from: Option<usize>,
+    },
+    Wait {
+        seconds: u64,
+    },
+}
+
+/// Returns the steps of a week in groups, each of which is followed by a check. The first group gives access, the second
+/// makes backups, `length` random ones follow, and the rest repairs all faults.
+pub(super) fn generate(seed: u64, follows: bool, length: usize) -> Vec<Vec<Step>> {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut model = Model::new(follows);
+    let updates = || (0..PROXIES).map(Step::Update);
+    let password = |person| Change::AddPassword(Password { site: 0, person });
+    let access = [
+        Change::AddSite(0),
+        password(0),
+        password(1),
+        Change::AddUser(0),
+    ];
+    let mut groups = vec![
+        take(
+            &mut model,
+            access.map(Step::Change).into_iter().chain(updates()),
+        ),
+        take(&mut model, (0..PROXIES).map(Step::Backup)),
+    ];
+    let end = groups.len() + length;
+    while groups.len() < end {
+        let step = propose(&model, &mut rng);
+        let mut group = take(&mut model, step);
+        if let [Step::Change(_) | Step::Grant { .. }] = group[..] {
+            // The operator sometimes forgets a proxy.
+            group.extend(take(
+                &mut model,
+                updates().filter(|_| rng.random_bool(0.75)),
+            ));
+        }
+        groups.extend((!group.is_empty()).then_some(group));
+    }
+    while let Some(step) = repairs(&model).choose(&mut rng) {
+        groups.push(take(&mut model, [*step]));
+    }
+    assert!(model.is_well(), "no step repairs {model:?}");
+    // A difference becomes a problem only after a minute.
+    groups.push(vec![Step::Wait { seconds: 65 }]);
+    groups
+}
+
+/// Applies and returns those of the steps that are possible.
+fn take(model: &mut Model, steps: impl IntoIterator<Item = Step>) -> Vec<Step> {
+    let mut taken = Vec::new();
+    for step in steps {
+        if model.permits(step) {
+            model.apply(step);
+            taken.push(step);
+        }
+    }
+    taken
+}
+
+fn propose(model: &Model, rng: &mut StdRng) -> Option<Step> {
+    let (proxy, site) = (rng.random_range(0..PROXIES), rng.random_range(0..SITES));
+    let (user, person) = (rng.random_range(0..model.users), model.passwords.len());
+    Some(match rng.random_range(0..30) {
+        0 | 1 => Step::Change(Change::AddSite(site)),
+        2 | 3 => Step::Change(Change::RemoveSite(site)),
+        4..=6 => Step::Change(Change::AddPassword(Password { site, person })),
+        7..=9 => Step::Change(Change::RemovePassword(*model.passwords.choose(rng)?)),
+        10 => Step::Change(Change::AddUser(model.users)),
+        11 => Step::Change(Change::RemoveUser(user)),
+        12..=14 => Step::Grant {
+            user,
+            exists: rng.random(),
+        },
+        15 => Step::Deny { user, at: proxy },
+        16 => Step::Stop(proxy),
+        17 => Step::Kill(proxy),
+        18 => Step::Partition(proxy, true),
+        19 => Step::Typo(proxy, true),
+        20 => Step::FullDisk(proxy, true),
+        21 => Step::Backup(proxy),
+        22 => Step::Restore(proxy),
+        // Gossip forgets a proxy after ten minutes.
+        23 if rng.random_bool(0.4) && !(0..PROXIES).all(|it| model.are_linked(FIRST, it)) => {
+            Step::Wait { seconds: 660 }
+        }
+        23 => Step::Wait { seconds: 65 },
+        _ => *repairs(model).choose(rng)?,
+    })
+}
+
+fn repairs(model: &Model) -> Vec<Step> {
+    let of_proxy = |proxy| {
+        let from = (proxy != FIRST).then_some(proxy);
+        [
+            Step::Start(proxy),
+            Step::Partition(proxy, false),
+            Step::Typo(proxy, false),
+            Step::FullDisk(proxy, false),
+            Step::Update(proxy),
+            Step::Recover { from },
+        ]
+    };
+    (0..PROXIES)
+        .flat_map(of_proxy)
+        .filter(|it| model.permits(*it))
+        .collect()
+}

@@ -1,0 +1,86 @@
+//! Proxies that have been away for longer than gossip remembers them.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::ensure;
+use mesh_harness::Result;
+use mesh_harness::sim::run;
+use mesh_harness::week::files::{Files, write};
+use mesh_harness::week::{Driver as _, FIRST};
+
+use super::hosts::Hosts;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Requires that both followers connect to the source soon after its start.
+async fn start_source(hosts: &mut Hosts<'_>) -> Result {
+    hosts.start(FIRST).await?;
+    hosts.wait(3 * SECOND).await?;
+    let coverage = &hosts.status(FIRST).await?["coverage"];
+    ensure!(coverage["answered"][2].is_string(), "{coverage}");
+    hosts.wait(15 * SECOND).await
+}
+
+#[test]
+fn followers_reach_a_source_that_returns_without_its_state() -> Result {
+    run(
+        "followers_reach_a_source_that_returns_without_its_state",
+        async |world| {
+            let files = Files::new()?;
+            let mut hosts = Hosts::start_all(world, &files, true).await?;
+            for seconds in [0, 2, 7, 31, 700] {
+                hosts.kill(FIRST);
+                fs::remove_dir_all(files.state(FIRST))?;
+                write(&files.state(FIRST).join("denied.txt"), "")?;
+                hosts.wait(seconds * SECOND).await?;
+                start_source(&mut hosts).await?;
+            }
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn a_restarted_follower_finds_its_source_by_its_history() -> Result {
+    run(
+        "a_restarted_follower_finds_its_source_by_its_history",
+        async |world| {
+            let files = Files::new()?;
+            let mut hosts = Hosts::start_all(world, &files, true).await?;
+            for proxy in 0..3 {
+                hosts.stop(proxy).await?;
+            }
+            for proxy in [1, 2] {
+                let text = fs::read_to_string(files.config(proxy))?;
+                write(
+                    &files.config(proxy),
+                    text.replace(&hosts.address(FIRST).to_string(), "former.test:7443"),
+                )?;
+                hosts.start(proxy).await?;
+            }
+            hosts.wait(30 * SECOND).await?;
+            start_source(&mut hosts).await
+        },
+    )
+}
+
+/// The second proxy has one address in `proxy.peers`, and still one member.
+#[test]
+fn a_configured_peer_stays_missing_during_a_long_partition() -> Result {
+    run(
+        "a_configured_peer_stays_missing_during_a_long_partition",
+        async |world| {
+            let files = Files::new()?;
+            let mut hosts = Hosts::start_all(world, &files, false).await?;
+            hosts.partition([true, false, false])?;
+            hosts.wait(700 * SECOND).await?;
+            let coverage = &hosts.status(1).await?["coverage"];
+            ensure!(
+                coverage["missing"][0]["proxy"] == hosts.address(FIRST).to_string(),
+                "{coverage}"
+            );
+            Ok(())
+        },
+    )
+}
