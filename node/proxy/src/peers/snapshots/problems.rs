@@ -3,6 +3,7 @@
 use mesh_core::api::admin_api::{Problem, SHARED_CONFIG, SharedConfig};
 use mesh_core::config::snapshot::SavedSnapshot;
 use mesh_core::observe::problems::listed;
+use mesh_proto::membership::KnownMember;
 use mesh_proto::name::NodeName;
 
 use super::{Reports, Snapshots, State};
@@ -63,6 +64,23 @@ impl Snapshots {
         findings
             .map(|(what, remedy)| Problem::named(SHARED_CONFIG, what, remedy))
             .collect()
+    }
+
+    /// Reports the followers that gossip has forgotten, or has not met since the start. They may still serve clients.
+    pub(crate) fn lost_followers(&self, members: &[KnownMember]) -> Option<Problem> {
+        let state = self.state.lock();
+        if state.offer.is_none() || state.is_starting {
+            return None;
+        }
+        let is_lost = |name: &&NodeName| members.iter().all(|it| it.profile.name != **name);
+        let lost = listed(&Vec::from_iter(
+            state.saved.followers.iter().filter(is_lost),
+        ))?;
+        Some(Problem::named(
+            SHARED_CONFIG,
+            format!("followers are not connected, so removed access may still work there: {lost}"),
+            "start them, or repair their connection to this proxy; if you have retired one, run `mesh peers forget NAME`".into(),
+        ))
     }
 
     /// Finds the reason why changes do not reach a follower.
