@@ -84,6 +84,14 @@ impl AllowList {
                 && !needs_address_rule(address.ip().to_canonical()))
     }
 
+    /// Whether any address to which this name may resolve is permitted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_permit_name(&self, name: &HostName, port: u16) -> bool {
+        let has_port = |rule: &AllowRule| matches!(rule, AllowRule(Rule::Net { ports, .. }, IpProtocol::Tcp) if ports.contain(port));
+        self.permits_name(name, port) || self.0.iter().any(has_port)
+    }
+
     /// Whether a rule names exactly this Unix socket.
     #[must_use]
     pub fn permits_unix(&self, path: &UnixPath) -> bool {

@@ -9,9 +9,10 @@ use anyhow::ensure;
 use mesh_core::api::admin_api::FollowerState;
 use mesh_harness::Result;
 use mesh_harness::sim::{Service, run};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use self::hosts::{FOLLOWER, Hosts, SOURCE, WEB, obstruct, tokens};
-use crate::mesh::support::SECOND;
+use crate::mesh::support::{SECOND, connected_agent_at};
 
 fn states(hosts: &Hosts<'_>) -> Result<Vec<FollowerState>> {
     Ok(hosts
@@ -354,6 +355,44 @@ fn the_source_warns_of_what_its_followers_would_reject() -> Result {
                     .any(|it| it.contains("log.toml:1: log: cannot be set for followers")),
                 "{warnings:?}"
             );
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn a_forwarded_stream_outlasts_a_moved_port_but_not_its_grant() -> Result {
+    run(
+        "a_forwarded_stream_outlasts_a_moved_port_but_not_its_grant",
+        async |world| {
+            let mut hosts = Hosts::start(world, 2).await?;
+
+            let (agent, echo) = connected_agent_at(hosts.world, hosts.proxies[0]).await?;
+            for (index, keys) in [(0, SOURCE), (1, FOLLOWER)] {
+                hosts
+                    .reconfigure(index, &format!("{keys}\nend_revoked = true"))
+                    .await?;
+            }
+            let port = |target: &str, granted: &str| {
+                format!(
+    "[[ingress]]\nkind = 'tcp'\nlisten = '0.0.0.0:81'\nopen = true\nagent = 'a-2'\ntarget = '{target}'
+                    [[grant]]\nwho = ['ingress:*']\nmay = ['dial']\ntargets = ['{granted}']")
+            };
+            hosts
+                .change(0, "shared/port.toml", &port(&echo.rule(), &echo.rule()))
+                .await?;
+            let follower = hosts.world.net().ip(hosts.proxies[1]);
+            let mut socket = hosts.world.connect(agent, (follower, 81).into()).await?;
+            hosts.world.run_for(SECOND).await;
+            hosts
+                .change(0, "shared/port.toml", &port("db:1", "db:1"))
+                .await?;
+            socket.write_u8(7).await?;
+            assert_eq!(socket.read_u8().await?, 7);
+            hosts
+                .change(0, "shared/port.toml", &port("db:1", "db:2"))
+                .await?;
+            assert_eq!(echo.stats.open(), 0);
             Ok(())
         },
     )

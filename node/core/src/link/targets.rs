@@ -135,7 +135,10 @@ impl Targets<'_> {
         let text = |error: TargetError| error.diagnosis.to_string();
         let target = self.resolve_service(tcp, target).map_err(text)?;
         let is_allowed = if let Target::Host { host, port } = target {
-            peer.is_none_or(|peer| allow.permits_resolved(tcp, host, (peer.ip(), *port).into()))
+            match peer {
+                Some(peer) => allow.permits_resolved(tcp, host, (peer.ip(), *port).into()),
+                None => allow.may_permit_name(host, *port),
+            }
         } else {
             allow.permits(tcp, target)
         };

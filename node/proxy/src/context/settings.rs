@@ -1,5 +1,6 @@
 //! The settings of a running proxy, which reloads replace.
 
+mod access_changes;
 mod adoption;
 mod default_access;
 
@@ -25,6 +26,7 @@ use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use rustls_pki_types::CertificateDer;
 
+use self::access_changes::AccessChanges;
 use self::adoption::Adoption;
 pub(crate) use self::adoption::PeerLists;
 use self::default_access::{DefaultAccess, DefaultRight};
@@ -42,9 +44,7 @@ pub struct ProxySettings {
     pub renewals: RenewalHistory,
     /// The changes of `proxy.allow`.
     pub(crate) allow_changes: Changes,
-    /// Makes open streams check their rights again. A reload notifies it after its last step, so that no stream is
-    /// judged by a mix of two configs.
-    pub(crate) access_changes: Changes,
+    pub(crate) access_changes: AccessChanges,
     pub(crate) config: Arc<Live<ProxySpec>>,
     /// The last accepted config, also with the keys that wait for a restart. A follower combines it with each snapshot.
     pub(crate) written: Live<ProxySpec>,
@@ -76,7 +76,7 @@ impl ProxySettings {
             )),
             renewals: RenewalHistory::default(),
             allow_changes: Changes::default(),
-            access_changes: Changes::default(),
+            access_changes: AccessChanges::default(),
             policy: Live::new(config.policy()),
             deny_digest: Live::new(config.deny.digest()),
             config_digests: Live::new(config.config_digests()),

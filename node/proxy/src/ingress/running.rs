@@ -226,7 +226,6 @@ impl Ingresses {
         self.ports.replace(ports.collect());
         let running = self.running.iter().map(Arc::downgrade).collect();
         self.context.running.replace(running);
-        self.context.settings.access_changes.notify();
     }
 }
 

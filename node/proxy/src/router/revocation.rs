@@ -3,14 +3,16 @@
 
 use std::net::SocketAddr;
 
-use mesh_core::config::Backend;
+use mesh_core::config::{AgentSelector, Backend};
 use mesh_core::link::flow::FlowAddresses;
 use mesh_core::link::revocation;
 use mesh_proto::actor::Actor;
+use mesh_proto::grant::Permission;
+use mesh_proto::principal::Principal;
 
 use super::open_streams::{OpenStream, StreamPath};
 use super::stream::Stream;
-use super::{Destination, DialRequest, Router};
+use super::{Destination, DialEntry, DialRequest, Router};
 
 /// What an ingress would make of a client if it connected again.
 pub(crate) struct Readmission {
@@ -51,12 +53,21 @@ impl Router {
         let choice = backend.choice();
         let agent = if choice.includes(&request.agent, self.cluster()) {
             (backend.target != request.target).then(|| request.agent.clone())
+        } else if let AgentSelector::Pattern(pattern) = choice.agents
+            && self.connected_agents(choice)[0].is_empty()
+        {
+            self.settings.check_principal(&request.principal)?;
+            let policy = self.settings.policy();
+            let rights = policy.of(&request.principal, &request.attributes);
+            let may_dial =
+                rights.may_dial_among(Some(pattern), request.protocol, Some(&backend.target));
+            return if may_dial { Ok(()) } else { checked };
+        } else if let AgentSelector::One(agent) = choice.agents {
+            Some(agent.clone())
         } else {
-            choice.only_agent().cloned().or_else(|| {
-                let target = request.protocol.to(&backend.target);
-                let candidates = self.matching(choice, &target, &request.actor());
-                candidates.allowed.first().cloned().map(Into::into)
-            })
+            let target = request.protocol.to(&backend.target);
+            let candidates = self.matching(choice, &target, &request.actor());
+            candidates.allowed.first().cloned().map(Into::into)
         };
         let Some(agent) = agent else {
             return checked;
@@ -73,7 +84,7 @@ impl Router {
     ) -> impl Future<Output = ()> + use<'a> {
         let (meter, direct_peer) = (stream.meter().clone(), stream.direct_peer());
         self.settings.access_changes.first_error(move || {
-            if !self.settings.config().end_revoked {
+            if !self.settings.config().end_revoked || self.is_left_to_peer(request) {
                 return Ok(());
             }
             self.check_open(request, direct_peer).map_err(|why| {
@@ -81,6 +92,18 @@ impl Router {
                 revocation::log(&request.principal, Some(request.trace), &why);
             })
         })
+    }
+
+    /// Only the peer with the ingress knows whether a site or port has moved together with its grant.
+    fn is_left_to_peer(&self, request: &DialRequest) -> bool {
+        matches!(
+            (&request.entry, &request.principal),
+            (DialEntry::Peer, Principal::Ingress(_) | Principal::Token(_))
+        ) && self
+            .settings
+            .policy()
+            .of(&request.principal, &request.attributes)
+            .may(Permission::Dial)
     }
 
     /// Completes when this proxy would refuse a flow, or `check_port` fails. `direct` is that of its `DialledFlow`.

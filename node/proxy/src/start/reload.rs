@@ -149,8 +149,10 @@ impl ProxyReload {
             || before.reconnects_per_second != config.reconnects_per_second
             || before.agent_rebalance != config.agent_rebalance;
         // The deny list applies before a new ingress accepts a client.
-        self.settings.replace(loaded, config);
-        ingresses.replace(prepared, &self.settings.config());
+        self.settings.access_changes.apply(|| {
+            self.settings.replace(loaded, config);
+            ingresses.replace(prepared, &self.settings.config());
+        });
         if notifies_agents {
             self.mesh.notify_agents();
         }
@@ -168,8 +170,10 @@ impl ProxyReload {
         }
         let mut ingresses = self.ingresses.lock();
         let prepared = ingresses.prepare(&config)?;
-        self.settings.replace_config(None, config);
-        ingresses.replace(prepared, &self.settings.config());
+        self.settings.access_changes.apply(|| {
+            self.settings.replace_config(None, config);
+            ingresses.replace(prepared, &self.settings.config());
+        });
         Ok(())
     }
 }

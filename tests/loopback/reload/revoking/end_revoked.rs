@@ -87,7 +87,10 @@ async fn a_grant_may_move_with_the_target_of_its_site_or_port() -> Result {
     mesh.edit(&target, &free_port()?.to_string()).await?;
     mesh.edit("'a1'", "'a2'").await?;
     mesh.expect_open().await?;
-    mesh.edit("['a2']", "['a3']").await?;
+    // No such agent is connected.
+    mesh.edit("'a2'", "'web-*'").await?;
+    mesh.expect_open().await?;
+    mesh.edit("['web-*']", "['a3']").await?;
     mesh.expect_ended().await
 }
 
@@ -130,6 +133,22 @@ async fn a_narrowed_allow_list_of_the_proxy_ends_its_own_connections() -> Result
     mesh.edit("localhost:*", "127.0.0.1:*").await?;
     mesh.expect_open().await?;
     mesh.edit("127.0.0.1:*", "127.0.0.2:*").await?;
+    mesh.expect_ended().await
+}
+
+#[tokio::test]
+async fn a_target_that_has_moved_to_a_name_still_needs_the_allow_list() -> Result {
+    let mut mesh = Mesh::start(has_fixed_target).await?;
+    mesh.config = mesh
+        .config
+        .replace("agent = 'a1'", "agent = 'test.example.com'");
+    mesh.edit("[proxy]", "[proxy]\nallow = ['127.0.0.1:*']")
+        .await?;
+    mesh.enter().await?;
+    mesh.edit("target = '127.0.0.1", "target = 'localhost")
+        .await?;
+    mesh.expect_open().await?;
+    mesh.edit("'127.0.0.1:*'", "").await?;
     mesh.expect_ended().await
 }
 

@@ -52,7 +52,7 @@ impl OpenRequests {
         let mut changes = ingress.context.settings.access_changes.watch();
         loop {
             if ingress.ends_revoked() {
-                self.for_each(AccessLogEntry::end_if_revoked).await;
+                self.for_each(AccessLogEntry::check_again).await;
             }
             changes.changed().await;
         }

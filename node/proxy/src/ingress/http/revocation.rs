@@ -61,8 +61,13 @@ impl AccessLogEntry {
         }
     }
 
+    pub(super) fn check_again(&self) {
+        let changes = &self.ingress.context.settings.access_changes;
+        changes.unless_reloading(|| self.end_if_revoked());
+    }
+
     /// Resets an HTTP/2 request, or the connection of an HTTP/1 request, if it would now be refused.
-    pub(super) fn end_if_revoked(&self) {
+    fn end_if_revoked(&self) {
         let admission = self.admission.lock().clone();
         if let (Some(admission), Some(principal)) = (admission, self.principal())
             && let Err(why) = self.check(&admission)
