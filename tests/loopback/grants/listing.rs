@@ -253,6 +253,7 @@ async fn rows_name_their_rules_and_the_proxies_that_differ() -> Result {
         ("user:dave", 0, "checked without groups", "group:ops"),
         ("user:carol", 0, "\ngroup:ops ", "without groups"),
         ("group:dev-1", 0, "does not know the members", "group:ops"),
+        ("user:ext-*", 0, "does not know the members", "group:ops"),
         ("group:ops", 0, "\nuser:* ", "DIFFERS"),
         ("--site absent.test", 0, "no rule permits", "WHO"),
         ("a1", 2, "--agent NAME", "RULE"),

@@ -198,6 +198,13 @@ pub struct SnapshotReport {
     pub shares_keys: bool,
 }
 
+impl SnapshotReport {
+    /// Whether its `sender` is a source that offers the snapshot.
+    pub fn is_offer_of(&self, sender: &NodeName) -> bool {
+        self.is_current && self.source.as_ref() == Some(sender)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

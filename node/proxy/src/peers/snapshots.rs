@@ -36,6 +36,13 @@ const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The reports of the connected peers, as far as they have arrived.
 type Reports = SortedMap<NodeName, Arc<SnapshotReport>>;
 
+/// Orders the copies of followers. One that is not connected has `None`.
+fn recency(reports: &Reports, peer: &NodeName) -> Option<(u64, bool)> {
+    reports
+        .get(peer)
+        .map(|it| (it.lineage.number(), it.is_current))
+}
+
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     env: Arc<Environment>,

@@ -209,6 +209,11 @@ async fn a_rejection_fails_the_change_and_the_promotion_but_passwords_still_go()
     )?;
     ensure!(!hosts.admits(&bob)?);
 
+    hosts.run(
+        &format!("access --config {SECOND}"),
+        0,
+        "has rejected snapshot",
+    )?;
     drop(first);
     let saved = hosts.path("second/state/proxy-2/snapshot.json");
     probe::until("the removal is saved", || {
@@ -229,6 +234,9 @@ async fn a_rejection_fails_the_change_and_the_promotion_but_passwords_still_go()
 #[tokio::test]
 async fn a_follower_takes_over_and_the_former_source_follows_it() -> Result {
     let (hosts, [first, _second], bob) = Hosts::running().await?;
+    let saved = "second/state/proxy-2/snapshot.json";
+    hosts.copy(saved, "older.json")?;
+    hosts.change("follow proxy-2", 1, "proxy-2 offers no config")?;
     // Each proxy is stricter than the other in one key.
     hosts.edit(SECOND, "dial_needs_grant = true", "read_needs_grant = true")?;
     hosts.edit(
@@ -243,6 +251,11 @@ async fn a_follower_takes_over_and_the_former_source_follows_it() -> Result {
             .await?;
     }
     drop(first);
+    // As though a full disk had kept the older file.
+    hosts.copy(saved, "newer.json")?;
+    hosts.copy("older.json", saved)?;
+    hosts.run("setup source --dir second", 1, "has not saved")?;
+    hosts.copy("newer.json", saved)?;
     hosts.run("setup source --dir second", 0, "wrote")?;
     hosts.run("setup source --dir second", 0, "kept")?;
     for key in ["dial_needs_grant = true", "read_needs_grant = true"] {
@@ -283,6 +296,11 @@ async fn a_restored_source_recovers_in_either_direction() -> Result {
     };
     recover("--from proxy-2", 0, "is not behind")?;
     hosts.copy("first", "backup")?;
+    fs::rename(
+        hosts.path("backup/shared/access.toml"),
+        hosts.path("access.toml"),
+    )?;
+    std::os::unix::fs::symlink("../../access.toml", hosts.path("backup/shared/access.toml"))?;
     fs::write(
         hosts.path("backup/shared/old.toml"),
         "[[grant]]\nwho = ['user:eve']\nmay = ['dial']\n",
@@ -296,6 +314,7 @@ async fn a_restored_source_recovers_in_either_direction() -> Result {
         recover("--from proxy-9", 1, "or name proxy-2")?;
         ensure!(!hosts.admits(&bob)?);
         recover(direction, 0, APPLIED)?;
+        ensure!(hosts.path("first/shared/access.toml").is_symlink());
         assert_eq!(hosts.admits(&bob)?, is_old);
         assert_eq!(hosts.path("first/shared/old.toml").exists(), is_old);
         assert_eq!(hosts.path("first/shared/user-carol.toml").exists(), !is_old);

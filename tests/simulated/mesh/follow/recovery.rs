@@ -222,3 +222,31 @@ fn a_new_source_keeps_denials_that_its_file_has_not_taken() -> Result {
         },
     )
 }
+
+#[test]
+fn a_source_recovers_only_from_the_newest_copy() -> Result {
+    run(
+        "a_source_recovers_only_from_the_newest_copy",
+        async |world| {
+            let mut hosts = Hosts::start(world, 3).await?;
+
+            hosts.stop(2).await?;
+            restore(&mut hosts).await?;
+            fs::remove_file(hosts.saved(0)?)?;
+            hosts.write(0, "shared/older.toml", "")?;
+            for index in [2, 0] {
+                hosts.restart(index).await?;
+            }
+            hosts.world.run_for(60 * SECOND).await;
+            hosts.reports(0, &["proxy-2, proxy-3", "--from proxy-2"])?;
+            let source = hosts.world.proxy(hosts.proxies[0])?.observer();
+            ensure!(
+                source
+                    .fetch_shared_config("proxy-3")
+                    .await
+                    .is_err_and(|it| it.contains("proxy-2 has a newer copy"))
+            );
+            Ok(())
+        },
+    )
+}

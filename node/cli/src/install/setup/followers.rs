@@ -107,8 +107,20 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
             || node.is_new && has(FollowerState::Down);
         state.followers.is_empty() || !may_change && has_files(state, sources)
     };
-    let Ok((state, is_settled)) = poll(node, "the followers", &is_settled).await else {
-        return unchecked(spec);
+    let (state, is_settled) = match poll(node, "the followers", &is_settled).await {
+        Ok(polled) => polled,
+        Err(error) => {
+            let followers = stored(spec);
+            let found = listed(&followers).map(|names| {
+                format!("cannot tell whether the change has reached {names}: {error}")
+            });
+            let findings =
+                Vec::from_iter(found.map(|it| Finding::error(CHECK, it, "check `mesh status`")));
+            return Propagation {
+                followers,
+                findings,
+            };
+        }
     };
     let name = &spec.common.name;
     let cause = match &state.closed {

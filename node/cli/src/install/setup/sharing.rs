@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use clap::Args;
+use mesh_core::api::admin_api::SharedConfig;
 use mesh_core::config::snapshot::SavedSnapshot;
 use mesh_core::config::{ConfigFiles, ProxySpec, included_files, is_included_name};
 use mesh_core::link::history::ProxyHistory;
+use mesh_io::message::has_pem_key;
 use mesh_proto::name::NodeName;
 use toml_edit::Array;
 
@@ -16,7 +18,10 @@ use super::node::{configs, find_config, lock, no_node, plan_of_change, proxy_spe
 use super::plan::{Content, Plan};
 use super::templates::{add_low_ports, add_unit, proxy_addresses};
 use super::unpack::{Unpacking, read_snapshot};
-use super::{HostArgs, load, sources};
+use super::verify::Running;
+use super::{HostArgs, followers, load, sources};
+use crate::operate::checks::Finding;
+use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::print::print;
 use crate::terminal::program;
@@ -80,6 +85,12 @@ pub(super) fn source(args: &SourceArgs) -> Result<(), CliError> {
     if let (Some(source), Some(state_dir)) = (&spec.follow, &spec.state_dir) {
         let saved = read_snapshot(&SavedSnapshot::path(state_dir))?;
         check_copy(&saved, source, &directory, args.accept_outdated)?;
+        let running = running_state(&spec, &|_| true)?;
+        if running.is_some_and(|it| it.number != saved.lineage.number()) {
+            return Err(failed(
+                "this proxy has not saved its latest copy, so nothing was changed: correct the problem that `mesh status` shows, or choose another follower",
+            ));
+        }
         copy = saved.copy;
     }
     if spec.serve_config.is_none() {
@@ -103,6 +114,14 @@ pub(super) fn source(args: &SourceArgs) -> Result<(), CliError> {
             installed: &spec,
         };
         unpacking.add_to(&mut plan, main)?;
+        if copy.texts.values().any(|text| has_pem_key(text)) {
+            let found = "the certificates of sites in the shared directory are copies, which nothing renews";
+            plan.warnings.push(Finding::warning(
+                "certificates",
+                found,
+                "move their renewal to this host",
+            ));
+        }
     } else {
         plan.file(
             main.path.clone(),
@@ -119,6 +138,39 @@ pub(super) fn source(args: &SourceArgs) -> Result<(), CliError> {
         program::name()
     );
     execute(plan, &host, &args.installed.host)
+}
+
+/// Returns the state of the proxy once `is_known` accepts it, or `None` if the proxy is stopped.
+fn running_state(
+    spec: &ProxySpec,
+    is_known: &dyn Fn(&SharedConfig) -> bool,
+) -> Result<Option<SharedConfig>, CliError> {
+    block_on(async {
+        let Ok(node) = Running::of(&spec.common).await else {
+            return Ok(None);
+        };
+        Ok(Some(
+            followers::poll(&node, "the source", is_known).await?.0,
+        ))
+    })
+}
+
+/// A proxy without a copy admits no one, so it gives up its own files only for a source that works. With a new address,
+/// the source cannot be connected yet.
+fn check_source(args: &FollowArgs, spec: &ProxySpec) -> Result<(), CliError> {
+    let (source, has_address) = (args.source.as_str(), !args.proxy.is_empty());
+    let state = running_state(spec, &|it| has_address || it.peers.contains_key(source))?;
+    let (problem, remedy) = match state.map(|it| it.peers.get(source).copied()) {
+        Some(Some(false)) => (
+            "offers no config",
+            "run `mesh setup source` there first, or see `mesh status`",
+        ),
+        Some(None) if !has_address => ("is not connected", "start it, or add --proxy HOST[:PORT]"),
+        Some(_) | None => return Ok(()),
+    };
+    Err(failed(format!(
+        "{source} {problem}, so nothing was changed: {remedy}"
+    )))
 }
 
 fn check_copy(
@@ -164,6 +216,9 @@ pub(super) fn follow(args: &FollowArgs) -> Result<(), CliError> {
         )));
     }
     let mut addresses = source_addresses(args, &spec)?;
+    if spec.follow.is_none() {
+        check_source(args, &spec)?;
+    }
     addresses.retain(|it| !spec.peers.contains(it));
     if !addresses.is_empty() {
         main.set(

@@ -4,14 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use mesh_core::config::snapshot::{SavedSnapshot, SharedFiles};
-use mesh_core::config::{ProxySpec, Sources, is_included_name};
+use mesh_core::config::{ProxySpec, Sources, is_included_name, is_same_place};
 use mesh_proto::sorted::SortedSet;
 use toml_edit::DocumentMut;
 
 use super::host::Ownership;
 use super::main_config::MainConfig;
 use super::node::proxy_spec;
-use super::plan::{Content, Plan};
+use super::plan::{Content, Plan, read};
 use crate::terminal::error::{CliError, failed};
 
 /// A missing file is a snapshot without a copy.
@@ -38,6 +38,9 @@ impl Unpacking<'_> {
         let mut dirs = SortedSet::from_iter([self.directory.to_owned()]);
         for (name, text) in &self.copy.texts {
             let path = self.directory.join(name);
+            if path.is_symlink() && self.keeps_link(&path, text) {
+                continue;
+            }
             dirs.extend(
                 path.ancestors()
                     .skip(1)
@@ -77,6 +80,18 @@ impl Unpacking<'_> {
             );
         }
         Ok(())
+    }
+
+    /// A link to the certificate or key of a site stays whatever it has, because another program renews that file.
+    fn keeps_link(&self, link: &Path, text: &str) -> bool {
+        let is_auth = || {
+            self.installed
+                .auth_files()
+                .iter()
+                .any(|it| is_same_place(it.path(), link))
+        };
+        read(link)
+            .is_ok_and(|linked| linked == text || text.starts_with("-----BEGIN ") && !is_auth())
     }
 
     fn needed_keys(&self) -> Vec<&'static str> {

@@ -1,5 +1,7 @@
 //! The types of `/api/v1/shared-config`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -18,6 +20,8 @@ pub struct SharedConfig {
     pub error: Option<String>,
     /// The proxies that follow this one, sorted by name.
     pub followers: Vec<Follower>,
+    /// For each connected peer, whether it is a source that offers a snapshot.
+    pub peers: BTreeMap<String, bool>,
 }
 
 /// A proxy that follows the queried one.

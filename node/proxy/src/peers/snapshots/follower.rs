@@ -67,7 +67,7 @@ impl Snapshots {
     fn offered(&self, source: &NodeName) -> Option<(Arc<PeerLink>, Arc<SnapshotReport>)> {
         let link = self.links.best(source)?;
         let report = link.snapshot_report()?;
-        (report.is_current && report.source.as_ref() == Some(source)).then_some((link, report))
+        report.is_offer_of(source).then_some((link, report))
     }
 
     /// Like [`Self::offered`], if this follower should apply that snapshot and has not.

@@ -6,7 +6,7 @@ use mesh_core::observe::problems::listed;
 use mesh_proto::membership::KnownMember;
 use mesh_proto::name::NodeName;
 
-use super::{Reports, Snapshots, State};
+use super::{Reports, Snapshots, State, recency};
 use crate::context::lifecycle::Closure;
 
 /// A problem and its remedy.
@@ -17,8 +17,15 @@ impl Snapshots {
         let mut state = self.state.lock();
         // A caller that waits for its change must not see the followers of the previous one.
         self.refresh_locked(&mut state);
+        let reports = self.reports().into_iter();
+        let peers = reports
+            .map(|(peer, it)| (peer.to_string(), it.is_offer_of(&peer)))
+            .collect();
         let Some(source) = self.report.now().source.clone() else {
-            return SharedConfig::default();
+            return SharedConfig {
+                peers,
+                ..SharedConfig::default()
+            };
         };
         let files = state
             .offer
@@ -33,6 +40,7 @@ impl Snapshots {
             closed: self.lifecycle.closure().map(|it| it.to_string()),
             error: state.rejection.clone(),
             followers: self.followers(&state.saved),
+            peers,
         };
         drop(state);
         described.digest.extend(files.map(|it| it.digest()));
@@ -50,7 +58,10 @@ impl Snapshots {
                 "wait for at most proxy.join_deadline".into(),
             ))]
         } else if source == self.settings.name {
-            vec![behind(&state.saved), other_sources(&state.saved, &reports)]
+            vec![
+                behind(&state.saved, &reports),
+                other_sources(&state.saved, &reports),
+            ]
         } else {
             vec![rejected(&state, &source), self.cut_off(&state, &source)]
         };
@@ -133,8 +144,11 @@ fn rejected(state: &State, source: &NodeName) -> Option<Finding> {
     ))
 }
 
-fn behind(saved: &SavedSnapshot) -> Option<Finding> {
-    let (newest, _) = saved.ahead.iter().max_by_key(|(_, it)| it.number())?;
+fn behind(saved: &SavedSnapshot, reports: &Reports) -> Option<Finding> {
+    let newest = saved
+        .ahead
+        .keys()
+        .max_by_key(|peer| recency(reports, peer))?;
     let peers = listed(&Vec::from_iter(saved.ahead.keys()))?;
     Some((
         format!(

@@ -15,7 +15,7 @@ use mesh_proto::wire::read::PeerRead;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::Snapshots;
+use super::{Snapshots, recency};
 use crate::directory::peer_links::PeerLink;
 use crate::peers::reads::{self, ReadError, ReadLimits};
 use crate::router::InboundStream;
@@ -121,6 +121,14 @@ impl Snapshots {
         let link = link.ok_or_else(|| {
             format!("{peer:?} is not connected to this proxy: start it, or name another follower")
         })?;
+        let (reports, ahead) = (self.reports(), self.state.lock().saved.ahead.clone());
+        if let Some(newest) = ahead.keys().max_by_key(|it| recency(&reports, it))
+            && recency(&reports, newest) > recency(&reports, &link.name)
+        {
+            return Err(format!(
+                "{newest} has a newer copy than {peer}: name that follower"
+            ));
+        }
         let json = self
             .fetch(&link)
             .await

@@ -47,6 +47,10 @@ impl AccessFilter {
         }
     }
 
+    pub(super) fn is_pattern_of_users(&self) -> bool {
+        matches!(&self.who, Who::Pattern(pattern) if pattern.kind() == "user")
+    }
+
     pub(super) fn has_defaults(&self, policy: &Policy) -> bool {
         self.actor().is_none_or(|it| {
             policy

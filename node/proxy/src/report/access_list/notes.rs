@@ -54,7 +54,12 @@ impl Listing<'_> {
                 "a proxy has no rows for {denied}, because of its deny list or a missing [[trust]]"
             ),
         );
-        for problem in settings.last_reload.problems() {
+        for problem in [
+            settings.last_reload.problems(),
+            self.proxy.snapshots.problems(),
+        ]
+        .concat()
+        {
             add(
                 true,
                 "config",
@@ -84,7 +89,9 @@ impl Listing<'_> {
             add(true, "person", &others);
         } else {
             add(
-                paths().any(|it| it.who.starts_with(GROUP_PREFIX)),
+                paths().any(|it| it.who.starts_with(GROUP_PREFIX))
+                    || self.filter.is_pattern_of_users()
+                        && self.policy.has_dial_grants_for_groups(),
                 "groups",
                 "a proxy does not know the members of a group; your CA or your identity provider assigns them",
             );
