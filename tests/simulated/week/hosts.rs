@@ -1,4 +1,4 @@
-//! Three simulated proxies with real files. This module stands in for `mesh setup` and for the watcher of the files.
+//! Three simulated proxies with real files. This module replaces `mesh setup` and the watcher of the files.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -10,7 +10,7 @@ use mesh_proto::principal::Principal;
 use super::Clients;
 use crate::report::sites::list::Selection;
 
-/// Stands for the principals of all ingresses, whose names differ between hosts.
+/// Represents the principals of all ingresses, whose names differ between hosts.
 pub(super) const ANYONE: &str = "anyone";
 
 /// The parsed query.
