@@ -2,11 +2,17 @@
 
 use super::glob::{glob_matches, globs_overlap};
 use super::{DialScope, Grant, Permission, Policy};
+use crate::actor::UserAttributes;
 use crate::name::Cluster;
+use crate::principal::Principal;
+use crate::sorted::Sort as _;
 use crate::target::{IpProtocol, Target, TargetRange};
 
 /// Stands for the agents or the targets of a grant that does not restrict them. It is not a valid name.
 const UNRESTRICTED: &str = "(any)";
+
+/// For more principals, the searches in the index cost more than they save.
+const SEARCHED_PRINCIPALS_MAX: usize = 256;
 
 /// The agents that the clients of a listener can request.
 #[doc(hidden)]
@@ -31,18 +37,56 @@ pub enum OfferedTargets<'a> {
 }
 
 impl Policy {
-    /// Returns the grants of [`Permission::Dial`] that may cover one of `agents`, with their positions.
+    /// Returns the grants of [`Permission::Dial`] that may let one of `principals` reach one of `agents`, with their
+    /// positions. Like a dial, it takes the shorter list: that of the principals, or that of the agent.
     #[doc(hidden)]
     #[must_use]
-    pub fn dial_grants_for(&self, agents: OfferedAgents<'_>) -> Vec<(usize, &Grant)> {
-        let OfferedAgents::One(scope) = agents else {
+    pub fn dial_grants_for(
+        &self,
+        principals: Option<&[Principal]>,
+        agents: OfferedAgents<'_>,
+    ) -> Vec<(usize, &Grant)> {
+        let mut choices: Vec<Vec<&[usize]>> = Vec::new();
+        let principals = principals.filter(|all| all.len() <= SEARCHED_PRINCIPALS_MAX);
+        let permissions = principals
+            .into_iter()
+            .flatten()
+            .map(|it| self.of(it, UserAttributes::NONE));
+        let permissions = Vec::from_iter(permissions);
+        if principals.is_some() {
+            choices.push(
+                permissions
+                    .iter()
+                    .flat_map(|it| it.grants_with(Permission::Dial))
+                    .collect(),
+            );
+        }
+        if let OfferedAgents::One(scope) = agents {
+            let names = scope.spellings(&self.own);
+            choices.push(
+                names
+                    .iter()
+                    .flat_map(|it| self.by_agent.matching(it))
+                    .collect(),
+            );
+        }
+        let shortest = choices
+            .iter()
+            .min_by_key(|lists| lists.iter().map(|it| it.len()).sum::<usize>());
+        let Some(lists) = shortest else {
             let all = self.grants.iter().enumerate();
             return Vec::from_iter(all.filter(|(_, it)| it.may.contains(&Permission::Dial)));
         };
-        let names = scope.spellings(&self.own);
-        let positions = names.iter().flat_map(|it| self.by_agent.matching(it));
-        let grants = positions.flatten();
-        Vec::from_iter(grants.filter_map(|it| Some((*it, self.grants.get(*it)?))))
+        let mut positions = lists.concat();
+        if lists.len() > 1 {
+            positions.order();
+            positions.dedup();
+        }
+        Vec::from_iter(
+            positions
+                .into_iter()
+                .filter_map(|it| Some((it, self.grants.get(it)?))),
+        )
     }
 }
 

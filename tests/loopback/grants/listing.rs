@@ -7,13 +7,15 @@ use anyhow::{Context as _, ensure};
 use mesh_harness::binary::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, probe, quic, web};
+use mesh_proto::grant::{DialScope, OfferedAgents, Policy};
+use mesh_proto::principal::Principal;
 use mesh_proto::wire::{ALPN_USER, Answer};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::groups::status;
-use super::support::dial_frame;
+use super::support::{CLUSTER, dial_frame, grant};
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 const TOKENS: &str = "auth.tokens_file = 'tokens'";
@@ -268,6 +270,23 @@ async fn rows_name_their_rules_and_the_proxies_that_differ() -> Result {
     fleet.proxies[2].process = None;
     let text = command(&fleet, "access user:zoe", 0)?;
     ensure!(text.contains("incomplete: proxy-3 is missing"), "{text}");
+    Ok(())
+}
+
+/// Otherwise the cost of a list is the product of sites and grants.
+#[test]
+fn a_site_is_not_compared_with_the_grants_of_other_tokens() -> Result {
+    let grants = (0..100).map(|number| grant(&[&format!("token:s{number}-*")], &["a1"], &[]));
+    let policy = Policy::new(CLUSTER.parse()?, grants.collect::<Result<_>>()?);
+    let tokens: [Principal; 2] = ["token:s7-bob".parse()?, "token:s7-eve".parse()?];
+    let agent = "a1".parse()?;
+    for agents in [
+        OfferedAgents::One(DialScope::Agent(&agent)),
+        OfferedAgents::Matching("a*"),
+    ] {
+        let found = policy.dial_grants_for(Some(&tokens), agents);
+        assert_eq!(Vec::from_iter(found.iter().map(|it| it.0)), [7]);
+    }
     Ok(())
 }
 

@@ -155,7 +155,13 @@ impl Listing<'_> {
             (None, _, Some(pattern)) => OfferedAgents::Matching(pattern),
             (None, _, None) => OfferedAgents::Any,
         };
-        let grants = self.policy.dial_grants_for(offered).into_iter();
+        let policy = self.policy;
+        let principals = match clients {
+            Clients::Anonymous(principal) => Some(std::slice::from_ref(principal)),
+            Clients::Tokens(table) => Some(self.selected_tokens(table)),
+            Clients::Users | Clients::Certificates => None,
+        };
+        let grants = policy.dial_grants_for(principals, offered).into_iter();
         let grants = grants.map(|(position, grant)| (Some(position), grant));
         for (position, grant) in grants.chain([(None, self.defaults)]) {
             for who in grant.who.iter().filter(|who| clients.may_match(who)) {
@@ -192,11 +198,7 @@ impl Listing<'_> {
         match clients {
             Clients::Anonymous(_) => vec![ANYONE.to_owned()],
             Clients::Tokens(table) => {
-                let tokens = self.tokens.entry(Arc::as_ptr(table).addr());
-                let tokens = tokens.or_insert_with(|| {
-                    let all = table.names().cloned().map(Principal::Token);
-                    Vec::from_iter(all.filter(|it| filter.selects(&PrincipalPattern::exactly(it))))
-                });
+                let tokens = self.selected_tokens(table);
                 let named = tokens.iter().filter(|token| who.matches(token));
                 named.map(ToString::to_string).collect()
             }
@@ -207,6 +209,17 @@ impl Listing<'_> {
                 names
             }
         }
+    }
+
+    fn selected_tokens(&mut self, table: &Arc<TokenTable>) -> &[Principal] {
+        let filter = self.filter;
+        self.tokens
+            .entry(Arc::as_ptr(table).addr())
+            .or_insert_with(|| {
+                let all = table.names().cloned().map(Principal::Token);
+                Vec::from_iter(all.filter(|it| filter.selects(&PrincipalPattern::exactly(it))))
+            })
+            .as_slice()
     }
 
     /// Applies the router's checks before the grants, and records a principal that fails them.
