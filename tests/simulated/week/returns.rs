@@ -29,7 +29,7 @@ fn followers_reach_a_source_that_returns_without_its_state() -> Result {
         async |world| {
             let files = Files::new()?;
             let mut hosts = Hosts::start_all(world, &files, true).await?;
-            for seconds in [0, 2, 7, 31, 700] {
+            for seconds in [0, 0, 1, 1, 2, 2, 7, 31, 700] {
                 hosts.kill(FIRST);
                 fs::remove_dir_all(files.state(FIRST))?;
                 write(&files.state(FIRST).join("denied.txt"), "")?;

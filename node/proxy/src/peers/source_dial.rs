@@ -19,15 +19,26 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// The wait before the first attempt, in which the usual dials may succeed.
 const FIRST_DELAY: Duration = Duration::from_millis(250);
 
+/// A source that has lost its keys cannot reset its old connections, and gossip does not make them silent.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
 impl Peers {
     /// Dials the proxy of `proxy.follow` while no connection to it responds, until this proxy ends.
     pub(super) async fn maintain_source(self: Arc<Self>, endpoints: Arc<DialEndpoints>) {
         let mut tasks = Tasks::new("connection to a peer");
         let (mut config, mut links) = (self.settings.changes(), self.links.changes());
         let (mut due, mut turn) = (Instant::now() + FIRST_DELAY, 0_usize);
+        let mut probe_at = Instant::now();
         while self.wait_until_active().await {
             let source = self.settings.config().follow.clone();
-            let missing = source.filter(|it| self.links.answering(it).is_none());
+            let link = source.as_ref().and_then(|it| self.links.answering(it));
+            let missing = source.filter(|_| link.is_none());
+            if let Some(link) = &link
+                && probe_at <= Instant::now()
+            {
+                link.connection.probe();
+                probe_at = Instant::now() + PROBE_INTERVAL;
+            }
             if let Some(source) = &missing
                 && due <= Instant::now()
             {
@@ -41,6 +52,7 @@ impl Peers {
                 () = links.changed() => {}
                 () = tasks.reap() => {}
                 () = sleep_until(due), if missing.is_some() => {}
+                () = sleep_until(probe_at), if link.is_some() => {}
             }
             if missing.is_none() {
                 due = due.max(Instant::now() + FIRST_DELAY);
