@@ -46,7 +46,10 @@ impl Hosts {
             "certs bundle proxy proxy-2 --dir first/signer --proxy {}",
             self.source
         ))?;
-        let mut bundle = bundle.stdout(Stdio::piped()).spawn()?;
+        let mut bundle = bundle
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()?;
         let mut setup = command(format!(
             "setup proxy - --advertise {} --follow proxy-1 --dir second {}",
             free_port()?,

@@ -91,7 +91,10 @@ fn saved(spec: &ProxySpec) -> Option<SavedSnapshot> {
 /// Waits until the followers of a source have its files, or until a follower has those of its source.
 pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) -> Propagation {
     if let Some(source) = &spec.follow {
-        let findings = vec![wait_for_source(node, spec, source).await];
+        let mut findings = vec![wait_for_source(node, spec, source).await];
+        if node.is_new {
+            findings.extend(first_certificate(node, sources, source).await);
+        }
         return Propagation {
             findings,
             ..Propagation::default()
@@ -105,7 +108,9 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
         let may_change = state.closed.is_some()
             || has(FollowerState::Pending)
             || node.is_new && has(FollowerState::Down);
-        state.followers.is_empty() || !may_change && has_files(state, sources)
+        state.followers.is_empty()
+            || has(FollowerState::Ahead)
+            || !may_change && has_files(state, sources)
     };
     let (state, is_settled) = match poll(node, "the followers", &is_settled).await {
         Ok(polled) => polled,
@@ -124,9 +129,10 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
     };
     let name = &spec.common.name;
     let cause = match &state.closed {
-        _ if is_settled => None,
-        Some(why) => Some(format!("{name} admits no one: {why}")),
-        None => (!has_files(&state, sources)).then(|| format!("{name} has not applied it")),
+        _ if state.followers.is_empty() => None,
+        Some(why) => Some(why.clone()),
+        None if is_settled || has_files(&state, sources) => None,
+        None => Some(format!("{name} has not applied it")),
     };
     let findings = match cause {
         Some(cause) => {
@@ -188,6 +194,25 @@ async fn wait_for_source(node: &Running, spec: &ProxySpec, source: &NodeName) ->
             ),
         ),
     }
+}
+
+/// A follower gets the config, but no ACME certificate, from a source that does not share its keys.
+async fn first_certificate(
+    node: &Running,
+    sources: &Sources,
+    source: &NodeName,
+) -> Option<Finding> {
+    let spec = proxy_spec(load(sources, &ConfigFiles::Disk).ok()?.settings).ok()?;
+    let ingress = spec.ingresses.iter().find(|it| it.acme.is_some())?;
+    let site = spec
+        .sites
+        .iter()
+        .find(|it| ingress.serves(it) && !it.name.starts_with('*'))?;
+    let mut finding = node.certificate(&site.name).await?;
+    if let Some(remedy) = &mut finding.remedy {
+        *remedy = format!("{source} needs proxy.share_acme_keys too; if it has that, {remedy}");
+    }
+    Some(finding)
 }
 
 /// Returns the last state, and whether `is_done` has accepted it in time.

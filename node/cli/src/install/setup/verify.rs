@@ -219,7 +219,7 @@ impl Running {
     }
 
     /// Waits for the first order. Returns `None` for a site without TLS.
-    async fn certificate(&self, site: &str) -> Option<Finding> {
+    pub(super) async fn certificate(&self, site: &str) -> Option<Finding> {
         let name = Some(site.to_owned());
         let path = admin::with_query("/api/v1/sites", &SitesQuery { name });
         let (started, mut progress) = (Instant::now(), Progress::new());
