@@ -84,3 +84,21 @@ fn a_configured_peer_stays_missing_during_a_long_partition() -> Result {
         },
     )
 }
+
+#[test]
+fn a_source_reports_a_follower_that_may_have_returned_unseen() -> Result {
+    run(
+        "a_source_reports_a_follower_that_may_have_returned_unseen",
+        async |world| {
+            let files = Files::new()?;
+            let mut hosts = Hosts::start_all(world, &files, true).await?;
+            hosts.stop(2).await?;
+            for (seconds, is_reported) in [(30, false), (40, true), (600, true)] {
+                hosts.wait(seconds * SECOND).await?;
+                let problems = hosts.status(FIRST).await?["problems"].to_string();
+                ensure!(problems.contains("proxy-3") == is_reported, "{problems}");
+            }
+            Ok(())
+        },
+    )
+}

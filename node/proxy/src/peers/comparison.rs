@@ -19,7 +19,7 @@ use crate::context::settings::{PeerLists, ProxySettings};
 use crate::directory::peer_links::{PeerDenyList, PeerLink, PeerLinks};
 
 /// How long a change may take to reach all proxies before the difference is a problem.
-const TOLERANCE: Duration = Duration::from_secs(60);
+pub(super) const TOLERANCE: Duration = Duration::from_secs(60);
 
 /// The longest subject that a problem quotes, in characters.
 const SUBJECT_CHARS_MAX: usize = 200;

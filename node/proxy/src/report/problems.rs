@@ -72,7 +72,7 @@ impl Observer {
         // Peers do not stay connected to a superseded proxy.
         if !is_superseded {
             problems.extend(self.peer_problems(members));
-            problems.extend(self.snapshots.lost_followers(members));
+            problems.extend(self.snapshots.lost_followers(&self.mesh));
             problems.extend(self.sso_problem());
         }
         problems.extend(missing_agents_problem(missing));

@@ -3,11 +3,13 @@
 use mesh_core::api::admin_api::{Problem, SHARED_CONFIG, SharedConfig};
 use mesh_core::config::snapshot::SavedSnapshot;
 use mesh_core::observe::problems::listed;
-use mesh_proto::membership::KnownMember;
 use mesh_proto::name::NodeName;
+use mesh_proto::wire::MemberState;
 
 use super::{Reports, Snapshots, State, recency};
 use crate::context::lifecycle::Closure;
+use crate::directory::members::Mesh;
+use crate::peers::comparison::TOLERANCE;
 
 /// A problem and its remedy.
 type Finding = (String, String);
@@ -77,8 +79,11 @@ impl Snapshots {
             .collect()
     }
 
-    /// Reports the followers that gossip has forgotten, or has not met since the start. They may still serve clients.
-    pub(crate) fn lost_followers(&self, members: &[KnownMember]) -> Option<Problem> {
+    /// Reports the followers that have been stopped for longer than a restart takes, or that gossip does not know. They may
+    /// serve clients behind a partition.
+    pub(crate) fn lost_followers(&self, mesh: &Mesh) -> Option<Problem> {
+        let mut members = mesh.members();
+        members.retain(|it| it.state != MemberState::Left || mesh.age(it.since) < TOLERANCE);
         let state = self.state.lock();
         if state.offer.is_none() || state.is_starting {
             return None;
