@@ -8,7 +8,7 @@ use crate::principal::Principal;
 use crate::sorted::Sort as _;
 use crate::target::{IpProtocol, Target, TargetRange};
 
-/// Stands for the agents or the targets of a grant that does not restrict them. It is not a valid name.
+/// Represents the agents or the targets of a grant that does not restrict them. It is not a valid name.
 const UNRESTRICTED: &str = "(any)";
 
 /// For more principals, the searches in the index cost more than they save.

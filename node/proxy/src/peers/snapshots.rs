@@ -29,7 +29,7 @@ use crate::context::settings::ProxySettings;
 use crate::context::state_file::StateFile;
 use crate::directory::peer_links::PeerLinks;
 
-pub(crate) const LOG_TARGET: &str = "node::proxy::follow";
+const LOG_TARGET: &str = "node::proxy::follow";
 
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 

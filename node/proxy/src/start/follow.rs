@@ -12,7 +12,8 @@ use tokio::time::Instant;
 
 use super::reload::ProxyReload;
 use crate::directory::peer_links::{PeerLink, PeerLinks};
-use crate::peers::snapshots::LOG_TARGET;
+
+const LOG_TARGET: &str = "node::proxy::follow";
 
 /// The delays before the same snapshot is tried again. A port that it needs may have become free.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));

@@ -212,8 +212,13 @@ async fn a_rejection_fails_the_change_and_the_promotion_but_passwords_still_go()
     )?;
     ensure!(!hosts.admits(&bob)?);
 
+    let config = fs::read_to_string(hosts.path(SECOND))?;
+    let admin = config
+        .split_once("[admin]")
+        .and_then(|it| it.1.split('"').nth(1))
+        .context("no admin listener")?;
     hosts.run(
-        &format!("access --config {SECOND}"),
+        &format!("access --admin {admin}"),
         0,
         "has rejected snapshot",
     )?;

@@ -107,7 +107,7 @@ fn only_the_files_that_shared_ones_name_travel() {
     let files = with_shared();
     files.write("shared/admin.tokens", "root:0123456789abcdef");
     let source = format!(
-        "{SOURCE}admin = {{ listen = '127.0.0.1:2', tokens_file = 'shared/admin.tokens' }}"
+        "{SOURCE}admin = {{ listen = '127.0.0.1:2', auth.tokens_file = 'shared/admin.tokens' }}"
     );
     let absolute = files.0.path().join("shared/web.tokens");
     for path in ["web.tokens", "./web.tokens", absolute.to_str().unwrap()] {

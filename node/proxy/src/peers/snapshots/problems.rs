@@ -95,7 +95,7 @@ impl Snapshots {
         Some(Problem::named(
             SHARED_CONFIG,
             format!("followers are not connected, so removed access may still work there: {lost}"),
-            "start them, or repair their connection to this proxy; if you have retired one, run `mesh peers forget NAME`".into(),
+            "start them, or repair their connection to this proxy; if you have retired one, forget it, as in `mesh peers forget proxy-2`".into(),
         ))
     }
 
