@@ -129,8 +129,8 @@ pub fn free_port() -> Result<SocketAddr> {
     // namespace, and the kernel releases them when the process exits.
     static RESERVED: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
     // These ports are below those that the kernel assigns to clients (net.ipv4.ip_local_port_range), so that no
-    // connection uses them first, and above those of the demo.
-    for port in 10_000..32_000 {
+    // connection uses them first, and above those of the demo and those that browsers refuse, which end with 10080.
+    for port in 10_081..32_000 {
         let name = format!("mesh-tests/port/{port}");
         let Ok(reserved) =
             UnixListener::bind_addr(&unix::net::SocketAddr::from_abstract_name(name)?)
