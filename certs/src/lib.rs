@@ -45,6 +45,8 @@ mod rejection;
 mod renewal;
 mod signatures;
 #[doc(hidden)]
+pub mod ssh;
+#[doc(hidden)]
 pub mod sso;
 mod terms;
 mod text;

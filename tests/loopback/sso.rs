@@ -8,6 +8,7 @@ mod jobs;
 mod outages;
 mod people;
 mod providers;
+mod ssh;
 mod status;
 mod tokens;
 

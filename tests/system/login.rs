@@ -7,4 +7,5 @@ mod kube;
 mod renewal;
 mod selection;
 mod ssh;
+mod ssh_certificates;
 mod support;

@@ -3,6 +3,7 @@
 import hashlib
 import json
 import re
+import shutil
 import ssl
 import struct
 from pathlib import Path
@@ -20,6 +21,7 @@ client_id = "mesh"
 domain = "example.com"
 proxies = ["{fleet.PROXY}"]
 ca = "{WORK}/web-ca.pem"
+ssh_ca_file = "{WORK}/ssh-ca.key"
 
 [[sso.group]]
 name = "ops"
@@ -151,8 +153,26 @@ class SingleSignOn(fleet.Case):
         login.assert_exits()
         self.assert_contains(login.output(), "as sso-bob", "groups: ops")
         self.assertIn("reachable", self.mesh("explain", "linux", self.serve().address).out)
+        self.check_ssh_certificate()
+
+    def check_ssh_certificate(self):
+        key = STORED.with_suffix(".ssh")
+        # The ssh of Windows refuses a key that others can read.
+        self.assertEqual(key.stat().st_mode & 0o007, 0)
+        self.assert_contains(run("ssh-keygen", "-L", "-f", f"{key}.pub").out, "user:sso-bob", "group:ops")
+        command, certificate = (line.strip() for line in self.mesh("ssh-config").out.splitlines()[-2:])
+        self.assertEqual(certificate, 'CertificateFile "' + programs.windows_path(key).replace("\\", "/") + '"')
+
+        ssh = programs.PROGRAM.with_name("ssh.exe")
+        shutil.copy(programs.compiled("arguments"), ssh)
+        self.addCleanup(ssh.unlink)
+        passed = self.mesh("ssh", "-t", "deploy@linux", "echo a b", status=7).out.splitlines()
+        self.assertEqual(passed, ["-o", certificate, "-o", command, "-t", "deploy@linux.example.com", "echo a b"])
+        self.mesh("logout")
+        self.assertEqual(list(key.parent.glob("*.ssh*")), [])
 
     def start_provider(self):
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "ssh-ca.key")
         run(*NEW_CERTIFICATE, "-subj", "/CN=Web CA", "-keyout", "web-ca.key", "-out", "web-ca.pem")
         run(
             *(*NEW_CERTIFICATE, "-subj", "/CN=web", "-keyout", "web.key", "-out", "web.pem"),

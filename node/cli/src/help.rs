@@ -29,6 +29,7 @@ const GROUPS: [(&str, &[&str]); 4] = [
         &[
             "login",
             "logout",
+            "ssh",
             "ssh-config",
             "forward",
             "share",

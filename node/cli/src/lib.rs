@@ -36,7 +36,7 @@ pub use self::terminal::output::print_error;
 use self::terminal::program;
 pub use self::terminal::program::as_typed;
 pub use self::user::forward;
-use self::user::{kube, login, session, share, ssh_config, tap};
+use self::user::{kube, login, session, share, ssh, ssh_config, tap};
 
 /// The most arguments that name a verb, as in `help certs serve`.
 const LEADING_ARGUMENTS_MAX: usize = 3;
@@ -99,6 +99,8 @@ enum Verb {
     Login(login::LoginArgs),
     /// Remove a stored identity.
     Logout(login::LogoutArgs),
+    /// Run ssh to the host of an agent, with your login.
+    Ssh(ssh::SshArgs),
     /// Print lines for ~/.ssh/config, to reach agents with ssh.
     SshConfig(ssh_config::SshConfigArgs),
     /// Use Kubernetes through the mesh.
@@ -172,6 +174,7 @@ pub fn run(cli: Cli) -> Result<(), CliError> {
         Some(Verb::Tunnel(args)) => tunnel::run(&args),
         Some(Verb::Login(args)) => login::login(&args),
         Some(Verb::Logout(args)) => login::logout(&args),
+        Some(Verb::Ssh(args)) => ssh::run(&args),
         Some(Verb::SshConfig(args)) => ssh_config::run(&args),
         Some(Verb::Kube(args)) => kube::run(&args),
         Some(Verb::Forward(args)) => forward::run(&args),

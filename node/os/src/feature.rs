@@ -34,6 +34,8 @@ pub enum Feature {
     Shards,
     /// `mesh manual`.
     ManPages,
+    /// `mesh setup ssh`.
+    SshAccounts,
 }
 
 impl Feature {
@@ -48,6 +50,7 @@ impl Feature {
             | Self::Workloads
             | Self::Kubernetes
             | Self::UnixSockets
+            | Self::SshAccounts
             | Self::ManPages => cfg!(unix),
         }
     }
@@ -85,6 +88,7 @@ impl Unsupported {
             Feature::UnixSockets => "Unix sockets are not supported",
             Feature::Shards => "several shards are not supported",
             Feature::ManPages => "man pages cannot be shown",
+            Feature::SshAccounts => "the accounts of sshd cannot be set up",
         };
         format!("{subject} on {SYSTEM}")
     }
@@ -106,6 +110,9 @@ impl Unsupported {
             Feature::UnixSockets => "use a TCP port on 127.0.0.1",
             Feature::Shards => "set quic.shards = 1",
             Feature::ManPages => "use --help",
+            Feature::SshAccounts => {
+                "run this command with --dry-run on Linux, and add its line to the authorized keys"
+            }
         }
     }
 }

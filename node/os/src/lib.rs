@@ -11,6 +11,8 @@
 mod target_macro;
 
 #[cfg(feature = "runtime")]
+pub mod account;
+#[cfg(feature = "runtime")]
 pub mod browser;
 #[cfg(feature = "runtime")]
 pub mod changes;
@@ -23,6 +25,8 @@ pub mod host;
 pub mod kubectl;
 #[cfg(feature = "runtime")]
 pub mod net;
+#[cfg(feature = "runtime")]
+pub mod process;
 #[cfg(feature = "runtime")]
 pub mod service;
 pub mod shell;

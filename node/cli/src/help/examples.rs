@@ -58,6 +58,11 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh setup sso --issuer https://id.example.com --client-id mesh --group ops=groups:platform-ops",
         "mesh setup sso --issuer https://accounts.google.com --client-id ID --client-secret-file - --group staff=hd:example.com",
     ]),
+    ("mesh setup ssh", &[
+        "mesh setup ssh ssh-ca.pub --account deploy=group:ops",
+        "mesh setup ssh ssh-ca.pub --account deploy=group:ops,user:job-deploy --from 10.0.0.5 --replace",
+        "mesh setup ssh --account deploy --remove",
+    ]),
     ("mesh certs init", &["mesh certs init --cluster example.com"]),
     ("mesh certs issue", &[
         "mesh certs issue agent a1",
@@ -72,6 +77,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh certs show a1.join",
         "mesh certs show certs/ca.pem --json",
     ]),
+    ("mesh certs ssh-ca", &["mesh certs ssh-ca > ssh-ca.pub"]),
     ("mesh certs csr", &["mesh certs csr agent a1 --cluster example.com --dir certs"]),
     ("mesh certs sign", &["mesh certs sign a1.csr --days 30"]),
     ("mesh certs deny", &[
@@ -110,6 +116,10 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh login --use example.com",
     ]),
     ("mesh logout", &["mesh logout example.com"]),
+    ("mesh ssh", &[
+        "mesh ssh deploy@a1",
+        "mesh ssh --target service:ssh -t deploy@a1 top",
+    ]),
     ("mesh ssh-config", &[
         "mkdir -p ~/.ssh",
         "mesh ssh-config >> ~/.ssh/config  # then: ssh a1.example.com",

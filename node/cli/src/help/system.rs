@@ -16,6 +16,7 @@ const VERBS: &[(&[&str], Feature)] = &[
     (&["setup", "port"], Feature::Proxy),
     (&["setup", "user"], Feature::Proxy),
     (&["setup", "sso"], Feature::Proxy),
+    (&["setup", "ssh"], Feature::SshAccounts),
     (&["setup", "renew"], Feature::Proxy),
     (&["config", "recover"], Feature::Proxy),
     (&["certs", "serve"], Feature::Signer),

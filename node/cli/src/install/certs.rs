@@ -9,6 +9,7 @@ mod renew;
 mod retry;
 pub(crate) mod serve;
 mod show;
+pub(crate) mod ssh_ca;
 mod validity_args;
 
 use std::net::IpAddr;
@@ -47,6 +48,8 @@ enum Command {
     Bundle(bundle::BundleArgs),
     /// Show the identity, the cluster and the expiry of a certificate.
     Show(show::ShowArgs),
+    /// Print the public key with which machines verify the ssh certificates of logins. Run it on the signer's host.
+    SshCa(ssh_ca::SshCaArgs),
     /// Create a key that stays on this host, and a request to sign: writes NAME.key and NAME.csr.
     Csr(CsrArgs),
     /// Sign a request: writes NAME.pem.
@@ -250,6 +253,7 @@ fn execute(args: CertsArgs) -> Result<String, CliError> {
         Command::Issue(args) => issue(args),
         Command::Bundle(args) => bundle::run(args),
         Command::Show(args) => show::run(&args),
+        Command::SshCa(args) => ssh_ca::run(&args),
         Command::Csr(args) => csr(&args),
         Command::Sign(args) => sign(&args),
         Command::Deny(args) => deny::run(&args).map(|()| String::new()),

@@ -22,6 +22,7 @@ mod service;
 mod sharing;
 mod signer;
 mod site;
+mod ssh;
 mod sso;
 mod templates;
 mod temporary;
@@ -72,6 +73,8 @@ enum Verb {
     User(user::UserArgs),
     /// Let people log in with their company account. Run it on the hosts of the signer and of each proxy that follows no other.
     Sso(sso::SsoArgs),
+    /// Let people use accounts of this host over ssh, with their login by single sign-on and no key of their own.
+    Ssh(ssh::SshArgs),
     /// Issue the expired certificates of this host's proxy and signer again. Run it on the host with the CA key.
     Renew(renew::RenewArgs),
     /// Stop and delete the Windows service of an agent, with its files and its key.
@@ -119,6 +122,7 @@ pub(crate) fn run(args: &SetupArgs) -> Result<(), CliError> {
         Verb::Port(args) => port::run(args),
         Verb::User(args) => user::run(args),
         Verb::Sso(args) => sso::run(args),
+        Verb::Ssh(args) => ssh::run(args),
         Verb::Renew(args) => renew::run(args),
         Verb::Remove(args) => service::remove::run(args),
     }

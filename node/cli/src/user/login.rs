@@ -255,7 +255,7 @@ async fn store(path: &Path, args: &LoginArgs, logins: &Logins) -> Result<(), Cli
             "another process has changed the login to {cluster} meanwhile: run the command again"
         )));
     }
-    writer.store(&file, &credentials, args.signer.as_ref(), None)?;
+    writer.store(&file, &credentials, args.signer.as_ref(), None, None)?;
     writer.select(&login)?;
     drop(writer);
 
@@ -293,6 +293,10 @@ async fn report(login: &Login, admission: Admission) -> Result<(), CliError> {
         let _ = writeln!(text, "groups: {}", groups.join(", "));
     }
     let _ = writeln!(text, "stored in {}", login.path().display());
+    if login.ssh_key_path().exists() {
+        super::ssh_config::note_outdated(login);
+        text.push_str("the login includes an ssh certificate, for `mesh ssh ACCOUNT@AGENT`\n");
+    }
     text.push_str("next: `mesh agents`, `mesh forward`, or `mesh ssh-config --append`\n");
     print(&text)
 }

@@ -1,23 +1,17 @@
 //! `mesh ssh-config`: lines for `~/.ssh/config`, with which ssh reaches the hosts of agents.
 
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
 use clap::Args;
 use mesh_core::config::input::read_bounded;
-use mesh_io::escape;
-use mesh_os::shell::Shell;
 use mesh_proto::name::{Cluster, NodeName};
-use mesh_proto::target::Target;
 
-use crate::client::connection::ProxyOrder;
-use crate::client::identity::{self, Logins, UserIdentity};
+use super::ssh_options::{SshOptionArgs, SshOptions};
+use crate::client::identity::Login;
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, remark};
-use crate::terminal::program;
 
 /// The size limit of the config to which lines are appended, in bytes.
 const CONFIG_BYTES_MAX: u64 = 16 << 20;
@@ -28,21 +22,8 @@ pub(crate) struct SshConfigArgs {
     /// Only these agents; a star matches any text. Name them if other hosts share the cluster's domain.
     #[arg(value_name = "AGENT", default_value = "*", value_parser = agent_pattern, value_delimiter = ',')]
     agents: Vec<String>,
-    /// The sshd as the agents reach it: HOST:PORT, unix:PATH or service:NAME. The default is 127.0.0.1, with the port
-    /// that ssh uses, or service:ssh if port 22 is not allowed.
-    #[arg(long, value_name = "TARGET")]
-    target: Option<Target>,
-    /// A proxy, HOST[:PORT] or a URL; may be repeated, or a list with commas.
-    #[arg(long, value_name = "ADDR", env = "MESH_PROXY", value_delimiter = ',')]
-    proxy: Vec<String>,
-    #[arg(long, value_name = "ORDER", env = "MESH_PROXY_ORDER", help = ProxyOrder::HELP)]
-    proxy_order: Option<ProxyOrder>,
-    /// The user's join file, or alice.pem next to alice.key and ca.pem; by default, that of `mesh login`.
-    #[arg(long, value_name = "FILE", env = "MESH_IDENTITY")]
-    identity: Option<PathBuf>,
-    /// How long a login waits for a new path when its proxy is lost; 0 resets it at once [default: 15s].
-    #[arg(long, value_name = "DURATION", value_parser = crate::client::connection::resume_timeout)]
-    resume: Option<Duration>,
+    #[command(flatten)]
+    options: SshOptionArgs,
     /// Add the lines to .ssh/config in your home directory, instead of printing them, unless it has them already.
     #[arg(long)]
     append: bool,
@@ -52,32 +33,9 @@ pub(crate) struct SshConfigArgs {
 }
 
 pub(crate) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
-    let logins = Logins::of_user();
-    let identity = UserIdentity::select(args.identity.as_deref(), &logins, "ssh-config")?;
-    let proxies = identity.config(&args.proxy, &logins)?.proxies;
-    let no_path = |error| CliError::Failed(format!("cannot determine an absolute path: {error}"));
-    let file = identity.file.absolute().map_err(no_path)?;
-    // An empty value selects the proxies of the file, whatever MESH_PROXY is when ssh runs.
-    let named = if identity::names_proxies(&args.proxy) {
-        word(proxies.join(","))?
-    } else {
-        String::new()
-    };
-    let target = match &args.target {
-        Some(target) => word(target.to_string())?,
-        None => "127.0.0.1:%p --or-service-ssh".to_owned(),
-    };
-    let resume = args.resume.map_or_else(String::new, |timeout| {
-        let timeout = humantime::format_duration(timeout).to_string();
-        format!(" --resume={}", timeout.replace(' ', ""))
-    });
-    let order = match args.proxy_order {
-        Some(ProxyOrder::Near) => " --proxy-order=near",
-        Some(ProxyOrder::Listed) => " --proxy-order=listed",
-        None => "",
-    };
-    let cluster = &identity.credentials.identity().cluster;
-    let patterns = host_patterns(&args.agents, cluster, &proxies);
+    let options = SshOptions::new(&args.options, "ssh-config")?;
+    let cluster = &options.cluster;
+    let patterns = host_patterns(&args.agents, cluster, &options.proxies);
     let selection = if args.host_lines {
         format!(
             "# Add the name of each alias (Host db, HostName AGENT.{cluster}) to the next line.\n{}",
@@ -92,12 +50,18 @@ pub(crate) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
         )
     };
     // The first line end protects a last line that lacks one.
-    let lines = format!(
+    let route = format!(
         "\n# The agents of {cluster}, as AGENT.{cluster}. ssh uses the first match: remove earlier lines for them.\n\
          {selection}\n    \
-         ProxyCommand {program} forward --identity {file} --proxy={named}{order}{resume} --stdio='%h'/{target}\n",
-        program = word(program::path().map_err(no_path)?)?,
-        file = word(file.path())?,
+         {}\n",
+        options.proxy_command
+    );
+    let mut lines = route.clone();
+    lines.extend(
+        options
+            .certificates
+            .iter()
+            .map(|line| format!("    {line}\n")),
     );
     if !args.append {
         return print(&lines);
@@ -110,12 +74,15 @@ pub(crate) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
     for path in dirs.iter().map(|dir| dir.join("config")) {
         let shown = path.display();
         let earlier = first_line(&path, &|line| selects_any(line, &args.agents, cluster));
+        // ssh collects the certificates of all blocks, so one that lacks only those does no harm.
+        let has_route =
+            read_bounded(&path, CONFIG_BYTES_MAX).is_ok_and(|old| has_lines(&old, &route));
         let is_added = append(&path, &lines).map_err(|error| {
             CliError::Failed(format!("cannot add the lines to {shown}: {error}"))
         })?;
         let state = if is_added { "now" } else { "already" };
         print(&format!("{shown} {state} has the lines for {cluster}\n"))?;
-        if let Some(line) = earlier.filter(|_| is_added) {
+        if let Some(line) = earlier.filter(|_| is_added && !has_route) {
             remark(&format!(
                 "warning: {shown}:{line}: ssh uses the first match, and this block has the same hosts: remove it, or move it below the new lines\n"
             ));
@@ -129,6 +96,26 @@ pub(crate) fn run(args: &SshConfigArgs) -> Result<(), CliError> {
     print(&format!("next: ssh AGENT.{cluster}\n"))
 }
 
+/// Reports each config with lines from before the first ssh certificate of this login.
+pub(super) fn note_outdated(login: &Login) {
+    for path in mesh_os::dirs::ssh().iter().map(|dir| dir.join("config")) {
+        let find = |keyword: &str, file: &Path| {
+            let name = format!("/{}", file.file_name()?.display());
+            first_line(&path, &|line| {
+                line.trim_start().starts_with(keyword) && line.contains(&name)
+            })
+        };
+        if let Some(line) = find("ProxyCommand", login.path())
+            && find("CertificateFile", &login.ssh_key_path()).is_none()
+        {
+            remark(&format!(
+                "note: {}:{line} does not use your ssh certificate yet: repeat your `mesh ssh-config` with --append\n",
+                path.display()
+            ));
+        }
+    }
+}
+
 /// Creates the file and its directory if necessary. Returns `false` if it already has these lines.
 fn append(path: &Path, lines: &str) -> io::Result<bool> {
     let mut file = if path.try_exists()? {
@@ -139,8 +126,7 @@ fn append(path: &Path, lines: &str) -> io::Result<bool> {
                 "it contains UTF-16, which ssh cannot read: save it as UTF-8 without a byte-order mark",
             ));
         }
-        let old = String::from_utf8_lossy(&old).replace("\r\n", "\n");
-        if without_comments(&old).contains(&without_comments(lines)) {
+        if has_lines(&old, lines) {
             return Ok(false);
         }
         File::options().append(true).open(path)?
@@ -155,6 +141,11 @@ fn append(path: &Path, lines: &str) -> io::Result<bool> {
         return Err(error);
     }
     Ok(true)
+}
+
+fn has_lines(config: &[u8], lines: &str) -> bool {
+    let config = String::from_utf8_lossy(config).replace("\r\n", "\n");
+    without_comments(&config).contains(&without_comments(lines))
 }
 
 /// Each line gets a line end at both sides, so that only whole lines are found in the result.
@@ -237,21 +228,6 @@ fn host_patterns(agents: &[String], cluster: &Cluster, proxies: &[String]) -> Ve
     patterns
 }
 
-/// Quotes a word for the shell, and for the expansion of `%` by ssh.
-fn word(text: impl AsRef<OsStr>) -> Result<String, CliError> {
-    let text = text.as_ref();
-    let printable = text
-        .to_str()
-        .filter(|text| !text.contains(escape::is_unprintable));
-    let quoted = printable.and_then(|text| Shell::LOCAL.ssh_word(text));
-    quoted.map(|word| word.replace('%', "%%")).ok_or_else(|| {
-        CliError::Usage(format!(
-            "{} has a character that the config of ssh cannot contain: use another path",
-            escape::line(&text.to_string_lossy())
-        ))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -295,7 +271,6 @@ mod tests {
 
     #[test]
     fn arguments_cannot_add_lines_or_patterns() {
-        assert!(word("/home/a\nProxyJump b").is_err());
         for pattern in ["a b", "a\nb", "!a", "a,b", "a.b", ""] {
             assert!(agent_pattern(pattern).is_err(), "{pattern}");
         }

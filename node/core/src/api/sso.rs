@@ -88,6 +88,9 @@ pub struct FinishRequest {
     /// A PKCS #10 request in PEM for any identity. The signer uses only its key.
     pub request: String,
     pub proof: Proof,
+    /// A public Ed25519 key in the format of OpenSSH. A signer without an ssh CA ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ssh_key: Option<String>,
 }
 
 /// The evidence from which the signer learns who logs in.
@@ -121,6 +124,9 @@ pub struct Finished {
     /// The authorities, in PEM.
     pub ca: String,
     pub proxies: Vec<String>,
+    /// The certificate of [`FinishRequest::ssh_key`], in the format of OpenSSH.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ssh_certificate: Option<String>,
 }
 
 /// The host and the port of the redirect address. Its text is `127.0.0.1:PORT` or `localhost:PORT`, and the client

@@ -1,5 +1,7 @@
 //! `mesh setup sso`.
 
+mod ssh;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener};

@@ -10,6 +10,7 @@
 //! | `client_check.rs` | whether the provider accepts the client secret |
 //! | `token.rs` | the checks of issuer, audience and times |
 //! | `rules.rs` | the name and the groups that claims yield |
+//! | `ssh.rs` | the ssh certificate of a login |
 //! | `limits.rs` | the limits of a client's address |
 
 mod cache;
@@ -18,6 +19,7 @@ mod limits;
 mod provider;
 mod routes;
 mod rules;
+mod ssh;
 mod token;
 
 use std::convert::Infallible;

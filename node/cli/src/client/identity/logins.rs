@@ -6,6 +6,7 @@
 //! | `CLUSTER.signer` | the name of the signer, if `--signer` has set one |
 //! | `CLUSTER.renewal` | the time of the last attempt to renew; locked during an attempt |
 //! | `CLUSTER.sso` | the address and the options of a login by single sign-on |
+//! | `CLUSTER.ssh`, `CLUSTER.ssh.pub` | its ssh key and the certificate of that, if the signer has an ssh CA |
 //! | `current` | the cluster that commands use |
 //!
 //! Readers need no lock, because files are replaced atomically. Writers lock the directory, as
@@ -17,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use certs::atomic::{self, Durability, FileAccess};
+use certs::ssh::SshKey;
 use certs::{Credentials, format_utc};
 use mesh_core::config::DEFAULT_SIGNER;
 use mesh_core::config::input::read_text;
@@ -226,6 +228,14 @@ impl Login {
         }
     }
 
+    pub(crate) fn ssh_key_path(&self) -> PathBuf {
+        self.path.with_extension("ssh")
+    }
+
+    fn ssh_certificate_path(&self) -> PathBuf {
+        self.path.with_extension("ssh.pub")
+    }
+
     pub(super) fn attempt_path(&self) -> PathBuf {
         self.path.with_extension("renewal")
     }
@@ -244,13 +254,14 @@ impl LoginWriter {
         Login::new(&self.directory, cluster)
     }
 
-    /// Creates or replaces the login to the cluster of `credentials`.
+    /// Creates or replaces the login to the cluster of `credentials`. `ssh` is a key and its certificate.
     pub(crate) fn store(
         &self,
         file: &JoinFile,
         credentials: &Credentials,
         signer: Option<&NodeName>,
         options: Option<&SsoOptions>,
+        ssh: Option<(&SshKey, &str)>,
     ) -> Result<(), CliError> {
         let login = self.login(&credentials.identity().cluster);
         let comment = format!(
@@ -273,7 +284,17 @@ impl LoginWriter {
                 self.replace(&login.options_path(), &text)
             }
             None => remove_file(&login.options_path()),
-        }
+        }?;
+        // After a crash, ssh must not find a certificate that belongs to another key.
+        remove_file(&login.ssh_certificate_path())?;
+        let Some((key, certificate)) = ssh else {
+            return remove_file(&login.ssh_key_path());
+        };
+        self.replace(
+            &login.ssh_key_path(),
+            &key.to_text().map_err(error::failed)?,
+        )?;
+        self.replace(&login.ssh_certificate_path(), &format!("{certificate}\n"))
     }
 
     /// Makes commands use this login.
@@ -291,6 +312,8 @@ impl LoginWriter {
         let selected = read_name::<Cluster>(&current, "").ok().flatten();
         let is_current = selected.is_none_or(|cluster| cluster == login.cluster);
         let files = [
+            login.ssh_key_path(),
+            login.ssh_certificate_path(),
             login.path.clone(),
             login.signer_path(),
             login.attempt_path(),

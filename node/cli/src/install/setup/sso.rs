@@ -3,6 +3,7 @@
 mod access;
 mod proxy;
 mod signer;
+mod ssh;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -59,6 +60,10 @@ pub(super) struct SsoArgs {
     /// Permit `mesh login --device`, which needs no browser but can be phished.
     #[arg(long)]
     device: bool,
+    /// Give each login an ssh certificate, which machines accept after `mesh setup ssh`. This creates the key of an ssh
+    /// CA on the signer's host, unless it exists.
+    #[arg(long)]
+    ssh: bool,
     /// The contact that refusals name, as in it@example.com.
     #[arg(long, value_name = "TEXT")]
     contact: Option<String>,

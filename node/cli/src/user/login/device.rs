@@ -22,8 +22,10 @@ const SLOW_DOWN_SECS: u64 = 5;
 /// The longest wait for the person, in seconds.
 const WAIT_SECS_MAX: u64 = 30 * 60;
 
-/// `request` is the certificate request.
-pub(super) async fn login(signer: &Signer, request: String) -> Result<Finished, CliError> {
+pub(super) async fn login(
+    signer: &Signer,
+    request: &(dyn Fn(Proof) -> FinishRequest + Sync),
+) -> Result<Finished, CliError> {
     let start: DeviceStart = signer.start(true).await?;
     let url = start.verification_uri_complete.as_ref();
     // The text is printed, because the parsed address has no fragment.
@@ -36,10 +38,7 @@ pub(super) async fn login(signer: &Signer, request: String) -> Result<Finished, 
     ));
     let until = Instant::now() + Duration::from_secs(start.expires_in.min(WAIT_SECS_MAX));
     let mut interval_secs = start.interval.clamp(INTERVAL_SECS_MIN, INTERVAL_SECS_MAX);
-    let request = FinishRequest {
-        request,
-        proof: Proof::DeviceCode(start.device_code),
-    };
+    let request = request(Proof::DeviceCode(start.device_code));
     let mut warnings = Throttle::every(Duration::from_secs(60));
     while Instant::now() < until {
         sleep(Duration::from_secs(interval_secs)).await;

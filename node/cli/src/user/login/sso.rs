@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use certs::ssh::SshKey;
 use certs::{Credentials, Csr, Identity, KeyKind, Kind, format_utc};
 use mesh_core::api::sso::{BODY_BYTES_MAX, FinishRequest, Finished, Proof};
 use mesh_core::config::join::JoinFile;
@@ -30,6 +31,7 @@ struct SsoLogin<'a> {
     address: LoginAddress,
     options: SsoOptions,
     key: Csr,
+    ssh_key: SshKey,
 }
 
 /// A login that has succeeded.
@@ -45,7 +47,7 @@ pub(super) async fn login(args: &LoginArgs, logins: &Logins) -> Result<(), CliEr
     let stored = if let Some(token) = token {
         login.redeem(Proof::Token(token)).await
     } else if login.options.device {
-        let finished = device::login(&login.signer, login.key.csr_pem().to_owned()).await?;
+        let finished = device::login(&login.signer, &|proof| login.request(proof)).await?;
         login.store(finished).await
     } else {
         login.in_browser(args).await
@@ -89,6 +91,7 @@ impl<'a> SsoLogin<'a> {
         Ok(Self {
             logins,
             key: new_key(&signer.cluster)?,
+            ssh_key: SshKey::generate().map_err(failed)?,
             signer,
             address,
             options,
@@ -116,13 +119,16 @@ impl<'a> SsoLogin<'a> {
         result
     }
 
+    fn request(&self, proof: Proof) -> FinishRequest {
+        FinishRequest {
+            request: self.key.csr_pem().to_owned(),
+            proof,
+            ssh_key: Some(self.ssh_key.public().to_string()),
+        }
+    }
+
     async fn redeem(&self, proof: Proof) -> Result<Stored, CliError> {
-        let request = self.key.csr_pem().to_owned();
-        match self
-            .signer
-            .finish(&FinishRequest { request, proof })
-            .await?
-        {
+        match self.signer.finish(&self.request(proof)).await? {
             Answer::Finished(finished) => self.store(finished).await,
             Answer::Interrupted(why) => Err(CliError::Failed(why)),
             Answer::Pending(_) => Err(failed("the signer has sent no certificate: try again")),
@@ -131,6 +137,7 @@ impl<'a> SsoLogin<'a> {
 
     async fn store(&self, finished: Finished) -> Result<Stored, CliError> {
         let cluster = &self.signer.cluster;
+        let ssh_certificate = finished.ssh_certificate.clone();
         let (file, credentials) = self.check(finished).map_err(|why| {
             CliError::Failed(format!(
                 "cannot use the answer of the signer of {cluster}: {}",
@@ -157,7 +164,14 @@ impl<'a> SsoLogin<'a> {
                 "another process has changed the login to {cluster} meanwhile: run the command again"
             )));
         }
-        writer.store(&file, &credentials, None, Some(&self.to_remember(&login)))?;
+        let ssh = ssh_certificate.as_deref().map(|it| (&self.ssh_key, it));
+        writer.store(
+            &file,
+            &credentials,
+            None,
+            Some(&self.to_remember(&login)),
+            ssh,
+        )?;
         writer.select(&login)?;
         Ok(Stored {
             login,
@@ -167,6 +181,11 @@ impl<'a> SsoLogin<'a> {
     }
 
     fn check(&self, finished: Finished) -> Result<(JoinFile, Credentials), String> {
+        if let Some(certificate) = &finished.ssh_certificate
+            && !self.ssh_key.public().is_subject_of(certificate)
+        {
+            return Err("its ssh certificate is not for the key of this login".into());
+        }
         let named = Some(&self.options.proxies).filter(|list| !list.is_empty());
         let proxies = identity::proxies(named.unwrap_or(&finished.proxies))
             .map_err(|error| format!("its list of proxies is invalid: {error}"))?;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use certs::ssh::SshKey;
 use mesh_proto::name::{Cluster, LABEL_BYTES_MAX, NodeName, USER_GROUPS_MAX, UserGroup};
 use mesh_proto::sorted::SortedMap;
 use serde_json::Value;
@@ -72,6 +73,10 @@ section! {
         ///
         /// Such a login [can be phished](security.md#single-sign-on).
         device: bool = false => boolean().live(),
+        /// The private key of an ssh CA, with which each login also gets an [ssh certificate](ssh.md).
+        ///
+        /// It is an Ed25519 key of OpenSSH without a passphrase.
+        ssh_ca_file: Option<SshKey> = None => ssh_key_file().optional().live(),
         /// The contact that refusals name.
         contact: Option<String> = None =>
             line("text").optional().if_absent("the cluster's operator").example(r#""it@example.com""#).live(),
@@ -284,6 +289,21 @@ fn secret_file() -> Setting<SecretFile> {
             return check.reject(key, what, "write only the secret into it");
         }
         Some(SecretFile(secret.to_owned()))
+    })
+}
+
+fn ssh_key_file() -> Setting<SshKey> {
+    path().and_then(|check, key, path| {
+        let text = check.read_text(key, &path, FILE_BYTES_MAX)?;
+        check.warn_if_readable(key, &path);
+        match text.parse::<SshKey>() {
+            Ok(authority) => Some(authority),
+            Err(error) => check.reject(
+                key,
+                format!("{} {error}", path.display()),
+                "restore it from a backup, or create a new CA with `ssh-keygen -t ed25519 -N '' -f FILE`",
+            ),
+        }
     })
 }
 

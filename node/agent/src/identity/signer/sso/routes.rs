@@ -181,7 +181,11 @@ impl<'a> Login<'a> {
     }
 
     async fn finish(&mut self, body: Body) -> Result<Response, LoginError> {
-        let FinishRequest { request, proof } = parse(body)?;
+        let FinishRequest {
+            request,
+            proof,
+            ssh_key,
+        } = parse(body)?;
         let progress = match &proof {
             Proof::Code {
                 code,
@@ -216,7 +220,9 @@ impl<'a> Login<'a> {
             Proof::Token(token) => Progress::Confirmed(self.job(token).await?),
         };
         Ok(match progress {
-            Progress::Confirmed(user) => Json(self.issue(user, &request)?).into_response(),
+            Progress::Confirmed(user) => {
+                Json(self.issue(user, &request, ssh_key.as_deref())?).into_response()
+            }
             Progress::Pending(pending) => (StatusCode::ACCEPTED, Json(pending)).into_response(),
         })
     }
@@ -326,7 +332,12 @@ impl<'a> Login<'a> {
         Err(error)
     }
 
-    fn issue(&self, user: User, request: &str) -> Result<Finished, LoginError> {
+    fn issue(
+        &self,
+        user: User,
+        request: &str,
+        ssh_key: Option<&str>,
+    ) -> Result<Finished, LoginError> {
         let Caller {
             agent,
             service,
@@ -342,7 +353,7 @@ impl<'a> Login<'a> {
             &service.authority,
             request,
             user.name,
-            user.groups,
+            user.groups.clone(),
             &validity,
         )
         .map_err(|error| {
@@ -356,15 +367,18 @@ impl<'a> Login<'a> {
         // The list may have changed while the provider answered.
         denied::check_certificate(&agent.config(), &leaf).map_err(LoginError::Refused)?;
         let inspected = Inspection::from_der(&leaf).map_err(|error| internal(&error))?;
+        let ssh = super::ssh::certify(self.keys, ssh_key, &signed, &user.groups)?;
         let [issuer, subject, email] = self.account.clone().unwrap_or_default();
         tracing::info!(
             target: "audit", who = %client, action = %"login", identity = %signed.identity, groups, issuer, subject,
-            serial = inspected.serial, until = %format_utc(signed.validity.not_after()), email, "issued a certificate"
+            serial = inspected.serial, until = %format_utc(signed.validity.not_after()), email,
+            ssh_serial = ssh.as_ref().map(|it| it.serial.to_string()), "issued a certificate"
         );
         Ok(Finished {
             certificate: signed.cert_pem,
             ca: service.authority.certificates_pem(),
             proxies: self.keys.proxies.clone(),
+            ssh_certificate: ssh.map(|it| it.text),
         })
     }
 

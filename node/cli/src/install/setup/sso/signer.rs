@@ -52,12 +52,9 @@ impl Signer {
             }
         }
         let (unit, config) = (host.signer_unit(), dir.join(SSO_FILE));
-        plan.file(
-            config.clone(),
-            &self.config(args, proxies),
-            Content::Beginning,
-            owner,
-        );
+        super::ssh::prepare(plan, args, host)?;
+        let (text, content) = super::ssh::config(args, &config, self.config(args, proxies));
+        plan.file(config.clone(), &text, content, owner);
         // This covers appended rules. A running signer ignores an invalid one, but would not survive its restart.
         let loaded = plan.trial(&sources(host), None)?;
         plan.notices.extend(check_provider(&loaded, args)?);

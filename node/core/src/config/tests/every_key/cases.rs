@@ -87,6 +87,7 @@ const CHANGES: [(&str, &str); 39] = [
         "sso.workload.jwks_file",
         "sso.workload.jwks_file = 'keys.json'",
     ),
+    ("sso.ssh_ca_file", "sso.ssh_ca_file = 'ssh-ca.key'"),
     ("tls.renew", "tls.renew = 'off'"),
     ("quic.listen", "quic.listen = '127.0.0.1:9'"),
     ("quic.advertise", "quic.advertise = 'p1:1'"),
@@ -325,6 +326,8 @@ fn write_files(files: &Files) {
     files.write("more.toml", "log.level = 'debug'");
     files.write("denied.txt", "user:eve\nserial 4f");
     files.write("agents.txt", "a1");
+    let ssh_ca = certs::ssh::SshKey::generate().unwrap();
+    files.write("ssh-ca.key", &ssh_ca.to_text().unwrap());
     files.write("error.html", "{{status}}");
     files.write(
         "keys.json",
