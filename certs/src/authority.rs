@@ -235,7 +235,11 @@ impl Authority {
     }
 
     /// Limits a validity to that of the authority, and to the final end.
-    fn limit(&self, requested: &Validity, terms: &Terms) -> Result<Validity, AuthorityError> {
+    pub(crate) fn limit(
+        &self,
+        requested: &Validity,
+        terms: &Terms,
+    ) -> Result<Validity, AuthorityError> {
         let validity =
             requested
                 .intersect(&self.validity)

@@ -50,6 +50,8 @@ pub mod ssh;
 pub mod sso;
 mod terms;
 mod text;
+#[doc(hidden)]
+pub mod ticket;
 mod tls;
 mod unauthenticated;
 mod validity;

@@ -33,6 +33,10 @@ pub(crate) enum Oid {
     SsoUserUsage = 6,
     /// The extended key usage of the signer's certificate in a login.
     SsoServerUsage = 7,
+    /// The extended key usage of tickets for sites.
+    TicketUsage = 8,
+    /// SEQUENCE of four UTF8Strings: the address, the contact, the host and the browser of a ticket.
+    Ticket = 9,
 }
 
 impl Oid {

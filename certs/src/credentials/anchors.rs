@@ -171,7 +171,13 @@ impl webpki::ExtendedKeyUsageValidator for ClientUsage {
     fn validate(&self, usages: webpki::KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
         const CLIENT_AUTH: [u8; 8] = [0x2b, 6, 1, 5, 5, 7, 3, 2];
         // This compares bytes, because webpki decodes numbers above 127 wrongly.
-        let of_mesh = [Oid::EnrolmentUsage, Oid::SsoUserUsage, Oid::SsoServerUsage].map(Oid::bytes);
+        let of_mesh = [
+            Oid::EnrolmentUsage,
+            Oid::SsoUserUsage,
+            Oid::SsoServerUsage,
+            Oid::TicketUsage,
+        ]
+        .map(Oid::bytes);
         let mut result = Ok(());
         for usage in usages {
             let usage = usage?;
