@@ -137,6 +137,7 @@ pub use sections::renewal::RenewalSettings;
 pub use sections::renewal::{CredentialFiles, DEFAULT_SIGNER, Enrolled, ReplacedCertificates};
 pub use sections::saved::{MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name};
 pub use sections::site::{KeyPin, Site, SiteScheme, TargetIdentity, TargetTlsName};
+pub use sections::site_auth::{LoginUrl, SsoAuth, SsoEntry};
 pub use sections::sso::{GroupRule, JobRule, RequiredClaims, SecretFile, SsoKeys};
 pub(crate) use sections::stored::NodeKeys;
 pub(crate) use sections::tls::expired_text;

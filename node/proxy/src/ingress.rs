@@ -29,7 +29,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, Site};
+use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, LoginUrl, Site};
 use mesh_core::link::flow::NodePorts;
 use mesh_core::observe::metrics::GaugeGuard;
 use mesh_io::forward::{self, ForwardError};
@@ -220,6 +220,8 @@ struct IngressSettings {
     config: IngressSpec,
     /// The sites of the proxy. Only the kind `sites` serves them.
     sites: Arc<SiteTable<Site>>,
+    /// That of one of these sites.
+    login_url: Option<LoginUrl>,
     tls: Option<tls::Acceptor>,
     /// For `https` targets and login services; only for the kinds `http` and `sites`.
     target_tls: Option<Arc<rustls::ClientConfig>>,

@@ -55,7 +55,7 @@ pub(crate) mod refusals;
 mod request;
 mod revocation;
 mod search;
-mod signer;
+pub(crate) mod signer;
 pub(crate) mod stream;
 mod stream_route;
 mod stream_waits;

@@ -4,6 +4,8 @@
 //! [`certs::sso`], which carries one request to [`START_PATH`] or [`FINISH_PATH`]. An error is an
 //! [`ApiError`](super::admin_api::ApiError). Documents with a code or a token do not implement `Debug`.
 
+pub mod web;
+
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;

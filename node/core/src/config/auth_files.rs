@@ -95,7 +95,7 @@ impl AuthFiles {
         match auth {
             AuthSpec::Tokens(tokens) => Some(AuthSpec::Tokens(tokens.limited_to(text).into())),
             AuthSpec::ClientCa(list) => Some(AuthSpec::ClientCa(list.limited_to(text))),
-            AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) => None,
+            AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) | AuthSpec::Sso(_) => None,
         }
     }
 }
@@ -138,7 +138,7 @@ impl<C: RoleConfig> NodeSpec<C> {
         ingresses
             .chain(sites.filter_map(|site| site.auth.as_mut()))
             .chain(&mut self.unbound_auth)
-            .for_each(&mut limit);
+            .for_each(|auth| edit_list(auth, &mut limit));
         if let Some(admin) = &mut self.base.common_mut().admin {
             let mut auth = admin.auth.clone().into();
             limit(&mut auth);
@@ -172,9 +172,20 @@ impl<C: RoleConfig> NodeSpec<C> {
     }
 }
 
+/// Edits `auth`, or the tokens that it has beside logins.
+fn edit_list(auth: &mut AuthSpec, edit: &mut impl FnMut(&mut AuthSpec)) {
+    let AuthSpec::Sso(sso) = auth else {
+        return edit(auth);
+    };
+    if let Some(mut list) = sso.tokens.clone().map(AuthSpec::Tokens) {
+        edit(&mut list);
+        Arc::make_mut(sso).tokens = list.tokens().cloned();
+    }
+}
+
 fn file_of(auth: &AuthSpec) -> Option<AuthFile> {
     match auth {
-        AuthSpec::Tokens(tokens) => tokens.file.clone().map(AuthFile::Tokens),
+        AuthSpec::Tokens(_) | AuthSpec::Sso(_) => auth.tokens()?.file.clone().map(AuthFile::Tokens),
         AuthSpec::ClientCa(list) => Some(AuthFile::ClientCa(list.file()?.to_owned())),
         AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) => None,
     }
@@ -184,7 +195,7 @@ fn entry_count(auth: &AuthSpec) -> usize {
     match auth {
         AuthSpec::Tokens(tokens) => tokens.len(),
         AuthSpec::ClientCa(list) => list.certificates().len(),
-        AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) => 0,
+        AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) | AuthSpec::Sso(_) => 0,
     }
 }
 

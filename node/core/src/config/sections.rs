@@ -36,6 +36,7 @@ pub(super) mod renewal;
 pub(super) mod saved;
 pub(super) mod sets;
 pub(super) mod site;
+pub(super) mod site_auth;
 mod site_table;
 pub(super) mod sso;
 mod store;

@@ -15,6 +15,7 @@ mod redirects;
 mod sets;
 mod settings;
 mod sharing;
+mod site_auth;
 mod sites;
 mod views;
 mod warnings;

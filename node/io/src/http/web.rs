@@ -58,9 +58,16 @@ fn host_of(authority: &str) -> Option<String> {
 /// Returns the cookies of a request, each as `name=value`.
 pub fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let fields = headers.get_all(COOKIE).into_iter();
-    fields
-        .flat_map(|field| field.as_bytes().split(|byte| *byte == b';'))
-        .map(<[u8]>::trim_ascii)
+    fields.flat_map(|field| {
+        let mut rest = field.as_bytes();
+        // Unlike `split`, this searches many bytes at a time. The cookie of a login has a thousand.
+        std::iter::from_fn(move || {
+            let all = rest;
+            let length = std::io::BufRead::skip_until(&mut rest, b';').ok()?;
+            let cookie = all.get(..length).filter(|it| !it.is_empty())?;
+            Some(cookie.strip_suffix(b";").unwrap_or(cookie).trim_ascii())
+        })
+    })
 }
 
 /// Returns the token of a request, from `X-Mesh-Token` or from `Authorization: Bearer`.

@@ -96,7 +96,7 @@ impl OnDemandSites {
         // A site with exactly this name takes precedence.
         let serving = self.sites.lookup(&name)?.for_path(&site.path)?;
         let may_visit = |(ingress, visitor): &(IngressSpec, Actor)| match site.auth_at(ingress) {
-            AuthSpec::Open | AuthSpec::Login(_) => {
+            AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Sso(_) => {
                 let (scope, agent) = (DialScope::Agent(agent), agent.clone().into());
                 let rights = policy.of(&visitor.principal, &visitor.attributes);
                 let grant = rights.find_dial_grant(scope, &agent, IpProtocol::Tcp, service);

@@ -11,9 +11,12 @@ use mesh_proto::principal::Principal;
 use crate::access_log::logins::Secret;
 
 /// The preferred header for the token, because `Authorization` may be meant for the target.
-const TOKEN_HEADER: &str = "x-mesh-token";
+pub(super) const TOKEN_HEADER: &str = "x-mesh-token";
 
-/// The cookie with the proof of a token. Browsers let only the host itself set a cookie with this prefix.
+/// Begins the names of the proxy's own cookies. Browsers let only the host itself set a cookie with `__Host-`.
+pub(super) const COOKIE_PREFIX: &str = "__Host-mesh-";
+
+/// The cookie with the proof of a token.
 const PROOF_COOKIE: &str = "__Host-mesh-token=";
 
 /// The token of an authenticated request.
@@ -141,12 +144,12 @@ fn presented_proof(headers: &HeaderMap) -> Option<&[u8]> {
     web::cookies(headers).find_map(|cookie| cookie.strip_prefix(PROOF_COOKIE.as_bytes()))
 }
 
-fn remove_proof(headers: &mut HeaderMap) {
-    if presented_proof(headers).is_none() {
+fn remove_own_cookies(headers: &mut HeaderMap) {
+    let is_own = |cookie: &[u8]| cookie.starts_with(COOKIE_PREFIX.as_bytes());
+    if !web::cookies(headers).any(is_own) {
         return;
     }
-    let others =
-        web::cookies(headers).filter(|cookie| !cookie.starts_with(PROOF_COOKIE.as_bytes()));
+    let others = web::cookies(headers).filter(|cookie| !is_own(cookie));
     let others = HeaderValue::try_from(others.collect::<Vec<_>>().join(&b"; "[..]));
     match others.ok().filter(|others| !others.is_empty()) {
         Some(others) => headers.insert(COOKIE, others),
@@ -178,23 +181,20 @@ fn by_token_or_password(
     Ok(token)
 }
 
-/// Removes each `Authorization` that contains a token of one of `auths`, and the cookie of [`at_site`], whether or not
+/// Removes each `Authorization` that contains a token of one of `auths`, and the proxy's own cookies, whether or not
 /// the request needs them. A browser sends both to all paths of a name.
 pub(super) fn remove_tokens<'a>(
     auths: impl IntoIterator<Item = &'a AuthSpec>,
     headers: &mut HeaderMap,
 ) {
-    remove_proof(headers);
+    remove_own_cookies(headers);
     let values: Vec<_> = headers.get_all(AUTHORIZATION).iter().cloned().collect();
     if values.is_empty() {
         return;
     }
     let mut tables: Vec<&TokenTable> = auths
         .into_iter()
-        .filter_map(|auth| match auth {
-            AuthSpec::Tokens(tokens) => Some(&**tokens),
-            AuthSpec::Open | AuthSpec::ClientCa(_) | AuthSpec::Login(_) | AuthSpec::Users => None,
-        })
+        .filter_map(|auth| auth.tokens().map(AsRef::as_ref))
         .collect();
     tables.dedup_by(|one, other| std::ptr::eq(*one, *other));
     headers.remove(AUTHORIZATION);

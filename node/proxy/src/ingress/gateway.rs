@@ -173,7 +173,7 @@ impl GatewayClient {
                 let user = self.tls.identity.clone();
                 user.ok_or(GatewayError::NotAllowed(ONLY_USERS))
             }
-            AuthSpec::Login(_) => Err(GatewayError::NotAllowed(
+            AuthSpec::Login(_) | AuthSpec::Sso(_) => Err(GatewayError::NotAllowed(
                 "the new auth of this ingress needs its new kind: restart the proxy",
             )),
         }

@@ -7,6 +7,7 @@
 //! | `route` | authenticates a request, and finds its target |
 //! | `limits` | the part of the connections that one site may take; `requests_max` and `response_timeout` |
 //! | `login`, `login_client` | `forward_auth`: its header fields, and the connections to login services |
+//! | `sso` | `auth.sso`: the login of visitors, and their tickets |
 //! | `path` | the parser for `/client/…` |
 //! | `site_path` | paths of sites: ambiguous ones, and `target_path` |
 //! | `webdav` | the URLs in the header fields of WebDAV |
@@ -47,6 +48,7 @@ mod respond;
 mod revocation;
 mod route;
 mod site_path;
+mod sso;
 pub(crate) mod target_tls;
 #[cfg(test)]
 mod tests;
@@ -76,6 +78,7 @@ use self::login_client::LoginClient;
 use self::notice::LastRequest;
 use self::open_requests::OpenRequests;
 use self::resets::ResetLog;
+use self::sso::TicketCache;
 use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
 use super::tls::{ClientTls, has_client_left};
@@ -91,6 +94,7 @@ pub(super) struct Server {
     kind: &'static str,
     http: HttpServer,
     login: LoginClient,
+    tickets: TicketCache,
     refused_logins: LoginLog,
     resets: ResetLog,
     upstream: Upstream,
@@ -264,6 +268,7 @@ impl ServeConnection for Server {
             resets: ResetLog::new(),
             http: HttpServer::new(executor.clone()),
             login: LoginClient::new(ingress.clone()),
+            tickets: TicketCache::default(),
             upstream: Upstream::new(ingress.clone(), executor.clone()),
             open_requests: OpenRequests::new(context.shards.clone()),
             half_closed: HalfClosedClients::default(),

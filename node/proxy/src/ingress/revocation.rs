@@ -27,6 +27,8 @@ pub(super) struct AdmittedClient<'a> {
     pub(super) address: Option<IpAddr>,
     pub(super) tls: Option<&'a ClientTls>,
     pub(super) token: Option<Digest>,
+    /// The holder of a ticket.
+    pub(super) person: Option<&'a Actor>,
     /// A login service decides about the request. It is not queried again.
     pub(super) has_login: bool,
     /// It needs no credentials at a site with `open_preflight`.
@@ -218,9 +220,14 @@ impl Ingress {
         let user = || tls.and_then(|(acceptor, client)| acceptor.user_of_open(client));
         let actor = match auth {
             AuthSpec::Open => Ok(self.actor(None)),
-            AuthSpec::Tokens(tokens) => client
+            AuthSpec::Sso(sso) if client.person.is_some() || client.token.is_none() => client
+                .person
+                .and_then(|person| sso.entry_for(person))
+                .map(|_| self.actor(None))
+                .ok_or("the client has presented no login of a person in the current auth.sso"),
+            AuthSpec::Tokens(_) | AuthSpec::Sso(_) => client
                 .token
-                .and_then(|digest| tokens.name_of(&digest))
+                .and_then(|digest| auth.tokens()?.name_of(&digest))
                 .map(|name| Principal::Token(name.clone()).into())
                 .ok_or("the client has presented no token of the current auth.tokens_file"),
             AuthSpec::ClientCa(required) => tls

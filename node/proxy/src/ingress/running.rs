@@ -296,7 +296,9 @@ impl ConfigEntry<'_> {
             .filter(|_| self.config.has_tls())
             .map(|shared| tls::Acceptor::new(self.config, alpn, shared, self.context))
             .transpose();
+        let mut sites = self.sites.iter().take_while(|_| self.config.serves_sites());
         let settings = IngressSettings {
+            login_url: sites.find_map(|site| site.login_url.clone()),
             config: self.config.clone(),
             sites: self.sites.clone(),
             tls: tls.map_err(|why| IngressError::Tls { address, why })?,

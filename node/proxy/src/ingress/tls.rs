@@ -124,7 +124,7 @@ impl Acceptor {
                     self.config(verifier.clone(), resolver),
                 )
             }
-            AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) => {
+            AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_) => {
                 let create = || self.config(WebPkiClientVerifier::no_client_auth(), resolver);
                 match self.certificates {
                     ServerCertificates::Configured(_) => {

@@ -2,21 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, anyhow, bail};
-use bytes::Bytes;
 use certs::Kind;
-use http::StatusCode;
-use mesh_core::api::admin_api::{
-    ApiError, DenyMatches, DenyRequest, DenyScope, Person, PersonQuery,
-};
+use mesh_core::api::admin_api::{DenyMatches, DenyRequest, DenyScope, Person, PersonQuery};
 use mesh_core::api::sso::PERSON_PATH;
 use mesh_core::config::{DenyEntry, InvalidDenyEntry};
 use mesh_core::link::denied::{self, AddEntryError, Repetition};
 use mesh_core::link::quic::identity;
-use mesh_core::link::renewal;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MemberState;
-use serde::Serialize;
 
 use super::whole_mesh::{Query, Reader};
 use super::{Observer, View};
@@ -104,44 +97,19 @@ impl Observer {
 
     /// Forwards a request to the signer, which has no grants and so cannot check the rights of `who` itself.
     pub async fn deny_at_signer(&self, request: &DenyRequest, who: &str) -> anyhow::Result<()> {
-        let signer = self.signer()?;
+        let signer = self.router.configured_signer()?;
         let entry = request.entry.as_str();
         DenyEntry::parse(entry, &self.settings.cluster)?;
         tracing::info!(target: "audit", %who, action = "deny", entry, %signer, "sending an entry of tls.deny to the signer");
-        self.post(&signer, denied::SIGNER_PATH, request)
-            .await
-            .map(drop)
+        self.router
+            .post_to_signer(denied::SIGNER_PATH, request)
+            .await?;
+        Ok(())
     }
 
     /// Requests the name of a person from the signer, which alone has the rules of single sign-on.
     pub async fn person(&self, query: &PersonQuery) -> anyhow::Result<Person> {
-        let body = self.post(&self.signer()?, PERSON_PATH, query).await?;
+        let body = self.router.post_to_signer(PERSON_PATH, query).await?;
         Ok(serde_json::from_slice(&body)?)
-    }
-
-    fn signer(&self) -> anyhow::Result<NodeName> {
-        let signer = self.settings.config().renewal.signer.clone();
-        signer.context("tls.renew is off at this proxy")
-    }
-
-    async fn post(
-        &self,
-        signer: &NodeName,
-        path: &str,
-        request: &impl Serialize,
-    ) -> anyhow::Result<Bytes> {
-        let stream = self.router.dial_signer(signer).await?;
-        let response = renewal::post(stream, path, request).await;
-        let (status, body) = response.map_err(|why| anyhow!(why))?;
-        if status.is_success() {
-            return Ok(body);
-        }
-        match serde_json::from_slice::<ApiError>(&body) {
-            Ok(ApiError { error }) => bail!(error.replace(char::is_control, " ")),
-            Err(_) if status == StatusCode::NOT_FOUND => {
-                bail!("{signer} is too old for this request")
-            }
-            Err(_) => bail!("{signer} responded with {status}"),
-        }
     }
 }

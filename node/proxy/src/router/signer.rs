@@ -1,15 +1,59 @@
 //! Dials of the signer, which need no grant.
 
+use bytes::Bytes;
+use http::StatusCode;
+use mesh_core::api::admin_api::ApiError;
 use mesh_core::config::DEFAULT_SIGNER;
 use mesh_core::link::renewal;
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
+use serde::Serialize;
 
 use super::stream::Stream;
 use super::{Destination, DialRequest, DialScope, FailedDial, Router};
 
+/// Why a request to the signer has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SignerError {
+    #[error("{0}")]
+    Unavailable(String),
+    /// The signer's own answer.
+    #[error("{1}")]
+    Refused(StatusCode, String),
+}
+
 impl Router {
+    pub(crate) fn configured_signer(&self) -> Result<NodeName, SignerError> {
+        let off = || SignerError::Unavailable("tls.renew is off at this proxy".into());
+        self.signer().ok_or_else(off)
+    }
+
+    /// Sends a request on behalf of this proxy, and returns the body of the answer.
+    pub(crate) async fn post_to_signer(
+        &self,
+        path: &str,
+        request: &impl Serialize,
+    ) -> Result<Bytes, SignerError> {
+        let signer = self.configured_signer()?;
+        let stream = self.dial_signer(&signer).await;
+        let stream = stream.map_err(|error| SignerError::Unavailable(error.to_string()))?;
+        let response = renewal::post(stream, path, request).await;
+        let (status, body) = response.map_err(SignerError::Unavailable)?;
+        if status.is_success() {
+            return Ok(body);
+        }
+        Err(match serde_json::from_slice(&body) {
+            Ok(ApiError { error }) => {
+                SignerError::Refused(status, error.replace(char::is_control, " "))
+            }
+            Err(_) if status == StatusCode::NOT_FOUND => {
+                SignerError::Unavailable(format!("{signer} is too old for this request"))
+            }
+            Err(_) => SignerError::Unavailable(format!("{signer} responded with {status}")),
+        })
+    }
+
     /// Dials the signer on behalf of this proxy.
     pub(crate) async fn dial_signer(&self, signer: &NodeName) -> Result<Stream, FailedDial> {
         let (principal, deadline) = (

@@ -16,10 +16,11 @@ use crate::config::values::is_loopback;
 use crate::config::{AuthSpec, IngressProtocol, IngressSpec, ProxySpec, Site};
 
 /// The keys of a site that decide who reaches what, besides `auth`.
-const SITE_KEYS: [&str; 11] = [
+const SITE_KEYS: [&str; 12] = [
     "agent",
     "allow_from",
     "http_target",
+    "login_url",
     "open_preflight",
     "redirect_to",
     "scheme",
@@ -141,6 +142,17 @@ impl AccessRules {
             }
             // Each proxy may have its own instance of the service, but the query can restrict the users.
             AuthSpec::Login(service) => ("login service", listed(service.url.path_and_query())),
+            AuthSpec::Sso(sso) => {
+                if let Some(tokens) = &sso.tokens {
+                    self.add_auth(subject, scope, &AuthSpec::Tokens(tokens.clone()), clients);
+                }
+                self.add(
+                    subject,
+                    scope,
+                    format!("sso {} {}", sso.owns_wildcard, listed(sso.port)),
+                );
+                ("people", digest(sso.people.iter().map(ToString::to_string)))
+            }
             AuthSpec::Open | AuthSpec::Users => return,
         };
         self.add(&format!("the {kind} of {subject}"), scope, list);

@@ -179,5 +179,6 @@ pub(super) fn clients(auth: &AuthSpec) -> &'static str {
         AuthSpec::ClientCa(_) => "clients with a certificate of client_ca",
         AuthSpec::Users => "users of the cluster",
         AuthSpec::Login(_) => "clients that the login service accepts",
+        AuthSpec::Sso(_) => "people with a login",
     }
 }

@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject as _;
 
 use super::authorities::Authorities;
 use super::login::{LoginService, parse_field_name, parse_url};
+use super::site_auth::SsoAuth;
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::key::{Effect, full_key};
@@ -54,13 +55,31 @@ pub enum AuthSpec {
     Users,
     /// A login service decides about each request. A listener that cannot query it must accept no client.
     Login(Arc<LoginService>),
+    /// People who have logged in with single sign-on. Only a site can have it.
+    Sso(Arc<SsoAuth>),
 }
 
 impl AuthSpec {
+    pub fn sso(&self) -> Option<&SsoAuth> {
+        match self {
+            Self::Sso(sso) => Some(sso),
+            Self::Open | Self::Tokens(_) | Self::ClientCa(_) | Self::Users | Self::Login(_) => None,
+        }
+    }
+
+    /// The tokens that are accepted, alone or beside logins.
+    pub fn tokens(&self) -> Option<&Arc<TokenTable>> {
+        match self {
+            Self::Tokens(tokens) => Some(tokens),
+            Self::Sso(sso) => sso.tokens.as_ref(),
+            Self::Open | Self::ClientCa(_) | Self::Users | Self::Login(_) => None,
+        }
+    }
+
     pub fn login(&self) -> Option<&Arc<LoginService>> {
         match self {
             Self::Login(service) => Some(service),
-            Self::Open | Self::Tokens(_) | Self::ClientCa(_) | Self::Users => None,
+            Self::Open | Self::Tokens(_) | Self::ClientCa(_) | Self::Users | Self::Sso(_) => None,
         }
     }
 
@@ -72,6 +91,7 @@ impl AuthSpec {
             Self::ClientCa(_) => "client_ca",
             Self::Users => "users",
             Self::Login(_) => "forward_auth",
+            Self::Sso(_) => "sso",
         }
     }
 
@@ -83,7 +103,7 @@ impl AuthSpec {
             Self::ClientCa(authorities) => {
                 Some(IngressAuth::ClientCa(authorities.certificates().to_vec()))
             }
-            Self::Login(_) | Self::Users => None,
+            Self::Login(_) | Self::Users | Self::Sso(_) => None,
         }
     }
 }

@@ -23,11 +23,12 @@ use self::redirect::RedirectUrl;
 pub use self::target_tls::{KeyPin, TargetIdentity, TargetTlsName};
 use self::target_tls::{key_pins, parse_tls_name, tls_name_of};
 use super::agent_choice::{AgentChoice, Preference, preference, standby_agents};
-use super::auth::{AuthMethod, AuthSpec, IngressAuthSection};
+use super::auth::AuthSpec;
 use super::backend::{AgentSelector, Backend, KnownClusters, ProxyVersion, proxy_version};
 use super::clients::{ClientNetworks, allow_from};
 use super::header_edits::{HeaderEdits, header_edits, secret_header_edits};
 use super::ingress_spec::IngressSpec;
+use super::site_auth::{LoginUrl, SiteAuthSection};
 use super::site_table::SITES_INGRESSES_MAX;
 use crate::api::sso;
 use crate::config::checker::Checker;
@@ -188,8 +189,13 @@ section! {
         response_headers: HeaderEdits => header_edits().example(r#"{ X-Frame-Options = "DENY", Server = "" }"#).live(),
         /// Accept every client, whatever the `auth` of the ingress is.
         open: bool => flag().live(),
-        /// The authentication of users: `tokens_file`, `client_ca`, `users` or `forward_auth`.
-        auth: Option<IngressAuthSection> => table().optional().if_absent("that of the ingress").live(),
+        /// The authentication of users: `sso`, `tokens_file`, `client_ca`, `users` or `forward_auth`.
+        auth: Option<SiteAuthSection> => table().optional().if_absent("that of the ingress").live(),
+        /// The public URL of this site, without its path, at which the visitors of all sites with `auth.sso` log in.
+        ///
+        /// Only for the site that leads to `service:sso`.
+        login_url: Option<LoginUrl> = None =>
+            parsed::<LoginUrl>("an https URL", |remedy| remedy).optional().example(r#""https://proxy.example.com""#).live(),
         /// Pass CORS preflights to the target without a token or a login.
         open_preflight: bool = false => flag().live(),
         /// The networks whose clients are admitted.
@@ -375,11 +381,7 @@ impl SiteSection {
         let keys = SiteKeys::of(&self);
         let auth = match self.auth? {
             _ if redirects => Some(AuthSpec::Open),
-            Some(auth) => match auth.into_method(check, table, self.open?)? {
-                AuthMethod::File(file) => Some(file.load(check, table)?),
-                AuthMethod::Login(login) => Some(AuthSpec::Login(login)),
-                AuthMethod::Users => Some(AuthSpec::Users),
-            },
+            Some(auth) => Some(auth.load(check, table, self.open?)?),
             None => self.open?.then_some(AuthSpec::Open),
         };
         let (name, path) = (self.name?, self.path?);

@@ -10,6 +10,7 @@ use super::backend::KnownClusters;
 use super::https_ingress;
 use super::ingress_spec::IngressSpec;
 use super::site::{Site, SiteScheme, SiteSection};
+use super::site_auth::{check_login_url, find_login_url};
 use crate::config::IngressProtocol;
 use crate::config::WarningKind;
 use crate::config::checker::Checker;
@@ -89,6 +90,7 @@ pub(super) fn validate(
         }
     }
     check_shared_names(check, &sites, &serving);
+    let login = find_login_url(check, &sites);
     let tables: Vec<_> = sites
         .iter()
         .map(|(table, site)| (table.clone(), site.name.clone()))
@@ -97,6 +99,9 @@ pub(super) fn validate(
     let redirects = Vec::from_iter(redirects.cloned());
     let sites = table_of(sites.into_iter().map(|(_, site)| site));
     warn_if_uncertified(check, &tables, &sites, &serving);
+    if let Some((key, url)) = login {
+        check_login_url(check, &key, &url, &sites);
+    }
     let specs = Vec::from_iter(serving.iter().map(|ingress| ingress.spec));
     for (table, site) in &redirects {
         site.check_redirect_loop(check, table, &sites, &specs);
@@ -175,9 +180,14 @@ fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[
         .iter()
         .map(|ingress| ingress.spec)
         .filter(|spec| !spec.has_tls());
+    if let Some(sso) = site.sso() {
+        site.check_sso_name(check, table, sso);
+    }
     match &site.auth {
+        // Browsers send a ticket only over HTTPS.
+        Some(AuthSpec::Sso(sso)) if sso.tokens.is_none() => {}
         None => check_inherited_access(check, table, site, ingresses),
-        Some(auth @ (AuthSpec::Tokens(_) | AuthSpec::Login(_))) => {
+        Some(auth @ (AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_))) => {
             if let Some(IngressSpec { listen, .. }) = plain.find(|spec| !is_loopback(spec.listen)) {
                 let (key, secrets) = match auth.login() {
                     Some(_) => ("forward_auth", "logins"),
@@ -362,7 +372,7 @@ fn handshake_difference(
     let differs = common.any(|ingress| {
         let [one, other] = [one, other].map(|site| match site.auth_at(ingress.spec) {
             auth @ (AuthSpec::ClientCa(_) | AuthSpec::Users) => Some(auth),
-            AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) => None,
+            AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_) => None,
         });
         one != other
     });

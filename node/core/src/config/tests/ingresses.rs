@@ -17,7 +17,9 @@ fn address(auth: &AuthSpec) -> *const () {
     match auth {
         AuthSpec::Tokens(tokens) => Arc::as_ptr(tokens).cast(),
         AuthSpec::ClientCa(authorities) => authorities.certificates().as_ptr().cast(),
-        AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Users => panic!("no file"),
+        AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Users | AuthSpec::Sso(_) => {
+            panic!("no file")
+        }
     }
 }
 

@@ -257,7 +257,9 @@ impl AccessLogEntry {
         let duration = self.started.elapsed();
         if let Some(site) = self.site.get() {
             let is_dialled = self.destination.lock().is_some();
-            let is_anonymous = matches!(self.principal(), Some(Principal::Ingress(_)));
+            // The grants of the ingress also apply to a person with a ticket.
+            let is_anonymous = matches!(self.principal(), Some(Principal::Ingress(_)))
+                || self.login_end().is_some();
             let outcome = Outcome::of(status, reason, is_dialled, is_anonymous);
             self.metrics().site_request(site, status, outcome, duration);
         }

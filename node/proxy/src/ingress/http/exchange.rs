@@ -248,6 +248,13 @@ impl Server {
         access: &AccessLogEntry,
     ) -> Result<LoginResult, ErrorResponse> {
         self.admit_to_ingress(connection, route, access).await?;
+        if let Some(step) = &route.login_step {
+            self.admit_to_site(route, access).await?;
+            return Err(Box::pin(step.answer(&self.ingress, access)).await);
+        }
+        if let Some(visitor) = &route.visitor {
+            return Ok(LoginResult::Accepted(visitor.fields.clone(), Vec::new()));
+        }
         self.check_login(route, access).await
     }
 

@@ -14,6 +14,7 @@ use super::forwarded::Client;
 use super::respond::ErrorResponse;
 use super::route::requested;
 use super::site_path::PathReadings;
+use super::sso;
 use crate::access_log::logins::Secret;
 use crate::ingress::auth;
 
@@ -122,6 +123,14 @@ impl IdentityFields {
         Self(names)
     }
 
+    /// Adds the fields that name a visitor, if any site of the host has `auth.sso`.
+    pub(super) fn with_sso(mut self, has_sso: bool) -> Self {
+        if has_sso {
+            self.0.extend(sso::IDENTITY_FIELDS);
+        }
+        self
+    }
+
     /// Adds the fields that a site sets or removes itself.
     pub(super) fn with_edits(mut self, edits: Option<&HeaderEdits>) -> Self {
         self.0
@@ -135,6 +144,7 @@ impl IdentityFields {
         for name in &self.0 {
             let spellings: Vec<_> = headers
                 .keys()
+                .filter(|key| key.as_str().len() == name.as_str().len())
                 .filter(|key| {
                     key.as_str()
                         .split(is_separator)

@@ -51,14 +51,12 @@ impl OpenRequests {
     async fn end_revoked(&self, ingress: &Ingress) -> Infallible {
         let mut changes = ingress.context.settings.access_changes.watch();
         loop {
-            if ingress.ends_revoked() {
-                self.for_each(AccessLogEntry::check_again).await;
-            }
+            self.for_each(AccessLogEntry::check_again).await;
             changes.changed().await;
         }
     }
 
-    /// Writes the lines of open requests when they are due, and counts those that hang.
+    /// Writes the lines of open requests when they are due, counts those that hang, and ends expired logins.
     async fn sample(&self) -> Infallible {
         loop {
             self.filled.notified().await;
@@ -67,6 +65,7 @@ impl OpenRequests {
                 self.for_each(|request| {
                     request.log_open();
                     request.check_for_hang();
+                    request.end_if_expired();
                 })
                 .await;
             }

@@ -8,6 +8,7 @@ use http::header::{
 };
 use http::{HeaderValue, Method, Request, Response};
 use mesh_core::config::{ErrorPage, Placeholder};
+use mesh_io::escape;
 use mesh_io::http::hop_by_hop;
 use mesh_io::http::page::HTML;
 use mesh_io::message::truncated;
@@ -20,8 +21,10 @@ use super::respond::ErrorResponse;
 /// The most characters of a value. Clients choose parts of the host and of the details.
 const VALUE_CHARS_MAX: usize = 1000;
 
+const BUILT_IN_TEXT: &str = include_str!("page.html");
+
 static BUILT_IN: LazyLock<ErrorPage> =
-    LazyLock::new(|| ErrorPage::parse(include_str!("page.html")).unwrap_or_default());
+    LazyLock::new(|| ErrorPage::parse(BUILT_IN_TEXT).unwrap_or_default());
 
 /// Neither policy has `frame-ancestors`, because a site in a frame must show its errors there.
 const BUILT_IN_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; base-uri 'none'; form-action 'none'";
@@ -29,6 +32,31 @@ const BUILT_IN_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; im
 /// The operator's page may load images, fonts and styles. It has the origin of the site, and the escaping of its
 /// placeholders would not be safe in a script.
 const FILE_POLICY: &str = "script-src 'none'; object-src 'none'; base-uri 'none'";
+
+/// A page of a login at a site. It is always built in, because the operator's page has no place for its link.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct LoginPage {
+    pub(super) title: &'static str,
+    pub(super) message: String,
+    /// The text, and a URL whose query is percent-encoded.
+    pub(super) link: Option<(&'static str, String)>,
+}
+
+impl LoginPage {
+    fn template(&self, is_error: bool) -> ErrorPage {
+        let link = self
+            .link
+            .as_ref()
+            .map(|(text, url)| format!("<p><a href=\"{}\">{text}</a></p>\n", escape::html(url)));
+        let footer = if is_error {
+            "<footer>"
+        } else {
+            "<footer hidden>"
+        };
+        let text = BUILT_IN_TEXT.replace("<footer>", &(link.unwrap_or_default() + footer));
+        ErrorPage::parse(&text).unwrap_or_default()
+    }
+}
 
 /// What a page needs of a request that prefers HTML.
 #[derive(Debug)]
@@ -56,8 +84,18 @@ impl PageRequest {
         file: Option<&ErrorPage>,
         trace: TraceId,
     ) -> Response<Vec<Bytes>> {
-        let (page, policy) = file.map_or((&*BUILT_IN, BUILT_IN_POLICY), |file| (file, FILE_POLICY));
-        let (title, message) = wording(error);
+        let login = error.page.as_deref();
+        let template = login.map(|page| page.template(!error.status.is_success()));
+        // The URL of a login's page may contain a code. On other pages, `no-referrer` would make a form send `Origin: null`.
+        let (page, policy, referrer) = match (&template, file) {
+            (Some(template), _) => (template, BUILT_IN_POLICY, "no-referrer"),
+            (None, Some(file)) => (file, FILE_POLICY, "same-origin"),
+            (None, None) => (&*BUILT_IN, BUILT_IN_POLICY, "same-origin"),
+        };
+        let (title, message) = match login {
+            Some(page) => (page.title, page.message.as_str()),
+            None => wording(error),
+        };
         let host = self.host.as_ref().and_then(|host| host.to_str().ok());
         let name = host.and_then(hosts::name_of).unwrap_or_default();
         let pieces = page.render(|placeholder| match placeholder {
@@ -73,8 +111,7 @@ impl PageRequest {
             (CONTENT_TYPE, HTML),
             (CONTENT_SECURITY_POLICY, policy),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-            // Not `no-referrer`, with which a form of the page would send `Origin: null`.
-            (REFERRER_POLICY, "same-origin"),
+            (REFERRER_POLICY, referrer),
             // For caches that are configured to ignore `no-store`.
             (VARY, "Accept"),
         ] {

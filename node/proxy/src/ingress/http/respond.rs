@@ -15,6 +15,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceId;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
+use super::page::LoginPage;
 use super::path::FORM;
 use crate::access_log::logins::Secret;
 use crate::ingress::auth::AuthError;
@@ -36,6 +37,8 @@ pub(super) struct ErrorResponse {
     pub(super) secret: Option<Secret>,
     /// The diagnosis without its advice on header fields, if it has any.
     bare_cause: Option<&'static str>,
+    /// What a browser shows in place of the page for the status.
+    pub(super) page: Option<Box<LoginPage>>,
 }
 
 impl ErrorResponse {
@@ -48,6 +51,7 @@ impl ErrorResponse {
             fields: Vec::new(),
             secret: None,
             bare_cause: None,
+            page: None,
         }
     }
 
@@ -60,6 +64,7 @@ impl ErrorResponse {
             fields: Vec::new(),
             secret: None,
             bare_cause: None,
+            page: None,
         }
     }
 
@@ -83,6 +88,7 @@ impl ErrorResponse {
             fields: Vec::new(),
             secret: None,
             bare_cause: None,
+            page: None,
         }
     }
 
@@ -103,9 +109,12 @@ impl ErrorResponse {
     }
 
     /// Makes this the last response of an HTTP/1 connection. The field is omitted in HTTP/2.
-    pub(super) fn closing(mut self) -> Self {
-        self.fields
-            .push((CONNECTION, HeaderValue::from_static("close")));
+    pub(super) fn closing(self) -> Self {
+        self.with_field(CONNECTION, HeaderValue::from_static("close"))
+    }
+
+    pub(super) fn with_field(mut self, name: HeaderName, value: HeaderValue) -> Self {
+        self.fields.push((name, value));
         self
     }
 
@@ -210,6 +219,7 @@ impl ErrorResponse {
                 HeaderValue::from_static(error.challenge()),
             )],
             secret: Some(error.secret()),
+            page: None,
             bare_cause: Some(error.cause()),
         }
     }
@@ -229,6 +239,7 @@ impl ErrorResponse {
             )],
             secret: None,
             bare_cause: None,
+            page: None,
         }
     }
 
@@ -244,6 +255,7 @@ impl ErrorResponse {
             fields: Vec::new(),
             secret: None,
             bare_cause: None,
+            page: None,
         }
     }
 

@@ -1,21 +1,25 @@
-//! Ends the open requests and upgraded connections that `proxy.end_revoked` no longer allows.
+//! Ends the open requests and upgraded connections that `proxy.end_revoked` no longer allows, and those whose login has
+//! ended.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::AuthSpec;
 use mesh_core::config::secret::Digest;
 use mesh_core::link::revocation;
 use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
 
 use super::access::AccessLogEntry;
+use super::sso::Visitor;
 use crate::ingress::Ingress;
 use crate::ingress::revocation::{AdmittedClient, SITE_REMOVED, SiteVisit};
 use crate::ingress::tls::ClientTls;
 use crate::router::{DialRequest, StreamRoute};
+
+/// How long a request may outlast its login, in seconds, so that a form from the last moment gets its answer.
+const EXPIRY_GRACE_SECS: i64 = 2;
 
 /// What has admitted a request, beyond the fields of its log entry. It takes no allocation, and keeps no config alive.
 #[derive(Clone, Default)]
@@ -25,6 +29,7 @@ pub(super) struct RequestAdmission {
     /// Set if the client has a certificate.
     pub(super) tls: Option<Arc<ClientTls>>,
     pub(super) token: Option<Digest>,
+    pub(super) visitor: Option<Arc<Visitor>>,
     /// The token was needed for protected paths below the requested one.
     pub(super) reaches_below: bool,
     pub(super) has_login: bool,
@@ -46,7 +51,7 @@ impl AccessLogEntry {
     pub(super) fn set_admission(&self, admission: RequestAdmission, version: u64) {
         *self.admission.lock() = Some(admission);
         let has_missed_reload = version != self.ingress.context.settings.access_changes.version();
-        if has_missed_reload && self.ingress.ends_revoked() {
+        if has_missed_reload {
             self.end_if_revoked();
         }
     }
@@ -69,17 +74,49 @@ impl AccessLogEntry {
     /// Resets an HTTP/2 request, or the connection of an HTTP/1 request, if it would now be refused.
     fn end_if_revoked(&self) {
         let admission = self.admission.lock().clone();
-        if let (Some(admission), Some(principal)) = (admission, self.principal())
-            && let Err(why) = self.check(&admission)
-        {
-            *self.admission.lock() = None;
-            revocation::log(principal, Some(self.trace), &why);
-            self.abort(revocation::CUT);
+        if let Some(Err(why)) = admission.map(|admission| self.check(&admission)) {
+            self.end(&why);
         }
     }
 
+    /// Call it regularly while the request is open.
+    pub(super) fn end_if_expired(&self) {
+        if let Some(end) = self.login_end()
+            && self.ingress.context.env.clock.unix_time() > end.saturating_add(EXPIRY_GRACE_SECS)
+        {
+            self.end(&format!("the login expired at {}", certs::format_utc(end)));
+        }
+    }
+
+    /// The last second of the ticket that has admitted the request, in Unix time.
+    pub(super) fn login_end(&self) -> Option<i64> {
+        Some(
+            self.admission
+                .lock()
+                .as_ref()?
+                .visitor
+                .as_ref()?
+                .not_after(),
+        )
+    }
+
+    fn end(&self, why: &str) {
+        *self.admission.lock() = None;
+        if let Some(principal) = self.principal() {
+            revocation::log(principal, Some(self.trace), why);
+        }
+        self.abort(revocation::CUT);
+    }
+
     fn check(&self, admission: &RequestAdmission) -> Result<(), String> {
+        if let Some(visitor) = &admission.visitor {
+            visitor.check_denial(&self.ingress.context)?;
+        }
+        if !self.ingress.ends_revoked() {
+            return Ok(());
+        }
         let client = AdmittedClient {
+            person: admission.visitor.as_ref().map(|visitor| &visitor.actor),
             address: self.client_address(),
             tls: admission.tls.as_deref(),
             token: admission.token,
@@ -126,7 +163,7 @@ fn token_at_host(ingress: &Ingress, host: &str, token: &Digest) -> Result<Actor,
     let settings = ingress.settings();
     let found = settings.sites.lookup(host).ok_or(SITE_REMOVED)?;
     for site in found.sites() {
-        if let AuthSpec::Tokens(tokens) = site.auth_at(&settings.config)
+        if let Some(tokens) = site.auth_at(&settings.config).tokens()
             && let Some(name) = tokens.name_of(token)
         {
             return Ok(Principal::Token(name.clone()).into());

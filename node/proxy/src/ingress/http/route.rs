@@ -3,6 +3,7 @@
 mod principal;
 mod protected;
 mod site;
+mod sso;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,7 @@ use super::path::{self, PathError, Scheme};
 use super::respond::ErrorResponse;
 use super::revocation::RequestAdmission;
 use super::site_path::UrlMapping;
+use super::sso::{LoginStep, Visitor};
 use super::{headers, preflight, webdav};
 use crate::ingress::{Ingress, IngressSettings, auth};
 
@@ -43,6 +45,10 @@ pub(super) struct Route {
     /// The request needs no credentials.
     pub(super) is_anonymous: bool,
     pub(super) login: Option<LoginQuery>,
+    /// The person whose ticket has admitted the request. `actor` is then the ingress, whose grants apply.
+    pub(super) visitor: Option<Arc<Visitor>>,
+    /// Set if the proxy answers the request itself, with the help of the signer.
+    pub(super) login_step: Option<Box<LoginStep>>,
     /// The request is a CORS preflight that passes without credentials.
     pub(super) is_open_preflight: bool,
     /// A `Set-Cookie` for the response.
@@ -241,6 +247,12 @@ impl Lookup<'_> {
             }
             AuthSpec::Open | AuthSpec::Login(_) => server.ingress.actor(None),
             AuthSpec::Users => self.by_user()?,
+            AuthSpec::Sso(_) => {
+                return Err(ErrorResponse::new(
+                    Reason::NotAllowed,
+                    "only sites have auth.sso",
+                ));
+            }
             AuthSpec::ClientCa(required) => {
                 self.by_certificate(required, "a client certificate")?
             }
@@ -259,6 +271,8 @@ impl Lookup<'_> {
                 .map(|login| LoginQuery::new(login, request, &client, client.host()))
                 .transpose()?,
             is_anonymous: settings.config.auth == AuthSpec::Open,
+            visitor: None,
+            login_step: None,
             is_open_preflight: false,
             cookie: None,
             identity_fields: IdentityFields::new(login, None),

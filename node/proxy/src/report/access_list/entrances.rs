@@ -145,14 +145,19 @@ impl Listing<'_> {
             return Ok(());
         }
         if site.is_some_and(|site| site.open_preflight)
-            && matches!(auth, AuthSpec::Tokens(_) | AuthSpec::Login(_))
+            && matches!(
+                auth,
+                AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_)
+            )
             && let Some(mut needed) = needs(ingress, &AuthSpec::Open, reads_http, networks)
         {
             needed.push("open_preflight");
             self.add_grants(entrance, anonymous, &needed)?;
         }
         match auth {
-            AuthSpec::Open | AuthSpec::Login(_) => self.add_grants(entrance, anonymous, &needed),
+            AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Sso(_) => {
+                self.add_grants(entrance, anonymous, &needed)
+            }
             AuthSpec::Tokens(table) => self.add_grants(entrance, Clients::Tokens(table), &needed),
             AuthSpec::Users => self.add_grants(entrance, Clients::Users, &needed),
             AuthSpec::ClientCa(_) => {

@@ -229,13 +229,19 @@ fn conditions(
     let sees_certificates = spec.has_tls() && (reads_http || !spec.serves_sites());
     let auth = match auth {
         // The other methods can give a client a principal of its own, with other grants.
-        AuthSpec::Open | AuthSpec::Login(_) if !has_grant() => return Err(Closed::NoGrant),
+        AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Sso(_) if !has_grant() => {
+            return Err(Closed::NoGrant);
+        }
         AuthSpec::Open => None,
         AuthSpec::Tokens(_) if reads_http => Some(Protection::Tokens),
-        AuthSpec::Login(_) if reads_http => Some(Protection::ForwardAuth),
+        AuthSpec::Login(_) | AuthSpec::Sso(_) if reads_http => Some(Protection::ForwardAuth),
         AuthSpec::ClientCa(_) if sees_certificates => Some(Protection::ClientCa),
         AuthSpec::Users if sees_certificates => Some(Protection::Users),
-        AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::ClientCa(_) | AuthSpec::Users => {
+        AuthSpec::Tokens(_)
+        | AuthSpec::Login(_)
+        | AuthSpec::Sso(_)
+        | AuthSpec::ClientCa(_)
+        | AuthSpec::Users => {
             return Err(Closed::UncheckedAuth);
         }
     };

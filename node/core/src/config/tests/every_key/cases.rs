@@ -18,7 +18,7 @@ const AGENT: &str = "role = 'agent'\ntls = { ca = 'ca.pem', cert = 'agent.pem', 
     agent = { proxies = 'p1:7443', allow = ['127.0.0.0/8:*', 'udp:127.0.0.0/8:*'] }\n";
 
 /// The configs in which a key is changed, each in two parts. The first one that accepts the change is used.
-const BASES: [(&str, &str); 17] = [
+const BASES: [(&str, &str); 19] = [
     (
         PROXY,
         "quic = {}\nproxy = {}\nlog = {}\nsets = {}\nmetrics.listen = '127.0.0.1:1'\nadmin.listen = '127.0.0.1:2'
@@ -35,6 +35,12 @@ const BASES: [(&str, &str); 17] = [
     (SITES, "site = [{ name = 'a.test', agent = 'web-*', target = 'web:1', auth.forward_auth = 'http://127.0.0.1:2/' }]"),
     (SITES, "site = [{ name = 'a.test', agent = 'web-*', target = 'web:1', scheme = 'passthrough', open = true }]"),
     (SITES, "site = [{ name = '*.a.test', agent = '{}', target = 'service:web' }]"),
+    (SITES, "site = [{ name = 'proxy.example.com', path = '/.well-known/mesh', agent = 's', target = 'service:sso' }]"),
+    (
+        SITES,
+        "site = [{ name = 'a.test', agent = 'a1', target = 'web:1', auth.sso = 'user:*' },
+            { name = 'b.test', path = '/.well-known/mesh', agent = 's', target = 'service:sso', login_url = 'https://b.test' }]",
+    ),
     (SITES, "site = [{ name = 'a.test', redirect_to = 'https://b.test' }]"),
     (
         AGENT,

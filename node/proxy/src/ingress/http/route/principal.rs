@@ -1,7 +1,7 @@
 //! Finds the principal of a request, from its token or the certificate of its client.
 
 use http::{HeaderValue, Request};
-use mesh_core::config::{AuthSpec, Authorities};
+use mesh_core::config::{AuthSpec, Authorities, TokenTable};
 use mesh_io::http::body::ReceivedBody;
 use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;
@@ -13,7 +13,7 @@ use crate::ingress::http::revocation::RequestAdmission;
 use crate::ingress::tls::ONLY_USERS;
 
 impl Lookup<'_> {
-    /// Returns the principal, and a `Set-Cookie` for the response. Records a token in `admission`.
+    /// Returns the principal, and a `Set-Cookie` for the response. Records a token or a ticket in `admission`.
     pub(super) fn authenticate(
         &self,
         request: &mut Request<ReceivedBody>,
@@ -25,23 +25,35 @@ impl Lookup<'_> {
         match (auth, &tls.client_ca) {
             // The login service is queried later, with `Route::login`.
             (AuthSpec::Open | AuthSpec::Login(_), None) => Ok((ingress.actor(None), None)),
-            (AuthSpec::Tokens(tokens), None) => {
-                let method = request.method().clone();
-                auth::at_site(tokens, name, &method, request.headers_mut(), |origin| {
-                    self.client.is_own_origin(origin)
-                })
-                .inspect(|(token, _)| admission.token = Some(token.digest))
-                .map(|(token, cookie)| (token.principal.into(), cookie))
-                .map_err(|error| ErrorResponse::unauthorized_at_site(error, request.uri().path()))
-            }
+            (AuthSpec::Tokens(tokens), None) => self.by_token(request, tokens, name, admission),
+            (AuthSpec::Sso(sso), None) => self.by_ticket(request, sso, name, admission),
             (AuthSpec::ClientCa(required), _) => Ok((self.by_certificate(required, name)?, None)),
             (AuthSpec::Users, None) if tls.certificate().is_some() => Ok((self.by_user()?, None)),
-            (AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_), Some(_))
+            (
+                AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_),
+                Some(_),
+            )
             | (AuthSpec::Users, _) => {
                 self.connection.closing.cancel();
                 Err(ErrorResponse::misdirected(name))
             }
         }
+    }
+
+    pub(super) fn by_token(
+        &self,
+        request: &mut Request<ReceivedBody>,
+        tokens: &TokenTable,
+        name: &str,
+        admission: &mut RequestAdmission,
+    ) -> Result<(Actor, Option<HeaderValue>), ErrorResponse> {
+        let method = request.method().clone();
+        auth::at_site(tokens, name, &method, request.headers_mut(), |origin| {
+            self.client.is_own_origin(origin)
+        })
+        .inspect(|(token, _)| admission.token = Some(token.digest))
+        .map(|(token, cookie)| (token.principal.into(), cookie))
+        .map_err(|error| ErrorResponse::unauthorized_at_site(error, request.uri().path()))
     }
 
     /// Returns the principal of a client with the certificate of a user of this cluster.

@@ -144,7 +144,7 @@ impl Lookup<'_> {
     }
 
     /// Whether the site is served at this ingress, and to the client's address.
-    fn admits_client(&self, site: &Site) -> bool {
+    pub(super) fn admits_client(&self, site: &Site) -> bool {
         self.settings.config.serves(site) && site.allow_from.admits(self.client.address)
     }
 }

@@ -17,6 +17,7 @@ use crate::ingress::auth;
 use crate::ingress::http::login::{IdentityFields, LoginQuery};
 use crate::ingress::http::path::Scheme;
 use crate::ingress::http::respond::ErrorResponse;
+use crate::ingress::http::sso::LoginStep;
 use crate::ingress::http::{hosts, preflight, webdav};
 
 impl Lookup<'_> {
@@ -51,6 +52,10 @@ impl Lookup<'_> {
         {
             check_loopback(sites, name, request.headers())
                 .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
+        }
+        let has_sso = found.sites().any(|site| site.sso().is_some());
+        if has_sso && let Some(response) = self.answer_login_path(request, name, &found) {
+            return Err(response);
         }
         let path = request.uri().path();
         let site = found
@@ -90,7 +95,10 @@ impl Lookup<'_> {
             .and_then(|path| path.try_into().ok());
         let path =
             path.ok_or_else(|| ErrorResponse::bad_request("the path cannot be forwarded"))?;
-        let needs_credentials = matches!(self.auth(site), AuthSpec::Tokens(_) | AuthSpec::Login(_));
+        let needs_credentials = matches!(
+            self.auth(site),
+            AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_)
+        );
         let is_open_preflight = site.open_preflight && needs_credentials && self.is_preflight;
         let auth = if is_open_preflight {
             &AuthSpec::Open
@@ -113,6 +121,10 @@ impl Lookup<'_> {
             let of_sites = found.sites().filter_map(|site| site.auth.as_ref());
             of_sites.chain([&config.auth])
         };
+        let login_step = site
+            .login_url
+            .as_ref()
+            .and_then(|url| LoginStep::of(request, url, sites));
         auth::remove_tokens(auths(), request.headers_mut());
         let login = auth.login();
         let query = login.map(|login| {
@@ -126,9 +138,12 @@ impl Lookup<'_> {
         let route = Route {
             is_anonymous: *auth == AuthSpec::Open,
             login: query.transpose()?,
+            visitor: admission.visitor.clone(),
+            login_step,
             is_open_preflight,
             cookie,
             identity_fields: IdentityFields::new(login, auths().filter_map(AuthSpec::login))
+                .with_sso(has_sso)
                 .with_edits(site.request_headers.as_deref()),
             client: self.client.clone(),
             actor,

@@ -1,0 +1,92 @@
+//! Authenticates a request at a site with `auth.sso`, by its ticket or by a token.
+
+use http::{HeaderValue, Request};
+use mesh_core::api::sso::PATH;
+use mesh_core::config::{Site, SsoAuth};
+use mesh_io::http::body::ReceivedBody;
+use mesh_proto::actor::Actor;
+use mesh_proto::site::NameMatch;
+
+use super::Lookup;
+use crate::access_log::logins::Secret;
+use crate::ingress::auth::TOKEN_HEADER;
+use crate::ingress::http::respond::ErrorResponse;
+use crate::ingress::http::revocation::RequestAdmission;
+use crate::ingress::http::sso::{SiteLogin, is_from_browser, is_navigation};
+
+impl Lookup<'_> {
+    /// Returns the ingress as the principal of a person. A grant of her own would also permit `mesh forward` to the target,
+    /// with forged header fields.
+    pub(super) fn by_ticket(
+        &self,
+        request: &mut Request<ReceivedBody>,
+        sso: &SsoAuth,
+        name: &str,
+        admission: &mut RequestAdmission,
+    ) -> Result<(Actor, Option<HeaderValue>), ErrorResponse> {
+        if let Some(tokens) = &sso.tokens
+            && request.headers().contains_key(TOKEN_HEADER)
+        {
+            return self.by_token(request, tokens, name, admission);
+        }
+        let refusal = match self.site_login(request, sso, name)?.admit() {
+            Ok(visitor) => {
+                self.access.set_actor(&visitor.actor);
+                admission.visitor = Some(visitor);
+                return Ok((self.ingress.actor(None), None));
+            }
+            Err(refusal) => refusal,
+        };
+        let mut guess = None;
+        if let Some(tokens) = &sso.tokens {
+            match self.by_token(request, tokens, name, admission) {
+                Err(error) if is_from_browser(request.headers()) || is_navigation(request) => {
+                    guess = error.secret.filter(|it| *it == Secret::Wrong);
+                }
+                result => return result,
+            }
+        }
+        let mut response = self.site_login(request, sso, name)?.refuse(&refusal);
+        response.secret = guess.or(response.secret);
+        Err(response)
+    }
+
+    /// Returns the response for a path of the login. The host has these even if its sites have only other paths.
+    pub(super) fn answer_login_path(
+        &self,
+        request: &Request<ReceivedBody>,
+        name: &str,
+        found: &NameMatch<'_, Site>,
+    ) -> Option<ErrorResponse> {
+        if !request.uri().path().starts_with(PATH) {
+            return None;
+        }
+        let with_sso = found.sites().filter(|site| site.sso().is_some());
+        let site = with_sso.min_by_key(|site| !self.admits_client(site))?;
+        let response = self
+            .site_login(request, site.sso()?, name)
+            .ok()?
+            .answer_own_path()?;
+        self.access.set_site(site.label.as_str().into());
+        Some(response)
+    }
+
+    fn site_login<'a>(
+        &'a self,
+        request: &'a Request<ReceivedBody>,
+        sso: &'a SsoAuth,
+        host: &'a str,
+    ) -> Result<SiteLogin<'a>, ErrorResponse> {
+        let login_url = self.settings.login_url.as_ref();
+        Ok(SiteLogin {
+            request,
+            client: &self.client,
+            access: self.access,
+            host,
+            sso,
+            login_url: login_url
+                .ok_or_else(|| ErrorResponse::unavailable("no site has a login_url".into()))?,
+            tickets: &self.server.tickets,
+        })
+    }
+}

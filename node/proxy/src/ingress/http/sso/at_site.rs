@@ -1,0 +1,296 @@
+//! The steps of a login at the host name of a site: its start, the arrival of the ticket, and the logout.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use data_encoding::BASE64URL_NOPAD;
+use http::{HeaderMap, Method, Request};
+use mesh_core::api::sso::web::digest_of;
+use mesh_core::config::{LoginUrl, SsoAuth};
+use mesh_io::http::body::ReceivedBody;
+use mesh_io::http::request_target;
+use mesh_proto::refusal::Reason;
+
+use super::cookies::{self, Cookie, SECRET_SECS, VALUE_BYTES_MAX};
+use super::state::{
+    LoginState, RESTARTED_BY_SITE, STATE_BYTES_MAX, StepQuery, own_path, start_url,
+};
+use super::{LOGOUT_PATH, START_PATH, TICKET_PATH, TicketCache, Visitor, responses};
+use crate::ingress::http::access::AccessLogEntry;
+use crate::ingress::http::forwarded::Client;
+use crate::ingress::http::page::PageRequest;
+use crate::ingress::http::respond::ErrorResponse;
+use crate::ingress::http::route::requested;
+use crate::ingress::{IngressContext, auth};
+
+/// How long after a login a refusal is final, in seconds. Later, a new ticket may have the missing group.
+const FRESH_SECS: i64 = 10;
+
+/// How long a long first URL waits for the end of its login, in seconds.
+const RETURN_SECS: i64 = 900;
+
+/// The longest first URL that fits into a cookie, in bytes.
+const RETURN_BYTES_MAX: usize = 2800;
+
+/// Replaces the ticket, so that the provider's session does not log the next visitor in unasked.
+const LOGGED_OUT: &str = "logged-out";
+
+/// A request to a host name that has a site with `auth.sso`.
+pub(in crate::ingress::http) struct SiteLogin<'a> {
+    pub(in crate::ingress::http) request: &'a Request<ReceivedBody>,
+    pub(in crate::ingress::http) client: &'a Client,
+    pub(in crate::ingress::http) access: &'a AccessLogEntry,
+    pub(in crate::ingress::http) host: &'a str,
+    pub(in crate::ingress::http) sso: &'a SsoAuth,
+    pub(in crate::ingress::http) login_url: &'a LoginUrl,
+    pub(in crate::ingress::http) tickets: &'a TicketCache,
+}
+
+/// Why a request has no ticket that admits it.
+pub(in crate::ingress::http) enum TicketRefusal {
+    Missing,
+    Invalid(String),
+    /// The person is denied, or is not in `auth.sso`.
+    NotAllowed(Arc<Visitor>),
+    CrossSite,
+}
+
+impl SiteLogin<'_> {
+    /// Returns the person whose ticket admits the request.
+    pub(in crate::ingress::http) fn admit(&self) -> Result<Arc<Visitor>, TicketRefusal> {
+        let visitor =
+            self.verify(&stored_ticket(self.request.headers()).ok_or(TicketRefusal::Missing)?);
+        let visitor = visitor.map_err(TicketRefusal::Invalid)?;
+        if self.is_cross_site() {
+            return Err(TicketRefusal::CrossSite);
+        }
+        if visitor.denial.is_some() || self.sso.entry_for(&visitor.actor).is_none() {
+            return Err(TicketRefusal::NotAllowed(visitor));
+        }
+        Ok(visitor)
+    }
+
+    /// Begins a login if that can help, and otherwise explains the refusal.
+    pub(in crate::ingress::http) fn refuse(&self, refusal: &TicketRefusal) -> ErrorResponse {
+        match refusal {
+            TicketRefusal::CrossSite => return cross_site(),
+            TicketRefusal::Missing => {}
+            TicketRefusal::Invalid(why) => self.access.set_error(why.clone()),
+            TicketRefusal::NotAllowed(visitor) => self.access.set_actor(&visitor.actor),
+        }
+        let path = request_target::encoded(requested(self.request));
+        let is_navigation = is_navigation(self.request);
+        if is_navigation && !self.has_just_logged_in() {
+            return self.start(&path, false, 0);
+        }
+        let start = |switch| start_url(&self.origin(), &path, switch);
+        if let TicketRefusal::NotAllowed(visitor) = refusal {
+            let why = visitor.denial.clone().unwrap_or_else(|| {
+                let site = self.access.site().unwrap_or(self.host);
+                format!(
+                    "auth.sso of the site {site} names neither {} nor a group of that person",
+                    visitor.actor
+                )
+            });
+            visitor.record_refusal(self.context(), &why);
+            self.access.set_error(why);
+            let mut response = responses::no_access(&visitor.refusal_message(), start(true));
+            response.reason = Some(Reason::NotAllowed);
+            response
+        } else if is_navigation {
+            responses::not_completed(Some(start(false)))
+        } else {
+            responses::login_needed(start(false))
+        }
+    }
+
+    /// Returns the response if the path is one of a login.
+    pub(in crate::ingress::http) fn answer_own_path(&self) -> Option<ErrorResponse> {
+        let query = StepQuery::of(self.request);
+        Some(match self.request.uri().path() {
+            TICKET_PATH => self.receive_ticket(query),
+            START_PATH | LOGOUT_PATH if self.is_cross_site() => cross_site(),
+            START_PATH => self.start(&query.path, query.switch, 0),
+            LOGOUT_PATH => self.log_out(),
+            _ => return None,
+        })
+    }
+
+    fn start(&self, path: &str, switch: bool, restarts: u8) -> ErrorResponse {
+        let headers = self.request.headers();
+        // Another tab may be logging in with the existing secret.
+        let secret = self
+            .secret()
+            .map_or_else(|| cookies::new_secret(self.context()), str::to_owned);
+        let without_query = path.split('?').next().unwrap_or_default();
+        let path = [path, without_query]
+            .into_iter()
+            .find(|it| it.len() <= RETURN_BYTES_MAX)
+            .unwrap_or("/");
+        let mut state = LoginState {
+            host: self.host.to_owned(),
+            browser: digest_of(&secret),
+            path: path.to_owned(),
+            restarts,
+            switch: switch || Cookie::Ticket.get(headers) == Some(LOGGED_OUT.as_bytes()),
+        };
+        let is_long = state.encode().len() > STATE_BYTES_MAX;
+        if is_long {
+            state.path.clear();
+        }
+        let response = responses::redirect(state.url_at(self.login_url)).with_cookie(
+            Cookie::Browser,
+            &secret,
+            SECRET_SECS,
+        );
+        if !is_long {
+            return response;
+        }
+        response.with_cookie(
+            Cookie::Return,
+            &BASE64URL_NOPAD.encode(path.as_bytes()),
+            RETURN_SECS,
+        )
+    }
+
+    fn receive_ticket(&self, query: StepQuery) -> ErrorResponse {
+        let state = LoginState::decode(&query.state);
+        let (path, restarts) = state
+            .as_ref()
+            .map_or(("/", RESTARTED_BY_SITE), |it| (&it.path, it.restarts));
+        let Some(ticket) = query.ticket else {
+            return responses::not_completed(Some(start_url(&self.origin(), path, false)));
+        };
+        match self.verify(ticket.as_bytes()) {
+            Ok(visitor) => return self.store(&ticket, &visitor, path),
+            Err(why) => self.access.set_error(why),
+        }
+        if restarts < RESTARTED_BY_SITE {
+            return self.start(path, false, RESTARTED_BY_SITE);
+        }
+        // The ticket may be for the browser of someone who has sent a link, so it must not stay in the address bar.
+        let state = state.as_ref().map(LoginState::encode).unwrap_or_default();
+        responses::redirect(format!("{}{TICKET_PATH}?state={state}", self.origin()))
+    }
+
+    /// Stores a verified ticket, and returns to the first URL.
+    fn store(&self, ticket: &str, visitor: &Visitor, path: &str) -> ErrorResponse {
+        self.access.set_actor(&visitor.actor);
+        let headers = self.request.headers();
+        let long_path = Cookie::Return.get(headers).filter(|_| path.is_empty());
+        let long_path =
+            long_path.and_then(|it| String::from_utf8(BASE64URL_NOPAD.decode(it).ok()?).ok());
+        let url = format!(
+            "{}{}",
+            self.origin(),
+            own_path(long_path.as_deref().unwrap_or(path))
+        );
+        let secs = (visitor.not_after() - self.context().env.clock.unix_time()).max(1);
+        let (first, rest) = ticket
+            .split_at_checked(VALUE_BYTES_MAX)
+            .unwrap_or((ticket, ""));
+        let browser = digest_of(self.secret().unwrap_or_default());
+        let mut response = responses::redirect(url)
+            .with_cookie(Cookie::Ticket, first, secs)
+            .with_cookie(Cookie::Fresh, &browser, secs.min(FRESH_SECS));
+        if first.len() == VALUE_BYTES_MAX {
+            response = response.with_cookie(Cookie::TicketRest, rest, secs);
+        }
+        if long_path.is_some() {
+            response = response.without_cookie(Cookie::Return);
+        }
+        response
+    }
+
+    fn log_out(&self) -> ErrorResponse {
+        if let Ok(visitor) | Err(TicketRefusal::NotAllowed(visitor)) = self.admit() {
+            self.access.set_actor(&visitor.actor);
+        }
+        // Without the secret, a ticket in the browser's history is useless.
+        responses::logged_out(start_url(&self.origin(), "/", true))
+            .with_cookie(Cookie::Ticket, LOGGED_OUT, SECRET_SECS)
+            .without_cookie(Cookie::TicketRest)
+            .without_cookie(Cookie::Fresh)
+            .without_cookie(Cookie::Browser)
+    }
+
+    fn verify(&self, ticket: &[u8]) -> Result<Arc<Visitor>, String> {
+        let secret = self
+            .secret()
+            .ok_or("the browser has not sent the cookie that belongs to its ticket")?;
+        self.tickets
+            .verify(self.context(), ticket, secret, self.host)
+    }
+
+    /// A login does not count if a slower tab has replaced its secret since.
+    fn has_just_logged_in(&self) -> bool {
+        let fresh = Cookie::Fresh.get(self.request.headers());
+        fresh
+            .zip(self.secret())
+            .is_some_and(|(fresh, secret)| fresh == digest_of(secret).as_bytes())
+    }
+
+    fn secret(&self) -> Option<&str> {
+        Cookie::Browser.secret(self.request.headers())
+    }
+
+    /// `SameSite` does not stop the pages of other names in the same domain, such as shares.
+    fn is_cross_site(&self) -> bool {
+        let (method, headers) = (self.request.method(), self.request.headers());
+        auth::is_cross_site(method, headers, |origin| self.client.is_own_origin(origin))
+            && !is_navigation(self.request)
+    }
+
+    /// The port is from the config, because another program may have a port that a client names.
+    fn origin(&self) -> LoginUrl {
+        LoginUrl {
+            host: self.host.to_owned(),
+            port: self.sso.port.unwrap_or(self.login_url.port),
+        }
+    }
+
+    fn context(&self) -> &IngressContext {
+        &self.access.ingress.context
+    }
+}
+
+fn cross_site() -> ErrorResponse {
+    ErrorResponse::new(
+        Reason::NotAllowed,
+        "a login is not accepted from a page of another site",
+    )
+}
+
+fn stored_ticket(headers: &HeaderMap) -> Option<Cow<'_, [u8]>> {
+    let first = Cookie::Ticket
+        .get(headers)
+        .filter(|it| *it != LOGGED_OUT.as_bytes())?;
+    if first.len() < VALUE_BYTES_MAX {
+        return Some(first.into());
+    }
+    Some(
+        [first, Cookie::TicketRest.get(headers).unwrap_or_default()]
+            .concat()
+            .into(),
+    )
+}
+
+/// Whether a 401 for Basic authentication would open a dialog.
+pub(in crate::ingress::http) fn is_from_browser(headers: &HeaderMap) -> bool {
+    headers.contains_key("sec-fetch-dest")
+}
+
+/// Whether a browser loads the page of a tab. Frames and scripts cannot follow a login, because their cookies at the
+/// other hosts may be blocked.
+pub(in crate::ingress::http) fn is_navigation(request: &Request<ReceivedBody>) -> bool {
+    let field = |name| request.headers().get(name).map(http::HeaderValue::as_bytes);
+    request.method() == Method::GET
+        && match (field("sec-fetch-dest"), field("sec-fetch-mode")) {
+            (Some(b"document"), _) => true,
+            // A navigation that a service worker repeats has no destination.
+            (None | Some(b"empty"), None | Some(b"navigate" | b"same-origin")) => {
+                field("origin").is_none() && PageRequest::of(request).is_some()
+            }
+            _ => false,
+        }
+}
