@@ -88,6 +88,7 @@ admission() {
     refused mesh ssh deploy@a1
     expect 1 --replace admit_ops --account deploy=user:job-other
     admit_ops --account deploy=user:job-other --replace
+    expect 1 'also admits others' admit_ops --remove
     mesh ssh deploy@a1 true
     keygen next-ca
     setup next-ca.pub --account deploy=user:job-other --replace
@@ -209,6 +210,9 @@ settings() {
     done
     configure 'Mistyped yes'
     expect 1 Mistyped admit_ops
+    mount --bind sshd_config /etc/ssh/sshd_config
+    expect 0 'assuming the defaults' mesh setup ssh --account deploy --remove
+    expect 1 'may read others' mesh setup ssh --account deploy --remove
 }
 
 trap 'cat sshd.log >&2' EXIT

@@ -58,7 +58,11 @@ pub(super) fn with_rights<T>(
         setgroups(&groups)?;
         return result;
     }
-    let or_root = if cfg!(linux) { " or as root" } else { "" };
+    let or_root = if cfg!(linux) && account.uid != 0 {
+        " or as root"
+    } else {
+        ""
+    };
     let why = format!("this command must run as {}{or_root}", account.name);
     Err(io::Error::new(ErrorKind::PermissionDenied, why))
 }

@@ -112,8 +112,7 @@ fn lines(args: &SshArgs) -> Result<Vec<(&str, Option<String>)>, CliError> {
             )));
         }
         if lines.iter().all(|(known, _)| known != name) {
-            let same = args.account.iter().filter(|other| other.name == *name);
-            let all = Vec::from_iter(same.flat_map(|same| same.principals.clone()));
+            let all = args.principals(name);
             let line = authority
                 .as_ref()
                 .map(|key| line::new(key, &all, &args.from));
@@ -121,6 +120,26 @@ fn lines(args: &SshArgs) -> Result<Vec<(&str, Option<String>)>, CliError> {
         }
     }
     Ok(lines)
+}
+
+/// An operator who names a group with `--remove` does not expect that others lose their access too.
+fn check_removal(files: &[KeysFile], named: &[String]) -> Result<(), String> {
+    let mut lines = files.iter().flat_map(|file| line::marked(&file.content));
+    match lines.find(|old| !named.is_empty() && line::admits_others(old, named)) {
+        Some(old) => Err(format!(
+            "this line also admits others:\n  {old}\nname those who stay and use --replace, or name only the account to remove all"
+        )),
+        None => Ok(()),
+    }
+}
+
+impl SshArgs {
+    /// Those of each `--account` with this name.
+    fn principals(&self, name: &str) -> Vec<String> {
+        let same = self.account.iter().filter(|account| account.name == name);
+        same.flat_map(|account| account.principals.clone())
+            .collect()
+    }
 }
 
 impl AccountChange {
@@ -153,9 +172,16 @@ impl AccountChange {
                 ));
             }
         }
+        if args.remove {
+            check_removal(&files, &args.principals(name))?;
+        }
         let has_line = |file: &KeysFile| line::marked(&file.content).next().is_some();
         if let Some(index) = files.iter().position(has_line) {
             files.swap(0, index);
+        } else if args.remove && !sshd.is_known() {
+            return Err(format!(
+                "the default files of {name} have no line of this command, but sshd may read others: check its AuthorizedKeysFile"
+            ));
         }
         Ok(Self {
             files: Vec::from_iter(files.into_iter().map(|file| (file, line.take()))),

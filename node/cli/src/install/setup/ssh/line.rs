@@ -75,6 +75,13 @@ pub(super) fn new(authority: &SshPublicKey, principals: &[String], from: &[Strin
     format!("cert-authority,principals=\"{principals}\",from=\"{from}\" {authority}{MARK}")
 }
 
+/// Whether the line has a principal that is not in `named`.
+pub(super) fn admits_others(line: &str, named: &[String]) -> bool {
+    let rest = line.split("principals=\"").nth(1).unwrap_or_default();
+    let mut principals = rest.split('"').next().unwrap_or_default().split(',');
+    principals.any(|principal| named.iter().all(|name| name != principal))
+}
+
 pub(super) fn marked(content: &[u8]) -> impl Iterator<Item = String> {
     lines(content).filter(|line| is_marked(line)).map(text)
 }

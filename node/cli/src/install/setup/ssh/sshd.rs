@@ -50,6 +50,11 @@ impl SshdSettings {
         run("-TG").or_else(|_| run("-T"))
     }
 
+    /// Whether sshd has answered.
+    pub(super) fn is_known(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     /// Returns the files of this account alone. A line in a common file would open all accounts.
     pub(super) fn keys_files(&self, account: &Account) -> Result<Vec<PathBuf>, String> {
         let patterns = self.value("authorizedkeysfile").unwrap_or(DEFAULT_FILES);
@@ -86,7 +91,7 @@ impl SshdSettings {
                 "sshd refuses {name} (PermitRootLogin): use another account"
             ));
         }
-        if !self.0.is_empty() && self.value("usepam") != Some("yes") && account.is_locked() {
+        if self.is_known() && self.value("usepam") != Some("yes") && account.is_locked() {
             found.push(format!(
                 "sshd refuses {name}, because the account is locked: `usermod --password '*' {}` permits keys, but no password",
                 shell_word(Path::new(name))

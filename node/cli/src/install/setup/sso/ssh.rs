@@ -9,6 +9,7 @@ use mesh_io::message::shell_word;
 use super::SsoArgs;
 use crate::install::certs::serve::SSO_FILE;
 use crate::install::certs::ssh_ca::SSH_CA_FILE;
+use crate::install::setup::checksum;
 use crate::install::setup::host::Host;
 use crate::install::setup::node::find_config;
 use crate::install::setup::plan::{Content, Plan, read};
@@ -67,7 +68,7 @@ pub(super) fn config(args: &SsoArgs, path: &Path, wanted: String) -> (String, Co
     let with_key = |text: &str| text.replacen("\n[sso]\n", &table, 1);
     let existing = read(path).unwrap_or_default();
     // With the key, the file is compared as in every other run.
-    if !has_key(&existing) && existing.starts_with(&wanted) {
+    if !has_key(&existing) && checksum::strip(&existing).starts_with(&wanted) {
         (with_key(&existing), Content::Changed)
     } else {
         (with_key(&wanted), Content::Beginning)
