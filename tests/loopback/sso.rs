@@ -5,12 +5,15 @@ mod exchange;
 mod hostile;
 mod hostile_server;
 mod jobs;
+mod names;
 mod outages;
 mod people;
 mod providers;
 mod ssh;
 mod status;
 mod tokens;
+mod trials;
+mod web_client;
 
 use anyhow::{Context as _, ensure};
 use certs::Credentials;

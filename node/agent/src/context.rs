@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::develop::DevelopContext;
 use crate::identity::IdentityContext;
+use crate::identity::signer::sso;
 use crate::pool::{PoolContext, PoolParts};
 use crate::serve::ServeContext;
 use crate::serve::share::ShareOptions;
@@ -57,6 +58,7 @@ impl AgentContext {
     /// continue, except those to proxies that the new config does not trust, and those that `end_revoked` ends.
     pub fn reload(&self, new: AgentSpec) -> Reloaded {
         let (config, reloaded) = self.config().apply_reload(new);
+        sso::warn_of_renaming(&self.identity, &config.keys.sso);
         self.pool
             .node_metrics
             .set_credentials(&config.common.credentials);

@@ -65,9 +65,9 @@ impl IdentityContext {
         self.pool.config()
     }
 
-    /// Sets the result for one of the signer's services. Returns whether it has begun or ceased to fail.
-    fn set_service_error(&self, service: &ServiceName, error: Option<&str>) -> bool {
-        let has_changed = self.service_errors.now().contains_key(service) != error.is_some();
+    /// Sets the result for one of the signer's services.
+    fn set_service_error(&self, service: &ServiceName, error: Option<&str>) {
+        let has_changed = self.service_errors.now().get(service).map(String::as_str) != error;
         if has_changed {
             self.service_errors.edit(|errors| {
                 match error {
@@ -76,6 +76,5 @@ impl IdentityContext {
                 };
             });
         }
-        has_changed
     }
 }

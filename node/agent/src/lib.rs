@@ -37,7 +37,7 @@ mod start;
 pub use self::context::AgentContext;
 pub use self::develop::{tap, workload};
 pub use self::identity::applicant;
-pub use self::identity::signer::sso::check_provider as check_sso_provider;
+pub use self::identity::signer::sso::{CheckedProvider, check_provider as check_sso_provider};
 pub use self::pool::dialer::{self, DialRefused, Dialer, DialerError};
 pub use self::pool::{foreign, tunnel};
 pub use self::report::Observer;

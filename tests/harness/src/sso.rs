@@ -42,7 +42,9 @@ pub use self::fleet::{CONTACT, SsoFleet};
 pub use self::http_proxy::HttpProxy;
 pub use self::keys::{Key, Signature};
 pub use self::laptop::{Forward, Laptop, Login, Outcome};
-pub use self::provider::{Behaviour, CLIENT_ID, Health, Provider, unix_seconds};
+pub use self::provider::{
+    Behaviour, CLIENT_ID, Health, Provider, WEB_CLIENT_ID, WEB_SECRET, unix_seconds,
+};
 use crate::Result;
 use crate::probe::PATIENCE;
 

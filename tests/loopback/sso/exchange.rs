@@ -140,13 +140,18 @@ pub(super) fn finish(sso: &SsoFleet, proof: &Value) -> Result<Answer> {
 pub(super) fn code(sso: &SsoFleet) -> Result<Value> {
     let Answer { status, body } = post(sso, "/start", &json!({"device": false}))?;
     ensure!(status == 200, "{body}");
-    let text = |name: &str| body[name].as_str().unwrap();
+    authorize(sso, &body, &sso.redirect_address())
+}
+
+/// As [`code`], with this answer to `/start`.
+pub(super) fn authorize(sso: &SsoFleet, start: &Value, redirect: &str) -> Result<Value> {
+    let text = |name: &str| start[name].as_str().unwrap();
     let mut url = text("authorization_endpoint").to_owned();
     for (name, value) in [
         ("response_type", "code"),
         ("client_id", text("client_id")),
         ("scope", text("scope")),
-        ("redirect_uri", &sso.redirect_address()),
+        ("redirect_uri", redirect),
         ("state", "s-1"),
         ("nonce", NONCE),
         ("code_challenge", CHALLENGE),

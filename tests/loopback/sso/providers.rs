@@ -133,6 +133,21 @@ fn authentik() -> Result {
 }
 
 #[test]
+fn glewlwyd() -> Result {
+    let (mut sso, laptop) = (SsoFleet::start("")?, Laptop::new()?);
+    sso.provider
+        .set(|it| (it.secret, it.needs_basic) = (Some("a-secret".into()), true));
+    sso.fleet.write("secret", "a-secret")?;
+    sso.configure("client_secret_file = 'secret'\ndevice = true")?;
+    login(&sso)?.user()?;
+    let device = laptop.begin(&format!("{} --device", sso.login_line()))?;
+    sso.provider.confirm_device(true)?;
+    device.finish()?.expect(0, "sso-alice")?;
+    assert!(!sso.logs().contains("people cannot log in"));
+    Ok(())
+}
+
+#[test]
 fn an_https_provider_is_verified_also_through_an_http_proxy() -> Result {
     let mut sso = SsoFleet::start_with(CLUSTER, Provider::start_https()?, "ca = 'web.pem'")?;
     post(&sso, "/start", &json!({"device": false}))?.is_error(502, "sso.ca")?;

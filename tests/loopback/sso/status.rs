@@ -6,10 +6,10 @@ use serde_json::json;
 
 use super::exchange::{finish, login, post};
 
-const REJECTED: &str = "the identity provider rejects the client secret";
+pub(super) const REJECTED: &str = "the identity provider rejects the client secret";
 
 /// Waits until the output of a verb at the proxy has `text`, or does not have it.
-fn shows(sso: &SsoFleet, verb: &str, text: &str, is_shown: bool) -> Result {
+pub(super) fn shows(sso: &SsoFleet, verb: &str, text: &str, is_shown: bool) -> Result {
     let (laptop, line) = (
         Laptop::new()?,
         format!("{verb} --admin {}", sso.fleet.proxies[0].url()),

@@ -17,7 +17,7 @@ use data_encoding::BASE64;
 use http::Extensions;
 use http::StatusCode;
 use mesh_core::api::admin_api::{DenyRequest, Person, PersonQuery};
-use mesh_core::api::sso::PERSON_PATH;
+use mesh_core::api::sso::{PERSON_PATH, web};
 use mesh_core::config::{Lifetimes, LifetimesFile, RenewalSettings};
 use mesh_core::link::denied;
 use mesh_core::link::quic::TunnelStream;
@@ -70,6 +70,8 @@ pub(crate) async fn serve(
         .route(renewal::PATH, post(renew))
         .route(denied::SIGNER_PATH, post(deny))
         .route(PERSON_PATH, post(person))
+        .route(web::START_PATH, post(sso::web::start))
+        .route(web::REDEEM_PATH, post(sso::web::redeem))
         .layer(DefaultBodyLimit::max(renewal::BODY_BYTES_MAX))
         .with_state(Caller {
             agent,

@@ -8,6 +8,7 @@
 //! | `site.rs` | the site that carries those requests, and the meaning of its errors |
 //! | `browser.rs`, `page.rs` | the login in a browser, and the page with its result |
 //! | `device.rs` | the login without a browser |
+//! | `trial.rs` | `--test` |
 
 mod address;
 mod browser;
@@ -16,6 +17,7 @@ mod page;
 mod signer;
 mod site;
 mod sso;
+mod trial;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -73,6 +75,9 @@ pub(crate) struct LoginArgs {
     /// Only print the address that the browser must open.
     #[arg(long, group = "sso")]
     no_browser: bool,
+    /// Print the claims that the signer's rules use, and the resulting name and groups; store nothing.
+    #[arg(long, group = "sso")]
+    test: bool,
     /// A proxy, HOST[:PORT] or a URL, in place of those of the file or the signer; may be repeated.
     #[arg(long, value_name = "ADDR", value_delimiter = ',', conflicts_with_all = ["list", "cluster"])]
     proxy: Vec<String>,
@@ -127,6 +132,7 @@ impl LoginArgs {
             || self.token_file.is_some()
             || self.no_browser
             || self.switch_account
+            || self.test
     }
 
     /// Whether the argument is an address, and not a file.
@@ -145,7 +151,7 @@ pub(crate) fn login(args: &LoginArgs) -> Result<(), CliError> {
         (Some(path), _) if !args.names_address(path) => {
             if args.has_sso_flag() {
                 return Err(CliError::Usage(format!(
-                    "{} is a file, but --ca, --device, --token-file, --switch-account and --no-browser are for an address: remove them, or write https://HOST",
+                    "{} is a file, but --ca, --device, --token-file, --switch-account, --test and --no-browser are for an address: remove them, or write https://HOST",
                     path.display()
                 )));
             }

@@ -1,7 +1,7 @@
 //! The exchange between `mesh login` and the signer's `service:sso`.
 //!
 //! A `GET` of [`PATH`] returns a [`ClusterDocument`], or opens a WebSocket. Its binary messages contain the TLS of
-//! [`certs::sso`], which carries one request to [`START_PATH`] or [`FINISH_PATH`]. An error is an
+//! [`certs::sso`], which carries one request to [`START_PATH`], [`FINISH_PATH`] or [`TEST_PATH`]. An error is an
 //! [`ApiError`](super::admin_api::ApiError). Documents with a code or a token do not implement `Debug`.
 
 pub mod web;
@@ -13,20 +13,26 @@ use std::time::Duration;
 use certs::sso::AuthorityPin;
 use http::Uri;
 use mesh_io::http::web::is_loopback_name;
-use mesh_proto::name::Cluster;
+use mesh_proto::name::{Cluster, NodeName, UserGroup};
 use serde::{Deserialize, Serialize};
 
 /// The name of the signer's service.
 pub const SERVICE: &str = "sso";
 
 /// The only cause for which the service fails its health check, with the remedy.
-pub const CLIENT_REJECTED: &str = "the identity provider rejects the client secret: correct sso.client_secret_file or sso.client_id at the signer";
+pub const CLIENT_REJECTED: &str = "the identity provider rejects the client secret: correct sso.client_secret_file or sso.web_client_secret_file at the signer, whose log names the client";
+
+/// Continues the name of a key whose change has this effect.
+pub const RENAMES_PEOPLE: &str = "changes people's names, so deny entries and grants with the old names no longer apply to them: repeat those for the new names";
 
 /// The path of the site that leads to it.
 pub const PATH: &str = "/.well-known/mesh";
 
 pub const START_PATH: &str = "/start";
 pub const FINISH_PATH: &str = "/finish";
+
+/// A path of its own, because a signer of version 0.4.0 would ignore a field, and issue a certificate.
+pub const TEST_PATH: &str = "/test";
 
 /// The path of `service:renew` at which a proxy requests the name for an address.
 pub const PERSON_PATH: &str = "/person";
@@ -93,6 +99,32 @@ pub struct FinishRequest {
     /// A public Ed25519 key in the format of OpenSSH. A signer without an ssh CA ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ssh_key: Option<String>,
+}
+
+/// The request to [`TEST_PATH`]. Its answer is a [`Tested`], or a [`Pending`] with the status 202.
+#[derive(Serialize, Deserialize)]
+pub struct TestRequest {
+    pub proof: Proof,
+}
+
+/// The result of the signer's rules for a confirmed account.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Tested {
+    /// Each claim that the rules use, and its value in JSON unless it is missing. A shortened value ends with `…`.
+    pub claims: Vec<(String, Option<String>)>,
+    /// The names of the remaining claims, for display.
+    pub other_claims: String,
+    pub verdict: TestVerdict,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TestVerdict {
+    Accepted {
+        name: NodeName,
+        groups: Vec<UserGroup>,
+    },
+    Refused(String),
 }
 
 /// The evidence from which the signer learns who logs in.
@@ -199,6 +231,16 @@ pub fn secure_url(text: &str) -> Option<Uri> {
         && !authority.as_str().contains('@')
         && has_port == authority.port().is_some();
     (is_secure && is_plain).then_some(url)
+}
+
+/// The value of `prompt` with which a provider lets the person choose another account.
+pub fn switch_prompt(authorization_endpoint: &str) -> &'static str {
+    // Google lacks the second value, and many others reject the first.
+    if authorization_endpoint.starts_with("https://accounts.google.com/") {
+        "select_account"
+    } else {
+        "login"
+    }
 }
 
 /// Whether a pattern of principals, such as `user:*`, can match the name of a person or a job.

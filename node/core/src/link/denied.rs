@@ -26,7 +26,7 @@ pub const SIGNER_PATH: &str = "/deny";
 ///
 /// # Errors
 /// Returns the reason, for both sides to read.
-fn check(spec: &NodeSpec<impl RoleConfig>, who: &Identity) -> Result<(), String> {
+pub fn check(spec: &NodeSpec<impl RoleConfig>, who: &Identity) -> Result<(), String> {
     if spec.deny.has_identity(who) {
         return Err(format!(
             "{who} is denied by {} (tls.deny in its config)",

@@ -13,7 +13,7 @@ use http_body_util::Full;
 use serde_json::{Value, json};
 
 use super::keys::{Keys, encode};
-use super::provider::{Behaviour, CLIENT_ID, patched, unix_seconds};
+use super::provider::{Behaviour, CLIENT_ID, WEB_CLIENT_ID, patched, unix_seconds};
 use crate::Result;
 
 const DISCOVERY: &str = "/.well-known/openid-configuration";
@@ -115,6 +115,7 @@ impl Endpoints {
             let error = error.to_string();
             let status = match &*error {
                 "invalid_client" | "invalid_token" => 401,
+                "unauthorized_client" => 403,
                 "not_found" => 404,
                 "authorization_pending" | "slow_down" => self.behaviour.poll_status,
                 _ => 400,
@@ -187,9 +188,15 @@ impl Endpoints {
 
     /// Logs the person in at once, as a provider does while its session lasts.
     fn authorize(&mut self, query: Form) -> Result<Answer> {
-        ensure!(query.get("client_id") == CLIENT_ID, "invalid_client");
         let redirect = query.get("redirect_uri").to_owned();
-        ensure!(self.redirects.contains(&redirect), "redirect_uri_mismatch");
+        let is_registered = match query.get("client_id") {
+            CLIENT_ID => self.redirects.contains(&redirect),
+            WEB_CLIENT_ID => {
+                redirect.starts_with("https://") && redirect.ends_with("/.well-known/mesh/callback")
+            }
+            _ => bail!("invalid_client"),
+        };
+        ensure!(is_registered, "redirect_uri_mismatch");
         let state = query.get("state").to_owned();
         let result = match self.new_code(query) {
             Ok(code) => ("code", code),
@@ -232,7 +239,9 @@ impl Endpoints {
     }
 
     fn begin_device(&mut self, credential: &str, form: &Form) -> Result<Value> {
-        self.authenticate(credential, form)?;
+        let client = self.authenticate(credential, form)?;
+        ensure!(client == CLIENT_ID, "unauthorized_client");
+        ensure!(form.get("client_id") == client, "invalid_request");
         let has_pkce = form.get("code_challenge_method") == "S256";
         ensure!(
             has_pkce == self.behaviour.device_needs_pkce,
@@ -254,8 +263,13 @@ impl Endpoints {
         Ok(patched(usual, &self.behaviour.device))
     }
 
-    fn authenticate(&mut self, credential: &str, form: &Form) -> Result {
+    /// Returns the id of the client.
+    fn authenticate(&mut self, credential: &str, form: &Form) -> Result<String> {
         let (id, secret) = (form.get("client_id"), form.get("client_secret"));
+        ensure!(
+            secret.is_empty() || !self.behaviour.needs_basic,
+            "unauthorized_client"
+        );
         let mut sent = (id.to_owned(), secret.to_owned());
         if let Some(encoded) = credential.strip_prefix("Basic ") {
             // A request has one method, and this one encodes both parts as in a form (RFC 6749, section 2.3).
@@ -266,19 +280,25 @@ impl Endpoints {
             let pair = Form::parse(format!("id={id}&secret={secret}").as_bytes())?;
             sent = (pair.get("id").to_owned(), pair.get("secret").to_owned());
         }
-        let wanted = self.behaviour.secret.as_deref().unwrap_or_default();
-        ensure!(sent.0 == CLIENT_ID && sent.1 == wanted, "invalid_client");
-        Ok(())
+        let wanted = match &*sent.0 {
+            CLIENT_ID => self.behaviour.secret.as_deref().unwrap_or_default(),
+            WEB_CLIENT_ID => &self.behaviour.web_secret,
+            _ => bail!("invalid_client"),
+        };
+        ensure!(sent.1 == wanted, "invalid_client");
+        Ok(sent.0)
     }
 
     fn redeem(&mut self, credential: &str, form: &Form) -> Result<Value> {
-        self.authenticate(credential, form)?;
-        let (person, nonce) = match form.get("grant_type") {
-            "authorization_code" => self.redeem_code(form)?,
-            DEVICE_GRANT => (self.redeem_device_code(form)?, None),
+        let client = self.authenticate(credential, form)?;
+        let (person, of_login) = match form.get("grant_type") {
+            "authorization_code" => self.redeem_code(&client, form)?,
+            DEVICE_GRANT if client == CLIENT_ID => {
+                (self.redeem_device_code(form)?, json!({"aud": client}))
+            }
             _ => bail!("unsupported_grant_type"),
         };
-        let mut claims = patched(person.clone(), &json!({"aud": CLIENT_ID, "nonce": nonce}));
+        let mut claims = patched(person.clone(), &of_login);
         for name in &self.behaviour.only_in_userinfo {
             claims[*name] = Value::Null;
         }
@@ -293,17 +313,22 @@ impl Endpoints {
         )
     }
 
-    /// Returns the person and the nonce. A failed attempt also uses the code up.
-    fn redeem_code(&mut self, form: &Form) -> Result<(Value, Option<String>)> {
+    /// Returns the claims of the person and of the login. A failed attempt also uses the code up.
+    fn redeem_code(&mut self, client: &str, form: &Form) -> Result<(Value, Value)> {
         let login = self.codes.remove(form.get("code"));
         let Authorization { query, person } = login.context("invalid_grant")?;
         let verifier = form.get("code_verifier");
+        let is_own = client == query.get("client_id")
+            && form.get("redirect_uri") == query.get("redirect_uri");
         let is_valid = (43..=128).contains(&verifier.len())
             && challenge_of(verifier) == query.get("code_challenge")
-            && form.get("redirect_uri") == query.get("redirect_uri");
+            && (is_own || self.behaviour.shares_codes);
         ensure!(is_valid, "invalid_grant");
         self.secrets.push(verifier.to_owned());
-        Ok((person, Some(query.get("nonce").to_owned())))
+        Ok((
+            person,
+            json!({"aud": query.get("client_id"), "nonce": query.get("nonce")}),
+        ))
     }
 
     fn redeem_device_code(&mut self, form: &Form) -> Result<Value> {

@@ -24,8 +24,14 @@ use super::{wait, wait_for};
 use crate::Result;
 use crate::services::Service;
 
-/// The only client that the provider knows.
+/// The client of `mesh login`.
 pub const CLIENT_ID: &str = "mesh";
+
+/// The client for sites. It may use every HTTPS redirect address with the path of the callback.
+pub const WEB_CLIENT_ID: &str = "mesh-web";
+
+/// The default of [`Behaviour::web_secret`].
+pub const WEB_SECRET: &str = "web-secret";
 
 /// Whether the provider answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +51,12 @@ pub struct Behaviour {
     pub person: Value,
     /// The secret that the client must send.
     pub secret: Option<String>,
+    /// The secret that the client for sites must send.
+    pub web_secret: String,
+    /// Whether a secret in the form gets `unauthorized_client`, although discovery lists that method.
+    pub needs_basic: bool,
+    /// Whether any client can redeem a code, with any redirect address. The token still names the code's client.
+    pub shares_codes: bool,
     /// The scopes that the client may request.
     pub scopes: Vec<&'static str>,
     /// Whether the claim `groups` needs the scope of that name.
@@ -88,6 +100,9 @@ impl Default for Behaviour {
                 "sub": "u-1", "email": "alice@example.com", "email_verified": true, "groups": ["platform-ops"],
             }),
             secret: None,
+            web_secret: WEB_SECRET.into(),
+            needs_basic: false,
+            shares_codes: false,
             scopes: vec!["openid", "email", "profile"],
             groups_need_scope: false,
             only_in_userinfo: Vec::new(),

@@ -197,6 +197,38 @@ fn mistakes_change_nothing_and_runs_can_be_repeated() -> Result {
 }
 
 #[test]
+fn an_advertised_scope_is_requested_and_a_renaming_is_reported() -> Result {
+    let host = FirstHost::new(Provider::start()?)?;
+    host.add_ingress("")?;
+    let has =
+        |part| fs::read_to_string(host.at("signer/sso.toml")).is_ok_and(|it| it.contains(part));
+    host.setup("", 0, "--trust-email")?;
+    // A client that is in use keeps its scopes.
+    host.provider.set(|it| it.scopes.push("groups"));
+    host.setup("", 0, "add --scope groups")?;
+    ensure!(!has("scopes"));
+
+    fs::remove_file(host.at("signer/sso.toml"))?;
+    for _ in 0..2 {
+        host.setup("", 0, "request the scope groups")?;
+        ensure!(has(r#"scopes = ["email", "profile", "groups"]"#));
+    }
+    let output = host.setup(
+        "--scope openid --other-domain example.org --replace",
+        0,
+        "sso.toml",
+    )?;
+    ensure!(has(r#"other_domains = ["example.org"]"#) && !has(r#", "groups"]"#));
+    ensure!(!output.contains("people's names"), "{output}");
+    host.setup(
+        "--name-claim sub --replace --dry-run",
+        0,
+        "sso.name_claim changes people's names",
+    )?;
+    Ok(())
+}
+
+#[test]
 fn each_host_gets_its_own_part() -> Result {
     let host = FirstHost::new(Provider::start()?)?;
     let dir = host.dir.path();

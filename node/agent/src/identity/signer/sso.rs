@@ -6,8 +6,11 @@
 //! | file | contents |
 //! |---|---|
 //! | `routes.rs` | the requests inside TLS |
+//! | `web.rs` | the requests of proxies, for logins at sites |
+//! | `login.rs` | what both share: from a proof to a user, the deny list and the audit log |
+//! | `registration.rs` | the two clients at the provider |
 //! | `provider.rs`, `cache.rs` | requests to a provider; its addresses and keys |
-//! | `client_check.rs` | whether the provider accepts the client secret |
+//! | `client_check.rs` | whether the provider accepts the client secrets |
 //! | `token.rs` | the checks of issuer, audience and times |
 //! | `rules.rs` | the name and the groups that claims yield |
 //! | `ssh.rs` | the ssh certificate of a login |
@@ -16,11 +19,14 @@
 mod cache;
 mod client_check;
 mod limits;
+mod login;
 mod provider;
+mod registration;
 mod routes;
 mod rules;
 mod ssh;
 mod token;
+pub(super) mod web;
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -38,6 +44,7 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use mesh_core::api::sso::{self, ClusterDocument};
+use mesh_core::config::SsoKeys;
 use mesh_core::link::quic::TunnelStream;
 use mesh_io::clock::WallClock;
 use mesh_io::net::websocket::{self, Role};
@@ -57,8 +64,8 @@ use self::cache::ProviderCache;
 use self::client_check::ClientCheck;
 pub(crate) use self::client_check::run as check_client;
 use self::limits::{Client, ClientLimits, ClientPermit};
-pub use self::provider::check as check_provider;
-use self::routes::Caller;
+use self::login::Caller;
+pub use self::provider::{CheckedProvider, check as check_provider};
 pub(super) use self::rules::name_of_address;
 use crate::identity::IdentityContext;
 use crate::request_error::RequestError;
@@ -135,6 +142,14 @@ pub(crate) fn log_start(agent: &IdentityContext) {
             target: LOG_TARGET,
             "[sso] has no effect, because this agent is no signer: move it to the config of `mesh certs serve`"
         ),
+    }
+}
+
+/// Warns if a reload that applies `new` gives people other names.
+pub(crate) fn warn_of_renaming(agent: &IdentityContext, new: &SsoKeys) {
+    if let Some(key) = agent.config().keys.sso.renaming_key(new) {
+        let why = format!("{key} {}", sso::RENAMES_PEOPLE);
+        tracing::warn!(target: LOG_TARGET, why, "people get other names at their next login");
     }
 }
 

@@ -142,6 +142,11 @@ impl Plan {
         });
     }
 
+    /// Removes a file from the plan.
+    pub(super) fn withdraw(&mut self, path: &Path) {
+        self.files.retain(|file| file.path != path);
+    }
+
     /// Plans that a file does not exist.
     pub(super) fn remove(&mut self, path: PathBuf, content: Content) {
         self.files.push(PlannedFile {

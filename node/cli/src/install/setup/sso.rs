@@ -1,6 +1,7 @@
 //! `mesh setup sso`: the same command configures the signer and the proxy of a host, whichever it has.
 
 mod access;
+mod provider;
 mod proxy;
 mod signer;
 mod ssh;
@@ -39,13 +40,17 @@ pub(super) struct SsoArgs {
     /// The domain of people's addresses; by default the name of the cluster.
     #[arg(long)]
     domain: Option<Cluster>,
+    /// A further domain of addresses, as of contractors or a subsidiary; may be repeated.
+    #[arg(long, value_name = "DOMAIN")]
+    other_domain: Vec<Cluster>,
     /// A file with the client's secret, or - for standard input. Only the signer's host reads it.
     #[arg(long, value_name = "FILE")]
     client_secret_file: Option<PathBuf>,
     /// The CA of the provider's HTTPS certificate, if the system does not trust it. Only the signer's host reads it.
     #[arg(long, value_name = "FILE")]
     provider_ca: Option<PathBuf>,
-    /// A scope to request besides openid, email and profile; may be repeated.
+    /// A scope to request besides openid, email and profile; may be repeated. By default groups, if a rule uses that
+    /// claim and the provider advertises the scope.
     #[arg(long)]
     scope: Vec<String>,
     /// The claim from which names are derived, in place of email. Only administrators may be able to change it.

@@ -12,7 +12,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use data_encoding::BASE64URL_NOPAD;
 use http::{Method, StatusCode, Uri};
-use mesh_core::api::sso::{BrowserStart, Proof, Redirect, secure_url};
+use mesh_core::api::sso::{BrowserStart, Proof, Redirect, secure_url, switch_prompt};
 use mesh_io::http::serve::{CLOSE_GRACE, serve};
 use mesh_io::tasks::Tasks;
 use mesh_os::browser;
@@ -98,9 +98,7 @@ impl BrowserLogin {
             ("code_challenge_method", "S256"),
         ];
         if args.switch_account {
-            // Google lacks the first value, and many others reject the second.
-            let is_google = endpoint.starts_with("https://accounts.google.com/");
-            query.push(("prompt", if is_google { "select_account" } else { "login" }));
+            query.push(("prompt", switch_prompt(endpoint)));
         }
         let url = with_query(endpoint, &query)?;
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use mesh_core::api::sso::{DeviceStart, FinishRequest, Finished, Proof};
+use mesh_core::api::sso::{DeviceStart, Proof};
 use mesh_io::throttle::Throttle;
 use tokio::time::{Instant, sleep};
 
 use super::browser::provider_url;
-use super::signer::{Answer, Signer};
+use super::signer::{Answer, ProofRequest, Signer};
 use super::site::foreign;
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::print::remark;
@@ -22,10 +22,11 @@ const SLOW_DOWN_SECS: u64 = 5;
 /// The longest wait for the person, in seconds.
 const WAIT_SECS_MAX: u64 = 30 * 60;
 
-pub(super) async fn login(
+/// `request` creates the request that is repeated until the person has answered.
+pub(super) async fn login<R: ProofRequest>(
     signer: &Signer,
-    request: &(dyn Fn(Proof) -> FinishRequest + Sync),
-) -> Result<Finished, CliError> {
+    request: impl FnOnce(Proof) -> R,
+) -> Result<R::Output, CliError> {
     let start: DeviceStart = signer.start(true).await?;
     let url = start.verification_uri_complete.as_ref();
     // The text is printed, because the parsed address has no fragment.

@@ -13,8 +13,8 @@ const HEAD: &str = "<!doctype html>\n<html lang=en>\n<meta charset=utf-8>\n\
     <style>:root{color-scheme:light dark}\
     body{font:1rem/1.5 system-ui,sans-serif;max-width:36rem;margin:15vh auto;padding:0 1rem;overflow-wrap:anywhere}</style>";
 
-/// What the page reports, as plain text.
-pub(super) type Outcome = Result<String, String>;
+/// What the page reports, as plain text. A success also has a title.
+pub(super) type Outcome = Result<(&'static str, String), String>;
 
 pub(super) fn response(outcome: &Outcome) -> Response {
     let status = if outcome.is_ok() {
@@ -34,7 +34,7 @@ pub(super) fn response(outcome: &Outcome) -> Response {
 
 fn html(outcome: &Outcome) -> String {
     let (title, text, next) = match outcome {
-        Ok(text) => ("You are logged in", text, "You can close this page."),
+        Ok((title, text)) => (*title, text, "You can close this page."),
         Err(text) => (
             "The login failed",
             text,

@@ -13,6 +13,7 @@ use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use mesh_core::api::sso::{
     BODY_BYTES_MAX, FINISH_PATH, FinishRequest, Finished, Pending, START_PATH, StartRequest,
+    TEST_PATH, TestRequest, Tested,
 };
 use mesh_core::config::TransportSettings;
 use mesh_core::link::web::{self, WebClient};
@@ -22,6 +23,7 @@ use mesh_io::net::SystemNetwork;
 use mesh_io::net::websocket::{self, Role};
 use mesh_proto::name::Cluster;
 use rustls_pki_types::ServerName;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{CertificateError, ClientConfig};
@@ -47,9 +49,25 @@ pub(super) struct Signer {
     tls: TlsConnector,
 }
 
+/// A request that contains a proof.
+pub(super) trait ProofRequest: Serialize {
+    const PATH: &str;
+    type Output: DeserializeOwned;
+}
+
+impl ProofRequest for FinishRequest {
+    const PATH: &str = FINISH_PATH;
+    type Output = Finished;
+}
+
+impl ProofRequest for TestRequest {
+    const PATH: &str = TEST_PATH;
+    type Output = Tested;
+}
+
 /// The answer to a proof.
-pub(super) enum Answer {
-    Finished(Finished),
+pub(super) enum Answer<T> {
+    Finished(T),
     Pending(Pending),
     /// The connection or the provider has failed, with this message.
     Interrupted(String),
@@ -128,9 +146,21 @@ impl Signer {
         parse(&self.post(START_PATH, body.into()).await.map_err(failed)?)
     }
 
-    pub(super) async fn finish(&self, request: &FinishRequest) -> Result<Answer, CliError> {
+    /// Sends a proof that can be used only once.
+    pub(super) async fn redeem<R: ProofRequest>(&self, request: &R) -> Result<R::Output, CliError> {
+        match self.finish(request).await? {
+            Answer::Finished(output) => Ok(output),
+            Answer::Interrupted(why) => Err(CliError::Failed(why)),
+            Answer::Pending(_) => Err(failed("the signer has sent no certificate: try again")),
+        }
+    }
+
+    pub(super) async fn finish<R: ProofRequest>(
+        &self,
+        request: &R,
+    ) -> Result<Answer<R::Output>, CliError> {
         let body = serde_json::to_vec(request).map_err(failed)?;
-        let response = match self.post(FINISH_PATH, body.into()).await {
+        let response = match self.post(R::PATH, body.into()).await {
             Err(RequestError::Busy(why) | RequestError::Interrupted(why)) => {
                 return Ok(Answer::Interrupted(why));
             }
@@ -188,6 +218,12 @@ impl Signer {
         let response = read(response).await.map_err(broken)?;
         if response.status().is_success() {
             return Ok(response);
+        }
+        if path == TEST_PATH && response.status() == StatusCode::NOT_FOUND {
+            return Err(RequestError::Failed(format!(
+                "the signer of {} is too old for --test (up to version 0.4.0), and has issued nothing: ask the operator to upgrade it",
+                self.cluster
+            )));
         }
         let why = reason(&response).unwrap_or_else(|| response.status().to_string());
         let message = format!("cannot log in to {}: {why}", self.cluster);

@@ -12,9 +12,9 @@ use mesh_proto::name::Cluster;
 
 use super::address::LoginAddress;
 use super::browser::BrowserLogin;
-use super::signer::{Answer, Signer};
+use super::signer::Signer;
 use super::site::foreign;
-use super::{Admission, LoginArgs, connect, device, read_valid, report};
+use super::{Admission, LoginArgs, connect, device, read_valid, report, trial};
 use crate::client::identity::{self, Login, Logins, SsoOptions};
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::input::read_input;
@@ -44,10 +44,13 @@ struct Stored {
 pub(super) async fn login(args: &LoginArgs, logins: &Logins) -> Result<(), CliError> {
     let token = args.token_file.as_deref().map(read_token).transpose()?;
     let login = SsoLogin::prepare(args, logins).await?;
+    if args.test {
+        return Box::pin(trial::run(&login.signer, args, token, login.options.device)).await;
+    }
     let stored = if let Some(token) = token {
         login.redeem(Proof::Token(token)).await
     } else if login.options.device {
-        let finished = device::login(&login.signer, &|proof| login.request(proof)).await?;
+        let finished = device::login(&login.signer, |proof| login.request(proof)).await?;
         login.store(finished).await
     } else {
         login.in_browser(args).await
@@ -75,7 +78,9 @@ impl<'a> SsoLogin<'a> {
             options.proxies = identity::proxies(&args.proxy)?;
         }
         // Fails before the person has logged in, if the result could not be stored.
-        drop(logins.write().await?);
+        if !args.test {
+            drop(logins.write().await?);
+        }
 
         let mut known = logins.all()?;
         known.retain(|login| {
@@ -85,7 +90,7 @@ impl<'a> SsoLogin<'a> {
         });
         let known: Vec<_> = known.into_iter().map(|login| login.cluster).collect();
         let signer = Signer::find(&address, args.ca, &known, logins).await?;
-        if let Some(login) = logins.of(&signer.cluster) {
+        if let Some(login) = logins.of(&signer.cluster).filter(|_| !args.test) {
             check_replaceable(&login)?;
         }
         Ok(Self {
@@ -102,11 +107,14 @@ impl<'a> SsoLogin<'a> {
         let mut browser = BrowserLogin::start(&self.signer, args).await?;
         let result = async { self.redeem(browser.proof().await?).await }.await;
         let outcome = match &result {
-            Ok(Stored { credentials, .. }) => Ok(format!(
-                "You are {} in {}, until {}.",
-                credentials.identity().name,
-                self.signer.cluster,
-                format_utc(credentials.not_after())
+            Ok(Stored { credentials, .. }) => Ok((
+                "You are logged in",
+                format!(
+                    "You are {} in {}, until {}.",
+                    credentials.identity().name,
+                    self.signer.cluster,
+                    format_utc(credentials.not_after())
+                ),
             )),
             Err(error) => Err(as_typed(&error.to_string()).into_owned()),
         };
@@ -128,11 +136,8 @@ impl<'a> SsoLogin<'a> {
     }
 
     async fn redeem(&self, proof: Proof) -> Result<Stored, CliError> {
-        match self.signer.finish(&self.request(proof)).await? {
-            Answer::Finished(finished) => self.store(finished).await,
-            Answer::Interrupted(why) => Err(CliError::Failed(why)),
-            Answer::Pending(_) => Err(failed("the signer has sent no certificate: try again")),
-        }
+        let finished = self.signer.redeem(&self.request(proof)).await?;
+        self.store(finished).await
     }
 
     async fn store(&self, finished: Finished) -> Result<Stored, CliError> {

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::entrances::Entrances;
 use super::{grants, sites};
+use crate::api::sso::{PERSON_PREFIX, RENAMES_PEOPLE};
 use crate::config::rights::texts;
 use crate::config::{AgentSpec, NodeSpec, ProxySpec, RoleConfig};
 
@@ -82,6 +83,10 @@ pub(super) fn of_proxy(keys: &[String], old: &ProxySpec, new: &ProxySpec) -> Vec
 
 pub(super) fn of_agent(keys: &[String], old: &AgentSpec, new: &AgentSpec) -> Vec<AccessChange> {
     let mut changes = of_allow_list("agent.allow", &old.allow, &new.allow);
+    if let Some(key) = old.keys.sso.renaming_key(&new.keys.sso) {
+        let what = format!("{key} {RENAMES_PEOPLE}");
+        changes.push(AccessEffect::MayChange.of(format!("user:{PERSON_PREFIX}*"), what));
+    }
     changes.extend(of_node(keys, old, new, Entrances::of_listeners(old, new)));
     changes
 }

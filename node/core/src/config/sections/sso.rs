@@ -45,12 +45,27 @@ section! {
         client_id: Option<String> = None => line("client id").optional().example(r#""mesh""#).live(),
         /// A file with the client's secret, if the provider requires one.
         client_secret_file: Option<SecretFile> = None => secret_file().optional().live(),
+        /// The id of a second client at the provider, with which people log in at sites.
+        web_client_id: Option<String> = None => line("client id").optional().example(r#""mesh-web""#).live(),
+        /// A file with the secret of that client, which must have one.
+        web_client_secret_file: Option<SecretFile> = None => secret_file().optional().live(),
+        /// The issuer of that client, if the provider has one for each client.
+        web_issuer: Option<String> = None =>
+            issuer().optional().if_absent("`issuer`").example(r#""https://id.example.com/mesh-web/""#).live(),
         /// Further authorities of the issuers' HTTPS certificates, besides those of the system.
         ca: Option<Authorities> = None => authorities().optional().live(),
-        /// The domain of people's addresses; the signer refuses all others.
+        /// The domain of people's addresses.
         ///
         /// `alice@example.com` becomes the user `sso-alice`. It is required if `name_claim` is `email`.
         domain: Option<Cluster> = None => name("a domain").optional().example(r#""example.com""#).live(),
+        /// Further domains of addresses; the signer refuses all others.
+        ///
+        /// The [names](sso-providers.md#names) of their people end with a hash.
+        other_domains: Vec<Cluster> = Vec::new() => name("a domain")
+            .list()
+            .at_most(256, "derive names from a claim without a domain (sso.name_claim)")
+            .example(r#"["example.org"]"#)
+            .live(),
         /// The proxies that a login uses.
         proxies: Vec<String> = Vec::new() => dial_addresses(16).example(r#"["proxy.example.com:7443"]"#).live(),
         /// The scopes that a login requests, besides `openid`.
@@ -140,7 +155,7 @@ settings! {
 /// The names of claims, and their values as text.
 pub type RequiredClaims = SortedMap<String, String>;
 
-/// The content of `client_secret_file`.
+/// The content of `client_secret_file` or `web_client_secret_file`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretFile(pub String);
 
@@ -159,13 +174,28 @@ impl SsoKeys {
     /// Whether people or jobs can have this issuer.
     pub fn has_issuer(&self, issuer: &str) -> bool {
         let of_jobs = self.workload.iter().map(|rule| &rule.issuer);
-        of_jobs.chain(&self.issuer).any(|known| known == issuer)
+        let mut all = of_jobs.chain(&self.issuer).chain(&self.web_issuer);
+        all.any(|known| known == issuer)
+    }
+
+    /// Returns the key whose change to `new` gives people other names.
+    pub fn renaming_key(&self, new: &Self) -> Option<&'static str> {
+        let has_other_issuer = self.issuer.as_ref()? != new.issuer.as_ref()?;
+        if self.name_claim != new.name_claim {
+            Some("sso.name_claim")
+        } else if self.domain != new.domain {
+            Some("sso.domain")
+        } else {
+            // Only addresses are the same at every provider.
+            (has_other_issuer && new.domain.is_none()).then_some("sso.issuer")
+        }
     }
 
     /// Checks the rules between keys. Removing the last rule is no error, because that would keep it in force.
     pub(super) fn validate(&self, check: &mut Checker<'_>, services: &[ServiceSection]) {
         if self.issuer.is_some() {
             self.validate_people(check);
+            self.validate_web_client(check);
         } else if !self.group.is_empty() || self.workload.is_empty() {
             check.warn("sso", "lets no person log in: set sso.issuer");
         }
@@ -179,11 +209,42 @@ impl SsoKeys {
         ServiceSection::reserve(check, services, SERVICE, "[sso]");
     }
 
+    fn validate_web_client(&self, check: &mut Checker<'_>) {
+        if self.web_client_id.is_none() {
+            if self.web_client_secret_file.is_some() || self.web_issuer.is_some() {
+                check.warn(
+                    "sso",
+                    "lets no person log in at sites: set sso.web_client_id",
+                );
+            }
+            return;
+        }
+        if self.web_client_secret_file.is_none() {
+            let remedy = "name a file with the secret of sso.web_client_id";
+            check.missing::<()>("sso.web_client_secret_file", remedy);
+        }
+        let has_own_issuer = self.web_issuer.is_some() && self.web_issuer != self.issuer;
+        if !has_own_issuer && self.web_client_id == self.client_id {
+            check.error(
+                "sso.web_client_id",
+                "is the client of `mesh login`, whose codes no proxy may see",
+                "register a second client at the provider",
+            );
+        }
+        if has_own_issuer && self.name_claim == "sub" {
+            check.error(
+                "sso.name_claim",
+                "is sub, which can differ between sso.issuer and sso.web_issuer",
+                "use a claim that is the same at both, such as email",
+            );
+        }
+    }
+
     fn validate_people(&self, check: &mut Checker<'_>) {
         if self.client_id.is_none() {
             check.missing::<()>("sso.client_id", "write the id that the provider shows");
         }
-        if self.domain.is_none() && self.name_claim == "email" {
+        if self.domain.is_none() && (self.name_claim == "email" || !self.other_domains.is_empty()) {
             let remedy = "write the domain of people's addresses, as in \"example.com\"";
             check.missing::<()>("sso.domain", remedy);
         }

@@ -20,6 +20,18 @@ fn grant(who: &str, agents: &str) -> String {
 }
 
 #[test]
+fn a_plan_reports_that_people_are_renamed() {
+    let files = Files::new();
+    let old = "[sso]\nissuer = 'https://a.test'\nclient_id = 'a'\nproxies = 'p1:7443'\nname_claim = 'sub'\n";
+    let config = |sso: &str| format!("agent.proxies = 'p1:7443'\n{sso}");
+    let renames = |new: &str| {
+        plan(&files, "agent", &config(old), &config(new)).contains("changes people's names")
+    };
+    assert!(renames(&old.replace("a.test", "b.test")));
+    assert!(!renames(&old.replace("'a'", "'b'")));
+}
+
+#[test]
 fn a_plan_names_gained_and_lost_rights() {
     let files = Files::new();
     let check = |old: &str, new: &str, expected: &[&str]| {

@@ -1,4 +1,4 @@
-//! Finds out whether the provider rejects the mesh's client secret, and reports that as a failing health check.
+//! Finds out whether the provider rejects the secret of a client, and reports that as a failing health check.
 //!
 //! A visitor chooses most of a login's request, and providers also answer `invalid_client` to some bad codes. A failed
 //! login therefore only prompts the signer to send a request of its own. No login waits for that, or depends on it.
@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use mesh_core::api::jws::Claims;
 use mesh_core::api::sso;
-use mesh_core::config::SsoKeys;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::provider::{OauthError, Registration, TOKEN_ENDPOINT};
+use super::provider::{OauthError, TOKEN_ENDPOINT};
+use super::registration::ClientKind;
 use super::{LOG_TARGET, SsoService, cache};
 use crate::identity::IdentityContext;
 
@@ -32,79 +33,117 @@ const CONCLUSIVE_ERRORS: [&str; 2] = [
     "invalid_client: AADSTS7000222:",
 ];
 
-/// What logins have shown about the client.
+/// What logins have shown about the clients. The arrays have an element for each [`ClientKind`].
 #[derive(Debug, Default)]
 pub(super) struct ClientCheck {
-    requested: Notify,
+    requested: [Notify; 2],
     /// Only a login or another secret can end the problem.
-    is_conclusive: AtomicBool,
+    is_conclusive: [AtomicBool; 2],
+    errors: Mutex<[Option<String>; 2]>,
+    /// The redirect address of the last login at a site. It comes from a proxy's config, not from the visitor.
+    web_redirect: Mutex<Option<String>>,
 }
 
 impl ClientCheck {
     /// Takes the provider's answer to a request of a login.
-    pub(super) fn observe(&self, agent: &IdentityContext, answer: &Result<Claims, OauthError>) {
+    pub(super) fn observe(
+        &self,
+        agent: &IdentityContext,
+        kind: ClientKind,
+        answer: &Result<Claims, OauthError>,
+    ) {
         match answer {
             // Some providers issue a device code without a look at the secret.
-            Ok(answer) if answer.contains_key("id_token") => self.conclude(agent, None),
+            Ok(answer) if answer.contains_key("id_token") => self.conclude(agent, kind, None),
             Err(error)
                 if CONCLUSIVE_ERRORS
                     .iter()
                     .any(|it| error.text.starts_with(it)) =>
             {
-                self.conclude(agent, Some(error));
+                self.conclude(agent, kind, Some(error));
             }
-            Err(error) if error.rejects_client => self.requested.notify_one(),
+            Err(error) if error.rejects_client() => self.requested[kind as usize].notify_one(),
             Ok(_) | Err(_) => {}
         }
     }
 
-    fn conclude(&self, agent: &IdentityContext, rejection: Option<&OauthError>) {
-        self.is_conclusive
-            .store(rejection.is_some(), Ordering::Relaxed);
-        report(agent, rejection);
+    pub(super) fn set_web_redirect(&self, address: &str) {
+        *self.web_redirect.lock() = Some(address.to_owned());
+    }
+
+    fn conclude(&self, agent: &IdentityContext, kind: ClientKind, rejection: Option<&OauthError>) {
+        self.is_conclusive[kind as usize].store(rejection.is_some(), Ordering::Relaxed);
+        self.report(agent, kind, rejection);
+    }
+
+    /// The service fails its check while the provider rejects either client.
+    fn report(&self, agent: &IdentityContext, kind: ClientKind, rejection: Option<&OauthError>) {
+        let Ok(name) = sso::SERVICE.parse() else {
+            return;
+        };
+        let (key, id_key) = match kind {
+            ClientKind::Native => ("sso.client_secret_file", "sso.client_id"),
+            ClientKind::Web => ("sso.web_client_secret_file", "sso.web_client_id"),
+        };
+        let error = rejection.map(|OauthError { text, .. }| {
+            format!("the identity provider rejects the client secret: correct {key} or {id_key} at the signer; it answers {text}")
+        });
+        {
+            let mut errors = self.errors.lock();
+            if errors[kind as usize].is_some() == error.is_some() {
+                return;
+            }
+            errors[kind as usize].clone_from(&error);
+            agent.set_service_error(&name, errors.iter().find_map(Option::as_deref));
+        }
+        if let Some(error) = error {
+            tracing::warn!(target: LOG_TARGET, error, "people cannot log in");
+        } else {
+            tracing::info!(target: LOG_TARGET, key, "the client secret was accepted or replaced");
+        }
     }
 }
 
-/// Checks each new secret, and the client whenever a login casts doubt on it. At a signer, it never completes.
+/// Checks each new secret, and a client whenever a login casts doubt on it. At a signer, it never completes.
 pub(crate) async fn run(agent: Arc<IdentityContext>) {
     let Some(signer) = &agent.signer else { return };
-    let registration = |keys: &SsoKeys| {
-        (
-            keys.issuer.clone(),
-            keys.client_id.clone(),
-            keys.client_secret_file.clone(),
-        )
-    };
+    tokio::join!(
+        follow_config(&agent, &signer.sso, ClientKind::Native),
+        follow_config(&agent, &signer.sso, ClientKind::Web)
+    );
+}
+
+async fn follow_config(agent: &IdentityContext, service: &SsoService, kind: ClientKind) {
     let mut changes = agent.pool.config.changes();
     loop {
-        let checked = registration(&agent.config().keys.sso);
+        let checked = agent.config().keys.sso.clone();
+        let checked = kind.registration(&checked);
+        let has_secret = checked.is_some_and(|client| client.secret.is_some());
         let replaced = async {
-            while registration(&agent.config().keys.sso) == checked {
+            while kind.registration(&agent.config().keys.sso) == checked {
                 changes.changed().await;
             }
         };
         tokio::select! {
             biased;
-            () = replaced => signer.sso.client_check.conclude(&agent, None),
-            () = Box::pin(watch(&agent, &signer.sso)) => {}
+            () = replaced => service.client_check.conclude(agent, kind, None),
+            () = Box::pin(watch(agent, service, kind, has_secret)) => {}
         }
     }
 }
 
-async fn watch(agent: &IdentityContext, service: &SsoService) {
-    let ClientCheck {
-        requested,
-        is_conclusive,
-    } = &service.client_check;
-    if agent.config().keys.sso.client_secret_file.is_none() {
+async fn watch(agent: &IdentityContext, service: &SsoService, kind: ClientKind, has_secret: bool) {
+    let state = &service.client_check;
+    let requested = &state.requested[kind as usize];
+    if !has_secret {
         requested.notified().await;
     }
     loop {
-        let verdict = check(agent, service).await;
+        let verdict = check(agent, service, kind).await;
         if let Some(verdict) = &verdict
-            && !is_conclusive.load(Ordering::Relaxed)
+            && !state.is_conclusive[kind as usize].load(Ordering::Relaxed)
         {
-            report(agent, verdict.as_ref().err());
+            state.report(agent, kind, verdict.as_ref().err());
         }
         sleep(INTERVAL_MIN).await;
         if matches!(verdict, Some(Ok(()))) {
@@ -116,46 +155,41 @@ async fn watch(agent: &IdentityContext, service: &SsoService) {
 }
 
 /// Returns `None` if the provider does not answer.
-async fn check(agent: &IdentityContext, service: &SsoService) -> Option<Result<(), OauthError>> {
+async fn check(
+    agent: &IdentityContext,
+    service: &SsoService,
+    kind: ClientKind,
+) -> Option<Result<(), OauthError>> {
     let config = agent.config();
     let keys = &config.keys.sso;
-    let (Some(issuer), Some(id)) = (&keys.issuer, &keys.client_id) else {
+    let Some(client) = kind.registration(keys) else {
         return Some(Ok(()));
     };
     // Not through the cache, which would pass a failure on to the next logins.
     let route = (keys.ca.clone(), config.transport.http_proxy.clone());
-    let provider = cache::fetch(agent, issuer, route).await.ok()?;
-    let redirect = keys.redirect.address(&certs::sso::pin(&service.authority));
-    let fields = [
-        ("grant_type", "authorization_code"),
-        ("code", NO_CODE),
-        ("code_verifier", NO_CODE),
-        ("redirect_uri", &redirect),
-    ];
-    let client = Registration {
-        id,
-        secret: keys.client_secret_file.as_ref(),
+    let provider = cache::fetch(agent, client.issuer, route).await.ok()?;
+    let redirect = match kind {
+        ClientKind::Native => Some(keys.redirect.address(&certs::sso::pin(&service.authority))),
+        ClientKind::Web => service.client_check.web_redirect.lock().clone(),
     };
-    Some(
-        match provider.post(TOKEN_ENDPOINT, client, &fields).await.ok()? {
-            Err(error) if error.rejects_client => Err(error),
-            Ok(_) | Err(_) => Ok(()),
-        },
-    )
-}
+    let rejection = if let Some(redirect) = redirect {
+        let fields = [
+            ("grant_type", "authorization_code"),
+            ("code", NO_CODE),
+            ("code_verifier", NO_CODE),
+            ("redirect_uri", &redirect),
+        ];
 
-fn report(agent: &IdentityContext, rejection: Option<&OauthError>) {
-    let Ok(name) = sso::SERVICE.parse() else {
-        return;
-    };
-    let error =
-        rejection.map(|error| format!("{}; it answers {}", sso::CLIENT_REJECTED, error.text));
-    if !agent.set_service_error(&name, error.as_deref()) {
-        return;
-    }
-    if let Some(error) = error {
-        tracing::warn!(target: LOG_TARGET, error, "people cannot log in");
+        let answer = provider.post(TOKEN_ENDPOINT, client, &fields).await.ok()?;
+        answer.err().filter(OauthError::rejects_client)
     } else {
-        tracing::info!(target: LOG_TARGET, "the client secret was accepted or replaced");
-    }
+        // Some providers blame the client for an unknown redirect address, and this grant has none. The client may not
+        // be permitted to use it, so only a clear answer counts.
+        let fields = [("grant_type", "refresh_token"), ("refresh_token", NO_CODE)];
+        let answer = provider.post(TOKEN_ENDPOINT, client, &fields).await.ok();
+        answer
+            .and_then(Result::err)
+            .filter(OauthError::rejects_secret)
+    };
+    Some(rejection.map_or(Ok(()), Err))
 }

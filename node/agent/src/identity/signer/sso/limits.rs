@@ -39,7 +39,12 @@ impl Client {
             last_address(field.as_bytes())
         };
         let is_ingress = matches!(principal, Principal::Ingress(_));
-        let address = is_ingress.then(address).flatten();
+        Self::at(principal, is_ingress.then(address).flatten())
+    }
+
+    /// The visitor whose address a proxy has reported, or else the principal.
+    pub(super) fn at(principal: &Principal, address: Option<IpAddr>) -> Self {
+        let address = address.map(host_of);
         address.map_or_else(|| Self::Principal(principal.clone()), Self::Address)
     }
 }
@@ -57,11 +62,14 @@ impl fmt::Display for Client {
 fn last_address(field: &[u8]) -> Option<IpAddr> {
     let element = str::from_utf8(field.rsplit(|byte| *byte == b',').next()?).ok()?;
     let text = element.trim().split(';').next()?.strip_prefix("for=")?;
-    let address: IpAddr = text.trim_matches(['"', '[', ']']).parse().ok()?;
-    Some(match address.to_canonical() {
+    text.trim_matches(['"', '[', ']']).parse().ok().map(host_of)
+}
+
+fn host_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
         IpAddr::V6(host) => Ipv6Addr::from_bits(host.to_bits() >> 64 << 64).into(),
         host @ IpAddr::V4(_) => host,
-    })
+    }
 }
 
 #[derive(Debug, Default, Clone)]

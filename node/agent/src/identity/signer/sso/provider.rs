@@ -8,13 +8,14 @@ use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, Response, StatusCode, request};
 use mesh_core::api::jws::{self, Claims, KeySet, text_of};
 use mesh_core::api::sso::secure_url;
-use mesh_core::config::{SecretFile, truncated};
+use mesh_core::config::{SsoKeys, truncated};
 use mesh_core::link::web::{WebClient, WebError};
 use mesh_io::message::shortened;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::LoginError;
+use super::registration::{ClientKind, Registration};
 
 const LOG_TARGET: &str = "node::agent::sso";
 
@@ -36,6 +37,8 @@ pub(super) const AUTHORIZATION_ENDPOINT: &str = "authorization_endpoint";
 pub(super) const TOKEN_ENDPOINT: &str = "token_endpoint";
 pub(super) const DEVICE_ENDPOINT: &str = "device_authorization_endpoint";
 
+const UNAUTHORIZED_CLIENT: &str = "unauthorized_client";
+
 /// The fields of a request that are no secrets.
 const PUBLIC_FIELDS: [&str; 5] = [
     "grant_type",
@@ -54,30 +57,65 @@ pub(super) struct Provider {
     pub(super) keys: KeySet,
 }
 
-/// The mesh's registration at a provider.
-#[derive(Clone, Copy)]
-pub(super) struct Registration<'a> {
-    pub(super) id: &'a str,
-    pub(super) secret: Option<&'a SecretFile>,
-}
-
 /// An error response (RFC 6749, section 5.2).
 pub(super) struct OauthError {
     pub(super) code: String,
     /// The code with its description.
     pub(super) text: String,
-    /// Whether the provider blames the id or the secret of the client.
-    pub(super) rejects_client: bool,
+    status: StatusCode,
 }
 
-/// Checks that people can log in at a provider, and returns warnings. An error has the cause and the remedy.
+impl OauthError {
+    /// Whether the provider blames the id or the secret of the client.
+    pub(super) fn rejects_secret(&self) -> bool {
+        // Some providers have a code of their own, with the status of RFC 6749, section 5.2.
+        self.code == "invalid_client"
+            || (self.status == StatusCode::UNAUTHORIZED
+                && matches!(&*self.code, UNAUTHORIZED_CLIENT | "access_denied"))
+    }
+
+    /// Also covers Glewlwyd's answer to a wrong secret, which others send if the client may not use a type of grant.
+    pub(super) fn rejects_client(&self) -> bool {
+        self.rejects_secret()
+            || (self.status == StatusCode::FORBIDDEN && self.code == UNAUTHORIZED_CLIENT)
+    }
+}
+
+/// What `mesh setup sso` learns about a provider that can be used.
 #[doc(hidden)]
-pub async fn check(
-    client: WebClient,
-    issuer: &str,
-    needs_device: bool,
-) -> Result<Vec<String>, String> {
-    let provider = Box::pin(Provider::discover(client, issuer)).await?;
+#[derive(Debug)]
+pub struct CheckedProvider {
+    pub warnings: Vec<String>,
+    /// Whether the issuers of both clients advertise the scope `groups`.
+    pub has_groups_scope: bool,
+}
+
+/// Checks that people can log in at a provider, with each client. An error has the cause and the remedy.
+#[doc(hidden)]
+pub async fn check(client: WebClient, keys: &SsoKeys) -> Result<CheckedProvider, String> {
+    let mut checked = CheckedProvider {
+        warnings: Vec::new(),
+        has_groups_scope: true,
+    };
+    for kind in [ClientKind::Native, ClientKind::Web] {
+        let Some(Registration { issuer, .. }) = kind.registration(keys) else {
+            continue;
+        };
+        let provider = Box::pin(Provider::discover(client.clone(), issuer)).await?;
+        provider.check_names(keys, kind)?;
+        for warning in check_features(&provider, keys.device && kind == ClientKind::Native)? {
+            if !checked.warnings.contains(&warning) {
+                checked.warnings.push(warning);
+            }
+        }
+        checked.has_groups_scope &=
+            provider.lists("scopes_supported", |it| it == "groups") == Some(true);
+    }
+    Ok(checked)
+}
+
+/// Returns warnings.
+fn check_features(provider: &Provider, needs_device: bool) -> Result<Vec<String>, String> {
     let required = [AUTHORIZATION_ENDPOINT, TOKEN_ENDPOINT].into_iter();
     for name in required.chain(needs_device.then_some(DEVICE_ENDPOINT)) {
         provider.endpoint(name)?;
@@ -127,6 +165,16 @@ impl Provider {
         endpoint(&self.metadata, name)
     }
 
+    /// A person must have the same name at sites as with `mesh login`, or a denial would miss one of them.
+    pub(super) fn check_names(&self, keys: &SsoKeys, kind: ClientKind) -> Result<(), String> {
+        let is_public = self.lists("subject_types_supported", |it| it != "public") == Some(false);
+        if kind == ClientKind::Web && keys.name_claim == "sub" && !is_public {
+            return Err("the provider can give a person another subject at each client (pairwise), so sites cannot \
+                        use the claim sub for names: set sso.name_claim to another one, such as email".into());
+        }
+        Ok(())
+    }
+
     /// Returns `None` if the provider does not publish the list.
     fn lists(&self, list: &str, is_wanted: fn(&str) -> bool) -> Option<bool> {
         let values = self.metadata.get(list)?.as_array()?;
@@ -149,17 +197,30 @@ impl Provider {
         form.push(("client_id", client.id));
         form.extend(secret.map(|secret| ("client_secret", secret)));
         let methods = "token_endpoint_auth_methods_supported";
+        let mut first_error = None;
         if secret.is_none() || self.lists(methods, |it| it == "client_secret_post") == Some(true) {
-            let answer = self.submit(Request::post(url), &form, &form).await?;
-            if secret.is_none() || !matches!(&answer, Err(it) if it.code == "invalid_client") {
-                return Ok(answer);
+            match self.submit(Request::post(url), &form, &form).await? {
+                Err(error) if secret.is_some() && error.rejects_secret() => {}
+                Err(error) if secret.is_some() && error.code == UNAUTHORIZED_CLIENT => {
+                    first_error = Some(error);
+                }
+                answer => return Ok(answer),
             }
         }
         let [id, secret] =
             [client.id, secret.unwrap_or_default()].map(|it| utf8_percent_encode(it, RESERVED));
         let basic = BASE64.encode(format!("{id}:{secret}").as_bytes());
         let request = Request::post(url).header(AUTHORIZATION, format!("Basic {basic}"));
-        self.submit(request, fields, &form).await
+        // Some providers read a device's client only from the form. Others reject a token request that names it twice.
+        let mut fields = fields.to_vec();
+        fields.extend((endpoint == DEVICE_ENDPOINT).then_some(("client_id", client.id)));
+        Ok(
+            match (self.submit(request, &fields, &form).await?, first_error) {
+                // The form was the right way, and its error has another cause than the secret.
+                (Err(second), Some(first)) if second.rejects_secret() => Err(first),
+                (answer, _) => answer,
+            },
+        )
     }
 
     /// An error response may quote the request, so the secrets of `all` are removed from it.
@@ -178,11 +239,7 @@ impl Provider {
         let answer = answer.filter(|_| !status.is_server_error());
         match answer {
             Some(answer) if text_of(&answer, "error").is_some() => {
-                let mut error = redact(&answer, all);
-                // Some providers have a code of their own, with the status of RFC 6749, section 5.2.
-                error.rejects_client |= status == StatusCode::UNAUTHORIZED
-                    && matches!(&*error.code, "unauthorized_client" | "access_denied");
-                Ok(Err(error))
+                Ok(Err(redact(status, &answer, all)))
             }
             Some(answer) if status.is_success() => Ok(Ok(answer)),
             Some(_) | None => Err(LoginError::Provider(format!(
@@ -221,7 +278,7 @@ fn is_temporary(status: StatusCode) -> bool {
     status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
 }
 
-fn redact(answer: &Claims, form: &[(&str, &str)]) -> OauthError {
+fn redact(status: StatusCode, answer: &Claims, form: &[(&str, &str)]) -> OauthError {
     let code = text_of(answer, "error").unwrap_or_default().to_owned();
     let mut text = match text_of(answer, "error_description") {
         Some(description) => format!("{code}: {description}"),
@@ -235,11 +292,7 @@ fn redact(answer: &Claims, form: &[(&str, &str)]) -> OauthError {
         }
     }
     let text = shortened(text, DESCRIPTION_BYTES_MAX);
-    OauthError {
-        rejects_client: code == "invalid_client",
-        code,
-        text,
-    }
+    OauthError { status, code, text }
 }
 
 fn endpoint<'a>(metadata: &'a Claims, name: &str) -> Result<&'a str, String> {
@@ -303,7 +356,8 @@ fuzz_target!(
         let Some(answer) = object(data) else {
             return;
         };
-        let text = redact(&answer, &[("code", "top"), ("client_secret", "top-secret")]).text;
+        let form = [("code", "top"), ("client_secret", "top-secret")];
+        let text = redact(StatusCode::BAD_REQUEST, &answer, &form).text;
         assert!(!text.contains("top"));
         assert!(text.len() <= DESCRIPTION_BYTES_MAX + '…'.len_utf8());
         if let Ok(url) = endpoint(&answer, TOKEN_ENDPOINT) {
@@ -324,6 +378,9 @@ mod tests {
             ("client_id", "id-1"),
             ("client_secret", "top-secret"),
         ];
-        assert_eq!(redact(&answer.unwrap(), &form).text, "e: id-1 *** ***");
+        assert_eq!(
+            redact(StatusCode::BAD_REQUEST, &answer.unwrap(), &form).text,
+            "e: id-1 *** ***"
+        );
     }
 }

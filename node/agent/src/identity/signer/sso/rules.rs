@@ -3,12 +3,14 @@
 use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::BASE32_NOPAD;
 use mesh_core::api::jws::{Claims, text_of};
-use mesh_core::api::sso::PERSON_PREFIX;
+use mesh_core::api::sso::{PERSON_PREFIX, TestVerdict, Tested};
 use mesh_core::config::{RequiredClaims, SsoKeys, truncated};
 use mesh_io::message::shortened;
 use mesh_proto::name::{Cluster, LABEL_BYTES_MAX, NodeName, USER_GROUPS_MAX, UserGroup};
 use mesh_proto::sorted::SortedSet;
 use serde_json::Value;
+
+use super::token;
 
 const EMAIL: &str = "email";
 const EMAIL_VERIFIED: &str = "email_verified";
@@ -20,13 +22,65 @@ const HASH_CHARS: usize = 16;
 const VALUE_BYTES_MAX: usize = 200;
 const EXPLANATION_BYTES_MAX: usize = 600;
 
+/// The most bytes of all values in the report of a test. Escaping can double them.
+const REPORT_BYTES_MAX: usize = 32 << 10;
+
+/// The longest email address (RFC 5321, section 4.5.3.1.3), in bytes.
+const ADDRESS_BYTES_MAX: usize = 254;
+
+/// The claims from which a person's name and groups are derived.
+pub(super) fn claims_of_people(keys: &SsoKeys) -> SortedSet<&str> {
+    let of_rules = keys.group.iter().flat_map(|rule| rule.claims.keys());
+    let mut names: SortedSet<&str> = of_rules
+        .chain([&keys.name_claim])
+        .map(String::as_str)
+        .collect();
+    if names.contains(&EMAIL) && !keys.trust_email {
+        names.insert(EMAIL_VERIFIED);
+    }
+    names
+}
+
+/// The claims that the rules for the issuer of a job's token require.
+pub(super) fn claims_of_jobs<'a>(keys: &'a SsoKeys, claims: &Claims) -> SortedSet<&'a str> {
+    let rules = keys.workload.iter();
+    rules
+        .filter(|rule| token::has_issuer(claims, &rule.issuer))
+        .flat_map(|rule| rule.claims.keys().map(String::as_str))
+        .collect()
+}
+
+/// Like [`explain`], the report of a test has no value of a rule.
+pub(super) fn report(used: &SortedSet<&str>, claims: &Claims, verdict: TestVerdict) -> Tested {
+    let entry = |name: &&str| {
+        let text = |value: &Value| shortened(value.to_string(), REPORT_BYTES_MAX / used.len());
+        ((*name).to_owned(), find(claims, name).map(text))
+    };
+    let names = claims.keys().map(String::as_str);
+    let others = Vec::from_iter(names.filter(|name| !used.contains(name)));
+    Tested {
+        claims: used.iter().map(entry).collect(),
+        other_claims: shortened(others.join(", "), EXPLANATION_BYTES_MAX),
+        verdict,
+    }
+}
+
 /// Whether the claims lack one that the config needs, so that `userinfo` must be requested.
 pub(super) fn is_incomplete(keys: &SsoKeys, claims: &Claims) -> bool {
-    let of_rules = keys.group.iter().flat_map(|rule| rule.claims.keys());
-    of_rules.chain([&keys.name_claim]).any(|name| {
-        find(claims, name).is_none()
-            || (name == EMAIL && !keys.trust_email && !claims.contains_key(EMAIL_VERIFIED))
-    })
+    claims_of_people(keys)
+        .iter()
+        .any(|name| find(claims, name).is_none())
+}
+
+/// Returns the person's email address, if applications can rely on it.
+pub(super) fn address<'a>(keys: &SsoKeys, claims: &'a Claims) -> Option<&'a str> {
+    let is_valid =
+        |text: &&str| text.len() <= ADDRESS_BYTES_MAX && !text.contains(char::is_control);
+    text_of(claims, EMAIL).filter(|text| is_valid(text) && is_verified(keys, claims))
+}
+
+fn is_verified(keys: &SsoKeys, claims: &Claims) -> bool {
+    keys.trust_email || has(claims, EMAIL_VERIFIED, "true")
 }
 
 /// Adds the claims of `userinfo` that the token lacks.
@@ -52,8 +106,7 @@ pub(super) fn person(
     claims: &Claims,
 ) -> Result<(NodeName, Vec<UserGroup>), String> {
     let mut claims = claims.clone();
-    let is_verified = keys.trust_email || has(&claims, EMAIL_VERIFIED, "true");
-    if !is_verified && claims.remove(EMAIL).is_some() && keys.name_claim == EMAIL {
+    if !is_verified(keys, &claims) && claims.remove(EMAIL).is_some() && keys.name_claim == EMAIL {
         return Err(if claims.contains_key(EMAIL_VERIFIED) {
             "the provider has not verified the address (email_verified is not true), and sso.trust_email is not set"
         } else {
@@ -66,7 +119,7 @@ pub(super) fn person(
     let account = account.filter(|text| !text.is_empty()).ok_or_else(|| {
         format!("the claim {claim} is missing (see sso.name_claim and sso.scopes)")
     })?;
-    let name = user_name(account, keys.domain.as_ref())?;
+    let name = user_name(account, keys.domain.as_ref(), &keys.other_domains)?;
 
     let rules = keys.group.iter();
     let groups: SortedSet<&UserGroup> = rules
@@ -95,7 +148,7 @@ pub(in crate::identity::signer) fn name_of_address(
     if keys.issuer.is_none() {
         return Err("the signer has no single sign-on for people (sso.issuer)".into());
     }
-    let name = user_name(address, keys.domain.as_ref())?;
+    let name = user_name(address, keys.domain.as_ref(), &keys.other_domains)?;
     if keys.name_claim != EMAIL {
         return Err(format!(
             "names come from the claim {} (sso.name_claim), so it is user:{name} only if that claim equals the address",
@@ -174,21 +227,32 @@ fn find<'a>(claims: &'a Claims, name: &str) -> Option<&'a Value> {
 
 /// Maps an account to a name that no other account gets. With `domain`, the account is an address, whose case does
 /// not count.
-fn user_name(account: &str, domain: Option<&Cluster>) -> Result<NodeName, String> {
-    let original = match domain {
-        Some(domain) => account
-            .rsplit_once('@')
-            .filter(|(local, own)| !local.is_empty() && own.eq_ignore_ascii_case(domain.as_str()))
-            // Only ASCII, because Unicode maps other letters to the same small ones.
-            .map(|(local, _)| local.to_ascii_lowercase())
-            .ok_or_else(|| {
-                let account = truncated(account);
-                format!("{account} is not an address of the domain {domain} (sso.domain)")
-            })?,
-        None => account.to_owned(),
+fn user_name(
+    account: &str,
+    domain: Option<&Cluster>,
+    other_domains: &[Cluster],
+) -> Result<NodeName, String> {
+    // Only ASCII, because Unicode maps other letters to the same small ones.
+    let lower = account.to_ascii_lowercase();
+    let local_part = |domain: &Cluster| {
+        let (local, own) = lower.rsplit_once('@')?;
+        (!local.is_empty() && own.eq_ignore_ascii_case(domain.as_str())).then_some(local)
     };
-    let lower = original.to_ascii_lowercase();
-    let words = lower.split(|letter: char| !letter.is_ascii_alphanumeric());
+    let (readable, original) = match (domain, domain.and_then(local_part)) {
+        (None, _) => (&*lower, account.to_owned()),
+        (Some(_), Some(local)) => (local, local.to_owned()),
+        // A local part can resemble a whole address, but has no capitals here.
+        (Some(_), None) if other_domains.iter().any(|it| local_part(it).is_some()) => {
+            (&*lower, format!("ADDRESS:{lower}"))
+        }
+        (Some(domain), None) => {
+            return Err(format!(
+                "{} is not an address of the domain {domain} (sso.domain), or of one in sso.other_domains",
+                truncated(account)
+            ));
+        }
+    };
+    let words = readable.split(|letter: char| !letter.is_ascii_alphanumeric());
     let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
     let mut name = format!("{PERSON_PREFIX}{}", words.join("-"));
     // Only these names have two hyphens in a row, so none equals a name without a hash.
@@ -209,7 +273,7 @@ fuzz_target!(
             && !one.is_empty()
             && !other.is_empty()
         {
-            let names = [one, other].map(|account| user_name(account, None));
+            let names = [one, other].map(|account| user_name(account, None, &[]));
             assert!(names[0].is_ok() && (names[0] == names[1]) == (one == other));
         }
     }

@@ -1,24 +1,17 @@
 //! The signer's part: its config, the files that this names, and the check of the provider.
 
-use std::sync::Arc;
-
 use certs::sso::AuthorityPin;
-use mesh_core::config::{Resolved, Role, Sources};
-use mesh_core::link::web::{WebClient, provider_tls_config};
-use mesh_io::clock::WallClock;
-use mesh_io::net::SystemNetwork;
-
+use mesh_core::config::{Role, Sources};
 use mesh_proto::name::Cluster;
 
-use super::SsoArgs;
+use super::{SsoArgs, provider};
 use crate::install::certs::serve::SSO_FILE;
 use crate::install::setup::host::Host;
 use crate::install::setup::plan::{Content, Plan};
 use crate::install::setup::signer::Signer;
 use crate::install::setup::templates::quoted;
-use crate::process::runtime::block_on;
 use crate::process::sources::variables;
-use crate::terminal::error::{CliError, failed};
+use crate::terminal::error::CliError;
 use crate::terminal::input::read_input;
 
 const SECRET_FILE: &str = "sso-client-secret";
@@ -53,11 +46,20 @@ impl Signer {
         }
         let (unit, config) = (host.signer_unit(), dir.join(SSO_FILE));
         super::ssh::prepare(plan, args, host)?;
-        let (text, content) = super::ssh::config(args, &config, self.config(args, proxies));
-        plan.file(config.clone(), &text, content, owner);
+        let plan_config = |plan: &mut Plan, scopes: &[String]| {
+            let (text, content) =
+                super::ssh::config(args, &config, self.config(args, proxies, scopes));
+            plan.file(config.clone(), &text, content, owner);
+        };
+        plan_config(plan, &args.scope);
         // This covers appended rules. A running signer ignores an invalid one, but would not survive its restart.
         let loaded = plan.trial(&sources(host), None)?;
-        plan.notices.extend(check_provider(&loaded, args)?);
+        let installed = Plan::default().trial(&sources(host), None).ok();
+        if let Some(scope) = provider::check(plan, args, installed.as_ref(), &loaded)? {
+            plan.withdraw(&config);
+            plan_config(plan, &[scope.to_owned()]);
+            plan.trial(&sources(host), None)?;
+        }
 
         if host.unit_has_option(&unit, "--config") {
             plan.notices.push(format!(
@@ -87,7 +89,7 @@ impl Signer {
         Ok(())
     }
 
-    fn config(&self, args: &SsoArgs, proxies: &[String]) -> String {
+    fn config(&self, args: &SsoArgs, proxies: &[String], further_scopes: &[String]) -> String {
         let text = |value: Option<&str>| value.map(quoted);
         let flag = |is_set: bool| is_set.then(|| "true".to_owned());
         let list = |items: Vec<&str>| toml::Value::from(items).to_string();
@@ -95,8 +97,10 @@ impl Signer {
         let has_addresses = args.name_claim.as_deref().is_none_or(|it| it == "email");
         let default_domain = has_addresses.then(|| self.issuer.authority.cluster());
         let domain = args.domain.as_ref().or(default_domain);
-        let further_scopes = args.scope.iter().map(String::as_str);
-        let scopes = ["email", "profile"].into_iter().chain(further_scopes);
+        let other_domains = args.other_domain.iter().map(Cluster::as_str);
+        let scopes = ["email", "profile"]
+            .into_iter()
+            .chain(further_scopes.iter().map(String::as_str));
         let keys = [
             ("issuer", text(Some(&args.issuer))),
             ("client_id", text(Some(&args.client_id))),
@@ -110,12 +114,16 @@ impl Signer {
             ),
             ("domain", text(domain.map(Cluster::as_str))),
             (
+                "other_domains",
+                (!args.other_domain.is_empty()).then(|| list(other_domains.collect())),
+            ),
+            (
                 "proxies",
                 Some(list(proxies.iter().map(String::as_str).collect())),
             ),
             (
                 "scopes",
-                (!args.scope.is_empty()).then(|| list(scopes.collect())),
+                (!further_scopes.is_empty()).then(|| list(scopes.collect())),
             ),
             ("name_claim", text(args.name_claim.as_deref())),
             ("trust_email", flag(args.trust_email)),
@@ -155,23 +163,4 @@ fn sources(host: &Host) -> Sources {
         env,
         ..Sources::default()
     }
-}
-
-/// Returns the warnings about a provider that can be used.
-fn check_provider(loaded: &Resolved, args: &SsoArgs) -> Result<Vec<String>, CliError> {
-    let spec = &loaded.settings.0;
-    let tls = provider_tls_config(spec.keys.sso.ca.as_ref(), &WallClock::system());
-    let client = WebClient {
-        network: Arc::new(SystemNetwork),
-        tls: Arc::new(tls.map_err(failed)?),
-        http_proxy: spec.transport.http_proxy.clone(),
-    };
-    block_on(async {
-        let checked = mesh_agent::check_sso_provider(client, &args.issuer, args.device).await;
-        checked.map_err(|why| {
-            failed(format!(
-                "{why}\nnothing was changed; correct the cause and repeat this command"
-            ))
-        })
-    })
 }

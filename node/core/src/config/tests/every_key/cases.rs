@@ -56,6 +56,7 @@ const BASES: [(&str, &str); 19] = [
     (
         AGENT,
         "[sso]\nissuer = 'https://a.test'\nclient_id = 'a'\ndomain = 'a.test'\nproxies = 'p1:7443'
+        web_client_id = 'b'\nweb_client_secret_file = 'error.html'
         group = [{ name = 'a', claims = { a = 'b' } }]
         workload = [{ name = 'a', issuer = 'https://a.test', claims = { a = 'b' } }]",
     ),
@@ -66,7 +67,7 @@ const SITES: &str = "role = 'proxy'\ntls = { ca = 'ca.pem', cert = 'proxy.pem', 
     ingress = [{ kind = 'sites', listen = '127.0.0.1:8126', tls = { cert = 'proxy.pem', key = 'proxy.key' } }]\n";
 
 /// Changes of the keys whose declarations suggest no valid value, or that need a file or a second key.
-const CHANGES: [(&str, &str); 39] = [
+const CHANGES: [(&str, &str); 41] = [
     ("role", "role = 'agent'\njoin = 'agent.join'"),
     (
         "name",
@@ -88,6 +89,10 @@ const CHANGES: [(&str, &str); 39] = [
     (
         "sso.client_secret_file",
         "sso.client_secret_file = 'agents.txt'",
+    ),
+    (
+        "sso.web_client_secret_file",
+        "sso.web_client_secret_file = 'agents.txt'",
     ),
     (
         "sso.workload.jwks_file",

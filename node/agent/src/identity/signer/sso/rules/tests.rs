@@ -22,7 +22,7 @@ fn keys(rules: &[(&str, &str, &str)]) -> SsoKeys {
 #[test]
 fn addresses_become_names() {
     let domain = "example.com".parse().ok();
-    let name = |account: &str| user_name(account, domain.as_ref()).map(String::from);
+    let name = |account: &str| user_name(account, domain.as_ref(), &[]).map(String::from);
     assert_eq!(name("Ann.Lee@Example.COM").unwrap(), "sso-ann-lee");
     // Grants and deny lists contain such names, so the hash must not change.
     assert_eq!(
@@ -51,7 +51,10 @@ fn no_two_accounts_get_one_name() {
         let longer = |start: &String| ["a", "A", ".", "-", "é"].map(|end| format!("{start}{end}"));
         accounts = accounts.iter().flat_map(longer).collect();
         for account in &accounts {
-            assert!(names.insert(user_name(account, None).unwrap()), "{account}");
+            assert!(
+                names.insert(user_name(account, None, &[]).unwrap()),
+                "{account}"
+            );
         }
     }
 }
