@@ -15,6 +15,7 @@ use super::whole_mesh::{Query, Reader};
 use super::{Observer, View};
 use crate::clients::administer::Caller;
 use crate::context::member_state::is_active;
+use crate::router::DialEntry;
 
 impl Observer {
     /// The nodes that need a new entry. A proxy that is down for this one may still serve clients.
@@ -102,14 +103,17 @@ impl Observer {
         DenyEntry::parse(entry, &self.settings.cluster)?;
         tracing::info!(target: "audit", %who, action = "deny", entry, %signer, "sending an entry of tls.deny to the signer");
         self.router
-            .post_to_signer(denied::SIGNER_PATH, request)
+            .post_to_signer(denied::SIGNER_PATH, request, DialEntry::Process)
             .await?;
         Ok(())
     }
 
     /// Requests the name of a person from the signer, which alone has the rules of single sign-on.
     pub async fn person(&self, query: &PersonQuery) -> anyhow::Result<Person> {
-        let body = self.router.post_to_signer(PERSON_PATH, query).await?;
+        let body = self
+            .router
+            .post_to_signer(PERSON_PATH, query, DialEntry::Process)
+            .await?;
         Ok(serde_json::from_slice(&body)?)
     }
 }

@@ -11,7 +11,7 @@ use mesh_proto::target::{IpProtocol, Target};
 use serde::Serialize;
 
 use super::stream::Stream;
-use super::{Destination, DialRequest, DialScope, FailedDial, Router};
+use super::{Destination, DialEntry, DialRequest, DialScope, FailedDial, Router};
 
 /// Why a request to the signer has failed.
 #[derive(Debug, thiserror::Error)]
@@ -34,9 +34,10 @@ impl Router {
         &self,
         path: &str,
         request: &impl Serialize,
+        entry: DialEntry,
     ) -> Result<Bytes, SignerError> {
         let signer = self.configured_signer()?;
-        let stream = self.dial_signer(&signer).await;
+        let stream = self.dial_signer(&signer, entry).await;
         let stream = stream.map_err(|error| SignerError::Unavailable(error.to_string()))?;
         let response = renewal::post(stream, path, request).await;
         let (status, body) = response.map_err(SignerError::Unavailable)?;
@@ -55,18 +56,23 @@ impl Router {
     }
 
     /// Dials the signer on behalf of this proxy.
-    pub(crate) async fn dial_signer(&self, signer: &NodeName) -> Result<Stream, FailedDial> {
+    pub(crate) async fn dial_signer(
+        &self,
+        signer: &NodeName,
+        entry: DialEntry,
+    ) -> Result<Stream, FailedDial> {
         let (principal, deadline) = (
             renewal::proxy_principal(),
             self.settings.config().dial_deadline,
         );
-        let request = DialRequest::new(
+        let mut request = DialRequest::new(
             signer.clone().into(),
             renewal::target(),
             principal,
             deadline,
             self.traces.begin(),
         );
+        request.entry = entry;
         self.dial(&request, DialScope::Mesh, None).await
     }
 

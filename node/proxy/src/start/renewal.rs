@@ -15,7 +15,7 @@ use crate::context::environment::Environment;
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 use crate::listen::websocket::WebSocketServer;
-use crate::router::Router;
+use crate::router::{DialEntry, Router};
 use crate::{Proxy, listen};
 
 impl Proxy {
@@ -74,7 +74,7 @@ impl RenewingNode for RenewingProxy {
         signer: &NodeName,
         current: &Arc<Credentials>,
     ) -> Result<Renewed, AttemptError> {
-        let stream = self.router.dial_signer(signer).await;
+        let stream = self.router.dial_signer(signer, DialEntry::Process).await;
         let stream = stream.map_err(|error| AttemptError::Unreachable(error.to_string()))?;
         renewal::renew(stream, current, &self.env.clock).await
     }

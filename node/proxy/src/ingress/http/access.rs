@@ -304,6 +304,16 @@ impl AccessLogEntry {
         }
     }
 
+    /// For a request that the site's agent has served without being its target, which would otherwise count only if it fails.
+    pub(super) fn count_as_served(&self) {
+        if let Some(outcomes) = self
+            .site()
+            .and_then(|site| self.metrics().site_outcomes(site))
+        {
+            outcomes.record(Outcome::Served, self.started.elapsed());
+        }
+    }
+
     fn count_as_unanswered(&self) {
         if self.may_hang.swap(false, Ordering::Relaxed)
             && self.destination.lock().is_some()

@@ -330,6 +330,10 @@ impl Server {
         if let Some(edits) = &route.response_headers {
             edits.apply(response.headers_mut(), route.client.address);
         }
+        // Unlike `Authorization`, a cookie does not stop a cache from serving the response to others.
+        if route.visitor.is_some() {
+            headers::set_private(response.headers_mut());
+        }
         Ok(response.map(|body| {
             if route.is_open_preflight {
                 ResponseBody::text(None, access.clone())

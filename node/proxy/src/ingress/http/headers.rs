@@ -97,7 +97,7 @@ pub(super) fn adapt_to_django(headers: &mut HeaderMap, host: &HeaderValue) {
 /// Adds cookies of the ingress or a login service to a response, which a shared cache then must not store.
 pub(super) fn add_cookies(headers: &mut HeaderMap, cookies: Vec<HeaderValue>) {
     if !cookies.is_empty() {
-        append(headers, CACHE_CONTROL, HeaderValue::from_static("private"));
+        set_private(headers);
         // First, so that the target's own cookie of the same name wins, as after a logout.
         let own: Vec<_> = headers.get_all(SET_COOKIE).iter().cloned().collect();
         headers.remove(SET_COOKIE);
@@ -105,6 +105,11 @@ pub(super) fn add_cookies(headers: &mut HeaderMap, cookies: Vec<HeaderValue>) {
             headers.append(SET_COOKIE, cookie);
         }
     }
+}
+
+/// Keeps a response out of shared caches, such as that of a CDN.
+pub(super) fn set_private(headers: &mut HeaderMap) {
+    append(headers, CACHE_CONTROL, HeaderValue::from_static("private"));
 }
 
 /// Converts the header fields of a target's response to those of the response to the user.

@@ -57,7 +57,7 @@ impl Lookup<'_> {
         }
         let mut accepted = None;
         for other in self.protected_below(request.uri().path(), site, found) {
-            let (AuthSpec::Tokens(tokens), true) = (self.auth(other), self.admits_client(other))
+            let (Some(tokens), true) = (self.auth(other).tokens(), self.admits_client(other))
             else {
                 return Err(ErrorResponse::protected_below());
             };

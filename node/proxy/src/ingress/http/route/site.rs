@@ -53,8 +53,7 @@ impl Lookup<'_> {
             check_loopback(sites, name, request.headers())
                 .map_err(|why| ErrorResponse::new(Reason::NotAllowed, why))?;
         }
-        let has_sso = found.sites().any(|site| site.sso().is_some());
-        if has_sso && let Some(response) = self.answer_login_path(request, name, &found) {
+        if let Some(response) = self.answer_login_path(request, name, &found) {
             return Err(response);
         }
         let path = request.uri().path();
@@ -143,7 +142,7 @@ impl Lookup<'_> {
             is_open_preflight,
             cookie,
             identity_fields: IdentityFields::new(login, auths().filter_map(AuthSpec::login))
-                .with_sso(has_sso)
+                .with_sso(auths().any(|auth| auth.sso().is_some()))
                 .with_edits(site.request_headers.as_deref()),
             client: self.client.clone(),
             actor,

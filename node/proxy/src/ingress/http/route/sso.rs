@@ -8,11 +8,10 @@ use mesh_proto::actor::Actor;
 use mesh_proto::site::NameMatch;
 
 use super::Lookup;
-use crate::access_log::logins::Secret;
 use crate::ingress::auth::TOKEN_HEADER;
 use crate::ingress::http::respond::ErrorResponse;
 use crate::ingress::http::revocation::RequestAdmission;
-use crate::ingress::http::sso::{SiteLogin, is_from_browser, is_navigation};
+use crate::ingress::http::sso::{SiteLogin, answer_stray_ticket};
 
 impl Lookup<'_> {
     /// Returns the ingress as the principal of a person. A grant of her own would also permit `mesh forward` to the target,
@@ -24,31 +23,17 @@ impl Lookup<'_> {
         name: &str,
         admission: &mut RequestAdmission,
     ) -> Result<(Actor, Option<HeaderValue>), ErrorResponse> {
-        if let Some(tokens) = &sso.tokens
-            && request.headers().contains_key(TOKEN_HEADER)
-        {
+        let login = self.site_login(request, sso, name)?;
+        let tokens = sso
+            .tokens
+            .as_ref()
+            .filter(|_| request.headers().contains_key(TOKEN_HEADER) || login.is_from_program());
+        if let Some(tokens) = tokens {
             return self.by_token(request, tokens, name, admission);
         }
-        let refusal = match self.site_login(request, sso, name)?.admit() {
-            Ok(visitor) => {
-                self.access.set_actor(&visitor.actor);
-                admission.visitor = Some(visitor);
-                return Ok((self.ingress.actor(None), None));
-            }
-            Err(refusal) => refusal,
-        };
-        let mut guess = None;
-        if let Some(tokens) = &sso.tokens {
-            match self.by_token(request, tokens, name, admission) {
-                Err(error) if is_from_browser(request.headers()) || is_navigation(request) => {
-                    guess = error.secret.filter(|it| *it == Secret::Wrong);
-                }
-                result => return result,
-            }
-        }
-        let mut response = self.site_login(request, sso, name)?.refuse(&refusal);
-        response.secret = guess.or(response.secret);
-        Err(response)
+        let visitor = login.admit()?;
+        admission.visitor = Some(visitor);
+        Ok((self.ingress.actor(None), None))
     }
 
     /// Returns the response for a path of the login. The host has these even if its sites have only other paths.
@@ -62,7 +47,9 @@ impl Lookup<'_> {
             return None;
         }
         let with_sso = found.sites().filter(|site| site.sso().is_some());
-        let site = with_sso.min_by_key(|site| !self.admits_client(site))?;
+        let Some(site) = with_sso.min_by_key(|site| !self.admits_client(site)) else {
+            return answer_stray_ticket(request).filter(|_| self.settings.login_url.is_some());
+        };
         let response = self
             .site_login(request, site.sso()?, name)
             .ok()?

@@ -14,6 +14,7 @@ use mesh_core::config::{Backend, LoginUrl, Site, SsoAuth};
 use mesh_core::link::dial::EarlyBytes;
 use mesh_io::message::truncated;
 use mesh_proto::name::UserGroup;
+use mesh_proto::refusal::Reason;
 use mesh_proto::site::SiteTable;
 use mesh_proto::sorted::SortedSet;
 use serde::Serialize;
@@ -45,7 +46,7 @@ pub(in crate::ingress::http) struct LoginStep {
 /// A step whose state names a site with `auth.sso`.
 struct Login<'a> {
     step: &'a LoginStep,
-    ingress: &'a Arc<Ingress>,
+    ingress: &'a Ingress,
     access: &'a AccessLogEntry,
     state: &'a LoginState,
     /// Differs between logins, because some providers refuse a nonce or a challenge that they have seen.
@@ -83,7 +84,7 @@ impl LoginStep {
 
     pub(in crate::ingress::http) async fn answer(
         &self,
-        ingress: &Arc<Ingress>,
+        ingress: &Ingress,
         access: &AccessLogEntry,
     ) -> ErrorResponse {
         // The provider returns the state, the salt and the proof.
@@ -256,27 +257,28 @@ impl Login<'_> {
         };
         let context = &self.ingress.context;
         let running = context.running.now();
-        let all =
-            std::iter::once(self.ingress.clone()).chain(running.iter().filter_map(Weak::upgrade));
+        let all = running.iter().filter_map(Weak::upgrade);
         let serving = Vec::from_iter(all.filter(|it| it.settings().config.serves(site)));
-        let ingress = serving.first().ok_or("no ingress serves the site")?;
-        let label: Arc<str> = site.label.as_str().into();
-        let application = backend.application(Some(&label), context.router.cluster());
-        let entry = DialEntry::Ingress {
-            listen: ingress.name,
-            site: Some(label),
-            is_pooled: false,
-        };
-        let client = self.access.client_address();
-        let dial = context.router.dial_backend(
-            backend,
-            application,
-            &ingress.anonymous,
-            client,
-            entry,
-            EarlyBytes::default(),
-        );
-        dial.await.map(drop).map_err(|error| error.to_string())
+        let application = backend.application(Some(&site.label), context.router.cluster());
+        let mut why = "no ingress serves the site".to_owned();
+        for ingress in serving {
+            let (client, entry) = (self.access.client_address(), dial_entry(&ingress));
+            let dial = context.router.dial_backend(
+                backend,
+                application,
+                &ingress.anonymous,
+                client,
+                entry,
+                EarlyBytes::default(),
+            );
+            match dial.await {
+                Ok(_) => return Ok(()),
+                // The visitor may use another ingress, which has the grant.
+                Err(error) if error.reason == Reason::NotAllowed => why = error.to_string(),
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        Err(why)
     }
 
     async fn refused_by_provider(&self) -> ErrorResponse {
@@ -328,8 +330,9 @@ impl Login<'_> {
             .ingress
             .context
             .router
-            .post_to_signer(path, request)
+            .post_to_signer(path, request, dial_entry(self.ingress))
             .await?;
+        self.access.count_as_served();
         serde_json::from_slice(&body)
             .map_err(|_| SignerError::Unavailable("the signer's answer is malformed".into()))
     }
@@ -339,6 +342,15 @@ impl Login<'_> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
         let message = format!("{purpose} {} {}", self.state.encode(), self.salt);
         BASE64URL_NOPAD.encode(hmac::sign(&key, message.as_bytes()).as_ref())
+    }
+}
+
+/// As with the dials of other requests, a drain waits for these, and the request has the line in the access log.
+fn dial_entry(ingress: &Ingress) -> DialEntry {
+    DialEntry::Ingress {
+        listen: ingress.name,
+        site: None,
+        is_pooled: true,
     }
 }
 

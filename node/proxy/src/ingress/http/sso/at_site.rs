@@ -8,7 +8,7 @@ use http::{HeaderMap, Method, Request};
 use mesh_core::api::sso::web::digest_of;
 use mesh_core::config::{LoginUrl, SsoAuth};
 use mesh_io::http::body::ReceivedBody;
-use mesh_io::http::request_target;
+use mesh_io::http::{request_target, web};
 use mesh_proto::refusal::Reason;
 
 use super::cookies::{self, Cookie, SECRET_SECS, VALUE_BYTES_MAX};
@@ -29,8 +29,8 @@ const FRESH_SECS: i64 = 10;
 /// How long a long first URL waits for the end of its login, in seconds.
 const RETURN_SECS: i64 = 900;
 
-/// The longest first URL that fits into a cookie, in bytes.
-const RETURN_BYTES_MAX: usize = 2800;
+/// The longest first URL, in bytes. With the cookies, a response must fit into the 4 KiB that an nginx in front accepts.
+const RETURN_BYTES_MAX: usize = 2000;
 
 /// Replaces the ticket, so that the provider's session does not log the next visitor in unasked.
 const LOGGED_OUT: &str = "logged-out";
@@ -47,7 +47,7 @@ pub(in crate::ingress::http) struct SiteLogin<'a> {
 }
 
 /// Why a request has no ticket that admits it.
-pub(in crate::ingress::http) enum TicketRefusal {
+enum TicketRefusal {
     Missing,
     Invalid(String),
     /// The person is denied, or is not in `auth.sso`.
@@ -57,10 +57,25 @@ pub(in crate::ingress::http) enum TicketRefusal {
 
 impl SiteLogin<'_> {
     /// Returns the person whose ticket admits the request.
-    pub(in crate::ingress::http) fn admit(&self) -> Result<Arc<Visitor>, TicketRefusal> {
+    pub(in crate::ingress::http) fn admit(&self) -> Result<Arc<Visitor>, ErrorResponse> {
+        self.check_ticket().map_err(|refusal| self.refuse(&refusal))
+    }
+
+    /// Whether a token decides instead. A browser that has begun a login sends the `Authorization` of the application, which
+    /// must not be logged as a guess, and a challenge would open its dialog for a password.
+    pub(in crate::ingress::http) fn is_from_program(&self) -> bool {
+        let headers = self.request.headers();
+        let is_browser = || headers.contains_key("sec-fetch-dest") || is_navigation(self.request);
+        self.secret().is_none()
+            && Cookie::Ticket.get(headers).is_none()
+            && (web::presented_token(headers).is_some() || !is_browser())
+    }
+
+    fn check_ticket(&self) -> Result<Arc<Visitor>, TicketRefusal> {
         let visitor =
             self.verify(&stored_ticket(self.request.headers()).ok_or(TicketRefusal::Missing)?);
         let visitor = visitor.map_err(TicketRefusal::Invalid)?;
+        self.access.set_actor(&visitor.actor);
         if self.is_cross_site() {
             return Err(TicketRefusal::CrossSite);
         }
@@ -71,12 +86,22 @@ impl SiteLogin<'_> {
     }
 
     /// Begins a login if that can help, and otherwise explains the refusal.
-    pub(in crate::ingress::http) fn refuse(&self, refusal: &TicketRefusal) -> ErrorResponse {
+    fn refuse(&self, refusal: &TicketRefusal) -> ErrorResponse {
         match refusal {
             TicketRefusal::CrossSite => return cross_site(),
             TicketRefusal::Missing => {}
             TicketRefusal::Invalid(why) => self.access.set_error(why.clone()),
-            TicketRefusal::NotAllowed(visitor) => self.access.set_actor(&visitor.actor),
+            TicketRefusal::NotAllowed(visitor) => {
+                let why = visitor.denial.clone().unwrap_or_else(|| {
+                    let site = self.access.site().unwrap_or(self.host);
+                    format!(
+                        "auth.sso of the site {site} names neither {} nor a group of that person",
+                        visitor.actor
+                    )
+                });
+                visitor.record_refusal(self.context(), &why);
+                self.access.set_error(why);
+            }
         }
         let path = request_target::encoded(requested(self.request));
         let is_navigation = is_navigation(self.request);
@@ -85,15 +110,6 @@ impl SiteLogin<'_> {
         }
         let start = |switch| start_url(&self.origin(), &path, switch);
         if let TicketRefusal::NotAllowed(visitor) = refusal {
-            let why = visitor.denial.clone().unwrap_or_else(|| {
-                let site = self.access.site().unwrap_or(self.host);
-                format!(
-                    "auth.sso of the site {site} names neither {} nor a group of that person",
-                    visitor.actor
-                )
-            });
-            visitor.record_refusal(self.context(), &why);
-            self.access.set_error(why);
             let mut response = responses::no_access(&visitor.refusal_message(), start(true));
             response.reason = Some(Reason::NotAllowed);
             response
@@ -203,9 +219,8 @@ impl SiteLogin<'_> {
     }
 
     fn log_out(&self) -> ErrorResponse {
-        if let Ok(visitor) | Err(TicketRefusal::NotAllowed(visitor)) = self.admit() {
-            self.access.set_actor(&visitor.actor);
-        }
+        // Names the person in the access log.
+        let _ = self.check_ticket();
         // Without the secret, a ticket in the browser's history is useless.
         responses::logged_out(start_url(&self.origin(), "/", true))
             .with_cookie(Cookie::Ticket, LOGGED_OUT, SECRET_SECS)
@@ -275,14 +290,16 @@ fn stored_ticket(headers: &HeaderMap) -> Option<Cow<'_, [u8]>> {
     )
 }
 
-/// Whether a 401 for Basic authentication would open a dialog.
-pub(in crate::ingress::http) fn is_from_browser(headers: &HeaderMap) -> bool {
-    headers.contains_key("sec-fetch-dest")
+/// Keeps a ticket from the target of a host that has no `auth.sso` at this proxy, as while a change spreads.
+pub(in crate::ingress::http) fn answer_stray_ticket(
+    request: &Request<ReceivedBody>,
+) -> Option<ErrorResponse> {
+    (request.uri().path() == TICKET_PATH).then(|| responses::redirect("/".into()))
 }
 
 /// Whether a browser loads the page of a tab. Frames and scripts cannot follow a login, because their cookies at the
 /// other hosts may be blocked.
-pub(in crate::ingress::http) fn is_navigation(request: &Request<ReceivedBody>) -> bool {
+fn is_navigation(request: &Request<ReceivedBody>) -> bool {
     let field = |name| request.headers().get(name).map(http::HeaderValue::as_bytes);
     request.method() == Method::GET
         && match (field("sec-fetch-dest"), field("sec-fetch-mode")) {
