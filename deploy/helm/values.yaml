@@ -163,8 +163,24 @@ sso:
   clientSecret:
     secret: ""
     key: client-secret
+  # A second client at the provider, with which people log in at the sites that have auth.sso in proxy.config.
+  webClientId: ""
+  # An existing Secret in signer.namespace with that client's secret.
+  webClientSecret:
+    secret: ""
+    key: web-client-secret
+  # Only if the provider gives each client its own issuer.
+  webIssuer: ""
+  # The HTTPS port at which browsers reach `host` and those sites.
+  webPort: 443
+  # An existing Secret in signer.namespace with the private key of an ssh CA. Logins then include an ssh certificate.
+  sshCa:
+    secret: ""
+    key: ssh-ca
   # The domain of people's addresses.
   domain: ""
+  # Further domains, as of contractors and subsidiaries.
+  otherDomains: []
   # As in [{ name: ops, claims: { groups: platform-ops } }]. The values of claims are strings.
   groups: []
   # Jobs, as in [{ name: deploy, issuer: "https://…", claims: { repository_id: "4711" }, groups: [deployers] }].

@@ -227,6 +227,11 @@ class Chart(unittest.TestCase):
             "issuer": "https://id.test",
             "clientId": "mesh",
             "clientSecret": {"secret": "provider"},
+            "webClientId": "mesh-web",
+            "webClientSecret": {"secret": "provider"},
+            "webIssuer": "https://id.test/web",
+            "sshCa": {"secret": "shells", "key": "key"},
+            "otherDomains": ["partner.test"],
             "domain": "example.com",
             "scopes": ["email", "groups"],
             "redirect": "localhost:8000",
@@ -251,7 +256,8 @@ class Chart(unittest.TestCase):
         pod = chart["Deployment/mesh-signer/mesh-signer"]["spec"]["template"]["spec"]
         self.assertIn({"name": "sso", "mountPath": "/etc/mesh/sso", "readOnly": True}, pod["containers"][0]["volumeMounts"])
         stored = {
-            ("secret", "provider"): {"client-secret": "s3cret"},
+            ("secret", "provider"): {"client-secret": "s3cret", "web-client-secret": "other"},
+            ("secret", "shells"): {"key": author.run("ssh-keygen -q -t ed25519 -N '' -f shells && cat shells")},
             ("configMap", "keys"): {"set": json.dumps({"keys": [KEY]})},
             ("configMap", "mesh-signer"): data,
         }
@@ -267,8 +273,8 @@ class Chart(unittest.TestCase):
         self.assertEqual(config["group"], sso["groups"])
         self.assertEqual([(it["name"], "jwks_file" in it) for it in config["workload"]], [("a", True), ("b", True)])
         self.assertEqual(config["workload"][0]["groups"], ["ci"])
-        self.assertLessEqual({"client_secret_file", "ca"}, config.keys())
-        for name in sso.keys() - {"clientSecret", "ca", "groups", "workloads"}:
+        self.assertLessEqual({"client_secret_file", "web_client_secret_file", "ssh_ca_file", "ca"}, config.keys())
+        for name in sso.keys() - {"clientSecret", "webClientSecret", "sshCa", "ca", "groups", "workloads"}:
             self.assertEqual(config[re.sub("([A-Z])", r"_\1", name).lower()], sso[name], name)
 
     def test_site_of_single_sign_on_takes_no_rights_from_ingresses(self):
@@ -287,6 +293,16 @@ class Chart(unittest.TestCase):
                 self.assertEqual(sorted(it["who"][0] for it in config["grant"]), ["group:ops", *expected])
                 signer = tomllib.loads(chart["ConfigMap/mesh-signer/mesh-signer"]["data"]["signer.toml"])
                 self.assertEqual(signer["sso"]["proxies"], ["proxy.example.com:7443"])
+
+    def test_client_for_websites_gives_the_proxies_a_login_url(self):
+        identity = "--set tls.cert=certs/proxy-0.pem --set tls.key=certs/proxy-0.key --set quic.advertise=127.0.0.1:7443"
+        wiki = "[[site]]\nname = 'wiki.test'\nagent = 'a1'\ntarget = 'service:wiki'\nauth = { sso = ['group:ops'] }\n"
+        proxy = {"config": f"{SITES}trusted_proxies = ['10.0.0.0/8']\n{wiki}"}
+        for port, url in (None, "https://login.test"), (8443, "https://login.test:8443"):
+            sso = {"host": "login.test", "webClientId": "mesh-web", "webPort": port}
+            chart = objects(f"{TEMPLATE} -f -", {"sso": sso, "proxy": proxy})
+            config = self.effective_config("proxy", chart["ConfigMap/mesh/proxy"]["data"], identity)
+            self.assertEqual([it.get("login_url") for it in config["site"]], [url, None])
 
     def test_values_of_an_earlier_release_need_no_sso(self):
         command = f"{TEMPLATE} --set '{EVERYTHING}'"
@@ -505,6 +521,11 @@ class Chart(unittest.TestCase):
             ("signer.enabled=true,sso.issuer=https://id.test", "set sso.host"),
             (PEOPLE, "set sso.clientId"),
             (f"{PEOPLE},sso.clientId=a", "set sso.domain"),
+            (f"{PEOPLE},sso.webClientId=b", "set sso.webClientSecret.secret"),
+            (f"{PEOPLE},sso.clientId=a,sso.webClientId=a,sso.webClientSecret.secret=a", "change sso.webClientId"),
+            ("sso.webIssuer=https://id.test", "set sso.webClientId"),
+            ("sso.webPort=0", "webPort"),
+            ("sso.sshCa.secret=a", "set signer.enabled"),
             ("sso.clientSecret=s3cret", "clientSecret"),
             ("sso.groups[0].name=ops,sso.groups[0].claims.id=4711", "claims"),
             ("sso.ca.configMap=a", "key"),

@@ -20,9 +20,11 @@
 {{/* The sources of the signer's volume `sso`, as YAML; empty if it needs none. */}}
 {{- define "mesh.sso.sources" -}}
 {{- if include "mesh.sso.signer" . }}
-{{- $client := .Values.sso.clientSecret }}
-{{- with $client.secret }}
-- secret: { name: {{ quote . }}, items: [{ key: {{ quote $client.key }}, path: client-secret }] }
+{{- $sso := .Values.sso }}
+{{- range $path, $source := dict "client-secret" $sso.clientSecret "web-client-secret" $sso.webClientSecret "ssh-ca" $sso.sshCa }}
+{{- with $source.secret }}
+- secret: { name: {{ quote . }}, items: [{ key: {{ quote $source.key }}, path: {{ $path }} }] }
+{{- end }}
 {{- end }}
 {{- range $name, $file := include "mesh.sso.files" . | fromYaml }}
 - configMap: { name: {{ $file.configMap | default "mesh-signer" | quote }}, items: [{ key: {{ $file.key | default $name | quote }}, path: {{ $name }} }] }
@@ -49,13 +51,19 @@ claims = { {{ join ", " $entries }} }
 
 [sso]
 proxies = {{ $sso.proxies | default (list (print $sso.host ":" .Values.proxy.service.port)) | toJson }}
-{{- range $name := list "issuer" "clientId" "domain" "scopes" "redirect" "nameClaim" "trustEmail" "lifetime" "device" "contact" }}
+{{- range $name := list "issuer" "clientId" "webClientId" "webIssuer" "domain" "otherDomains" "scopes" "redirect" "nameClaim" "trustEmail" "lifetime" "device" "contact" }}
 {{- with get $sso $name }}
 {{ snakecase $name }} = {{ toJson . }}
 {{- end }}
 {{- end }}
 {{- if $sso.clientSecret.secret }}
 client_secret_file = "/etc/mesh/sso/client-secret"
+{{- end }}
+{{- if $sso.webClientSecret.secret }}
+web_client_secret_file = "/etc/mesh/sso/web-client-secret"
+{{- end }}
+{{- if $sso.sshCa.secret }}
+ssh_ca_file = "/etc/mesh/sso/ssh-ca"
 {{- end }}
 {{- if $sso.ca }}
 ca = "/etc/mesh/sso/sso-ca.pem"
@@ -82,6 +90,10 @@ jwks_file = "/etc/mesh/sso/sso-jwks-{{ $index }}.json"
 {{- end }}
 {{- end }}
 
+{{- define "mesh.sso.loginUrl" -}}
+{{ $port := int .Values.sso.webPort }}https://{{ .Values.sso.host }}{{ if ne $port 443 }}:{{ $port }}{{ end }}
+{{- end }}
+
 {{- define "mesh.sso.proxy.toml" -}}
 {{- $sso := .Values.sso }}
 {{- with $sso.host }}
@@ -93,6 +105,9 @@ agent = "signer"
 target = "service:sso"
 open = true
 requests_max = 512
+{{- if $sso.webClientId }}
+login_url = {{ include "mesh.sso.loginUrl" $ | toJson }}
+{{- end }}
 {{- /* Without such lines, ingresses may dial everything, and this grant would end that. */}}
 {{- if regexMatch `(?m)^\s*((proxy\.)?dial_needs_grant\s*=\s*true|who\s*=[^\]#]*["']ingress:)` ($.Values.proxy.config | default "") }}
 

@@ -61,6 +61,9 @@ signer:
   resources: { requests: { cpu: 10m, memory: 64Mi }, limits: { memory: 512Mi } }
 sso:
   clientSecret: { key: client-secret }
+  webClientSecret: { key: web-client-secret }
+  webPort: 443
+  sshCa: { key: ssh-ca }
 networkPolicy: { enabled: true, monitoringNamespace: monitoring }
 serviceMonitor: { interval: 15s }
 {{- end }}

@@ -65,10 +65,22 @@
 {{- if and $proxy.enabled $sso.host (not (contains "sites" (print $proxy.config $proxy.extraEnv))) }}
   {{- fail "sso.host needs an HTTPS ingress: add an [[ingress]] with kind = \"sites\" and tls to proxy.config, and its port to proxy.service.extraPorts" }}
 {{- end }}
-{{- if and $signer.enabled (not $sso.issuer) (or $sso.groups $sso.clientId) }}
-  {{- fail "sso.groups and sso.clientId belong to a provider: set sso.issuer" }}
+{{- if and $signer.enabled (not $sso.issuer) (or $sso.groups $sso.clientId $sso.webClientId $sso.otherDomains) }}
+  {{- fail "sso.groups, sso.otherDomains and the ids of clients belong to a provider: set sso.issuer" }}
+{{- end }}
+{{- if and (or $sso.webClientSecret.secret $sso.webIssuer) (not $sso.webClientId) }}
+  {{- fail "sso.webClientSecret and sso.webIssuer belong to the client for websites: set sso.webClientId" }}
+{{- end }}
+{{- if and $sso.sshCa.secret (not (include "mesh.sso.signer" .)) }}
+  {{- fail "the signer issues ssh certificates at a login: set signer.enabled, and sso.issuer or sso.workloads" }}
 {{- end }}
 {{- if include "mesh.sso.signer" . }}
+  {{- if and $sso.webClientId (not $sso.webClientSecret.secret) }}
+    {{- fail "the client for websites needs its secret: set sso.webClientSecret.secret" }}
+  {{- end }}
+  {{- if and $sso.webClientId (eq $sso.webClientId (print $sso.clientId)) (eq ($sso.webIssuer | default $sso.issuer) $sso.issuer) }}
+    {{- fail "proxies see the codes of the client for websites, so it must be a second one: change sso.webClientId" }}
+  {{- end }}
   {{- if not (or $sso.host $sso.proxies) }}
     {{- fail "a login needs the public name of the proxies: set sso.host" }}
   {{- end }}

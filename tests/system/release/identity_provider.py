@@ -30,6 +30,7 @@ def new_grant():
 
 def tokens():
     claims = {"iss": issuer, "aud": "wiki", "sub": "alice", "email": "alice@example.com", "exp": int(time.time()) + 600}
+    claims["groups"] = ["platform-ops"]
     signed = ".".join(encode(json.dumps(part).encode()) for part in ({"alg": "RS256"}, claims))
     signature = encode(openssl("sha256", "-sign", "provider.key", text=signed.encode()))
     return {"access_token": "unused", "expires_in": 600, "refresh_token": new_grant(), "id_token": f"{signed}.{signature}"}

@@ -1,4 +1,4 @@
-//! The SSO example of `docs/guides/websites.md`, with oauth2-proxy.
+//! The example of `docs/reference/http.md` with oauth2-proxy.
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::binary::free_port;
@@ -7,12 +7,12 @@ use mesh_harness::{Result, probe, web};
 
 use crate::sites::support::{TLS, Websites, ingress};
 
-const MANUAL: &str = include_str!("../../../docs/guides/websites.md");
+const MANUAL: &str = include_str!("../../../docs/reference/http.md");
 
-/// The first block in `language` of the section on SSO, without the line that names its host.
+/// The first block in `language` of that section, without the line that names its host.
 fn example(language: &str) -> Result<&'static str> {
     let (_, section) = MANUAL
-        .split_once("\n## Add single sign-on (SSO)\n")
+        .split_once("\n### Example with oauth2-proxy\n")
         .context("no section")?;
     let (_, rest) = section
         .split_once(&format!("```{language}\n"))

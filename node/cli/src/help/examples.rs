@@ -40,6 +40,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
     ("mesh setup site", &[
         "mesh setup site app.example.com --agent a1 --target service:web",
         "mesh setup site app.example.com --agent a2 --target service:web --replace",
+        "mesh setup site wiki.example.com --agent a1 --target service:wiki --sso group:ops",
         "mesh setup site app.example.com --remove",
     ]),
     ("mesh setup password", &[

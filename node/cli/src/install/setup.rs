@@ -63,7 +63,7 @@ enum Verb {
     Follow(sharing::FollowArgs),
     /// Let the agent of this host reach a further target.
     Allow(allow::AllowArgs),
-    /// Publish an HTTPS site at the proxy of this host, for all visitors or with a password.
+    /// Publish an HTTPS site at the proxy of this host, for all visitors, with a password or with single sign-on.
     Site(site::SiteArgs),
     /// Give a person a password for a site. The first one protects the site.
     Password(password::PasswordArgs),

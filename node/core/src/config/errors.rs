@@ -172,6 +172,10 @@ pub enum WarningKind {
     AllowRule,
     /// The proxy has sites, but no ingress for them.
     NoSitesIngress,
+    /// Users may dial the target of a site with `auth.sso`.
+    SsoBypass,
+    /// An application has the host name of `login_url`.
+    SharedLoginHost,
     Other,
 }
 

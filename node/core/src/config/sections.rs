@@ -39,6 +39,7 @@ pub(super) mod site;
 pub(super) mod site_auth;
 mod site_table;
 pub(super) mod sso;
+mod sso_bypass;
 mod store;
 pub(super) mod stored;
 mod system;
@@ -406,6 +407,14 @@ fn read_proxy(
     spec.sites = site_table::validate(check, sites, ingresses.as_deref(), clusters);
     if let Some((own, grants)) = own.zip(grants.as_deref()) {
         auth::warn_of_node_certificates(check, own, grants, dial_needs_grant);
+        let sites = Vec::from_iter(spec.sites.iter().filter(|it| it.sso().is_some()));
+        sso_bypass::warn(
+            check,
+            &own.identity().cluster,
+            grants,
+            dial_needs_grant,
+            &sites,
+        );
     }
     if let Some(ingresses) = &ingresses {
         acme::check_rules(check, &proxy, ingresses, &spec.sites);

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use mesh_core::api::admin_api::{AccessNote, AccessPath, AccessRule, EntranceKind};
-use mesh_core::config::{AgentSelector, ProxySpec, TokenTable};
+use mesh_core::config::{AgentSelector, ProxySpec, SsoAuth, TokenTable};
 use mesh_proto::grant::{
     DialScope, Grant, OfferedAgents, OfferedTargets, Permission, Policy, PrincipalPattern,
 };
@@ -20,6 +20,7 @@ use self::filter::ANYONE;
 pub(super) use self::filter::AccessFilter;
 use super::Observer;
 use super::sites::list::Catalog;
+use super::sso::as_visitor;
 
 /// The most rows of one proxy. A row counts once for each of its rules.
 pub(super) const ROWS_MAX: usize = 30_000;
@@ -38,6 +39,8 @@ pub(super) struct AccessPart {
 enum Clients<'a> {
     Anonymous(&'a Principal),
     Tokens(&'a Arc<TokenTable>),
+    /// The visitors of a site with `auth.sso`, to whom the grants of this ingress apply.
+    People(&'a Principal, &'a SsoAuth),
     Users,
     /// Users, agents and other clusters.
     Certificates,
@@ -46,7 +49,7 @@ enum Clients<'a> {
 impl Clients<'_> {
     fn may_match(self, who: &PrincipalPattern) -> bool {
         match self {
-            Self::Anonymous(principal) => who.matches(principal),
+            Self::Anonymous(principal) | Self::People(principal, _) => who.matches(principal),
             Self::Tokens(_) => who.kind() == "token",
             Self::Users => who.kind() == "user",
             Self::Certificates => matches!(who.kind(), "user" | "agent" | "cluster"),
@@ -101,7 +104,8 @@ impl Observer {
         let config = self.settings.config();
         let catalog = Catalog::new(self, &config);
         let kinds = catalog.policy.unrestricted_kinds().into_iter();
-        let kinds = kinds.filter(|_| filter.has_defaults(&catalog.policy));
+        // A person has no default rights, but visits a site with those of its ingress.
+        let kinds = kinds.filter(|kind| *kind == "ingress" || filter.has_defaults(&catalog.policy));
         let defaults = Grant {
             who: Vec::from_iter(kinds.filter_map(|kind| format!("{kind}:*").parse().ok())),
             may: [Permission::Dial].into(),
@@ -157,7 +161,9 @@ impl Listing<'_> {
         };
         let policy = self.policy;
         let principals = match clients {
-            Clients::Anonymous(principal) => Some(std::slice::from_ref(principal)),
+            Clients::Anonymous(principal) | Clients::People(principal, _) => {
+                Some(std::slice::from_ref(principal))
+            }
             Clients::Tokens(table) => Some(self.selected_tokens(table)),
             Clients::Users | Clients::Certificates => None,
         };
@@ -179,7 +185,11 @@ impl Listing<'_> {
                 if holders.is_empty() {
                     continue;
                 }
-                let rule = self.rule(position, grant, who);
+                let rule = if matches!(clients, Clients::People(..)) {
+                    rule_of_kind("sso")
+                } else {
+                    self.rule(position, grant, who)
+                };
                 for agent in grant.agents_among(offered, own) {
                     for holder in &holders {
                         for target in &targets {
@@ -202,13 +212,28 @@ impl Listing<'_> {
                 let named = tokens.iter().filter(|token| who.matches(token));
                 named.map(ToString::to_string).collect()
             }
-            Clients::Users | Clients::Certificates => {
-                let members = who.members().filter(|member| filter.selects(member));
-                let mut names = Vec::from_iter(members.map(|member| member.to_string()));
-                names.retain(|name| name.parse().ok().is_none_or(|it| self.accepts(&it)));
-                names
+            Clients::People(_, sso) => {
+                let is_admitted =
+                    |actor| as_visitor(actor).is_some_and(|it| sso.entry_for(&it).is_some());
+                if !filter.actor().is_none_or(is_admitted) {
+                    return Vec::new();
+                }
+                self.selected(
+                    &mut sso
+                        .people
+                        .iter()
+                        .filter_map(|it| it.to_string().parse().ok()),
+                )
             }
+            Clients::Users | Clients::Certificates => self.selected(&mut who.members()),
         }
+    }
+
+    fn selected(&mut self, patterns: &mut dyn Iterator<Item = PrincipalPattern>) -> Vec<String> {
+        let patterns = patterns.filter(|it| self.filter.selects(it));
+        let mut names = Vec::from_iter(patterns.map(|it| it.to_string()));
+        names.retain(|name| name.parse().ok().is_none_or(|it| self.accepts(&it)));
+        names
     }
 
     fn selected_tokens(&mut self, table: &Arc<TokenTable>) -> &[Principal] {

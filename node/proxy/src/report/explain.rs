@@ -1,6 +1,7 @@
 //! `mesh explain`: makes a test dial and reports the result of each step.
 
 mod dial;
+mod login;
 mod peers;
 mod query;
 mod refusals;
@@ -103,7 +104,7 @@ impl Observer {
             let probe = Probe {
                 agents: &agents,
                 target: &target,
-                actor: &actor,
+                actor: served.as_ref().map_or(&actor, |it| &it.dialer),
                 served: served.as_deref(),
                 requester: caller.to_string().into(),
             };

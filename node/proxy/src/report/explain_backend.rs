@@ -57,6 +57,8 @@ pub(super) struct ServedSite {
     pub(super) site: Site,
     pub(super) upstream_ca: Option<Authorities>,
     pub(super) target_identity: TargetIdentity,
+    /// The principal that the grants check. For a person who logs in at the site, it is the ingress.
+    pub(super) dialer: Actor,
 }
 
 impl Observer {
@@ -104,16 +106,22 @@ impl Observer {
             let found = "clients must be accepted by the login service, which was not queried";
             let remedy = "check it with a request to the URL";
             steps.add("site", StepState::Warning, found, Some(remedy.into()));
-        } else if actor.is_none() && !matches!(auth, AuthSpec::Open) {
+        } else if actor.is_none() && !matches!(auth, AuthSpec::Open | AuthSpec::Sso(_)) {
             let found = "clients must authenticate, and their own grants apply";
             let remedy = "check one with --as token:NAME or --as user:NAME";
             steps.add("site", StepState::Warning, found, Some(remedy.into()));
         }
-        let actor = actor.unwrap_or_else(|| Principal::Ingress(address.to_string()).into());
+        let anonymous = Actor::from(Principal::Ingress(address.to_string()));
+        let actor = actor.unwrap_or_else(|| anonymous.clone());
+        let dialer = match auth.sso() {
+            Some(sso) => self.explain_login(steps, sso, &actor, anonymous)?,
+            None => actor.clone(),
+        };
         let served = ServedSite {
             site,
             upstream_ca: ingress.kind_keys.upstream_ca,
             target_identity,
+            dialer,
         };
         Some((served, backend, actor))
     }

@@ -153,6 +153,7 @@ mod tests {
             let access = SiteAccess {
                 level: AccessLevel::Public,
                 protected_by: Vec::new(),
+                sso: false,
                 detail: None,
             };
             Some((health_state(site), access, None))

@@ -1,10 +1,22 @@
-//! The peers that are too old for single sign-on.
+//! Single sign-on: who can visit a site, and the peers that are too old.
 
 use mesh_core::api::admin_api::{Problem, ProblemKind};
+use mesh_core::api::sso::PERSON_PREFIX;
 use mesh_core::config::Site;
 use mesh_core::observe::problems::listed;
+use mesh_proto::actor::{Actor, UserAttributes};
+use mesh_proto::principal::Principal;
 
 use super::Observer;
+
+/// Returns `actor` as a site sees them after a login. Jobs and users with join files cannot log in there.
+pub(super) fn as_visitor(actor: &Actor) -> Option<Actor> {
+    let is_person = matches!(&actor.principal, Principal::User(name) if name.as_str().starts_with(PERSON_PREFIX));
+    is_person.then(|| Actor {
+        principal: actor.principal.clone(),
+        attributes: UserAttributes::new(actor.attributes.groups().to_vec(), true),
+    })
+}
 
 impl Observer {
     /// The connected peers that reject the certificates of single sign-on, ordered by name.

@@ -1,6 +1,7 @@
 //! `mesh setup sso`.
 
 mod ssh;
+mod web;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -5,14 +5,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use mesh_core::config::{self, ConfigFiles, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings};
+use mesh_core::config::{
+    self, ConfigFiles, IngressSpec, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings,
+    WarningKind,
+};
 use mesh_os::fs::Lock;
-use mesh_proto::name::NodeName;
+use mesh_proto::name::{AgentRef, NodeName};
+use mesh_proto::principal::Principal;
+use mesh_proto::target::Target;
 use toml_edit::DocumentMut;
 
 use super::host::Host;
 use super::main_config::{SharingRole, only_at_source};
-use super::plan::{Doctor, Plan, read};
+use super::plan::{Doctor, Plan, read, read_if_present};
+use super::site::{ANY_LABEL, PLACEHOLDER};
+use super::templates::quoted;
 use super::{HostArgs, checksum, load, sources, temporary};
 use crate::operate::checks::Finding;
 use crate::process::runtime::block_on;
@@ -52,6 +59,16 @@ impl Proxy {
         name: Option<&NodeName>,
         file: &str,
     ) -> Result<Option<Self>, CliError> {
+        Self::find_with(host, name, file, "")
+    }
+
+    /// Like [`Self::find`], with `text` in place of that file.
+    pub(super) fn find_with(
+        host: &Host,
+        name: Option<&NodeName>,
+        file: &str,
+        text: &str,
+    ) -> Result<Option<Self>, CliError> {
         let Some(config) = find_config(host, name, "proxy")? else {
             return Ok(None);
         };
@@ -70,7 +87,7 @@ impl Proxy {
             return Err(not_ours());
         }
         let file = host.shared_dir().join(file);
-        let loaded = Plan::default().trial(&sources(&config), Some((&file, "")))?;
+        let loaded = Plan::default().trial(&sources(&config), Some((&file, text)))?;
         let is_included = loaded
             .texts
             .keys()
@@ -96,6 +113,40 @@ impl Proxy {
     /// The addresses at which users reach the proxies.
     pub(super) fn addresses(&self) -> Vec<String> {
         public_addresses(&self.spec)
+    }
+
+    /// The ingresses that serve sites.
+    pub(super) fn ingresses(&self) -> impl Iterator<Item = &IngressSpec> {
+        self.spec.ingresses.iter().filter(|it| it.serves_sites())
+    }
+
+    /// Returns a grant for the ingresses that may not reach a site's destination yet, or an empty text. A grant for the
+    /// others would end the default rights of all ingresses.
+    pub(super) fn ingress_grant(&self, agent: &str, target: &str) -> String {
+        let [agents, targets] = [agent, target].map(|it| it.replace(PLACEHOLDER, "*"));
+        let [agent, target] = [&agents, &targets].map(|it| it.replace('*', ANY_LABEL));
+        let example = agent
+            .parse::<AgentRef>()
+            .ok()
+            .zip(target.parse::<Target>().ok());
+        let policy = self.spec.policy();
+        let is_refused = |ingress: &Principal| match &example {
+            Some((agent, target)) => policy.may_dial(ingress, agent, target).is_err(),
+            None => self.needs_grant("ingress"),
+        };
+        let ingresses = self
+            .ingresses()
+            .map(|it| Principal::Ingress(it.listen.to_string()));
+        let refused = Vec::from_iter(ingresses.filter(is_refused).map(|it| it.to_string()));
+        if refused.is_empty() {
+            return String::new();
+        }
+        format!(
+            "\n[[grant]]\nwho = {}\nmay = [\"dial\"]\nagents = [{}]\ntargets = [{}]\n",
+            toml::Value::from(refused),
+            quoted(&agents),
+            quoted(&targets)
+        )
     }
 
     /// Whether principals of this kind can dial only with a grant. If not, a first grant would lock the others out.
@@ -195,6 +246,11 @@ pub(super) fn plan_of_change(config: &Path, lock: Option<Lock>) -> Plan {
 pub(super) fn stage(plan: &mut Plan, file: &Path, text: &str) -> Result<Resolved, CliError> {
     let staged = plan.trial(&sources(&plan.config), Some((file, text)))?;
     plan.staged = Some(staged.settings.clone());
+    let bypasses = staged
+        .warnings
+        .iter()
+        .filter(|it| it.kind == WarningKind::SsoBypass && it.is_in(file));
+    plan.notices.extend(bypasses.map(ToString::to_string));
     // This command may be what makes it valid again.
     let Ok(installed) = load(&sources(&plan.config), &ConfigFiles::Disk) else {
         return Ok(staged);
@@ -221,6 +277,13 @@ pub(super) fn stage(plan: &mut Plan, file: &Path, text: &str) -> Result<Resolved
 /// Parses a file so that single keys can change.
 pub(super) fn document(path: &Path, text: &str) -> Result<DocumentMut, CliError> {
     checksum::strip(text).parse().map_err(|_| not_toml(path))
+}
+
+/// Returns the values that an earlier run has written. A missing or invalid file has none; the plan never replaces the
+/// latter, because its checksum does not fit.
+pub(super) fn values_in(path: &Path) -> Result<serde_json::Value, CliError> {
+    let text = read_if_present(path)?.unwrap_or_default();
+    Ok(toml::from_str(&text).unwrap_or_default())
 }
 
 pub(super) fn not_toml(path: &Path) -> CliError {

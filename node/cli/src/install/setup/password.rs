@@ -8,13 +8,15 @@ use data_encoding::HEXLOWER;
 use mesh_core::config::{Resolved, is_same_place};
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
-use toml_edit::{DocumentMut, InlineTable, Item, Table};
+use toml_edit::{DocumentMut, Item, Table};
 
 use super::execute::execute;
 use super::host::Host;
-use super::node::{ChangeArgs, Proxy, document, grant, stage};
+use super::node::{ChangeArgs, Proxy, document, grant, stage, values_in};
 use super::plan::{Content, Plan, read, read_if_present};
-use super::site::{PLACEHOLDER, check_target, dns_name, file_name, find_proxy};
+use super::site::{
+    PLACEHOLDER, check_target, dns_name, file_name, find_proxy, name_and_path, site_path,
+};
 use crate::operate::checks::Finding;
 use crate::terminal::error::{CliError, failed, usage};
 
@@ -32,7 +34,10 @@ pub(super) struct PasswordArgs {
     /// The person who gets the password, as the access log names them. --replace makes a new one.
     #[arg(required_unless_present = "public")]
     person: Option<NodeName>,
-    /// With --remove: remove all passwords, and make the site public.
+    /// The --path of that site.
+    #[arg(long, value_parser = site_path)]
+    path: Option<String>,
+    /// With --remove: remove all passwords, and make the site public unless it has --sso.
     #[arg(long, requires = "remove")]
     public: bool,
     #[command(flatten)]
@@ -40,7 +45,7 @@ pub(super) struct PasswordArgs {
 }
 
 pub(super) fn run(args: &PasswordArgs) -> Result<(), CliError> {
-    let site = dns_name(&args.site)?;
+    let site = dns_name(&args.site)? + args.path.as_deref().unwrap_or_default();
     let host = Host::detect(args.change.host.dir.as_deref())?;
     let (proxy, mut plan) = find_proxy(&host, &args.change, &site)?;
     if !proxy.file.exists() {
@@ -51,6 +56,8 @@ pub(super) fn run(args: &PasswordArgs) -> Result<(), CliError> {
     }
     let mut config = document(&proxy.file, &read(&proxy.file)?)?;
     let mut passwords = Passwords::read(&host, &site)?;
+    let has_sso = !values_in(&proxy.file)?["site"][0]["auth"]["sso"].is_null();
+    passwords.has_sso = has_sso;
     match args.person.as_ref().filter(|_| !args.public) {
         None => {
             passwords.unprotect(&proxy, &mut config)?;
@@ -59,6 +66,10 @@ pub(super) fn run(args: &PasswordArgs) -> Result<(), CliError> {
             plan.file(proxy.file, &text, Content::Changed, host.config_owner);
             passwords.plan_removal(&mut plan, &staged);
             plan.next = format!("{site} no longer needs a password.\n");
+            if has_sso {
+                plan.next +=
+                    "It still needs a login, which `mesh setup site` removes with --no-sso.\n";
+            }
         }
         Some(person) if args.change.remove => {
             passwords.remove(&mut plan, person);
@@ -91,6 +102,8 @@ pub(super) struct Passwords {
     text: Option<String>,
     /// Begins the names of the tokens, so that the site's grant applies to no other tokens.
     prefix: String,
+    /// Whether people can log in at the site, so that the passwords are for programs.
+    pub(super) has_sso: bool,
 }
 
 impl Passwords {
@@ -98,7 +111,7 @@ impl Passwords {
         let path = host.shared_dir().join(file_name(site, "tokens"));
         let label = site
             .trim_start_matches("*.")
-            .split('.')
+            .split(['.', '/'])
             .next()
             .unwrap_or_default();
         let label = &label[..label.len().min(SITE_LABEL_CHARS_MAX)];
@@ -107,6 +120,7 @@ impl Passwords {
             site: site.to_owned(),
             text: read_if_present(&path)?,
             path,
+            has_sso: false,
             prefix: format!(
                 "{label}-{}-",
                 HEXLOWER.encode(&hash.as_ref()[..SITE_HASH_BYTES])
@@ -129,7 +143,7 @@ impl Passwords {
         person: &NodeName,
         is_renewed: bool,
     ) -> Result<(), CliError> {
-        let (name, site) = (format!("{}{person}", self.prefix), shell_word(&self.site));
+        let (name, site) = (format!("{}{person}", self.prefix), self.arguments());
         if name.parse::<NodeName>().is_err() {
             return Err(usage(format!(
                 "the name {person} is too long: choose a shorter one"
@@ -146,9 +160,12 @@ impl Passwords {
         aws_lc_rs::rand::fill(&mut secret).map_err(|_| failed("cannot get random bytes"))?;
         let password = HEXLOWER.encode(&secret);
         self.text = Some(format!("{others}{name}:{password}\n"));
-        plan.secret = format!(
-            "\nGive this to {person}, who enters it in the browser with any user name:\npassword: {password}\n"
-        );
+        let how = if self.has_sso {
+            "whose program sends it as a bearer token, or with any user name"
+        } else {
+            "who enters it in the browser with any user name"
+        };
+        plan.secret = format!("\nGive this to {person}, {how}:\npassword: {password}\n");
         Ok(())
     }
 
@@ -161,10 +178,10 @@ impl Passwords {
                 .warnings
                 .push(Finding::warning("password", found, remedy));
         }
-        if others.trim().is_empty() {
+        if others.trim().is_empty() && !self.has_sso {
             plan.next += &format!(
                 "No one can open {site} now. To make it public, run `mesh setup password {} --remove --public`.\n",
-                shell_word(site)
+                self.arguments()
             );
         }
         self.text = Some(others);
@@ -194,11 +211,20 @@ impl Passwords {
                 .to_owned()
         };
         let (agent, target) = (value("agent"), value("target"));
-        if site.contains_key("auth") {
+        if site
+            .get("auth")
+            .is_some_and(|auth| auth.get("tokens_file").is_some())
+        {
             return Ok((agent, target));
         }
         site.remove("open");
-        let auth = InlineTable::from_iter([("tokens_file", self.file_name())]);
+        let mut auth = site
+            .get("auth")
+            .and_then(Item::as_inline_table)
+            .cloned()
+            .unwrap_or_default();
+        auth.insert("tokens_file", self.file_name().into());
+        auth.fmt();
         site.insert("auth", toml_edit::value(auth));
         if proxy.needs_grant("token") {
             let [agents, targets] = [&agent, &target].map(|it| it.replace(PLACEHOLDER, "*"));
@@ -209,7 +235,14 @@ impl Passwords {
     }
 
     fn unprotect(&self, proxy: &Proxy, config: &mut DocumentMut) -> Result<(), CliError> {
-        self.site_in(proxy, config)?.remove("auth");
+        let site = self.site_in(proxy, config)?;
+        match site.get_mut("auth").and_then(Item::as_table_like_mut) {
+            Some(auth) if auth.contains_key("sso") => {
+                auth.remove("tokens_file");
+                auth.fmt();
+            }
+            Some(_) | None => drop(site.remove("auth")),
+        }
         let who = self.principal("*");
         let is_own = |grant: &Table| {
             let list = grant.get("who").and_then(Item::as_array);
@@ -224,13 +257,13 @@ impl Passwords {
         Ok(())
     }
 
-    /// Returns the table of the site, which has either no `auth` or these passwords.
+    /// Returns the table of the site, whose `auth` has at most a login and these passwords.
     fn site_in<'c>(
         &self,
         proxy: &Proxy,
         config: &'c mut DocumentMut,
     ) -> Result<&'c mut Table, CliError> {
-        let (file, name) = (proxy.file.display(), self.site.as_str());
+        let (file, name) = (proxy.file.display(), name_and_path(&self.site).0);
         let sites = config
             .get_mut("site")
             .and_then(Item::as_array_of_tables_mut);
@@ -241,8 +274,10 @@ impl Passwords {
                 "{file} does not have exactly one [[site]] with the name {name}: set auth in that file"
             )));
         };
-        let is_own =
-            |auth: &Item| auth.get("tokens_file").and_then(Item::as_str) == Some(&self.file_name());
+        let is_own = |auth: &Item| match auth.get("tokens_file") {
+            Some(file) => file.as_str() == Some(&self.file_name()),
+            None => auth.is_inline_table() && auth.get("sso").is_some(),
+        };
         if site.get("auth").is_some_and(|auth| !is_own(auth)) {
             return Err(usage(format!(
                 "{name} has an auth of its own, so nothing was changed: make your change in {file}"
@@ -277,6 +312,14 @@ impl Passwords {
             .any(|file| is_same_place(file, &self.path))
         {
             plan.remove(self.path, Content::ChangedSecret);
+        }
+    }
+
+    /// Names the site in a suggested command.
+    fn arguments(&self) -> String {
+        match name_and_path(&self.site) {
+            (name, "") => shell_word(name),
+            (name, path) => format!("{} --path {path}", shell_word(name)),
         }
     }
 

@@ -1,13 +1,15 @@
 //! `mesh setup site`: one more file in the proxy's shared directory, which the proxy reads without a restart.
 
 mod scheme;
+mod sso;
 
 use clap::Args;
 use mesh_core::api::admin_api::ExplainRequest;
-use mesh_core::config::{AuthSpec, WarningKind};
+use mesh_core::config::{AuthSpec, Site, WarningKind};
 use mesh_proto::name::NodeName;
 
 use self::scheme::SchemeArgs;
+use self::sso::LoginArgs;
 use super::execute::execute;
 use super::host::Host;
 use super::node::{ChangeArgs, Proxy, document, stage};
@@ -33,6 +35,9 @@ pub(super) struct SiteArgs {
     /// first label of a visitor's host name, and each such name gets its own certificate.
     #[arg(value_name = "DNS-NAME")]
     site: String,
+    /// Only this path of the name, and those below it. It is a site of its own, with its own protection.
+    #[arg(long, value_parser = site_path)]
+    path: Option<String>,
     /// The agent that serves the site.
     #[arg(long, required_unless_present = "remove")]
     agent: Option<String>,
@@ -45,45 +50,33 @@ pub(super) struct SiteArgs {
     #[arg(long, value_name = "PERSON")]
     password: Option<NodeName>,
     #[command(flatten)]
+    login: LoginArgs,
+    #[command(flatten)]
     change: ChangeArgs,
 }
 
 pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
-    let site = dns_name(&args.site)?;
+    let name = dns_name(&args.site)?;
+    let path = args.path.as_deref().unwrap_or_default();
+    let site = format!("{name}{path}");
     let host = Host::detect(args.change.host.dir.as_deref())?;
     let (proxy, mut plan) = find_proxy(&host, &args.change, &site)?;
     let mut passwords = Passwords::read(&host, &site)?;
     let (Some(agent), Some(target), false) = (&args.agent, &args.target, args.change.remove) else {
-        require_file(&proxy, &site)?;
-        let staged = stage(&mut plan, &proxy.file, "")?;
-        plan.remove(proxy.file.clone(), Content::Config);
-        passwords.plan_removal(&mut plan, &staged);
-        for other in proxy
-            .spec
-            .sites
-            .lookup(&site)
-            .iter()
-            .flat_map(|it| it.sites())
-        {
-            if !other.is_for_logins() {
-                let found = format!("the site {} now answers for {site}", other.label);
-                plan.warnings.push(Finding::warning(
-                    "site",
-                    found,
-                    "`mesh sites` shows whether it is public",
-                ));
-            }
-        }
+        plan_removal(&mut plan, &proxy, passwords, &site)?;
         return execute(plan, &host, &args.change.host);
     };
     let (target, tls) = args.scheme.resolve(&mut plan, &proxy, agent, target)?;
     let mut text = "[[site]]\n".to_owned();
     for (key, value) in [
-        ("name", site.as_str()),
+        ("name", name.as_str()),
         ("agent", agent.as_str()),
         ("target", target),
     ] {
         text += &format!("{key} = {}\n", quoted(value));
+    }
+    if !path.is_empty() {
+        text += &format!("path = {}\n", quoted(path));
     }
     text += &tls;
     let is_on_demand = is_templated(agent, target)
@@ -92,10 +85,18 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
     if is_on_demand {
         text += "acme_on_demand = true\n";
     }
+    let is_plain_wildcard = name.starts_with('*') && !is_templated(agent, target);
+    let login = args
+        .login
+        .resolve(&mut plan, &host, &proxy, is_plain_wildcard)?;
+    if let Some(login) = &login {
+        passwords.has_sso = true;
+        text += &(login.auth() + &proxy.ingress_grant(agent, target));
+    }
     // Only `setup password --public` takes the protection away.
     let had_auth = read_if_present(&proxy.file)?.is_some_and(|old| old.contains("tokens_file"));
     let is_protected = args.password.is_some() || passwords.exist() || had_auth;
-    let (staged, visitor);
+    let (staged, mut visitor);
     if is_protected {
         if let Some(person) = &args.password {
             passwords.add(&mut plan, person, false)?;
@@ -109,6 +110,22 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
         staged = stage(&mut plan, &proxy.file, &text)?;
         visitor = anonymous_visitor(&proxy);
     }
+    if login.is_some() {
+        let ingress = proxy.ingresses().min_by_key(|it| !it.has_tls());
+        visitor = ingress.map(|it| format!("ingress:{}", it.listen));
+        let bypasses = staged
+            .warnings
+            .iter()
+            .filter(|it| it.kind == WarningKind::SsoBypass);
+        plan.warnings
+            .extend(bypasses.map(|it| Finding::config_warning(it.to_string())));
+    }
+    // This warning is in the file of `mesh setup sso`, which the checks of a site leave out.
+    let on_login_host = staged
+        .warnings
+        .iter()
+        .filter(|it| it.kind == WarningKind::SharedLoginHost);
+    plan.notices.extend(on_login_host.map(ToString::to_string));
     let mut warnings = staged.warnings.iter();
     if warnings.any(|it| it.kind == WarningKind::NoSitesIngress) {
         return Err(usage(
@@ -117,21 +134,24 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
     }
     plan.file(proxy.file, &text, Content::Config, host.config_owner);
     plan.doctor = Doctor::OfChange;
-    plan.checks = vec![Check::Name(site.replacen('*', ANY_LABEL, 1))];
+    plan.checks = vec![Check::Name(name.replacen('*', ANY_LABEL, 1))];
     plan.checks
         .extend(check_target(&site, agent, target, visitor));
     if host.uses_systemd() && !is_on_demand {
-        plan.checks.push(Check::Certificate(site.clone()));
+        plan.checks.push(Check::Certificate(name.clone()));
     }
-    let state = if is_protected {
-        "needs a password"
-    } else {
-        "is public"
+    let port = login.as_ref().map(|it| it.port).filter(|port| *port != 443);
+    let port = port.map_or_else(String::new, |port| format!(":{port}"));
+    let state = match (login, is_protected) {
+        (Some(login), true) => format!("needs a login as {}, or a password", login.people()),
+        (Some(login), false) => format!("needs a login as {}", login.people()),
+        (None, true) => "needs a password".to_owned(),
+        (None, false) => "is public".to_owned(),
     };
     plan.next += &format!(
         "The site {state}. `mesh sites` shows its state and its certificate.\n\
-         To try it from any machine, open https://{}/\n",
-        site.replacen('*', "NAME", 1)
+         To try it from any machine, open https://{}{port}{path}/\n",
+        name.replacen('*', "NAME", 1)
     );
     if is_on_demand {
         let owner = if agent.contains(PLACEHOLDER) {
@@ -145,6 +165,33 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
         );
     }
     execute(plan, &host, &args.change.host)
+}
+
+fn plan_removal(
+    plan: &mut Plan,
+    proxy: &Proxy,
+    passwords: Passwords,
+    site: &str,
+) -> Result<(), CliError> {
+    require_file(proxy, site)?;
+    let staged = stage(plan, &proxy.file, "")?;
+    plan.remove(proxy.file.clone(), Content::Config);
+    passwords.plan_removal(plan, &staged);
+    let (name, path) = name_and_path(site);
+    let others = proxy.spec.sites.lookup(name);
+    let others: Vec<&Site> = match path {
+        "" => others.iter().flat_map(|it| it.sites()).collect(),
+        _ => others.iter().filter_map(|it| it.for_path(path)).collect(),
+    };
+    for other in others.iter().filter(|it| !it.is_for_logins()) {
+        let found = format!("the site {} now answers for {site}", other.label);
+        plan.warnings.push(Finding::warning(
+            "site",
+            found,
+            "`mesh sites` shows whether it is public",
+        ));
+    }
+    Ok(())
 }
 
 fn is_templated(agent: &str, target: &str) -> bool {
@@ -173,7 +220,24 @@ pub(super) fn check_target(
 
 /// Returns the name of a site's file. Shells and Windows do not take a `*` in it as a letter.
 pub(super) fn file_name(site: &str, extension: &str) -> String {
-    format!("site-{}.{extension}", site.replace('*', "_"))
+    format!(
+        "site-{}.{extension}",
+        site.replace('*', "_").replace('/', "+")
+    )
+}
+
+/// Splits `app.example.com/admin`. The path of a whole site is empty.
+pub(super) fn name_and_path(site: &str) -> (&str, &str) {
+    site.split_at(site.find('/').unwrap_or(site.len()))
+}
+
+/// Returns the path without a slash at its end. It becomes a part of a file's name.
+pub(super) fn site_path(text: &str) -> Result<String, &'static str> {
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || "/-._".contains(c);
+    if !text.starts_with('/') || !text.chars().all(is_valid) {
+        return Err("write a path such as /admin, with only letters, digits and / - . _");
+    }
+    Ok(text.trim_end_matches('/').to_owned())
 }
 
 /// Returns the name in lower case. It becomes a part of a path.
@@ -207,11 +271,17 @@ pub(super) fn find_proxy(
 
 /// Fails if another file has the site. A site that does not exist is no error, so that a removal can be repeated.
 fn require_file(proxy: &Proxy, site: &str) -> Result<(), CliError> {
-    if proxy.file.exists() || proxy.spec.sites.iter().all(|it| it.name != site) {
+    if proxy.file.exists()
+        || proxy
+            .spec
+            .sites
+            .iter()
+            .all(|it| it.name != site && it.label != site)
+    {
         return Ok(());
     }
     Err(usage(format!(
-        "the site {site} is not from `mesh setup site`, so nothing was changed: `mesh config show` names its file"
+        "the site {site} is not from `mesh setup site`, or needs --path, so nothing was changed: `mesh config show` names its file"
     )))
 }
 
@@ -226,8 +296,13 @@ fn anonymous_visitor(proxy: &Proxy) -> Option<String> {
 #[cfg(any(test, mesh_fuzz))]
 fuzz_target!(
     setup_site_name,
-    ["https://App.example.com/", "*.a.test"],
+    ["https://App.example.com/", "*.a.test", "/a/b/"],
     |text: &str| {
+        if let Ok(path) = site_path(text) {
+            let site = format!("a.test{path}");
+            assert!(!file_name(&site, "toml").contains(['/', '\\', ':', '*']));
+            assert_eq!(name_and_path(&site), ("a.test", &*path));
+        }
         if let Ok(name) = dns_name(text) {
             assert!(!file_name(&name, "toml").contains(['/', '\\', ':', '*']));
             assert_eq!(dns_name(&name).ok(), Some(name));

@@ -1,10 +1,12 @@
 //! `mesh setup sso`: the same command configures the signer and the proxy of a host, whichever it has.
 
 mod access;
+mod later_keys;
 mod provider;
 mod proxy;
 mod signer;
 mod ssh;
+mod web;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -78,6 +80,8 @@ pub(super) struct SsoArgs {
     /// The name at which people log in; by default the host of the first proxy.
     #[arg(long, value_name = "DNS-NAME")]
     site: Option<HostName>,
+    #[command(flatten)]
+    web: web::WebArgs,
     /// The name of the proxy, if this host has several.
     #[arg(long)]
     name: Option<NodeName>,
@@ -134,7 +138,7 @@ pub(super) fn run(args: &SsoArgs) -> Result<(), CliError> {
         Some(signer) => (Some(signer), None),
         None => (
             Signer::find(&host)?,
-            Proxy::find(&host, args.name.as_ref(), proxy::SITE_FILE)?,
+            Proxy::without_login_site(&host, args.name.as_ref())?,
         ),
     };
     let (cluster, own_addresses) = match (&proxy, &signer) {
@@ -149,6 +153,9 @@ pub(super) fn run(args: &SsoArgs) -> Result<(), CliError> {
         Some(proxy) => proxy.prepare(&mut plan, args, &host, &site)?,
         None => {
             plan.next += "Run the same command on the host of each proxy that follows no other.\n";
+            if args.web.is_given() {
+                plan.next += "There it prints the redirect address of the client for websites.\n";
+            }
             SitePort::Https(443)
         }
     };

@@ -60,7 +60,7 @@ pub struct AccessPath {
     pub agent: String,
     /// In the same form, or the URL of a redirect.
     pub target: String,
-    /// All conditions of the ingress: those of `protected_by` in `GET /api/v1/sites`, and `open_preflight`.
+    /// All conditions of the ingress: those of `protected_by` in `GET /api/v1/sites`, `sso` and `open_preflight`.
     pub needs: Vec<String>,
 }
 
@@ -83,7 +83,7 @@ pub enum EntranceKind {
 /// A rule that permits a row.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 pub struct AccessRule {
-    /// `grant`, `default`, `trust` or `redirect`.
+    /// `grant`, `default`, `trust`, `redirect`, or `sso` for an entry of a site's `auth.sso`.
     pub kind: String,
     /// The file and line of a grant, or its variable or flag.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -98,7 +98,7 @@ pub struct AccessDecision {
 /// A step of a dial.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Step {
-    /// `proxy`, `site`, `ingress`, `agent` (the choice among several),
+    /// `proxy`, `site`, `ingress`, `login` (at a site with `auth.sso`), `agent` (the choice among several),
     /// `name`, `service`, `grant`, `peers`, `route`, `session` (a connection of the agent to the
     /// queried proxy), `peer` (another proxy), `link` (between the agent and its proxy), `target`,
     /// `tls` (the handshake with the target of a site) or `time` (the recent requests of a site).

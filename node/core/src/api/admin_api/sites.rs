@@ -90,6 +90,9 @@ pub struct SiteAccess {
     pub level: AccessLevel,
     /// The protections of the ingresses that demand the least. Empty if the level is `public` or `closed`.
     pub protected_by: Vec<Protection>,
+    /// Whether people log in by `auth.sso`. `protected_by` then has `forward_auth`, because its values are fixed.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub sso: bool,
     /// For people: how the protections combine, as in `tokens and allow_from, or users`, or why it is closed.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub detail: Option<String>,
@@ -119,7 +122,7 @@ pub enum Protection {
     ClientCa,
     /// The certificate of a user of the cluster.
     Users,
-    /// The consent of the login service in `auth.forward_auth`.
+    /// The consent of the login service in `auth.forward_auth`, or a login by `auth.sso`.
     ForwardAuth,
     /// An address in `allow_from`.
     AllowFrom,

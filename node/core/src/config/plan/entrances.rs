@@ -10,7 +10,7 @@ use crate::config::rights::listed;
 use crate::config::secret::TokenTable;
 use crate::config::{
     AdminListen, AuthSpec, ClientNetworks, IngressProtocol, IngressSpec, NodeSpec, RoleConfig,
-    https_ingresses,
+    SsoEntry, https_ingresses,
 };
 
 /// An ingress, a site at some ingresses, or the admin listener.
@@ -32,9 +32,16 @@ impl Entrance {
     }
 
     fn admitted(&self) -> String {
-        match self.allow_from.networks() {
-            Some(networks) => format!("{} in {}", clients(&self.auth), listed(networks)),
+        let who = match self.auth.sso() {
+            Some(sso) if sso.tokens.is_some() => {
+                format!("{} and clients with a token", logins(&sso.people))
+            }
+            Some(sso) => logins(&sso.people),
             None => clients(&self.auth).to_owned(),
+        };
+        match self.allow_from.networks() {
+            Some(networks) => format!("{who} in {}", listed(networks)),
+            None => who,
         }
     }
 }
@@ -69,26 +76,8 @@ impl Entrances {
             changes.extend(new.map(|it| AccessEffect::Gains.of(it.admitted(), name)));
             return;
         };
-        match (&old.auth, &new.auth) {
-            (old, new) if old == new => {}
-            (AuthSpec::Tokens(old), AuthSpec::Tokens(new)) => {
-                let (pair, files) = ([old, new].map(Arc::as_ptr), &mut self.token_files);
-                let position = *self.positions.entry(pair).or_insert(files.len());
-                if position == files.len() {
-                    files.push(([old, new].map(Arc::clone), Vec::new()));
-                }
-                files[position].1.push(name.to_owned());
-            }
-            (_, AuthSpec::Open) => changes.push(AccessEffect::Gains.of(clients(&new.auth), name)),
-            (AuthSpec::Open, _) => changes.push(AccessEffect::Loses.of(clients(&old.auth), name)),
-            (old, new) if clients(old) == clients(new) => {
-                changes.push(AccessEffect::MayChange.of(clients(new), name));
-            }
-            (old, new) => {
-                changes.push(AccessEffect::Loses.of(clients(old), name));
-                changes.push(AccessEffect::Gains.of(clients(new), name));
-            }
-        }
+        self.compare_auth(name, &old.auth, &new.auth);
+        let changes = &mut self.changes;
         for (effect, with, without) in directions(&old.allow_from, &new.allow_from) {
             changes.extend(
                 with.describe_beyond(without)
@@ -98,6 +87,50 @@ impl Entrances {
         if old.destination != new.destination {
             let what = format!("{name}, which has another destination");
             changes.push(AccessEffect::MayChange.of(clients(&new.auth), what));
+        }
+    }
+
+    fn compare_auth(&mut self, name: &str, old: &AuthSpec, new: &AuthSpec) {
+        match (old, new) {
+            _ if old == new => return,
+            (_, AuthSpec::Open) => return self.push(AccessEffect::Gains.of(clients(new), name)),
+            (AuthSpec::Open, _) => return self.push(AccessEffect::Loses.of(clients(old), name)),
+            _ => {}
+        }
+        for (effect, with, without) in directions(old.sso(), new.sso()) {
+            let others = without.map_or(&[][..], |it| &it.people[..]);
+            let people = with.iter().flat_map(|it| &it.people);
+            let people = Vec::from_iter(
+                people
+                    .filter(|it| others.binary_search(it).is_err())
+                    .cloned(),
+            );
+            if !people.is_empty() && !others.contains(&SsoEntry::Everyone) {
+                self.push(effect.of(logins(&people), name));
+            }
+        }
+        let without_people = |auth: &AuthSpec| match auth.sso() {
+            Some(sso) => sso.tokens.clone().map(AuthSpec::Tokens),
+            None => Some(auth.clone()),
+        };
+        match (without_people(old), without_people(new)) {
+            (Some(AuthSpec::Tokens(old)), Some(AuthSpec::Tokens(new))) => {
+                let (pair, files) = ([&old, &new].map(Arc::as_ptr), &mut self.token_files);
+                let position = *self.positions.entry(pair).or_insert(files.len());
+                if position == files.len() {
+                    files.push(([old, new], Vec::new()));
+                }
+                files[position].1.push(name.to_owned());
+            }
+            (Some(old), Some(new)) if clients(&old) == clients(&new) => {
+                self.push(AccessEffect::MayChange.of(clients(&new), name));
+            }
+            (old, new) => {
+                self.changes
+                    .extend(old.map(|it| AccessEffect::Loses.of(clients(&it), name)));
+                self.changes
+                    .extend(new.map(|it| AccessEffect::Gains.of(clients(&it), name)));
+            }
         }
     }
 
@@ -170,6 +203,13 @@ fn destination(protocol: &IngressProtocol) -> String {
         IngressProtocol::Udp(udp) => &udp.ports,
     };
     format!("{} of {}", ports.targets, ports.agents)
+}
+
+fn logins(people: &[SsoEntry]) -> String {
+    match people {
+        [] => "no person".to_owned(),
+        _ => format!("people who log in as {}", listed(people)),
+    }
 }
 
 pub(super) fn clients(auth: &AuthSpec) -> &'static str {

@@ -100,10 +100,12 @@ impl<'a> SiteGrants<'a> {
         auths: [&AuthSpec; 2],
         ingress: &IngressSpec,
     ) -> Rc<[Clients]> {
-        use AuthSpec::{ClientCa, Login, Open, Tokens, Users};
+        use AuthSpec::{ClientCa, Login, Open, Sso, Tokens, Users};
         let audience = match auths {
             _ if self.policies.is_none() => return Rc::default(),
-            [Open | Login(_), Open | Login(_)] => Audience::Anonymous(ingress.range().to_string()),
+            [Open | Login(_) | Sso(_), Open | Login(_) | Sso(_)] => {
+                Audience::Anonymous(ingress.range().to_string())
+            }
             [Tokens(old), Tokens(new)] => Audience::Tokens([old, new].map(Arc::as_ptr)),
             [ClientCa(_), ClientCa(_)] => Audience::Certificates(ingress.range().to_string()),
             [ClientCa(_) | Users, ClientCa(_) | Users] => Audience::Users,

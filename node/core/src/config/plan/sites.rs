@@ -58,7 +58,17 @@ pub(super) fn compare(specs: [&ProxySpec; 2], entrances: &mut Entrances) {
                 && site.redirect().is_none()
             {
                 let auths = [old.auth_at(old_ingress), site.auth_at(ingress)];
-                for clients in grants.affected(auths, ingress).iter() {
+                let has_sso = auths.iter().any(|it| it.sso().is_some());
+                // The grants of the ingress apply to people, and tokens have their own.
+                let of_tokens = match auths.map(|it| it.tokens().cloned().map(AuthSpec::Tokens)) {
+                    [Some(old), Some(new)] if has_sso => grants.affected([&old, &new], ingress),
+                    _ => Rc::default(),
+                };
+                for clients in grants
+                    .affected(auths, ingress)
+                    .iter()
+                    .chain(of_tokens.iter())
+                {
                     if let Some(effect) = grants.effect(clients, site, ingress) {
                         entrances.push(effect.of(&clients.who, format!("{name} (grants)")));
                     }

@@ -18,6 +18,7 @@ use super::site::Site;
 use crate::api::sso::{PATH, PERSON_PREFIX, SERVICE};
 use crate::config::checker::Checker;
 use crate::config::declare::section;
+use crate::config::errors::WarningKind;
 use crate::config::key::full_key;
 use crate::config::secret::TokenTable;
 use crate::config::values::{boolean, integer, parsed};
@@ -252,7 +253,7 @@ pub(super) fn check_login_url(
             "shares an origin with the site {}, whose pages could take the logins for all other sites: use two host names",
             other.label
         );
-        check.warn(key, &warning);
+        check.warn_of(WarningKind::SharedLoginHost, key, &warning);
     }
 }
 

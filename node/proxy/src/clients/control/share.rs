@@ -20,6 +20,10 @@ impl AgentServer {
             else {
                 continue;
             };
+            let login_port = site.sso().and_then(|sso| {
+                let mut urls = config.sites.iter().filter_map(|it| it.login_url.as_ref());
+                sso.port.or_else(|| Some(urls.next()?.port))
+            });
             let now = self.env.clock.unix_time();
             for ingress in config.ingresses.iter().filter(|it| it.serves(site)) {
                 let is_on_demand = found.sites().any(|it| ingress.orders_on_demand(it))
@@ -28,7 +32,7 @@ impl AgentServer {
                     is_on_demand.then(|| self.acme.wait_of_share(&host, site, agent, &policy, now));
                 match wait.flatten() {
                     Some(wait) => first_wait = first_wait.or(Some(wait)),
-                    None => urls.extend(url(ingress, site, &host)),
+                    None => urls.extend(url(ingress, site, &host, login_port)),
                 }
             }
         }
@@ -36,7 +40,8 @@ impl AgentServer {
     }
 }
 
-fn url(ingress: &IngressSpec, site: &Site, host: &str) -> Option<String> {
+/// `login_port` is the public HTTPS port, which only a site with a login states.
+fn url(ingress: &IngressSpec, site: &Site, host: &str, login_port: Option<u16>) -> Option<String> {
     // The address of a load balancer in front is unknown, so the usual one is assumed.
     let has_http_proxy = !ingress.trusted_proxies().is_empty();
     let has_balancer = has_http_proxy || !ingress.kind_keys.accept_proxy.is_empty();
@@ -48,8 +53,11 @@ fn url(ingress: &IngressSpec, site: &Site, host: &str) -> Option<String> {
         ("http", 80)
     };
     let path = site.path.trim_end_matches('/');
-    match ingress.listen.port() {
-        port if port == default_port || has_balancer => Some(format!("{scheme}://{host}{path}")),
+    match login_port.unwrap_or(ingress.listen.port()) {
+        _ if login_port.is_some() && !has_tls => None,
+        port if port == default_port || has_balancer && login_port.is_none() => {
+            Some(format!("{scheme}://{host}{path}"))
+        }
         0 => None,
         port => Some(format!("{scheme}://{host}:{port}{path}")),
     }

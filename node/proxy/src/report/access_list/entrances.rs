@@ -155,8 +155,19 @@ impl Listing<'_> {
             self.add_grants(entrance, anonymous, &needed)?;
         }
         match auth {
-            AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Sso(_) => {
-                self.add_grants(entrance, anonymous, &needed)
+            AuthSpec::Open | AuthSpec::Login(_) => self.add_grants(entrance, anonymous, &needed),
+            AuthSpec::Sso(sso) => {
+                if let Some(table) = &sso.tokens
+                    && let Some(needed) = needs(
+                        ingress,
+                        &AuthSpec::Tokens(table.clone()),
+                        reads_http,
+                        networks,
+                    )
+                {
+                    self.add_grants(entrance, Clients::Tokens(table), &needed)?;
+                }
+                self.add_grants(entrance, Clients::People(&ingress.anonymous, sso), &needed)
             }
             AuthSpec::Tokens(table) => self.add_grants(entrance, Clients::Tokens(table), &needed),
             AuthSpec::Users => self.add_grants(entrance, Clients::Users, &needed),

@@ -61,6 +61,11 @@ impl AccessFilter {
 
     /// Whether any of these clients can be selected.
     pub(super) fn may_select(&self, clients: Clients<'_>) -> bool {
+        let clients = if matches!(clients, Clients::People(..)) {
+            Clients::Users
+        } else {
+            clients
+        };
         match &self.who {
             Who::All => true,
             Who::Actor(actor) => clients.may_match(&PrincipalPattern::exactly(&actor.principal)),

@@ -1,6 +1,7 @@
 //! What the rows do not show. Equal notes of several proxies become one.
 
 use mesh_core::api::admin_api::{AccessNote, EntranceKind};
+use mesh_core::config::{Site, SsoEntry};
 use mesh_io::message::list_first;
 use mesh_proto::actor::GROUP_PREFIX;
 use mesh_proto::principal::Principal;
@@ -66,6 +67,14 @@ impl Listing<'_> {
                 &format!("at {}: {}", settings.name, problem.what),
             );
         }
+        let mut people = self
+            .config
+            .sites
+            .iter()
+            .filter_map(Site::sso)
+            .flat_map(|it| &it.people);
+        let names_groups = self.policy.has_dial_grants_for_groups()
+            || people.any(|it| matches!(it, SsoEntry::Group(_)));
         if let Some(actor) = self.filter.actor()
             && let Principal::User(name) = &actor.principal
         {
@@ -78,7 +87,7 @@ impl Listing<'_> {
                     actor.describe()
                 ),
             };
-            add(self.policy.has_dial_grants_for_groups(), "groups", &groups);
+            add(names_groups, "groups", &groups);
             let sso = format!(
                 "{actor} was checked as a login by single sign-on, which has no default rights"
             );
@@ -90,8 +99,7 @@ impl Listing<'_> {
         } else {
             add(
                 paths().any(|it| it.who.starts_with(GROUP_PREFIX))
-                    || self.filter.is_pattern_of_users()
-                        && self.policy.has_dial_grants_for_groups(),
+                    || self.filter.is_pattern_of_users() && names_groups,
                 "groups",
                 "a proxy does not know the members of a group; your CA or your identity provider assigns them",
             );

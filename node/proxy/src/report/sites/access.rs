@@ -1,12 +1,18 @@
 //! Works out which clients a site or a port admits. It follows the checks of the ingresses and the router.
 
 use mesh_core::api::admin_api::{AccessLevel, Protection, SiteAccess};
-use mesh_core::config::{AgentSelector, AuthSpec, ClientNetworks, PortSpec, Site, SiteScheme};
+use mesh_core::config::{
+    AgentSelector, AuthSpec, ClientNetworks, PortSpec, Site, SiteScheme, SsoEntry,
+};
+use mesh_io::message::list_first;
 use mesh_proto::actor::UserAttributes;
 use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::{IpProtocol, Target};
 
 use super::list::{Catalog, NamedIngress};
+
+/// The most entries of `auth.sso` that a summary names.
+const PEOPLE_MAX: usize = 3;
 
 /// What a client must fulfil at one ingress. The default admits every client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,6 +20,8 @@ struct Conditions {
     needs_loopback: bool,
     needs_network: bool,
     auth: Option<Protection>,
+    /// Whether `auth` is the built-in login. Released commands would reject a further [`Protection`].
+    is_sso: bool,
 }
 
 impl Conditions {
@@ -33,11 +41,20 @@ impl Conditions {
             Protection::Tokens => "tokens",
             Protection::ClientCa => "client_ca",
             Protection::Users => "users",
+            Protection::ForwardAuth if self.is_sso => "sso",
             Protection::ForwardAuth => "forward_auth",
             Protection::AllowFrom => "allow_from",
             Protection::Loopback => "loopback",
         });
         names.collect()
+    }
+
+    fn describe(self, people: &[SsoEntry]) -> String {
+        let text = self.names().join(" and ");
+        if self.is_sso {
+            return format!("{text} for {}", list_first(people, PEOPLE_MAX));
+        }
+        text
     }
 }
 
@@ -47,6 +64,7 @@ enum Closed {
     NoNetwork,
     UncheckedAuth,
     NoGrant,
+    NoPeople,
 }
 
 /// The results of all ingresses of a site or a port.
@@ -54,6 +72,8 @@ enum Closed {
 struct Entrances<'a> {
     usable: SortedSet<Conditions>,
     first_closed: Option<(&'a NamedIngress<'a>, Closed)>,
+    /// The entries of the site's `auth.sso`.
+    people: &'a [SsoEntry],
 }
 
 impl<'a> Entrances<'a> {
@@ -86,13 +106,14 @@ impl<'a> Entrances<'a> {
             [] => return unprotected(AccessLevel::Closed, Some(self.why_closed())),
             [Protection::Loopback] => (AccessLevel::Local, None),
             _ => {
-                let alternatives = Vec::from_iter(needed.iter().map(|it| it.names().join(" and ")));
+                let alternatives = Vec::from_iter(needed.iter().map(|it| it.describe(self.people)));
                 (AccessLevel::Protected, Some(alternatives.join(", or ")))
             }
         };
         SiteAccess {
             level,
             protected_by,
+            sso: needed.iter().any(|it| it.is_sso),
             detail,
         }
     }
@@ -101,6 +122,7 @@ impl<'a> Entrances<'a> {
         match self.first_closed {
             None => "no ingress serves it".to_owned(),
             Some((_, Closed::NoNetwork)) => "allow_from is empty".to_owned(),
+            Some((_, Closed::NoPeople)) => "auth.sso is empty".to_owned(),
             Some((at, Closed::UncheckedAuth)) => format!("{} cannot check its auth", at.name),
             Some((at, Closed::NoGrant)) => format!("no grant for {}", at.anonymous),
         }
@@ -111,6 +133,7 @@ fn unprotected(level: AccessLevel, detail: Option<String>) -> SiteAccess {
     SiteAccess {
         level,
         protected_by: Vec::new(),
+        sso: false,
         detail,
     }
 }
@@ -123,6 +146,9 @@ impl Catalog<'_> {
         }
         let (agents, target) = site.fixed_parts();
         let at = |ingress: &NamedIngress<'_>, target: Option<&Target>| {
+            if site.sso().is_some_and(|it| it.people.is_empty()) {
+                return Err(Closed::NoPeople);
+            }
             let reads_http = site.scheme != SiteScheme::Passthrough;
             let auth = site.auth_at(ingress.spec);
             conditions(ingress, auth, reads_http, &site.allow_from, &|| {
@@ -134,6 +160,11 @@ impl Catalog<'_> {
             })
         };
         let (mut entrances, mut has_open_preflight) = (Entrances::default(), false);
+        entrances.people = site.sso().map_or(&[], |it| &it.people);
+        let tokens = site
+            .sso()
+            .and_then(|it| it.tokens.clone())
+            .map(AuthSpec::Tokens);
         // An ingress that redirects admits only clients that its HTTPS ingress admits, so it adds none.
         for ingress in self.of_sites.iter().filter(|it| it.spec.serves(site)) {
             let result = at(ingress, target);
@@ -142,6 +173,12 @@ impl Catalog<'_> {
                     matches!(it.auth, Some(Protection::Tokens | Protection::ForwardAuth))
                 });
             entrances.add(ingress, result);
+            if let Some(tokens) = &tokens {
+                entrances.add(
+                    ingress,
+                    conditions(ingress, tokens, true, &site.allow_from, &|| true),
+                );
+            }
             if entrances.is_public() {
                 return entrances.summarize();
             }
@@ -227,6 +264,7 @@ fn conditions(
         return Err(Closed::NoNetwork);
     }
     let sees_certificates = spec.has_tls() && (reads_http || !spec.serves_sites());
+    let is_sso = auth.sso().is_some();
     let auth = match auth {
         // The other methods can give a client a principal of its own, with other grants.
         AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Sso(_) if !has_grant() => {
@@ -249,5 +287,6 @@ fn conditions(
         needs_loopback: ingress.is_local(),
         needs_network: !spec.allow_from.shares_whole_family(networks),
         auth,
+        is_sso,
     })
 }

@@ -5,8 +5,8 @@ use mesh_core::api::admin_api::{Services, ServicesQuery};
 use mesh_core::config::KeyPin;
 
 use crate::client::admin::with_query;
-use crate::install::setup::node::Proxy;
-use crate::install::setup::plan::{Plan, read};
+use crate::install::setup::node::{Proxy, values_in};
+use crate::install::setup::plan::Plan;
 use crate::install::setup::verify::Running;
 use crate::operate::checks::Finding;
 use crate::process::runtime::block_on;
@@ -91,7 +91,7 @@ fn announced(proxy: &Proxy, agent: &str, target: &str) -> Option<Scheme> {
 
 /// A repeated command keeps TLS to the same target, also while the agent is offline.
 fn previous(proxy: &Proxy, target: &str) -> Option<Scheme> {
-    let config: serde_json::Value = toml::from_str(&read(&proxy.file).ok()?).ok()?;
+    let config = values_in(&proxy.file).ok()?;
     let site = &config["site"][0];
     (site["target"] == target && site["scheme"] == "https").then_some(Scheme::Https)
 }

@@ -1,17 +1,14 @@
 //! The grants that logins need, and the effects of logins on the existing grants.
 
-use std::net::SocketAddr;
 use std::path::Path;
 
-use mesh_core::api::sso::{PERSON_PREFIX, SERVICE, can_match_logins};
+use mesh_core::api::sso::{PERSON_PREFIX, can_match_logins};
 use mesh_core::config::ProxySpec;
 use mesh_core::observe::problems::listed;
 use mesh_proto::actor::UserAttributes;
 use mesh_proto::grant::{Grant, Permission};
-use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::sorted::SortedSet;
-use mesh_proto::target::Target;
 
 use super::SsoArgs;
 use crate::install::setup::plan::Plan;
@@ -82,30 +79,6 @@ fn locked_out(spec: &ProxySpec, named: &SortedSet<String>) -> Option<String> {
         "this is the first grant of \"dial\" for users, so it locks out every user with a join file{known}: give \
          them a grant, as in who = [\"user:alice\"] with may = [\"dial\"]"
     ))
-}
-
-/// Returns a grant for the ingresses that may not reach the signer yet. A grant for the others would end the default
-/// rights of all ingresses.
-pub(super) fn ingress_grant(
-    spec: &ProxySpec,
-    ingresses: Vec<SocketAddr>,
-    signer: &str,
-) -> Result<Option<String>, CliError> {
-    let agent: AgentRef = signer.parse().map_err(failed)?;
-    let target = Target::Service(SERVICE.parse().map_err(failed)?);
-    let policy = spec.policy();
-    let refused: Vec<String> = ingresses
-        .into_iter()
-        .map(|listen| Principal::Ingress(listen.to_string()))
-        .filter(|ingress| policy.may_dial(ingress, &agent, &target).is_err())
-        .map(|ingress| ingress.to_string())
-        .collect();
-    Ok((!refused.is_empty()).then(|| {
-        format!(
-            "\n[[grant]]\nwho = {}\nmay = [\"dial\"]\nagents = [\"{signer}\"]\ntargets = [\"{target}\"]\n",
-            toml::Value::from(refused)
-        )
-    }))
 }
 
 /// Returns a warning for each pattern whose rights the new users would inherit.

@@ -1,10 +1,11 @@
 //! The proxy's part: the site that leads to the signer, and a grant for the first group.
 
 use mesh_core::api::sso::{PATH, SERVICE};
-use mesh_core::config::{DEFAULT_SIGNER, IngressSpec, Warning};
+use mesh_core::config::{DEFAULT_SIGNER, LoginUrl, Warning};
 use mesh_core::observe::problems::listed;
 use mesh_proto::name::NodeName;
 
+use super::later_keys::LaterKeys;
 use super::{SitePort, SsoArgs, access};
 use crate::client::admin::{AdminClient, ClientError};
 use crate::install::setup::host::Host;
@@ -16,12 +17,25 @@ use crate::install::setup::verify::Check;
 use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
 
-pub(super) const SITE_FILE: &str = "sso.toml";
+const SITE_FILE: &str = "sso.toml";
 
 /// The most logins that one proxy forwards at a time. They share the signer's connection with renewals.
 const REQUESTS_MAX: u32 = 512;
 
 impl Proxy {
+    /// Like [`Self::find`]. A config with `auth.sso` is invalid without a `login_url`, so it gets a placeholder.
+    pub(super) fn without_login_site(
+        host: &Host,
+        name: Option<&NodeName>,
+    ) -> Result<Option<Self>, CliError> {
+        let placeholder = format!(
+            "[[site]]\nname = 'login.invalid'\npath = '{PATH}'\nagent = '{DEFAULT_SIGNER}'\n\
+             target = 'service:{SERVICE}'\nopen = true\nlogin_url = 'https://login.invalid'\n"
+        );
+        Self::find(host, name, SITE_FILE)
+            .or_else(|_| Self::find_with(host, name, SITE_FILE, &placeholder))
+    }
+
     /// Checks the config with the new files, and adds them to the plan.
     pub(super) fn prepare(
         &self,
@@ -31,7 +45,17 @@ impl Proxy {
         site: &str,
     ) -> Result<SitePort, CliError> {
         let port = self.site_port(&mut plan.notices)?;
-        let site_text = self.site_text(site)?;
+        let login_url = args.web.login_url(plan, self, site)?;
+        let port = login_url
+            .as_ref()
+            .map_or(port, |url| SitePort::Https(url.port));
+        let site_text = self.site_text(site, login_url.as_ref());
+        let keys = LaterKeys {
+            table: "site",
+            keys: &["login_url"],
+            may_replace: args.host.replace,
+        };
+        let (site_text, content) = keys.merged(&self.file, site_text, Content::Config);
         let group = &args.group[0].name;
         let grant_file = host.shared_dir().join(format!("group-{group}.toml"));
         let site_file = host.shared_dir().join(SITE_FILE);
@@ -47,12 +71,7 @@ impl Proxy {
                 host.config_owner,
             );
         }
-        plan.file(
-            site_file.clone(),
-            &site_text,
-            Content::Config,
-            host.config_owner,
-        );
+        plan.file(site_file.clone(), &site_text, content, host.config_owner);
         plan.config.clone_from(&self.config);
         let staged = plan.trial(&sources(&self.config), None).map_err(|error| {
             usage(format!(
@@ -79,10 +98,6 @@ impl Proxy {
         plan.checks
             .push(Check::dial(self.signer(), Some(&target), visitor));
         Ok(port)
-    }
-
-    fn ingresses(&self) -> impl Iterator<Item = &IngressSpec> {
-        self.spec.ingresses.iter().filter(|it| it.serves_sites())
     }
 
     fn site_port(&self, warnings: &mut Vec<String>) -> Result<SitePort, CliError> {
@@ -112,7 +127,7 @@ impl Proxy {
         signer.map_or(DEFAULT_SIGNER, NodeName::as_str)
     }
 
-    fn site_text(&self, site: &str) -> Result<String, CliError> {
+    fn site_text(&self, site: &str, login_url: Option<&LoginUrl>) -> String {
         let signer = self.signer();
         let mut text =
             "# `mesh login` reaches the signer through this site.\n[[site]]\n".to_owned();
@@ -122,9 +137,11 @@ impl Proxy {
              requests_max = {REQUESTS_MAX}  # so that a flood of logins delays no renewal\n",
             quoted(site)
         );
-        let ingresses = self.ingresses().map(|it| it.listen).collect();
-        text.extend(access::ingress_grant(&self.spec, ingresses, signer)?);
-        Ok(text)
+        text.extend(
+            login_url
+                .map(|url| format!("login_url = \"{url}\"  # where visitors of websites log in\n")),
+        );
+        text + &self.ingress_grant(signer, &format!("service:{SERVICE}"))
     }
 
     /// An exact name takes all paths away from a wildcard.

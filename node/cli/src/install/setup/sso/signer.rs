@@ -4,8 +4,10 @@ use certs::sso::AuthorityPin;
 use mesh_core::config::{Role, Sources};
 use mesh_proto::name::Cluster;
 
-use super::{SsoArgs, provider};
+use super::later_keys::LaterKeys;
+use super::{SsoArgs, provider, ssh, web};
 use crate::install::certs::serve::SSO_FILE;
+use crate::install::certs::ssh_ca::SSH_CA_FILE;
 use crate::install::setup::host::Host;
 use crate::install::setup::plan::{Content, Plan};
 use crate::install::setup::signer::Signer;
@@ -45,10 +47,16 @@ impl Signer {
             }
         }
         let (unit, config) = (host.signer_unit(), dir.join(SSO_FILE));
-        super::ssh::prepare(plan, args, host)?;
+        ssh::prepare(plan, args, host)?;
+        let web_lines = args.web.signer_lines(plan, host, &args.issuer)?;
+        let later_keys = LaterKeys {
+            table: "sso",
+            keys: &[&[ssh::KEY][..], &web::SIGNER_KEYS].concat(),
+            may_replace: args.host.replace,
+        };
         let plan_config = |plan: &mut Plan, scopes: &[String]| {
-            let (text, content) =
-                super::ssh::config(args, &config, self.config(args, proxies, scopes));
+            let text = self.config(args, proxies, scopes, &web_lines);
+            let (text, content) = later_keys.merged(&config, text, Content::Beginning);
             plan.file(config.clone(), &text, content, owner);
         };
         plan_config(plan, &args.scope);
@@ -89,7 +97,13 @@ impl Signer {
         Ok(())
     }
 
-    fn config(&self, args: &SsoArgs, proxies: &[String], further_scopes: &[String]) -> String {
+    fn config(
+        &self,
+        args: &SsoArgs,
+        proxies: &[String],
+        further_scopes: &[String],
+        web_lines: &str,
+    ) -> String {
         let text = |value: Option<&str>| value.map(quoted);
         let flag = |is_set: bool| is_set.then(|| "true".to_owned());
         let list = |items: Vec<&str>| toml::Value::from(items).to_string();
@@ -130,6 +144,7 @@ impl Signer {
             ("redirect", args.redirect.map(|it| quoted(&it.to_string()))),
             ("device", flag(args.device)),
             ("contact", text(args.contact.as_deref())),
+            (ssh::KEY, text(args.ssh.then_some(SSH_CA_FILE))),
         ];
         let mut config =
             "# The signer applies changes of this file at once. Append further groups and workloads.\n\
@@ -137,6 +152,7 @@ impl Signer {
         for (key, value) in keys {
             config.extend(value.map(|value| format!("{key} = {value}\n")));
         }
+        config += web_lines;
         for group in &args.group {
             config += &format!(
                 "\n[[sso.group]]\nname = \"{}\"\nclaims = {{ {} = {} }}\n",

@@ -1,6 +1,4 @@
-//! `--ssh`: the key of the ssh CA, and its line in the signer's config.
-
-use std::path::Path;
+//! `--ssh`: the key of the ssh CA.
 
 use certs::ssh::SshKey;
 use mesh_core::config::setup_layout::may_exist;
@@ -9,13 +7,12 @@ use mesh_io::message::shell_word;
 use super::SsoArgs;
 use crate::install::certs::serve::SSO_FILE;
 use crate::install::certs::ssh_ca::SSH_CA_FILE;
-use crate::install::setup::checksum;
 use crate::install::setup::host::Host;
 use crate::install::setup::node::find_config;
 use crate::install::setup::plan::{Content, Plan, read};
 use crate::terminal::error::{CliError, failed};
 
-const KEY: &str = "ssh_ca_file";
+pub(super) const KEY: &str = "ssh_ca_file";
 
 /// Plans the key unless it exists: machines trust it, so no run replaces it.
 pub(super) fn prepare(plan: &mut Plan, args: &SsoArgs, host: &Host) -> Result<(), CliError> {
@@ -56,23 +53,6 @@ pub(super) fn prepare(plan: &mut Plan, args: &SsoArgs, host: &Host) -> Result<()
         shell_word(&host.signer_dir)
     );
     Ok(())
-}
-
-/// Adds the key to the `wanted` config. If the file at `path` has all other lines of that, it gains only this one, and
-/// keeps the operator's additions.
-pub(super) fn config(args: &SsoArgs, path: &Path, wanted: String) -> (String, Content) {
-    if !args.ssh {
-        return (wanted, Content::Beginning);
-    }
-    let table = format!("\n[sso]\n{KEY} = \"{SSH_CA_FILE}\"\n");
-    let with_key = |text: &str| text.replacen("\n[sso]\n", &table, 1);
-    let existing = read(path).unwrap_or_default();
-    // With the key, the file is compared as in every other run.
-    if !has_key(&existing) && checksum::strip(&existing).starts_with(&wanted) {
-        (with_key(&existing), Content::Changed)
-    } else {
-        (with_key(&wanted), Content::Beginning)
-    }
 }
 
 fn has_key(config: &str) -> bool {

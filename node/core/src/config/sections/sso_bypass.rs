@@ -1,0 +1,148 @@
+//! Warns of users who may dial the target of a site with `auth.sso`. They need no login there, and can send the identity
+//! headers of any person.
+
+use mesh_io::message::list_first;
+use mesh_proto::grant::{DialScope, Grant, OfferedAgents, OfferedTargets, Permission, Policy};
+use mesh_proto::name::Cluster;
+use mesh_proto::sorted::SortedMap;
+
+use crate::config::checker::Checker;
+use crate::config::rights::texts;
+use crate::config::{AgentSelector, Site, WarningKind};
+
+/// Bounds the time of a load. A site is compared only with the distinct grants for its agent, so this needs about a
+/// thousand of each on one agent.
+const COMPARISONS_MAX: usize = 1_000_000;
+
+const WARNINGS_MAX: usize = 16;
+
+/// The most sites, and the most users, that a warning names.
+const NAMES_MAX: usize = 3;
+
+pub(super) fn warn(
+    check: &mut Checker<'_>,
+    own: &Cluster,
+    grants: &[Grant],
+    dial_needs_grant: bool,
+    sites: &[&Site],
+) {
+    if sites.is_empty() {
+        return;
+    }
+    let mut warn = |key: &str, text: &str| check.warn_of(WarningKind::SsoBypass, key, text);
+    if !dial_needs_grant && !grants.iter().any(lets_users_dial) {
+        let labels = Vec::from_iter(sites.iter().map(|it| it.label.as_str()));
+        let risk = risk("every user with a join file", &labels);
+        return warn(
+            "proxy.dial_needs_grant",
+            &format!("{risk}: set this key, and grant users only other targets"),
+        );
+    }
+    let scopes = distinct_scopes(grants);
+    let policy = Policy::new(
+        own.clone(),
+        scopes.iter().map(|it| grants[it[0]].clone()).collect(),
+    );
+    let (mut covered, mut comparisons) = (SortedMap::<usize, Vec<&str>>::new(), 0);
+    for site in sites {
+        if comparisons > COMPARISONS_MAX {
+            warn(
+                "grant",
+                "there are too many to compare with all sites that have auth.sso: check with `mesh access --agent NAME` that no user may dial their targets",
+            );
+            break;
+        }
+        for scope in covering(&policy, own, site, &mut comparisons) {
+            let labels = covered.entry(scope).or_default();
+            // The agent and the standby can have the same grant.
+            if labels.last() != Some(&site.label.as_str()) {
+                labels.push(&site.label);
+            }
+        }
+    }
+    let mut found = covered
+        .iter()
+        .flat_map(|(scope, labels)| scopes[*scope].iter().map(move |at| (*at, labels)));
+    for (position, labels) in found.by_ref().take(WARNINGS_MAX) {
+        let users = Vec::from_iter(grants[position].who.iter().filter(|it| it.kind() == "user"));
+        let risk = risk(&list_first(&users, NAMES_MAX), labels);
+        warn(
+            &format!("grant[{position}]"),
+            &format!(
+                "{risk}: visitors need no grant, so limit this one to other agents or services, as in targets = [\"service:ssh\"]"
+            ),
+        );
+    }
+    if let further @ 1.. = found.count() {
+        warn(
+            "grant",
+            &format!(
+                "{further} more grants let users bypass auth.sso: `mesh access --agent NAME` lists them"
+            ),
+        );
+    }
+}
+
+fn risk(who: &str, sites: &[&str]) -> String {
+    let sites = list_first(sites, NAMES_MAX);
+    format!(
+        "{who} can bypass the login of {sites} with `mesh forward`, and pose as any person there"
+    )
+}
+
+fn lets_users_dial(grant: &Grant) -> bool {
+    grant.may.contains(&Permission::Dial) && grant.who.iter().any(|it| it.kind() == "user")
+}
+
+/// Groups the positions of the users' grants by their agents and targets. Administrators are trusted: every cluster
+/// starts with one who may dial everything.
+fn distinct_scopes(grants: &[Grant]) -> Vec<Vec<usize>> {
+    let mut scopes = SortedMap::<_, Vec<usize>>::new();
+    for (position, grant) in grants.iter().enumerate() {
+        if lets_users_dial(grant) && !grant.may.contains(&Permission::Admin) {
+            let scope = [
+                grant.agents.as_deref().map(texts),
+                grant.targets.as_deref().map(texts),
+            ];
+            scopes.entry(scope).or_default().push(position);
+        }
+    }
+    scopes.into_values().collect()
+}
+
+/// Returns the positions of the grants of `policy` that cover a destination of `site`.
+fn covering(policy: &Policy, own: &Cluster, site: &Site, comparisons: &mut usize) -> Vec<usize> {
+    let (agents, target) = site.fixed_parts();
+    let services = site.target_text().unwrap_or_default().replace("{}", "*");
+    let targets = target.map_or(OfferedTargets::Services(&services), OfferedTargets::One);
+    let mut found = Vec::new();
+    for agents in [agents]
+        .into_iter()
+        .chain(site.standby.as_deref().map(Some))
+    {
+        let (name, pattern);
+        let agents = match agents {
+            Some(AgentSelector::One(agent)) => {
+                name = agent.local_name(own);
+                OfferedAgents::One(
+                    name.as_ref()
+                        .map_or(DialScope::Cluster(agent), DialScope::Agent),
+                )
+            }
+            Some(AgentSelector::Pattern(agents)) => {
+                pattern = agents.to_string();
+                OfferedAgents::Matching(&pattern)
+            }
+            None => OfferedAgents::Matching("*"),
+        };
+        for (position, grant) in policy.dial_grants_for(None, agents) {
+            *comparisons += 1;
+            if !grant.targets_among(targets).is_empty()
+                && !grant.agents_among(agents, own).is_empty()
+            {
+                found.push(position);
+            }
+        }
+    }
+    found
+}
