@@ -174,6 +174,10 @@ impl<'a> Login<'a> {
                     return Ok(Progress::Pending(Pending { slow_down }));
                 }
                 let why = format!("the provider refused the login ({})", error.text);
+                // A reloaded page repeats its code. The visitor needs another attempt, and not another account.
+                if self.kind == ClientKind::Web && error.code == "invalid_grant" {
+                    return Err(LoginError::Malformed(why));
+                }
                 return Err(LoginError::Refused(why));
             }
         };
