@@ -9,6 +9,7 @@ mod names;
 mod outages;
 mod people;
 mod providers;
+mod sites;
 mod ssh;
 mod status;
 mod tokens;

@@ -29,6 +29,7 @@ mod reloads;
 mod reuse;
 mod shards;
 mod share;
+mod sso;
 pub(crate) mod support;
 mod targets;
 mod timing;

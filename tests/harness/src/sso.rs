@@ -19,6 +19,8 @@
 //! | `certificate.rs` | certificates for HTTPS |
 //! | `http_proxy.rs` | an HTTP proxy for loopback |
 //! | `fleet.rs` | a proxy, a signer and an agent |
+//! | `websites.rs` | two proxies whose sites need a login |
+//! | `ticket.rs` | tickets that a test signs itself |
 //! | `laptop.rs` | a person's home directory and commands |
 //! | `browser.rs` | a client that follows redirects |
 
@@ -30,6 +32,8 @@ mod http_proxy;
 mod keys;
 mod laptop;
 mod provider;
+pub mod ticket;
+mod websites;
 
 use std::sync::{LazyLock, mpsc};
 
@@ -45,6 +49,7 @@ pub use self::laptop::{Forward, Laptop, Login, Outcome};
 pub use self::provider::{
     Behaviour, CLIENT_ID, Health, Provider, WEB_CLIENT_ID, WEB_SECRET, unix_seconds,
 };
+pub use self::websites::{SsoWebsites, WEB_DOMAIN};
 use crate::Result;
 use crate::probe::PATIENCE;
 

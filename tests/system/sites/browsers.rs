@@ -1,6 +1,8 @@
 //! Sites in Chromium.
 
 use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -188,10 +190,7 @@ async fn other_sites_cannot_use_basic_credentials() -> Result {
         .await
 }
 
-/// Jupyter has its default settings, and knows neither the name of the site nor that it has TLS.
-#[tokio::test]
-async fn jupyter_works_without_settings() -> Result {
-    let (addr, home) = (free_port()?, tempfile::tempdir()?);
+pub(super) fn start_jupyter(addr: SocketAddr, home: &Path, options: &[&str]) -> Result<Daemon> {
     let mut jupyter = command("/usr/bin/jupyter-notebook")?;
     jupyter
         .args([
@@ -199,11 +198,19 @@ async fn jupyter_works_without_settings() -> Result {
             "--allow-root",
             &format!("--port={}", addr.port()),
         ])
+        .args(options)
         .env_clear()
         .env("PATH", "/usr/bin")
-        .env("HOME", home.path())
-        .current_dir(&home);
-    let jupyter = Daemon::start_when(jupyter, "Use Control-C")?;
+        .env("HOME", home)
+        .current_dir(home);
+    Daemon::start_when(jupyter, "Use Control-C")
+}
+
+/// Jupyter has its default settings, and knows neither the name of the site nor that it has TLS.
+#[tokio::test]
+async fn jupyter_works_without_settings() -> Result {
+    let (addr, home) = (free_port()?, tempfile::tempdir()?);
+    let jupyter = start_jupyter(addr, home.path(), &[])?;
     let log = jupyter.log();
     let token = log
         .lines()

@@ -22,12 +22,16 @@ pub struct WebCertificate {
 impl WebCertificate {
     /// Creates the authority and the certificate.
     pub fn new() -> Result<Self> {
+        Self::for_names(&["localhost", LOCAL_CLUSTER].map(str::to_owned))
+    }
+
+    pub(super) fn for_names(names: &[String]) -> Result<Self> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "web");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         let (ca_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
         let ca_pem = params.self_signed(&ca_key)?.pem();
-        let leaf = CertificateParams::new(["localhost", LOCAL_CLUSTER].map(str::to_owned))?;
+        let leaf = CertificateParams::new(names)?;
         Ok(Self {
             ca_pem,
             cert_pem: leaf.signed_by(&key, &Issuer::new(params, ca_key))?.pem(),
