@@ -15,8 +15,9 @@ fn run_weeks(name: &str, follows: bool) -> Result {
     seeds_up_to(depth(3, 500))?.try_for_each(|seed| {
         let files = Files::new()?;
         run_seeded(name, seed, async |world| {
+            let pki = world.pki().clone();
             let mut hosts = Hosts::start_all(world, &files, follows).await?;
-            week::run(&mut hosts, &files, seed, follows, STEPS).await
+            week::run(&mut hosts, &files, pki.authority(), seed, follows, STEPS).await
         })
     })
 }

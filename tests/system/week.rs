@@ -8,6 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use certs::Authority;
+use data_encoding::BASE64;
 use mesh_harness::binary::{self, Process};
 use mesh_harness::netns::Namespace;
 use mesh_harness::programs::{self, Finished, run, run_fed};
@@ -54,7 +56,8 @@ async fn run_weeks(follows: bool) -> Result {
             hosts.install(proxy)?;
             hosts.start(proxy).await?;
         }
-        week::run(&mut hosts, &files, seed, follows, STEPS).await?;
+        let authority = Authority::load(&files.host(FIRST).join("signer"))?;
+        week::run(&mut hosts, &files, &authority, seed, follows, STEPS).await?;
     }
     Ok(())
 }
@@ -193,6 +196,16 @@ impl Driver for Hosts<'_> {
         )
     }
 
+    fn site(&self, site: usize) -> String {
+        let (name, target) = (site_name(site), TARGETS[0]);
+        format!("[[site]]\nname = '{name}'\nagent = '{CLUSTER}'\ntarget = '{target}'\n")
+    }
+
+    fn password(&self, person: usize) -> String {
+        let pair = format!("any:{}", self.passwords[person]);
+        format!("Authorization: Basic {}", BASE64.encode(pair.as_bytes()))
+    }
+
     async fn change(&mut self, change: Change) -> Result {
         let destination = format!("--agent {CLUSTER} --target {}", TARGETS[0]);
         let password = |it: Password| format!("password {} p{}", site_name(it.site), it.person);
@@ -229,6 +242,7 @@ impl Driver for Hosts<'_> {
     async fn deny(&mut self, proxy: usize, denial: Denial) -> Result {
         let entry = match denial {
             Denial::Name(user) => format!("user:u{user}"),
+            Denial::Employee(number) => format!("user:sso-e{number}"),
             Denial::Certificates(user) => {
                 let start = format!("user:u{user} issued-before");
                 self.removals
@@ -296,7 +310,7 @@ impl Driver for Hosts<'_> {
         Ok(())
     }
 
-    async fn visit(&self, proxy: usize, site: usize, person: Option<usize>) -> Result<bool> {
+    async fn visit(&self, proxy: usize, site: usize, field: Option<&str>) -> Result<bool> {
         let mut curl = self.hosts[proxy].network.command("curl")?;
         curl.args([
             "--fail",
@@ -306,8 +320,8 @@ impl Driver for Hosts<'_> {
             "--header",
             &format!("Host: {}", site_name(site)),
         ]);
-        if let Some(person) = person {
-            curl.args(["--user", &format!("any:{}", self.passwords[person])]);
+        if let Some(field) = field {
+            curl.args(["--header", field]);
         }
         Ok(run(&mut curl)?.text().contains("Directory listing"))
     }

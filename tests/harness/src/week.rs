@@ -7,6 +7,7 @@
 //! | `steps.rs` | the steps, and their choice from a seed |
 //! | `model.rs` | who should get in, and what each proxy can know |
 //! | `verdict.rs` | the comparison of the proxies with the model |
+//! | `sso.rs` | sites with single sign-on, and the tickets of their visitors |
 //! | `files.rs` | the files of the hosts |
 //!
 //! `tests/simulated/week.rs` and `tests/system/week.rs` each have a [`Driver`]. The proxies dial the targets themselves,
@@ -14,18 +15,22 @@
 
 pub mod files;
 mod model;
+mod sso;
 mod steps;
 mod verdict;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use certs::Authority;
 use serde_json::Value;
 
 use self::files::{Files, Tree, read_tree, write, write_tree};
 use self::model::{Attempt, Model};
+use self::sso::{EMPLOYEES, LOGIN_SITE, SSO_SITES};
 use self::steps::Step;
 pub use self::steps::{Change, Denial, Password};
 use self::verdict::{Answers, Observation, check_refusals};
@@ -52,6 +57,10 @@ pub trait Driver {
     fn address(&self, proxy: usize) -> SocketAddr;
     /// Returns the text of a grant of the first or the second target.
     fn grant(&self, who: &str, target: usize) -> String;
+    /// Returns the text of a public site that leads to the first target.
+    fn site(&self, site: usize) -> String;
+    /// Returns the header line with a person's password.
+    fn password(&self, person: usize) -> String;
     /// Does what `mesh setup` does at the first proxy.
     async fn change(&mut self, change: Change) -> Result;
     /// Sends an entry to one proxy, which may be unable to save it.
@@ -70,8 +79,8 @@ pub trait Driver {
     fn set_full(&mut self, proxy: usize, is_full: bool) -> Result;
     /// Lets time pass.
     async fn wait(&mut self, time: Duration) -> Result;
-    /// Whether a request with this person's password reaches the site's target.
-    async fn visit(&self, proxy: usize, site: usize, person: Option<usize>) -> Result<bool>;
+    /// Whether a request with this header line reaches the site's target.
+    async fn visit(&self, proxy: usize, site: usize, field: Option<&str>) -> Result<bool>;
     /// Whether a new connection of the user reaches each of the two targets.
     async fn dial(&self, proxy: usize, user: usize) -> Result<[bool; 2]>;
     /// Returns the document of `/api/v1/mesh/status`.
@@ -92,14 +101,25 @@ pub fn site_name(site: usize) -> String {
 pub async fn run(
     driver: &mut impl Driver,
     files: &Files,
+    authority: &Authority,
     seed: u64,
     follows: bool,
     length: usize,
 ) -> Result {
+    let mut tickets = BTreeMap::new();
+    for site in SSO_SITES {
+        for employee in 0..EMPLOYEES.len() {
+            tickets.insert(
+                (site, employee),
+                sso::cookie_field(authority, site, employee)?,
+            );
+        }
+    }
     let mut week = Week {
         driver,
         files,
         model: Model::new(follows),
+        tickets,
         newest: Tree::new(),
         backups: Default::default(),
     };
@@ -117,6 +137,8 @@ struct Week<'a, D> {
     driver: &'a mut D,
     files: &'a Files,
     model: Model,
+    /// By site and employee. They stay the same all week, so the proxies have them in their caches.
+    tickets: BTreeMap<(usize, usize), String>,
     /// The operator's own copy of `shared`.
     newest: Tree,
     backups: [Tree; PROXIES],
@@ -165,9 +187,20 @@ impl<D: Driver> Week<'_, D> {
                     false => fs::remove_file(file)?,
                 }
             }
-            Step::Deny { user, at } => {
+            Step::SsoSite {
+                site,
+                audience: Some(audience),
+            } => {
+                write(&files.shared(FIRST).join("login.toml"), LOGIN_SITE)?;
+                write(
+                    &files.site(site, "toml"),
+                    self.driver.site(site) + &audience.line(),
+                )?;
+            }
+            Step::SsoSite { site, .. } => fs::remove_file(files.site(site, "toml"))?,
+            Step::Deny { denial, at } => {
                 for proxy in model.linked(at) {
-                    self.driver.deny(proxy, Denial::Name(user)).await?;
+                    self.driver.deny(proxy, denial).await?;
                 }
             }
             Step::Update(proxy) => {
@@ -224,7 +257,7 @@ impl<D: Driver> Week<'_, D> {
             }
             Step::Wait { .. } => {}
         }
-        if matches!(step, Step::Change(_) | Step::Grant { .. }) {
+        if step.edits_files() {
             self.newest = read_tree(&files.shared(FIRST))?;
         }
         Ok(())
@@ -233,9 +266,16 @@ impl<D: Driver> Week<'_, D> {
     async fn answers(&self, proxy: usize) -> Result<Answers> {
         let mut answers = Answers::new();
         for (site, person) in self.model.visits() {
+            let field = person.map(|it| self.driver.password(it));
             answers.insert(
                 Attempt::Visit { site, person },
-                self.driver.visit(proxy, site, person).await?,
+                self.driver.visit(proxy, site, field.as_deref()).await?,
+            );
+        }
+        for (&(site, employee), field) in &self.tickets {
+            answers.insert(
+                Attempt::Ticket { site, employee },
+                self.driver.visit(proxy, site, Some(field)).await?,
             );
         }
         for user in 0..self.model.users {
@@ -276,6 +316,7 @@ fn settle_seconds(step: Step) -> u64 {
         Step::Backup(_) | Step::FullDisk(_, true) => 0,
         Step::Change(_)
         | Step::Grant { .. }
+        | Step::SsoSite { .. }
         | Step::Deny { .. }
         | Step::Update(_)
         | Step::Typo(..)

@@ -182,11 +182,7 @@ impl<'a> Hosts<'a> {
     }
 
     fn write_site(&self, site: usize, more: &str) -> Result {
-        let (name, agent, target) = (site_name(site), self.world.cluster(), &self.targets[0]);
-        write(
-            &self.files.site(site, "toml"),
-            format!("[[site]]\nname = '{name}'\nagent = '{agent}'\ntarget = '{target}'\n{more}"),
-        )
+        write(&self.files.site(site, "toml"), self.site(site) + more)
     }
 
     fn user_file(&self, user: usize) -> PathBuf {
@@ -208,6 +204,15 @@ impl Driver for Hosts<'_> {
         format!(
             "[[grant]]\nwho = ['{who}']\nmay = ['dial']\nagents = ['{agent}']\ntargets = ['{target}']\n"
         )
+    }
+
+    fn site(&self, site: usize) -> String {
+        let (name, agent, target) = (site_name(site), self.world.cluster(), &self.targets[0]);
+        format!("[[site]]\nname = '{name}'\nagent = '{agent}'\ntarget = '{target}'\n")
+    }
+
+    fn password(&self, person: usize) -> String {
+        format!("Authorization: Bearer {}", secret(person))
     }
 
     async fn change(&mut self, change: Change) -> Result {
@@ -255,6 +260,7 @@ impl Driver for Hosts<'_> {
     async fn deny(&mut self, proxy: usize, denial: Denial) -> Result {
         let entry = match denial {
             Denial::Name(user) => format!("user:u{user}"),
+            Denial::Employee(number) => format!("user:sso-e{number}"),
             Denial::Certificates(user) => {
                 format!("user:u{user} issued-before {}", self.removal_time)
             }
@@ -349,8 +355,8 @@ impl Driver for Hosts<'_> {
         Ok(())
     }
 
-    async fn visit(&self, proxy: usize, site: usize, person: Option<usize>) -> Result<bool> {
-        let field = person.map(|it| format!("Authorization: Bearer {}\r\n", secret(it)));
+    async fn visit(&self, proxy: usize, site: usize, field: Option<&str>) -> Result<bool> {
+        let field = field.map(|it| format!("{it}\r\n"));
         let request = format!(
             "GET / HTTP/1.1\r\nHost: {}\r\n{}\r\n",
             site_name(site),

@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::steps::{Change, Denial, Password, SITES, Step};
+use super::sso::{Audience, SSO_SITES};
+use super::steps::{Change, Denial, Password, Step};
 use super::{FIRST, PROXIES};
 
 /// A principal, and what it tries to reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Attempt {
     Visit { site: usize, person: Option<usize> },
+    Ticket { site: usize, employee: usize },
     Dial { user: usize, target: usize },
 }
 
@@ -17,6 +19,7 @@ pub(super) enum Attempt {
 struct Rules {
     /// The people with a password for each site; `None` if it is public.
     sites: BTreeMap<usize, Option<BTreeSet<usize>>>,
+    sso_sites: BTreeMap<usize, Audience>,
     /// Users and their targets.
     grants: BTreeSet<(usize, usize)>,
 }
@@ -32,6 +35,10 @@ impl Rules {
                 self.sites.get(&site) == Some(&None)
                     || person.is_some_and(|person| self.has(Password { site, person }))
             }
+            Attempt::Ticket { site, employee } => self
+                .sso_sites
+                .get(&site)
+                .is_some_and(|it| it.admits(employee)),
             Attempt::Dial { user, target } => self.grants.contains(&(user, target)),
         }
     }
@@ -54,8 +61,14 @@ impl Knowledge {
     }
 
     fn denies(&self, attempt: Attempt) -> bool {
-        matches!(attempt, Attempt::Dial { user, .. }
-            if self.denials.contains(&Denial::Name(user)) || self.denials.contains(&Denial::Certificates(user)))
+        let has = |denial| self.denials.contains(&denial);
+        match attempt {
+            Attempt::Visit { .. } => false,
+            Attempt::Ticket { employee, .. } => has(Denial::Employee(employee)),
+            Attempt::Dial { user, .. } => {
+                has(Denial::Name(user)) || has(Denial::Certificates(user))
+            }
+        }
     }
 }
 
@@ -91,6 +104,7 @@ impl Host {
             }
         }
         self.in_force.sites_ever.extend(rules.sites.keys());
+        self.in_force.sites_ever.extend(rules.sso_sites.keys());
         if rules != self.in_force.rules {
             (self.in_force.rules, self.in_force.version) = (rules, version);
         }
@@ -120,7 +134,7 @@ impl Model {
     }
 
     pub(super) fn visits(&self) -> impl Iterator<Item = (usize, Option<usize>)> {
-        let anonymous = (0..SITES).map(|site| (site, None));
+        let anonymous = (0..SSO_SITES.end).map(|site| (site, None));
         anonymous.chain(self.passwords.iter().map(|it| (it.site, Some(it.person))))
     }
 
@@ -197,8 +211,11 @@ impl Model {
                     }
             }
             Step::Grant { user, exists } => can_edit && rules.grants.contains(&(user, 1)) != exists,
-            Step::Deny { user, at } => {
-                !self.hosts[at].is_stopped && !self.intent.denials.contains(&Denial::Name(user))
+            Step::SsoSite { site, audience } => {
+                can_edit && rules.sso_sites.get(&site) != audience.as_ref()
+            }
+            Step::Deny { denial, at } => {
+                !self.hosts[at].is_stopped && !self.intent.denials.contains(&denial)
             }
             Step::Update(proxy) => {
                 let host = &self.hosts[proxy];
@@ -249,9 +266,14 @@ impl Model {
             Step::Change(change) => self.change(change),
             Step::Grant { user, exists: true } => drop(self.intent.rules.grants.insert((user, 1))),
             Step::Grant { user, .. } => drop(self.intent.rules.grants.remove(&(user, 1))),
-            Step::Deny { user, at } => {
+            Step::SsoSite {
+                site,
+                audience: Some(it),
+            } => drop(self.intent.rules.sso_sites.insert(site, it)),
+            Step::SsoSite { site, .. } => drop(self.intent.rules.sso_sites.remove(&site)),
+            Step::Deny { denial, at } => {
                 for proxy in Vec::from_iter(self.linked(at)) {
-                    self.deny(proxy, Denial::Name(user));
+                    self.deny(proxy, denial);
                 }
             }
             Step::Update(proxy) => {
@@ -280,17 +302,14 @@ impl Model {
             Step::Recover { .. } => self.may_be_behind = false,
             Step::Wait { .. } => {}
         }
-        if matches!(
-            step,
-            Step::Change(_) | Step::Grant { .. } | Step::Recover { .. }
-        ) {
+        if step.edits_files() || matches!(step, Step::Recover { .. }) {
             self.hosts[FIRST].files = self.intent.rules.clone();
         }
         self.settle();
     }
 
     fn change(&mut self, change: Change) {
-        let Rules { sites, grants } = &mut self.intent.rules;
+        let Rules { sites, grants, .. } = &mut self.intent.rules;
         match change {
             Change::AddSite(site) => drop(sites.insert(site, None)),
             Change::RemoveSite(site) => drop(sites.remove(&site)),

@@ -5,6 +5,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::model::Model;
+use super::sso::{AUDIENCES, Audience, EMPLOYEES, SSO_SITES};
 use super::{FIRST, PROXIES};
 
 pub(super) const SITES: usize = 3;
@@ -42,6 +43,8 @@ pub enum Denial {
     Name(usize),
     /// The entry with `issued-before` that the removal of the user has made.
     Certificates(usize),
+    /// The entry `user:sso-eNUMBER`.
+    Employee(usize),
 }
 
 /// A bare number is the index of a proxy, and a `bool` begins or ends a fault.
@@ -53,9 +56,14 @@ pub(super) enum Step {
         user: usize,
         exists: bool,
     },
+    /// Adds, changes or removes a site with `auth.sso`, with an editor.
+    SsoSite {
+        site: usize,
+        audience: Option<Audience>,
+    },
     /// Reaches the proxies that are connected to `at`.
     Deny {
-        user: usize,
+        denial: Denial,
         at: usize,
     },
     /// Gives a proxy the files and the denials that it has missed.
@@ -80,6 +88,16 @@ pub(super) enum Step {
     },
 }
 
+impl Step {
+    /// Whether it changes the directory `shared` of the first proxy.
+    pub(super) fn edits_files(self) -> bool {
+        matches!(
+            self,
+            Self::Change(_) | Self::Grant { .. } | Self::SsoSite { .. }
+        )
+    }
+}
+
 /// Returns the steps of a week in groups, each of which is followed by a check. The first group gives access, the second
 /// makes backups, `length` random ones follow, and the rest repairs all faults.
 pub(super) fn generate(seed: u64, follows: bool, length: usize) -> Vec<Vec<Step>> {
@@ -93,10 +111,18 @@ pub(super) fn generate(seed: u64, follows: bool, length: usize) -> Vec<Vec<Step>
         password(1),
         Change::AddUser(0),
     ];
+    let sso_site = Step::SsoSite {
+        site: SSO_SITES.start,
+        audience: Some(AUDIENCES[0]),
+    };
     let mut groups = vec![
         take(
             &mut model,
-            access.map(Step::Change).into_iter().chain(updates()),
+            access
+                .map(Step::Change)
+                .into_iter()
+                .chain([sso_site])
+                .chain(updates()),
         ),
         take(&mut model, (0..PROXIES).map(Step::Backup)),
     ];
@@ -104,7 +130,7 @@ pub(super) fn generate(seed: u64, follows: bool, length: usize) -> Vec<Vec<Step>
     while groups.len() < end {
         let step = propose(&model, &mut rng);
         let mut group = take(&mut model, step);
-        if let [Step::Change(_) | Step::Grant { .. }] = group[..] {
+        if group.iter().any(|it| it.edits_files()) {
             // The operator sometimes forgets a proxy.
             group.extend(take(
                 &mut model,
@@ -137,7 +163,7 @@ fn take(model: &mut Model, steps: impl IntoIterator<Item = Step>) -> Vec<Step> {
 fn propose(model: &Model, rng: &mut StdRng) -> Option<Step> {
     let (proxy, site) = (rng.random_range(0..PROXIES), rng.random_range(0..SITES));
     let (user, person) = (rng.random_range(0..model.users), model.passwords.len());
-    Some(match rng.random_range(0..30) {
+    Some(match rng.random_range(0..35) {
         0 | 1 => Step::Change(Change::AddSite(site)),
         2 | 3 => Step::Change(Change::RemoveSite(site)),
         4..=6 => Step::Change(Change::AddPassword(Password { site, person })),
@@ -148,7 +174,10 @@ fn propose(model: &Model, rng: &mut StdRng) -> Option<Step> {
             user,
             exists: rng.random(),
         },
-        15 => Step::Deny { user, at: proxy },
+        15 => Step::Deny {
+            denial: Denial::Name(user),
+            at: proxy,
+        },
         16 => Step::Stop(proxy),
         17 => Step::Kill(proxy),
         18 => Step::Partition(proxy, true),
@@ -161,6 +190,16 @@ fn propose(model: &Model, rng: &mut StdRng) -> Option<Step> {
             Step::Wait { seconds: 660 }
         }
         23 => Step::Wait { seconds: 65 },
+        24..=26 => Step::SsoSite {
+            site: rng.random_range(SSO_SITES),
+            audience: AUDIENCES
+                .get(rng.random_range(0..=AUDIENCES.len()))
+                .copied(),
+        },
+        27 => Step::Deny {
+            denial: Denial::Employee(rng.random_range(0..EMPLOYEES.len())),
+            at: proxy,
+        },
         _ => *repairs(model).choose(rng)?,
     })
 }

@@ -65,7 +65,7 @@ impl Observation {
         };
         // Without `follow`, a proxy may have sites of its own, so one that has never had a site does not compare it.
         let compares = |proxy: usize| match attempt {
-            Attempt::Visit { site, .. } => {
+            Attempt::Visit { site, .. } | Attempt::Ticket { site, .. } => {
                 model.follows || model.hosts[proxy].in_force.sites_ever.contains(&site)
             }
             Attempt::Dial { .. } => true,
