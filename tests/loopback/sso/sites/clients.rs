@@ -5,8 +5,8 @@ use std::fs;
 
 use mesh_core::api::sso::web::{CALLBACK_PATH, REDEEM_PATH, START_PATH};
 use mesh_harness::Result;
-use mesh_harness::sso::CLIENT_ID;
 use mesh_harness::sso::browser::with_parameter;
+use mesh_harness::sso::{CLIENT_ID, Provider};
 use serde_json::json;
 
 use super::{Company, FOR_OPS, TICKET_COOKIE, host};
@@ -86,4 +86,26 @@ fn pairwise_subjects_give_no_names_at_sites() -> Result {
         .expect_page(403, &["pairwise"]);
     assert!(company.log_line("pairwise")?.contains("sso.name_claim"));
     Ok(())
+}
+
+#[test]
+fn the_client_can_have_its_own_issuer_and_its_secret_can_expire() -> Result {
+    let (company, second) = (
+        Company::start("", &[("wiki", FOR_OPS)])?,
+        Provider::start()?,
+    );
+    company
+        .sites
+        .configure_signer(&format!("web_issuer = '{}'", second.issuer()))?;
+    company.logged_in("wiki")?;
+    assert_eq!((company.logins(), second.requests("/authorize")), (0, 1));
+
+    second.set(|it| it.web_secret = "next".into());
+    company
+        .visitor()
+        .open(&company.url("wiki", "/"))?
+        .expect_page(403, &["invalid_client"]);
+    company
+        .log_line("correct sso.web_client_secret_file")
+        .map(drop)
 }
