@@ -220,6 +220,29 @@ fn a_plan_names_the_people_and_tokens_that_change() -> Result {
 }
 
 #[test]
+fn people_depend_on_the_rights_of_the_ingress_and_tokens_on_their_own() -> Result {
+    let host = FirstHost::behind_balancer()?;
+    let (dir, strict) = (host.dir.path(), host.text("proxy-1.toml")?);
+    fs::write(
+        host.at("proxy-1.toml"),
+        strict.replace("dial_needs_grant = true", ""),
+    )?;
+    host.setup(WEB, 0, "wrote")?;
+    host.change(
+        &format!("{WIKI} --sso group:ops --password backup"),
+        0,
+        "wrote",
+    )?;
+    fs::write(dir.join("strict.toml"), strict)?;
+    let line = "config check --config first/proxy-1.toml --staged strict.toml";
+    let plan = expect(dir, line, 0, "lost by all clients: site wiki.localhost/")?;
+    ensure!(plan.contains("-backup: site wiki.localhost/"), "{plan}");
+    let _proxy = start(dir, &host.starts[0], "proxy started")?;
+    host.query("access user:sso-bob,group:ops", 0, "wiki.localhost/")?;
+    Ok(())
+}
+
+#[test]
 fn grants_that_bypass_the_login_cause_a_warning() -> Result {
     let host = FirstHost::behind_balancer()?;
     host.setup(WEB, 0, "wrote")?;
