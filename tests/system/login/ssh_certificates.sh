@@ -91,7 +91,7 @@ admission() {
     expect 1 'also admits others' admit_ops --remove
     mesh ssh deploy@a1 true
     keygen next-ca
-    setup next-ca.pub --account deploy=user:job-other --replace
+    expect 0 'no other authorized key' setup next-ca.pub --account deploy=user:job-other --replace
     refused mesh ssh deploy@a1
     expect 0 'no other authorized key' setup --account deploy --remove
     [[ ! -s $keys ]]

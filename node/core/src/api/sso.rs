@@ -23,7 +23,7 @@ pub const SERVICE: &str = "sso";
 pub const CLIENT_REJECTED: &str = "the identity provider rejects the client secret: correct sso.client_secret_file or sso.web_client_secret_file at the signer, whose log names the client";
 
 /// Continues the name of a key whose change has this effect.
-pub const RENAMES_PEOPLE: &str = "changes people's names, so deny entries and grants with the old names no longer apply to them: repeat those for the new names";
+pub const RENAMES_PEOPLE: &str = "changes people's names, so deny entries and grants with the old names no longer apply to them: repeat those for the new names, and remove the old ones from grants, sites and `mesh setup ssh`, because others can now get them";
 
 /// The path of the site that leads to it.
 pub const PATH: &str = "/.well-known/mesh";

@@ -66,6 +66,7 @@ pub(crate) use self::client_check::run as check_client;
 use self::limits::{Client, ClientLimits, ClientPermit};
 use self::login::Caller;
 pub use self::provider::{CheckedProvider, check as check_provider};
+use self::registration::ClientKind;
 pub(super) use self::rules::name_of_address;
 use crate::identity::IdentityContext;
 use crate::request_error::RequestError;
@@ -101,7 +102,8 @@ enum LoginError {
 pub(crate) struct SsoService {
     authority: Arc<Authority>,
     connections: Arc<Semaphore>,
-    limits: ClientLimits,
+    /// One for each [`ClientKind`], so that failures at sites do not block `mesh login`.
+    limits: [ClientLimits; 2],
     providers: ProviderCache,
     client_check: ClientCheck,
     /// With the time of its creation, in Unix seconds.
@@ -158,7 +160,7 @@ impl SsoService {
         Arc::new(Self {
             authority,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            limits: ClientLimits::default(),
+            limits: Default::default(),
             providers: ProviderCache::default(),
             client_check: ClientCheck::default(),
             tls: Mutex::new(None),
@@ -201,8 +203,7 @@ impl SsoService {
             let why = "this address is for `mesh login`".to_owned();
             return Err(RequestError(StatusCode::METHOD_NOT_ALLOWED, why));
         }
-        let permit = self
-            .limits
+        let permit = self.limits[ClientKind::Native as usize]
             .admit(Client::of(principal, request.headers()))?;
         let headers = request.headers();
         let is_websocket = |name: &HeaderValue| name.as_bytes().eq_ignore_ascii_case(b"websocket");

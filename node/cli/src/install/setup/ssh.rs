@@ -178,7 +178,7 @@ impl AccountChange {
         let has_line = |file: &KeysFile| line::marked(&file.content).next().is_some();
         if let Some(index) = files.iter().position(has_line) {
             files.swap(0, index);
-        } else if args.remove && !sshd.is_known() {
+        } else if (args.remove || args.replace) && !sshd.is_known() {
             return Err(format!(
                 "the default files of {name} have no line of this command, but sshd may read others: check its AuthorizedKeysFile"
             ));
@@ -237,12 +237,14 @@ impl AccountChange {
         let others = Vec::from_iter(others.filter(|(_, keys)| !keys.is_empty()));
         let mut warnings = match self.files.first() {
             Some((file, Some(_))) => self.sshd.obstacles(&self.account, &file.path),
-            _ if others.is_empty() && self.edits().next().is_some() => vec![format!(
-                "{} has no other authorized key: check that you can still log in before you end this session",
-                self.account.name
-            )],
             _ => Vec::new(),
         };
+        let loses_line = self
+            .edits()
+            .any(|(file, ..)| line::marked(&file.content).next().is_some());
+        if loses_line && others.is_empty() {
+            warnings.push(format!("{} has no other authorized key: check that you can still log in before you end this session", self.account.name));
+        }
         for (file, keys) in others {
             if keys.iter().any(|key| key.contains("cert-authority")) {
                 warnings.push(format!(

@@ -224,7 +224,8 @@ impl SsoKeys {
             check.missing::<()>("sso.web_client_secret_file", remedy);
         }
         let has_own_issuer = self.web_issuer.is_some() && self.web_issuer != self.issuer;
-        if !has_own_issuer && self.web_client_id == self.client_id {
+        // One registration can have several issuers.
+        if self.web_client_id == self.client_id {
             check.error(
                 "sso.web_client_id",
                 "is the client of `mesh login`, whose codes no proxy may see",

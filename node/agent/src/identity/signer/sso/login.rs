@@ -193,7 +193,9 @@ impl<'a> Login<'a> {
         token::check(&claims, issuer, client.id, agent.pool.clock.unix_time())
             .map_err(bad_token)?;
         token::check_person(&claims, client.id, nonce).map_err(bad_token)?;
-        if rules::is_incomplete(self.keys, &claims)
+        // Applications get the address, even if no rule needs it.
+        let lacks_address = self.kind == ClientKind::Web && !claims.contains_key("email");
+        if (lacks_address || rules::is_incomplete(self.keys, &claims))
             && let Some(access_token) = text_of(&answer, "access_token")
             && let Some(userinfo) = provider.userinfo(access_token).await?
         {
@@ -299,7 +301,7 @@ impl<'a> Login<'a> {
             let Caller {
                 service, client, ..
             } = self.caller;
-            service.limits.record_failure(client);
+            service.limits[self.kind as usize].record_failure(client);
         }
         let (status, why, remedy) = match error {
             LoginError::Malformed(why) => (StatusCode::BAD_REQUEST, why, "ask"),

@@ -275,6 +275,12 @@ fuzz_target!(
         {
             let names = [one, other].map(|account| user_name(account, None, &[]));
             assert!(names[0].is_ok() && (names[0] == names[1]) == (one == other));
+            if let (Ok(own), Ok(second)) = ("a.test".parse::<Cluster>(), "b.test".parse()) {
+                let others = [second];
+                let names = [format!("{one}@a.test"), format!("{other}@b.test")]
+                    .map(|address| user_name(&address, Some(&own), &others));
+                assert!(names[1].is_ok() && names[0] != names[1]);
+            }
         }
     }
 );

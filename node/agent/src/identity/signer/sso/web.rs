@@ -79,7 +79,7 @@ fn admit(
         service: proxy.signer.sso.clone(),
         agent: proxy.agent,
     };
-    let permit = caller.service.limits.admit(caller.client.clone())?;
+    let permit = caller.service.limits[ClientKind::Web as usize].admit(caller.client.clone())?;
     Ok((caller, permit))
 }
 

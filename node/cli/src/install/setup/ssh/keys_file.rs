@@ -34,7 +34,10 @@ impl KeysFile {
             };
             Ok(Self {
                 content: content(&target)?,
-                is_central: account.uid != 0 && is_controlled_by_root(path),
+                // A home that belongs to root may also be that of other accounts, or of root itself.
+                is_central: account.uid != 0
+                    && !is_in_shared_home(account, path)
+                    && is_controlled_by_root(path),
                 path: target,
             })
         });
@@ -74,6 +77,10 @@ impl KeysFile {
         let access = old.as_ref().map_or(if_missing, FileAccess::Like);
         atomic::write(&self.path, new, access, Durability::Full)
     }
+}
+
+fn is_in_shared_home(account: &Account, path: &Path) -> bool {
+    path.starts_with(&account.home) && path.iter().all(|part| part != account.name.as_str())
 }
 
 fn content(path: &Path) -> io::Result<Vec<u8>> {

@@ -10,6 +10,9 @@ use mesh_proto::name::{NodeName, UserGroup};
 /// The comment of the line. It does not depend on the CA, so that a new CA replaces a stolen one.
 const MARK: &str = " mesh-setup-ssh";
 
+/// Begins the base64 of every type of key.
+const KEY_START: &str = "AAAA";
+
 /// A value of `--account`.
 #[derive(Debug, Clone)]
 pub(super) struct AccountArg {
@@ -129,10 +132,10 @@ fn is_key(line: &[u8]) -> bool {
 /// `>>` joins the line to a last key without a line end, as its comment. That key must stay.
 fn is_marked(line: &[u8]) -> bool {
     let text = text(line);
-    let is_bare_key = ["ssh-", "ecdsa-", "sk-"]
-        .iter()
-        .any(|kind| text.starts_with(kind));
-    is_key(line) && !is_bare_key && text.ends_with(MARK)
+    let keys = text
+        .split_whitespace()
+        .filter(|word| word.starts_with(KEY_START));
+    is_key(line) && keys.count() <= 1 && text.ends_with(MARK)
 }
 
 #[cfg(any(test, mesh_fuzz))]
@@ -164,3 +167,18 @@ fuzz_target!(
         }
     }
 );
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_to_which_the_line_was_joined_stays() {
+        let line = format!("cert-authority ssh-ed25519 AAAAb{MARK}\n");
+        assert!(set(line.as_bytes(), None).is_empty());
+        for key in ["ssh-rsa AAAAa me", "from=\"10.0.0.1\" ssh-rsa AAAAa me"] {
+            let joined = format!("{key}{line}").into_bytes();
+            assert_eq!(set(&joined, None), joined);
+        }
+    }
+}

@@ -59,10 +59,11 @@ impl Signer {
             let (text, content) = later_keys.merged(&config, text, Content::Beginning);
             plan.file(config.clone(), &text, content, owner);
         };
+        // With the planned files, because the installed config may name a key that was deleted after a theft.
+        let installed = plan.trial(&sources(host), None).ok();
         plan_config(plan, &args.scope);
         // This covers appended rules. A running signer ignores an invalid one, but would not survive its restart.
         let loaded = plan.trial(&sources(host), None)?;
-        let installed = Plan::default().trial(&sources(host), None).ok();
         if let Some(scope) = provider::check(plan, args, installed.as_ref(), &loaded)? {
             plan.withdraw(&config);
             plan_config(plan, &[scope.to_owned()]);

@@ -158,7 +158,13 @@ impl LoginStep {
 impl Login<'_> {
     /// Redirects to the provider.
     async fn begin(&self) -> Result<ErrorResponse, SignerError> {
-        let provider = self.provider().await?;
+        let provider = match self.provider().await {
+            // No account is known yet, so the cause is the signer's config, and `mesh status` must count it.
+            Err(SignerError::Refused(StatusCode::FORBIDDEN, why)) => {
+                Err(SignerError::Unavailable(why))
+            }
+            result => result,
+        }?;
         // Another tab may be logging in with the existing secret.
         let secret = self
             .step
