@@ -78,7 +78,7 @@
   {{- if and $sso.webClientId (not $sso.webClientSecret.secret) }}
     {{- fail "the client for websites needs its secret: set sso.webClientSecret.secret" }}
   {{- end }}
-  {{- if and $sso.webClientId (eq $sso.webClientId (print $sso.clientId)) (eq ($sso.webIssuer | default $sso.issuer) $sso.issuer) }}
+  {{- if and $sso.webClientId (eq $sso.webClientId (print $sso.clientId)) }}
     {{- fail "proxies see the codes of the client for websites, so it must be a second one: change sso.webClientId" }}
   {{- end }}
   {{- if not (or $sso.host $sso.proxies) }}

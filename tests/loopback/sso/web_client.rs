@@ -94,6 +94,10 @@ fn a_config_that_would_mix_up_clients_or_names_is_rejected() -> Result {
             "register a second client",
         ),
         (
+            WEB_KEYS.replace("mesh-web", "mesh") + "\nweb_issuer = 'https://localhost:1'",
+            "register a second client",
+        ),
+        (
             "web_client_id = 'mesh-web'".to_owned(),
             "sso.web_client_secret_file",
         ),

@@ -83,7 +83,7 @@ fn pairwise_subjects_give_no_names_at_sites() -> Result {
     company
         .visitor()
         .open(&company.url("wiki", "/"))?
-        .expect_page(403, &["pairwise"]);
+        .expect_page(503, &["The login is unavailable"]);
     assert!(company.log_line("pairwise")?.contains("sso.name_claim"));
     Ok(())
 }

@@ -62,7 +62,7 @@ section! {
             .live(),
         /// States that all names of the wildcard lead to the proxies; a wildcard with `sso` needs this or `{}`.
         ///
-        /// Whoever runs such a name elsewhere could receive the login of a visitor.
+        /// Another server with such a name could receive the login of a visitor.
         sso_owns_wildcard: Option<bool> => boolean().optional().if_absent("`false`").example("true").live(),
         /// The port at which visitors return to the site after a login.
         sso_port: Option<u16> => integer(1..=65_535).optional().if_absent("that of `login_url`").example("8443").live(),

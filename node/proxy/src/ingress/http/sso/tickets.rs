@@ -147,7 +147,7 @@ impl Visitor {
             .record_connection(&self.actor.principal, why);
     }
 
-    /// Tells the person which account is refused, and whom to ask.
+    /// Returns the text for the person, with the refused account and the contact.
     pub(super) fn refusal_message(&self) -> String {
         let Ticket {
             name,
