@@ -104,7 +104,7 @@ impl MessageScanner {
 
     /// Moves `bytes` up to the end of a line into the buffer. Returns whether the line is complete and within the limit.
     fn read_line(&mut self, bytes: &mut &[u8]) -> bool {
-        let end = bytes.iter().position(|byte| *byte == b'\n');
+        let end = memchr::memchr(b'\n', bytes);
         let (line, rest) = bytes.split_at(end.map_or(bytes.len(), |end| end + 1));
         *bytes = rest;
         if self.buffer.len() + line.len() > HEAD_BYTES_MAX {

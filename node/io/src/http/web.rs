@@ -59,14 +59,9 @@ fn host_of(authority: &str) -> Option<String> {
 pub fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let fields = headers.get_all(COOKIE).into_iter();
     fields.flat_map(|field| {
-        let mut rest = field.as_bytes();
-        // Unlike `split`, this searches many bytes at a time. The cookie of a login has a thousand.
-        std::iter::from_fn(move || {
-            let all = rest;
-            let length = std::io::BufRead::skip_until(&mut rest, b';').ok()?;
-            let cookie = all.get(..length).filter(|it| !it.is_empty())?;
-            Some(cookie.strip_suffix(b";").unwrap_or(cookie).trim_ascii())
-        })
+        let (field, mut start) = (field.as_bytes(), 0);
+        let ends = memchr::memchr_iter(b';', field).chain([field.len()]);
+        ends.map(move |end| field[std::mem::replace(&mut start, end + 1)..end].trim_ascii())
     })
 }
 

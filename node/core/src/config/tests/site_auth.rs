@@ -49,8 +49,7 @@ fn logins_that_could_fail_or_go_astray_are_rejected() {
         let text = ingress("sites", "127.0.0.1:1", "") + &sites;
         let error = files
             .load("proxy", &text, &[])
-            .err()
-            .expect(&sites)
+            .expect_err(&sites)
             .to_string();
         assert!(error.contains(expected), "{error}");
     }

@@ -307,7 +307,7 @@ impl Login<'_> {
         let start = |switch| start_url(&self.destination.origin, &self.state.path, switch);
         match error {
             SignerError::Refused(StatusCode::FORBIDDEN, why) => {
-                responses::no_access(&format!("You could not be logged in: {why}."), start(true))
+                responses::no_access(&format!("The reason: {why}."), start(true))
             }
             SignerError::Refused(status @ StatusCode::TOO_MANY_REQUESTS, _) => {
                 responses::login_unavailable(*status, start(false))
