@@ -86,7 +86,7 @@ impl SiteAuthSection {
         table: &str,
         is_open: bool,
     ) -> Option<AuthSpec> {
-        let key = |name: &str| full_key(table, name);
+        let key = |name: &str| format!("{table}.{name}");
         let Some(people) = self.sso.clone()?.filter(|_| !is_open) else {
             return self.load_without_sso(check, table, is_open);
         };
@@ -124,7 +124,7 @@ impl SiteAuthSection {
         is_open: bool,
     ) -> Option<AuthSpec> {
         for name in ["auth.sso_owns_wildcard", "auth.sso_port"] {
-            let key = full_key(table, name);
+            let key = format!("{table}.{name}");
             if !is_open && check.is_set(&key) {
                 return check.reject(
                     &key,
@@ -190,7 +190,7 @@ impl Site {
             "would send logins to any server with a name that {} covers",
             self.name
         );
-        check.error(&full_key(table, "auth.sso"), what, remedy);
+        check.error(&format!("{table}.auth.sso"), what, remedy);
     }
 }
 
@@ -208,7 +208,7 @@ pub(super) fn find_login_url(
             "repeat `mesh setup sso` with --web-client-id, or add login_url to the site with the path {PATH}"
         );
         return check.reject(
-            &full_key(table, "auth.sso"),
+            &format!("{table}.auth.sso"),
             "needs a host at which browsers log in",
             remedy,
         );
