@@ -256,7 +256,7 @@ fuzz_target!(
         };
         std::hint::black_box((
             device_start(&claims),
-            super::token::check(&claims, "i", "c", 1).ok(),
+            crate::identity::signer::sso::token::check(&claims, "i", "c", 1).ok(),
         ));
         match rules::person(&keys, &claims) {
             Ok((name, groups)) => assert!(name.as_str().starts_with("sso-") && groups.len() == 1),

@@ -29,8 +29,8 @@ impl Proxy {
         name: Option<&NodeName>,
     ) -> Result<Option<Self>, CliError> {
         let placeholder = format!(
-            "[[site]]\nname = 'login.invalid'\npath = '{PATH}'\nagent = '{DEFAULT_SIGNER}'\n\
-             target = 'service:{SERVICE}'\nopen = true\nlogin_url = 'https://login.invalid'\n"
+            "[[site]]\nname = \"login.invalid\"\npath = \"{PATH}\"\nagent = \"{DEFAULT_SIGNER}\"\n\
+             target = \"service:{SERVICE}\"\nopen = true\nlogin_url = \"https://login.invalid\"\n"
         );
         Self::find(host, name, SITE_FILE)
             .or_else(|_| Self::find_with(host, name, SITE_FILE, &placeholder))

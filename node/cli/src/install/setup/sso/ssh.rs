@@ -49,7 +49,7 @@ pub(super) fn prepare(plan: &mut Plan, args: &SsoArgs, host: &Host) -> Result<()
     }
     plan.next += &format!(
         "For ssh, save the output of `mesh certs ssh-ca --dir {}` as ssh-ca.pub, copy it to each machine, and run \
-         `mesh setup ssh ssh-ca.pub --account ACCOUNT=group:NAME` there.\n",
+         `mesh setup ssh ssh-ca.pub --account ACCOUNT=group:ops` there, with your account and group.\n",
         shell_word(&host.signer_dir)
     );
     Ok(())
