@@ -76,6 +76,12 @@ impl Inbox {
         }
     }
 
+    /// Drops the collected data, and returns its bytes, which the caller must release.
+    pub(super) fn clear(&mut self) -> usize {
+        let collected: usize = self.collected.drain(..).map(|data| data.len()).sum();
+        collected + std::mem::take(&mut self.joined).len()
+    }
+
     pub(super) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -107,7 +113,7 @@ impl Inbox {
 /// h2 returns only the frames that it still has to the window of the connection.
 impl Drop for Inbox {
     fn drop(&mut self) {
-        let bytes = self.collected.iter().map(Bytes::len).sum::<usize>() + self.joined.len();
+        let bytes = self.clear();
         if bytes > 0 {
             let _ = self.flow_control().release_capacity(bytes);
         }

@@ -53,6 +53,8 @@ impl Drop for Http2Body {
         if let Some(cancel) = cancel.filter(|_| !self.is_end_stream()) {
             let _ = cancel.send(());
         }
+        // Before the discarding task can release the unread data.
+        self.meter = None;
         if let Some(executor) = self.discarder.take()
             && !self.is_end_stream()
             && Handle::try_current().is_ok()

@@ -1,6 +1,7 @@
 //! Windows on a path of 300 Mbit/s, in virtual time. Each test checks uploads and downloads.
 
 mod resets;
+mod stalls;
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -14,6 +15,7 @@ use http::{HeaderMap, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::service::service_fn;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex, split};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -50,6 +52,8 @@ struct Path {
     sender: Http2Sender,
     requests: mpsc::Receiver<(ReceivedBody, mpsc::Sender<RelayBody>)>,
     budget: &'static WindowBudget,
+    /// Dropped at the next request, in the middle of a poll of the server.
+    to_drop: Arc<Mutex<Vec<ReceivedBody>>>,
     tasks: JoinSet<()>,
 }
 
@@ -62,7 +66,10 @@ impl Path {
         tasks.spawn(carry(near.0, far.1, round_trip / 2));
         tasks.spawn(carry(far.0, near.1, round_trip / 2));
         let (received, requests) = mpsc::channel(1);
+        let to_drop = Arc::<Mutex<Vec<ReceivedBody>>>::default();
+        let bodies = to_drop.clone();
         let service = service_fn(move |request: Request<ReceivedBody>| {
+            bodies.lock().clear();
             let received = received.clone();
             async move {
                 let (respond, mut response) = mpsc::channel(1);
@@ -81,6 +88,7 @@ impl Path {
             sender: sender.unwrap(),
             requests,
             budget,
+            to_drop,
             tasks,
         }
     }
@@ -245,52 +253,6 @@ async fn small_frames_wait_for_a_slow_reader_in_order() {
                 "{direction:?}"
             );
         }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn unread_uploads_block_others_only_without_a_budget() {
-    const UNREAD: usize = 60;
-    for budget_bytes in [BUDGET_BYTES, 0] {
-        let mut path = Path::new(Direction::Upload, Duration::ZERO, budget_bytes).await;
-        let mut unread = Vec::new();
-        for _ in 0..UNREAD {
-            unread.push(path.open(FRAME_BYTES).await);
-        }
-        sleep(5 * SECOND).await;
-        let taken = budget_bytes - path.free_bytes();
-        assert!(taken <= UNREAD * STREAM_BYTES_MIN as usize);
-        let other = path.send(full("text")).await;
-        assert_eq!(
-            timeout(SECOND, other.collect()).await.is_ok(),
-            budget_bytes > 0
-        );
-
-        // The client keeps its credit until it has sent as much again.
-        drop(unread);
-        sleep(5 * SECOND).await;
-        assert_eq!(path.free_bytes(), budget_bytes - taken);
-        let large = path.send(full(vec![7; taken + (1 << 20)])).await;
-        large.collect().await.unwrap();
-        sleep(5 * SECOND).await;
-        assert_eq!(path.free_bytes(), budget_bytes);
-    }
-}
-
-/// A short burst lets the windows of all streams grow by more than the connection has delivered.
-#[tokio::test(start_paused = true)]
-async fn uploads_that_stall_after_a_burst_block_no_other() {
-    for round_trips in 1..=6 {
-        let mut path = Path::new(Direction::Upload, LONG, BUDGET_BYTES).await;
-        let mut stalled = Vec::new();
-        for _ in 0..20 {
-            stalled.push(path.open(FRAME_BYTES).await);
-        }
-        read_for(&mut stalled[0].0, round_trips * LONG).await;
-        sleep(5 * SECOND).await;
-        let other = path.send(full("text")).await;
-        let arrived = timeout(SECOND, other.collect()).await;
-        assert!(arrived.is_ok(), "{round_trips}");
     }
 }
 

@@ -5,9 +5,14 @@
 //! streams of a connection, so each open body counts with that size, against a limit for the connection and a budget
 //! for the process. The connection's window grows by the same amount, so that stalled streams leave the others as much
 //! room as before. It also grows by the data of stalled streams that this does not cover, from the same budget.
+//!
+//! Credit cannot be revoked, and h2 gives the peer new credit for all data that is read or dropped. The growth for
+//! stalled data therefore ends before h2 can do so. Otherwise it could not return to the budget while the peer stays.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -124,29 +129,12 @@ struct State {
     /// Whether streams can hold more than before their growth, as far as the last check found.
     has_grown: bool,
     is_sampling: bool,
-    stalls: StallCredit,
-}
-
-/// The growth of a connection's window for the data of stalled streams.
-#[derive(Debug, Default)]
-struct StallCredit {
-    window_bytes: usize,
-    /// Taken from the budget. After the window has shrunk, they return only as the peer uses up its credit.
-    reserved_bytes: usize,
-    /// [`State::delivered_bytes`] at the last change.
-    delivered_bytes: usize,
-}
-
-impl StallCredit {
-    fn fit(&mut self, wanted: usize, delivered_bytes: usize, budget: &WindowBudget) {
-        let used = delivered_bytes - std::mem::replace(&mut self.delivered_bytes, delivered_bytes);
-        let unused = self
-            .reserved_bytes
-            .saturating_sub(used)
-            .max(self.window_bytes);
-        budget.adjust(&mut self.reserved_bytes, unused.max(wanted));
-        self.window_bytes = wanted.min(self.reserved_bytes);
-    }
+    /// The growth of the connection's window, as h2 knows it.
+    extra_bytes: usize,
+    /// The part of it for the data of stalled streams, also taken from the budget.
+    stalled_bytes: usize,
+    /// Dropped bodies, each with the unread bytes that the next poll of the connection releases.
+    dropped: Vec<(FlowControl, usize)>,
 }
 
 #[derive(Debug)]
@@ -187,7 +175,9 @@ impl Windows {
                 delivered_bytes: 0,
                 has_grown: false,
                 is_sampling: false,
-                stalls: StallCredit::default(),
+                extra_bytes: 0,
+                stalled_bytes: 0,
+                dropped: Vec::new(),
             }),
             changed: Notify::new(),
             body_began: Notify::new(),
@@ -249,7 +239,7 @@ impl Windows {
         for inbox in state.small_bodies.iter().filter_map(Weak::upgrade) {
             inbox.lock().collect();
         }
-        if self.missing_bytes(&state) > state.stalls.window_bytes {
+        if self.missing_bytes(&state) > state.stalled_bytes {
             self.changed.notify_one();
         }
     }
@@ -290,26 +280,45 @@ impl Windows {
 
     /// Adjusts the windows while it is polled. `set_stream` sets that of each stream, and returns false while the peer
     /// has not acknowledged the previous one. `set_connection` sets that of the connection.
+    ///
+    /// Must be polled before each poll of the connection.
     pub(super) async fn tune(
         &self,
         set_stream: impl Fn(u32) -> bool,
         set_connection: impl Fn(u32),
     ) -> Infallible {
         let _reservation = ReservationGuard(self);
-        let mut extra_bytes = 0;
-        let mut fit = |wanted| {
+        let mut sampling = pin!(self.sample(|wanted| {
             let state = &mut *self.state.lock();
             state.fit(wanted, self.budget, &set_stream);
-            let missing = self.missing_bytes(state);
-            state
-                .stalls
-                .fit(missing, state.delivered_bytes, self.budget);
-            state.has_grown |= state.stalls.window_bytes > 0;
-            let extra = state.earned_bytes() + state.stalls.window_bytes;
-            if std::mem::replace(&mut extra_bytes, extra) != extra {
-                set_connection(self.connection_bytes + u32::try_from(extra).unwrap_or_default());
+            self.fit_connection(state, &set_connection);
+        }));
+        poll_fn(|cx| {
+            let polled = sampling.as_mut().poll(cx);
+            let state = &mut *self.state.lock();
+            if state.stalled_bytes > 0 {
+                self.fit_connection(state, &set_connection);
             }
-        };
+            polled
+        })
+        .await
+    }
+
+    fn fit_connection(&self, state: &mut State, set_connection: &dyn Fn(u32)) {
+        let missing = self.missing_bytes(state);
+        self.budget.adjust(&mut state.stalled_bytes, missing);
+        state.has_grown |= state.stalled_bytes > 0;
+        let extra = state.earned_bytes() + state.stalled_bytes;
+        if std::mem::replace(&mut state.extra_bytes, extra) != extra {
+            set_connection(self.connection_bytes + u32::try_from(extra).unwrap_or_default());
+        }
+        for (mut flow, bytes) in std::mem::take(&mut state.dropped) {
+            let _ = flow.release_capacity(bytes);
+        }
+    }
+
+    /// Calls `fit` with the window that the fastest reader needs, after each sample and each change of the bodies.
+    async fn sample(&self, fit: impl Fn(usize)) -> Infallible {
         loop {
             let has_grown = self.state.lock().has_grown;
             if has_grown {
@@ -350,7 +359,8 @@ impl Drop for ReservationGuard<'_> {
     fn drop(&mut self) {
         let state = &mut *self.0.state.lock();
         self.0.budget.adjust(&mut state.reserved_bytes, 0);
-        self.0.budget.adjust(&mut state.stalls.reserved_bytes, 0);
+        self.0.budget.adjust(&mut state.stalled_bytes, 0);
+        state.dropped.clear();
     }
 }
 
@@ -445,7 +455,17 @@ impl BodyMeter {
 impl Drop for BodyMeter {
     fn drop(&mut self) {
         let mut state = self.windows.state.lock();
-        state.bodies.remove(&self.id);
+        if let Some(body) = state.bodies.remove(&self.id)
+            && state.stalled_bytes > 0
+        {
+            // The connection may be in the middle of a poll, in which it would pass released bytes on as credit.
+            let bytes = {
+                let mut inbox = body.inbox.lock();
+                inbox.collect();
+                inbox.clear()
+            };
+            state.dropped.push((body.flow, bytes));
+        }
         if state.has_grown {
             self.windows.changed.notify_one();
         }
