@@ -3,4 +3,5 @@
 mod balance;
 mod bandwidth;
 mod ranking;
+mod replicas;
 mod timing;

@@ -17,6 +17,7 @@
 //! | `candidates.rs` | the agents that match a pattern, and the choice among them |
 //! | `near.rs` | the distances of those agents |
 //! | `usage.rs` | the load and the pauses of those agents |
+//! | `stalls.rs` | the agents that sticky clients have left after a timeout |
 //! | `destination.rs` | resolves an agent name, and authorizes the dial |
 //! | `revocation.rs` | checks open streams and flows again after each reload |
 //! | `signer.rs` | dials for the renewal of certificates |
@@ -56,6 +57,7 @@ mod request;
 mod revocation;
 mod search;
 pub(crate) mod signer;
+mod stalls;
 pub(crate) mod stream;
 mod stream_route;
 mod stream_waits;
@@ -93,6 +95,7 @@ pub(super) use self::request::{DialEntry, DialScope, Refusal};
 pub use self::request::{DialError, DialRequest};
 pub(super) use self::revocation::Readmission;
 use self::search::Search;
+use self::stalls::Stalls;
 use self::stream::Stream;
 pub(super) use self::stream_route::StreamRoute;
 pub(super) use self::stream_waits::StreamWaits;
@@ -131,6 +134,7 @@ pub(super) struct Router {
     chooser: Chooser,
     distances: DistanceCache,
     usage: Arc<AgentUsage>,
+    stalls: Stalls,
     pub(super) budget: Arc<StallBudget>,
     pub(super) stream_waits: Arc<StreamWaits>,
     /// The requests of the sites with `requests_max`, at all ingresses.
@@ -159,6 +163,7 @@ impl Router {
             chooser: Chooser::default(),
             distances: DistanceCache::default(),
             usage: Arc::default(),
+            stalls: Stalls::default(),
             budget,
             stream_waits: Arc::default(),
             site_requests: Slots::default(),

@@ -136,7 +136,7 @@ fn requests_share_a_connection() -> Result {
     run("requests_share_a_connection", async |world| {
         let mut scene = HttpUsers::start(world).await?;
         let target = scene.services[0].address.to_string();
-        for _ in 0..4 {
+        for _ in 0..3 {
             assert_eq!(scene.ask(Method::GET, &target).await?, [200, 200]);
             assert_eq!(scene.ask(Method::POST, &target).await?, [200, 200]);
             world.run_for(SECOND).await;
@@ -155,6 +155,21 @@ fn requests_share_a_connection() -> Result {
             0,
             "idle connections are closed"
         );
+        Ok(())
+    })
+}
+
+#[test]
+fn steady_posts_replace_their_connection() -> Result {
+    run("steady_posts_replace_their_connection", async |world| {
+        let mut scene = HttpUsers::start(world).await?;
+        let end = world.elapsed() + 8 * SECOND;
+        while world.elapsed() < end {
+            assert_eq!(scene.ask(Method::POST, "service:web").await?, [200, 200]);
+            world.run_for(200 * MS).await;
+        }
+        assert_eq!(scene.accepted(), [6, 0], "three for each proxy");
+        assert_eq!(scene.services[0].stats.open(), 2);
         Ok(())
     })
 }

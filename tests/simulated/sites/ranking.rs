@@ -152,13 +152,19 @@ async fn failures(world: &World, fleet: &Fleet, proxy: usize) -> Result<Vec<u16>
 #[test]
 fn an_agent_is_avoided_after_three_response_timeouts() -> Result {
     let name = "an_agent_is_avoided_after_three_response_timeouts";
-    for keys in ["", STANDBY, "standby = 'a-1'\nsticky = true"] {
+    // A standby gets no repetition until the main agent is avoided.
+    for (keys, lost) in [("", 0), (STANDBY, 2), ("standby = 'a-1'\nsticky = true", 2)] {
         run(name, async |world| {
             let fleet = website(world, &format!("response_timeout = '2s'\n{keys}")).await?;
             let _healthy = world.serve_loopback(fleet.agents[0], 80, Service::HttpEcho)?;
-            let _hung = world.serve_loopback(fleet.agents[1], 80, Service::Silent)?;
+            let hung = world.serve_loopback(fleet.agents[1], 80, Service::Silent)?;
             for proxy in 0..2 {
-                assert_eq!(failures(world, &fleet, proxy).await?, [504; 3], "{keys}");
+                assert_eq!(
+                    failures(world, &fleet, proxy).await?,
+                    vec![504; lost],
+                    "{keys}"
+                );
+                assert_eq!(hung.stats.accepted(), 3 * (proxy + 1), "{keys}");
             }
             Ok(())
         })?;

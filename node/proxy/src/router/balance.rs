@@ -56,8 +56,10 @@ pub(crate) struct Attempts<'a> {
     /// The whole deadline.
     time_max: Duration,
     tried: Vec<NodeName>,
-    /// A main agent has refused this client, and still serves others.
+    /// A main agent has failed this client, and still serves others.
     has_healthy_main: bool,
+    /// The agent that a sticky client has left during this request.
+    left: Option<NodeName>,
     /// The error of the last attempt, and whether another agent may be tried after it.
     failure: Option<(FailedDial, bool)>,
 }
@@ -98,6 +100,7 @@ impl Router {
             time_max,
             tried: Vec::new(),
             has_healthy_main: false,
+            left: None,
             failure: None,
         }
     }
@@ -279,6 +282,15 @@ impl Attempts<'_> {
         let router = self.router;
         let mut untried: Vec<_> = agents.iter().collect();
         untried.retain(|agent| !self.tried.contains(agent));
+        if let Some(client) = self.sticky {
+            let avoided = router.stalls.avoided(client, target);
+            let can_take_over = |agent: &&NodeName| {
+                !avoided.contains(agent) && router.condition(agent, target) < Condition::Paused
+            };
+            if !avoided.is_empty() && untried.iter().any(can_take_over) {
+                untried.retain(|agent| !avoided.contains(agent));
+            }
+        }
         if self.choice.prefer == Preference::Near {
             let list = format!("{label}{}", self.choice);
             let distances = router.distances((list, target.clone(), self.actor.clone()), agents);
@@ -294,6 +306,15 @@ impl Attempts<'_> {
             .usage
             .resume(load.agent(), &attempt.request.dial_target());
         Some(load)
+    }
+
+    /// Like [`Self::succeeded`], for an HTTP response. A connection proves less, because a frozen target accepts those too.
+    pub(crate) fn responded(&self, attempt: Attempt) -> Option<LoadGuard> {
+        if let Some(load) = attempt.load.as_ref().filter(|_| self.sticky.is_some()) {
+            let target = attempt.request.dial_target();
+            self.router.stalls.responded(load.agent(), target);
+        }
+        self.succeeded(attempt)
     }
 
     /// Reports a failure. Call [`Self::next`] afterwards only if the client's bytes may be sent again.
@@ -315,12 +336,8 @@ impl Attempts<'_> {
         {
             tracing::info!(target: LOG_TARGET, agents = %self.choice, %error, ?pause, "pausing an agent that failed");
         }
-        if is_about_client && self.choice.standby.is_some() {
-            let (router, own) = (self.router, self.router.cluster());
-            let is_ready =
-                |name| router.condition(&name, &request.dial_target()) == Condition::Ready;
-            self.has_healthy_main |= !self.choice.is_standby(&request.agent, own)
-                && request.agent.local_name(own).is_some_and(is_ready);
+        if is_about_client {
+            self.note_healthy_main(&request);
         }
         // Only its refusal shows that an agent at a peer lacks the service.
         let may_lack_service =
@@ -341,16 +358,50 @@ impl Attempts<'_> {
         }
     }
 
-    /// Reports a request without a response. Several in a row pause the agent. Sticky clients would lose their
-    /// sessions, so they move only if the operator has named a standby.
-    pub(crate) fn unanswered(&mut self, attempt: Attempt, error: FailedDial, is_sticky: bool) {
+    /// Reports that the response has not begun in the time `waited`. [`Self::next`] then returns the agent for a
+    /// repetition, if there is one.
+    pub(crate) fn timed_out(
+        &mut self,
+        mut attempt: Attempt,
+        error: FailedDial,
+        waited: Duration,
+        is_sticky: bool,
+    ) {
+        if let (Some(client), Some(load)) = (self.sticky, &attempt.load) {
+            let (stalls, target) = (&self.router.stalls, attempt.request.dial_target());
+            // A request that is slow at two agents shows no fault of the first. The client still avoids the second,
+            // so that its next repetition reaches a third.
+            if let Some(first) = self.left.replace(load.agent().clone()) {
+                stalls.come_back(client, &first, &target);
+            }
+            // Another target would not know the session, and might replace its cookie.
+            attempt.request.has_alternatives &= stalls.leave(client, load.agent(), &target, waited);
+        }
+        self.unanswered(attempt, error, is_sticky);
+    }
+
+    /// Reports a request without a response. Several in a row pause the agent. All its sticky clients would lose their
+    /// sessions, so with those it is paused only if the operator has named a standby.
+    fn unanswered(&mut self, attempt: Attempt, error: FailedDial, is_sticky: bool) {
         let (usage, target) = (&self.router.usage, attempt.request.dial_target());
         if (self.choice.standby.is_some() || !is_sticky)
             && let Some(load) = &attempt.load
             && usage.count_unanswered(load.agent(), &target) >= UNANSWERED_MAX
         {
             self.failed(attempt, error);
+        } else {
+            self.note_healthy_main(&attempt.request);
+            self.failure = Some((error, attempt.request.has_alternatives));
         }
+    }
+
+    /// Keeps further attempts away from the standby if `request` has failed at a main agent that is still healthy.
+    fn note_healthy_main(&mut self, request: &DialRequest) {
+        let (router, own) = (self.router, self.router.cluster());
+        let is_ready = |name| router.condition(&name, &request.dial_target()) == Condition::Ready;
+        self.has_healthy_main |= self.choice.standby.is_some()
+            && !self.choice.is_standby(&request.agent, own)
+            && request.agent.local_name(own).is_some_and(is_ready);
     }
 
     fn attempt(&mut self, agent: AgentRef) -> Attempt {

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mesh_core::config::{TargetIdentity, TargetTlsName};
+use mesh_io::http::web::is_loopback_name;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::AgentRef;
 use mesh_proto::target::Target;
@@ -32,6 +33,10 @@ pub(super) const SURPLUS_IDLE_MAX: Duration = Duration::from_secs(1);
 /// address, which only a new dial detects.
 pub(super) const AGE_MAX: Duration = Duration::from_secs(10);
 
+/// The same for requests that cannot be repeated. Kubernetes leaves open connections at an ending pod, which usually
+/// stops after a `preStop` of 5 s. In the other 2 s, the Service must drop the pod and the last request must finish.
+const UNREPEATABLE_AGE_MAX: Duration = Duration::from_secs(3);
+
 /// The properties that requests must share to use the same connection.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct PoolKey {
@@ -51,6 +56,23 @@ impl PoolKey {
         Self {
             site: site.cloned(),
             ..self.clone()
+        }
+    }
+
+    /// Returns the age up to which a connection may take a request.
+    pub(super) fn age_max(&self, is_repeatable: bool) -> Duration {
+        // A new connection to the agent's own host would reach the same process.
+        let is_local = || match &self.target {
+            Target::Address(address) => address.ip().is_loopback(),
+            Target::Host { host, .. } => is_loopback_name(host.as_str()),
+            Target::Unix(_) => true,
+            // Only the agent knows its address.
+            Target::Service(_) => false,
+        };
+        if is_repeatable || is_local() {
+            AGE_MAX
+        } else {
+            UNREPEATABLE_AGE_MAX
         }
     }
 
@@ -90,13 +112,13 @@ struct IdleList<C> {
 
 impl<C> IdleList<C> {
     /// Connections of a burst would expire together, and their requests would all wait for dials. Each of many
-    /// therefore gets between half of the time and all of it.
-    fn age_max(&self, opened: Instant) -> Duration {
+    /// therefore gets between half of `age_max` and all of it.
+    fn spread(&self, age_max: Duration, opened: Instant) -> Duration {
         if self.limit == PER_KEY_MIN {
-            return AGE_MAX;
+            return age_max;
         }
         let offset = opened.max(self.created) - opened.min(self.created);
-        AGE_MAX - AGE_MAX * (offset.subsec_nanos() % 251) / 502
+        age_max - age_max * (offset.subsec_nanos() % 251) / 502
     }
 }
 
@@ -191,7 +213,7 @@ impl<C> Pool<C> {
         };
         let is_needed =
             self.limits.stream_waits.any() && list.idle.len() >= self.limits.per_key_share;
-        if is_needed || age >= list.age_max(opened) {
+        if is_needed || age >= list.spread(AGE_MAX, opened) {
             return Some(connection);
         }
         list.idle.push_back(Idle {
@@ -207,11 +229,12 @@ impl<C> Pool<C> {
         None
     }
 
-    /// Removes and returns the first connection that `may_serve` accepts, beginning with the one that became idle last.
-    /// Closes those at that end that are too old.
+    /// Removes and returns the first connection below `age_max` that `may_serve` accepts, beginning with the one that
+    /// became idle last. Closes those at that end that are too old for any request.
     pub(super) fn take(
         &mut self,
         key: &PoolKey,
+        age_max: Duration,
         may_serve: impl Fn(&C) -> bool,
         now: Instant,
     ) -> Option<C> {
@@ -223,21 +246,26 @@ impl<C> Pool<C> {
             list.closed -= 1;
             list.limit += 1;
         }
-        let is_taken = |idle: &Idle<C>| !idle.is_too_old(now) && may_serve(&idle.connection);
-        let taken = list.idle.remove(list.idle.iter().rposition(is_taken)?)?;
+        let is_young = |idle: &Idle<C>| now - idle.opened < list.spread(age_max, idle.opened);
+        let is_taken = |idle: &Idle<C>| is_young(idle) && may_serve(&idle.connection);
+        let taken = list.idle.iter().rposition(is_taken);
+        // Otherwise the caller's new connection replaces an old one, which may occupy the only worker of the target.
+        let at = taken.or_else(|| list.idle.iter().position(|idle| !is_young(idle)))?;
+        let removed = list.idle.remove(at)?;
         self.count -= 1;
-        Some(taken.connection)
+        taken.map(|_| removed.connection)
     }
 
     /// Like [`Self::take`], for a request on another shard. The pool forgets a key whose last connection it gives away.
     pub(super) fn give(
         &mut self,
         key: &PoolKey,
+        age_max: Duration,
         may_serve: impl Fn(&C) -> bool,
         now: Instant,
     ) -> Option<C> {
         self.by_key.get(key)?.idle.back()?;
-        let taken = self.take(key, may_serve, now);
+        let taken = self.take(key, age_max, may_serve, now);
         if self
             .by_key
             .get(key)
@@ -249,11 +277,16 @@ impl<C> Pool<C> {
         taken
     }
 
-    /// Returns the connections of `key` that are not too old for a new request. They stay in the pool.
-    pub(super) fn shared(&self, key: &PoolKey, now: Instant) -> impl Iterator<Item = &C> {
+    /// Returns the connections of `key` that are younger than `age_max`. They stay in the pool.
+    pub(super) fn shared(
+        &self,
+        key: &PoolKey,
+        age_max: Duration,
+        now: Instant,
+    ) -> impl Iterator<Item = &C> {
         let list = self.by_key.get(key).into_iter();
         list.flat_map(|list| &list.idle)
-            .filter(move |idle| !idle.is_too_old(now))
+            .filter(move |idle| now - idle.opened < age_max)
             .map(|idle| &idle.connection)
     }
 

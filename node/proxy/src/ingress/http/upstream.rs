@@ -138,17 +138,18 @@ impl IdleConnections {
         let claim = |connection: &Connection| {
             (is_repeatable || connection.idle.is_safe(now)) && connection.move_to_site(router, dial)
         };
-        let connection = own.take(key, claim, now).or_else(|| {
+        let age_max = key.age_max(is_repeatable);
+        let connection = own.take(key, age_max, claim, now).or_else(|| {
             let of_site = key.only_for(dial.site());
-            let taken = own.take(&of_site, claim, now);
+            let taken = own.take(&of_site, age_max, claim, now);
             if taken.is_some() || own.knows(key) || own.knows(&of_site) {
                 return taken;
             }
             drop(own);
             self.pools.iter().find_map(|pool| {
                 let mut pool = pool.lock();
-                pool.give(key, claim, now)
-                    .or_else(|| pool.give(&of_site, claim, now))
+                pool.give(key, age_max, claim, now)
+                    .or_else(|| pool.give(&of_site, age_max, claim, now))
             })
         })?;
         shards::set_home(connection.home);
@@ -201,8 +202,19 @@ impl Upstream {
             .with_client(route.client.address, entry)
             .with_trace(access.trace);
         let mut timeout = pin!(response_timeout(route, access));
+        // Only for a safe method, because the first target may still process its copy, even after later requests.
+        let may_repeat = route.response_timeout.is_some()
+            && agents.only_agent().is_none()
+            && request.method().is_safe();
+        let mut spare = may_repeat
+            .then(|| repetition(&request, access).map(Box::new))
+            .flatten();
+        let mut timed_out = None;
         loop {
-            let mut attempt = attempts.next()?;
+            // The error of a later dial would hide that a target has received the request.
+            let mut attempt = attempts
+                .next()
+                .map_err(|error| timed_out.map_or(SendError::Dial(error), SendError::Timeout))?;
             access.set_target(&attempt.request.agent, &backend.target);
             let key = self.canonical(PoolKey {
                 agent: attempt.request.agent.clone(),
@@ -227,7 +239,7 @@ impl Upstream {
             };
             match sent {
                 Ok(response) => {
-                    if let Some(load) = attempts.succeeded(attempt) {
+                    if let Some(load) = attempts.responded(attempt) {
                         access.keep_load(load);
                     }
                     return Ok(response);
@@ -251,8 +263,10 @@ impl Upstream {
                 Err(DeliveryError::Timeout(waited)) => {
                     let error = SendError::Timeout(waited);
                     let late = attempt.request.error(Reason::Timeout, error.to_string());
-                    attempts.unanswered(attempt, late, backend.sticky);
-                    return Err(error);
+                    attempts.timed_out(attempt, late, waited, backend.sticky);
+                    request = *spare.take().ok_or(error)?;
+                    timed_out = Some(waited);
+                    timeout.set(response_timeout(route, access));
                 }
             }
         }

@@ -21,7 +21,7 @@ fn pool<C>() -> Pool<C> {
 
 /// Serves `requests` at the same time, and returns the number of dials.
 fn burst(pool: &mut Pool<()>, requests: usize, now: Instant) -> usize {
-    let reused = (0..requests).filter_map(|_| pool.take(&key("a1"), |_| true, now));
+    let reused = (0..requests).filter_map(|_| pool.take(&key("a1"), AGE_MAX, |_| true, now));
     let dials = requests - reused.count();
     for _ in 0..requests {
         pool.put(key("a1"), (), now, now);
@@ -43,10 +43,27 @@ fn connections_are_reused_until_they_are_too_old() {
     ] {
         let mut pool = pool();
         assert_eq!(pool.put(key("a1"), 7, opened, opened), None);
-        let taken = pool.take(&key("a1"), |_| may_serve, opened + seconds(age));
+        let taken = pool.take(&key("a1"), AGE_MAX, |_| may_serve, opened + seconds(age));
         assert_eq!((taken.is_some(), pool.count), (is_taken, count), "{age}");
     }
     assert_eq!(pool().put(key("a1"), 7, opened, opened + AGE_MAX), Some(7));
+}
+
+#[test]
+fn only_unrepeatable_requests_to_other_hosts_need_young_connections() {
+    for (target, age_max) in [
+        ("127.0.0.1:80", AGE_MAX),
+        ("[::1]:80", AGE_MAX),
+        ("localhost:80", AGE_MAX),
+        ("unix:/run/web.sock", AGE_MAX),
+        ("10.96.0.7:80", UNREPEATABLE_AGE_MAX),
+        ("web.shop:80", UNREPEATABLE_AGE_MAX),
+        ("service:web", UNREPEATABLE_AGE_MAX),
+    ] {
+        let mut key = key("a1");
+        key.target = target.parse().unwrap();
+        assert_eq!([key.age_max(true), key.age_max(false)], [AGE_MAX, age_max]);
+    }
 }
 
 #[test]
@@ -57,11 +74,11 @@ fn the_newest_is_reused_and_the_oldest_closed() {
         assert_eq!(pool.put(key("a1"), number, now, now), None);
     }
     assert_eq!(pool.put(key("a1"), 99, now, now), Some(0));
-    assert_eq!(pool.take(&key("a2"), |_| true, now), None);
-    assert_eq!(pool.take(&key("a1"), |_| true, now), Some(99));
+    assert_eq!(pool.take(&key("a2"), AGE_MAX, |_| true, now), None);
+    assert_eq!(pool.take(&key("a1"), AGE_MAX, |_| true, now), Some(99));
     assert_eq!(pool.count, PER_KEY_MIN - 1);
     for number in (1..PER_KEY_MIN).rev() {
-        assert_eq!(pool.take(&key("a1"), |_| true, now), Some(number));
+        assert_eq!(pool.take(&key("a1"), AGE_MAX, |_| true, now), Some(number));
     }
     pool.sweep(now, |_| false);
     assert!(pool.is_empty());
@@ -138,10 +155,10 @@ fn requested_names_share_a_limit_but_no_connection() {
     };
     let (now, mut pool) = (Instant::now(), pool());
     for number in 0..100 {
-        assert_eq!(pool.take(&named(number), |_| true, now), None);
+        assert_eq!(pool.take(&named(number), AGE_MAX, |_| true, now), None);
         assert_eq!(pool.put(named(number), number, now, now), None);
     }
-    assert_eq!(pool.take(&named(7), |_| true, now), Some(7));
+    assert_eq!(pool.take(&named(7), AGE_MAX, |_| true, now), Some(7));
     pool.put(key("a1"), 100, now, now);
     pool.trim_requested(now, &mut KeptCounts::new());
     assert_eq!(pool.count, PER_KEY_MIN + 1);
@@ -153,7 +170,7 @@ fn many_connections_expire_at_different_times() {
     burst(&mut pool, 500, start);
     burst(&mut pool, 500, start);
     let expired = [4.9, 7.5, 9.99].map(|age| {
-        while pool.take(&key("a1"), |_| true, start).is_some() {}
+        while pool.take(&key("a1"), AGE_MAX, |_| true, start).is_some() {}
         let opened = (0..500).map(|number| start + Duration::from_micros(number));
         let put = |opened| pool.put(key("a1"), (), opened, opened + seconds(age));
         opened.filter_map(put).count()
@@ -166,8 +183,8 @@ fn many_connections_expire_at_different_times() {
 fn a_pool_forgets_a_key_that_it_has_given_away() {
     let (now, mut pool) = (Instant::now(), pool());
     burst(&mut pool, 1, now);
-    assert!(pool.take(&key("a1"), |_| true, now).is_some() && pool.knows(&key("a1")));
+    assert!(pool.take(&key("a1"), AGE_MAX, |_| true, now).is_some() && pool.knows(&key("a1")));
     burst(&mut pool, 1, now);
-    assert!(pool.give(&key("a1"), |_| true, now).is_some() && !pool.knows(&key("a1")));
+    assert!(pool.give(&key("a1"), AGE_MAX, |_| true, now).is_some() && !pool.knows(&key("a1")));
     assert_eq!(pool.limits.reserved.load(Ordering::Relaxed), 0);
 }

@@ -162,7 +162,8 @@ impl Upstream {
         let (mut pool, now) = (self.http2_pool(), Instant::now());
         let key = delivery.key.only_for(delivery.dial.site());
         let mut waiting_max = REQUESTS_MAX as usize;
-        for handle in pool.shared(&key, now) {
+        let age_max = key.age_max(hop_by_hop::is_repeatable(request));
+        for handle in pool.shared(&key, age_max, now) {
             if handle.has_room(request) && handle.is_usable(&self.router) {
                 return handle.clone();
             }
