@@ -138,7 +138,10 @@ impl Agent {
         let pool_parts = PoolParts {
             network: parts.network,
             hooks: parts.hooks,
-            instance: instance::of_this_process(parts.random.bytes()),
+            instance: share
+                .as_ref()
+                .and_then(|share| share.instance)
+                .unwrap_or_else(|| instance::of_this_process(parts.random.bytes())),
             keys: EndpointKeys::random(&mut parts.random.generator()),
             random: parts.random,
             clock: parts.clock,

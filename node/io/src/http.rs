@@ -15,6 +15,7 @@
 //! | `body` | received bodies, which fail if they are incomplete |
 //! | `hop_by_hop` | hop-by-hop header fields, and the protocol that a request needs |
 //! | `request_target` | URLs that `http::Uri` rejects |
+//! | `rewrite` | the host of a site or a share in `Host`, `Origin`, `Referer` and `Location` |
 //! | `refusal` | the head of the mesh's own error responses |
 //! | `upgrade` | the sockets after `101 Switching Protocols` |
 //! | `transparent` | a whole relay that keeps messages as they are, for intercepts and the inspector |
@@ -40,6 +41,7 @@ pub mod idle;
 pub mod page;
 pub mod refusal;
 pub mod request_target;
+pub mod rewrite;
 mod scanner;
 pub mod serve;
 pub mod server;

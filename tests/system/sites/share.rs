@@ -1,5 +1,8 @@
 //! `mesh share`, with curl.
 
+mod restart;
+mod servers;
+
 use std::fs;
 use std::io::{Read as _, Write as _};
 
@@ -54,7 +57,7 @@ async fn share_answers_as_soon_as_it_prints_its_url() -> Result {
     let web = web::start().await?;
     let mesh = start(SITE, &[])?;
     // Each share uses the name directly after the previous one.
-    for host in ["", "localhost:", "0.0.0.0:"] {
+    for host in ["", "localhost:", "0.0.0.0:", "http://localhost:"] {
         let (mut share, url) = share(&mesh, &format!("{host}{}", web.addr.port()))?;
         assert_eq!(
             url,
@@ -326,6 +329,9 @@ fn share_rejects_invalid_arguments() -> Result {
         ("0", "localhost", "1 to 65535"),
         ("65536", "localhost", "1 to 65535"),
         ("service:web", "localhost", "1 to 65535"),
+        ("ftp://localhost:21", "localhost", "or a URL"),
+        ("http://user@localhost", "localhost", "or a URL"),
+        ("http://localhost:3000/mcp", "localhost", "remove the path"),
         ("3000", "http://localhost", "host:port"),
         ("3000", "user@localhost", "host:port"),
         ("3000", "[::1]:3000", "absent.join"),

@@ -231,7 +231,7 @@ async fn check(
 }
 
 /// Returns the TLS server name for the value of a `Host` field.
-fn server_name(host: &str) -> anyhow::Result<ServerName<'static>> {
+pub(super) fn server_name(host: &str) -> anyhow::Result<ServerName<'static>> {
     match Target::default_port(host, 443)? {
         Target::Address(address) => Ok(address.ip().into()),
         Target::Host { host, .. } => Ok(host.to_string().try_into()?),

@@ -1,8 +1,8 @@
 //! The agent of `mesh share`: it has one target, never replaces another process of its name, and reports its traffic.
 
-mod rejection;
 mod requests;
 mod target_host;
+mod tls;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use http::uri::Authority;
 use mesh_core::link::targets::Targets;
+use mesh_io::http::rewrite::ListeningPort;
 use mesh_io::net::{Socket, loopback, observed};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
@@ -19,7 +20,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use self::requests::RequestLog;
-use self::target_host::HostRelay;
+use self::target_host::{HostRelay, ServerOrigin};
+pub use self::tls::ShareTls;
 use super::ServeContext;
 use super::targets::TargetConnection;
 
@@ -34,8 +36,12 @@ pub const LOCAL_HOST: &str = "localhost";
 pub struct ShareOptions {
     /// Events are dropped while the channel is full.
     pub events: mpsc::Sender<ShareEvent>,
-    /// The `Host` that the shared port receives. Without it, all bytes pass unchanged.
+    /// The `Host` that the shared port receives. Without it, requests pass unchanged.
     pub target_host: Option<Authority>,
+    /// Set if the shared port speaks HTTPS.
+    pub tls: Option<ShareTls>,
+    /// Replaces the id of the process. No other living process may have it.
+    pub instance: Option<[u8; 16]>,
 }
 
 /// An event of a share.
@@ -56,8 +62,6 @@ pub enum ShareEvent {
         status: Option<u16>,
         duration: Duration,
     },
-    /// A response shows that the server does not accept the host name of its request.
-    HostRejected,
     /// A connection of another protocol has ended.
     Connection {
         received_bytes: u64,
@@ -117,15 +121,34 @@ impl ShareState {
         Err(Refused::new(Reason::NotAllowed, &message))
     }
 
-    /// Connects to a target. For a share, `localhost` is both loopback addresses, as it is for browsers.
+    /// Connects to a target, with TLS if that is a shared HTTPS server.
     pub(super) async fn connect(
         &self,
         targets: &Targets<'_>,
         target: &Target,
         until: Instant,
     ) -> Result<Box<dyn Socket>, Refused> {
-        if self.is_enabled()
-            && let Target::Host { host, port } = targets.resolve_service(IpProtocol::Tcp, target)?
+        let Some(options) = &self.options else {
+            return Ok(targets.connect(target, until).await?);
+        };
+        // Boxed, so that the dials of other agents do not hold its state.
+        Box::pin(async move {
+            let socket = Self::connect_port(targets, target, until).await?;
+            match &options.tls {
+                Some(tls) => tls.connect(socket).await,
+                None => Ok(socket),
+            }
+        })
+        .await
+    }
+
+    /// For a share, `localhost` is both loopback addresses, as it is for browsers.
+    async fn connect_port(
+        targets: &Targets<'_>,
+        target: &Target,
+        until: Instant,
+    ) -> Result<Box<dyn Socket>, Refused> {
+        if let Target::Host { host, port } = targets.resolve_service(IpProtocol::Tcp, target)?
             && host.as_str() == LOCAL_HOST
         {
             let attempt = |address| async move {
@@ -134,8 +157,7 @@ impl ShareState {
                     .await
                     .map_err(Refused::from)
             };
-            // Boxed, so that the dials of other agents do not hold its state.
-            return Box::pin(loopback::connect(*port, attempt)).await;
+            return loopback::connect(*port, attempt).await;
         }
         Ok(targets.connect(target, until).await?)
     }
@@ -150,18 +172,23 @@ impl ShareState {
         let Some(options) = &self.options else {
             return socket.into();
         };
-        let TargetConnection { socket, relay } = match options.target_host.clone() {
-            Some(host) => {
-                let (agent, target) = (agent.clone(), target.clone());
-                HostRelay {
-                    agent,
-                    target,
-                    host,
-                    shared_port: socket.peer_addr().map(|address| address.port()),
-                }
-                .before(socket)
+        let has_tls = options.tls.is_some();
+        let TargetConnection { socket, relay } = if has_tls || options.target_host.is_some() {
+            let server = ServerOrigin {
+                scheme: if has_tls { "https" } else { "http" },
+                host: options.target_host.clone(),
+                port: socket.peer_addr().map_or(ListeningPort::Unknown, |peer| {
+                    ListeningPort::Known(peer.port())
+                }),
+            };
+            HostRelay {
+                agent: agent.clone(),
+                target: target.clone(),
+                server,
             }
-            None => socket.into(),
+            .before(socket)
+        } else {
+            socket.into()
         };
         let socket = observed::observe(socket, RequestLog::new(options.events.clone()));
         TargetConnection { socket, relay }

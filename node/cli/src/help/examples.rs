@@ -139,7 +139,8 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
     ("mesh share", &[
         "mesh certs bundle agent laptop --proxy proxy.example.com --output laptop.join",
         "mesh share 3000 --join laptop.join",
-        "mesh share 5173 --join laptop.join --target-host localhost  # for a development server",
+        "mesh share 5173 --join laptop.join --target-host localhost:5173  # for a development server",
+        "mesh share https://localhost:5001 --join laptop.join",
         "mesh share 192.168.1.20:80 --join laptop.join",
     ]),
     ("mesh kube install", &[

@@ -1,6 +1,8 @@
 //! `mesh share`: publishes one local port until a signal ends it.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+mod instance;
+mod server;
+
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
@@ -9,8 +11,9 @@ use clap::Args;
 use http::uri::Authority;
 use mesh_agent::Agent;
 use mesh_agent::AgentParts;
-use mesh_agent::share::{LOCAL_HOST, SERVICE, ShareEvent, ShareOptions};
+use mesh_agent::share::{SERVICE, ShareEvent, ShareOptions, ShareTls};
 use mesh_core::config::{self, AgentSpec, Role, RoleSpec, Sources};
+use mesh_io::clock::WallClock;
 use mesh_io::tasks::sleep_until;
 use mesh_proto::name::NodeName;
 use mesh_proto::sorted::SortedSet;
@@ -21,6 +24,8 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use self::instance::InstanceLock;
+use self::server::SharedServer;
 use super::forward::output::{Output, Printer};
 use crate::process::logging::{init_log, report_dropped};
 use crate::process::runtime::{Signals, block_on_with_grace};
@@ -51,15 +56,12 @@ agent = "{}"
 target = "service:share"
 acme_on_demand = true"#;
 
-const HOST_REJECTED: &str = "warning: the server rejects the public host name: \
-    add `--target-host localhost` to this command, or allow the name in the server's settings";
-
 /// Arguments of `mesh share`.
 #[derive(Debug, Args)]
 pub(crate) struct ShareArgs {
-    /// The port to publish. Without HOST, it is a port of 127.0.0.1, or else of ::1.
-    #[arg(value_name = "[HOST:]PORT", value_parser = shared_port)]
-    shared: SharedPort,
+    /// The port to publish, or a URL such as `https://localhost:5001`. Without HOST, it is a port of 127.0.0.1, or else of ::1.
+    #[arg(value_name = "[HOST:]PORT", value_parser = SharedServer::parse)]
+    shared: SharedServer,
     /// A file of `mesh certs bundle agent NAME`. NAME becomes part of the URL, and no other agent may use it.
     #[arg(long, value_name = "FILE", env = "MESH__JOIN")]
     join: PathBuf,
@@ -67,14 +69,6 @@ pub(crate) struct ShareArgs {
     /// that cover the URL, as those of some webhooks do, then fail.
     #[arg(long, value_name = "HOST[:PORT]", value_parser = target_host)]
     target_host: Option<Authority>,
-}
-
-#[derive(Debug, Clone)]
-struct SharedPort {
-    target: Target,
-    port: u16,
-    /// The end of the line with a URL. Scripts read its first words.
-    description: String,
 }
 
 /// Runs `mesh share` until a signal ends it.
@@ -97,21 +91,36 @@ pub(crate) fn run(args: &ShareArgs) -> Result<(), CliError> {
     for warning in &loaded.warnings {
         tracing::warn!(target: LOG_TARGET, "{warning}");
     }
+    let host = args.shared.tls_host(args.target_host.as_ref());
+    let tls = args
+        .shared
+        .has_tls
+        .then(|| ShareTls::new(&host, &WallClock::system()))
+        .transpose()
+        .map_err(|error| CliError::Usage(format!("cannot use HTTPS with {host}: {error}")))?;
+    let lock = InstanceLock::acquire(&config.common.cluster, &config.common.name);
+    let (sender, events) = mpsc::channel(EVENTS_MAX);
+    let options = ShareOptions {
+        events: sender,
+        target_host: args.target_host.clone(),
+        tls,
+        instance: lock.as_ref().map(|lock| lock.instance),
+    };
     let output = Output::start(false)?;
     let reporter = ShareReporter {
         printer: output.printer(),
         agent: config.common.name.clone(),
-        description: args.shared.description.clone(),
-        has_target_host: args.target_host.is_some(),
+        server: args.shared.clone(),
+        target_host: args.target_host.clone(),
     };
-    let served = pin!(serve(*config, args.target_host.clone(), reporter));
+    let served = pin!(serve(*config, options, events, reporter));
     let outcome = block_on_with_grace(served, Duration::ZERO);
     output.finish();
     outcome?
 }
 
 fn sources(args: &ShareArgs) -> Sources {
-    let SharedPort { target, port, .. } = &args.shared;
+    let SharedServer { target, port, .. } = &args.shared;
     let mut env = variables();
     for (name, value) in DEFAULTS {
         if !env.iter().any(|(set, _)| set == name) {
@@ -136,20 +145,17 @@ fn sources(args: &ShareArgs) -> Sources {
 
 async fn serve(
     config: AgentSpec,
-    target_host: Option<Authority>,
+    options: ShareOptions,
+    events: mpsc::Receiver<ShareEvent>,
     reporter: ShareReporter,
 ) -> Result<(), CliError> {
-    let mut signals = Signals::new()?;
-    let (sender, events) = mpsc::channel(EVENTS_MAX);
-    let options = ShareOptions {
-        events: sender,
-        target_host,
-    };
+    let (mut signals, hangup) = (Signals::new()?, mesh_os::signals::hangup());
     let agent = Agent::from_spec(config, AgentParts::new(), Some(options))
         .map_err(|error| CliError::Failed(error.to_string()))?;
     let outcome = tokio::select! {
         biased;
         _ = signals.next() => Ok(()),
+        () = hangup => Ok(()),
         outcome = reporter.run(events) => outcome,
     };
     tokio::select! {
@@ -165,9 +171,8 @@ async fn serve(
 struct ShareReporter {
     printer: Printer,
     agent: NodeName,
-    /// See [`SharedPort::description`].
-    description: String,
-    has_target_host: bool,
+    server: SharedServer,
+    target_host: Option<Authority>,
 }
 
 impl ShareReporter {
@@ -176,13 +181,13 @@ impl ShareReporter {
         let Self {
             printer,
             agent,
-            description,
-            has_target_host,
+            server,
+            target_host,
         } = self;
         let print = |text| printer.line(false, text, &Value::Null);
         let (mut printed, mut waits) = (SortedSet::new(), SortedSet::new());
         let (mut hint_at, mut is_hint_printed) = (None, false);
-        let mut suggests_target_host = !has_target_host;
+        let (mut is_first_answer, mut suggests_target_host) = (true, true);
         loop {
             let event = tokio::select! {
                 biased;
@@ -201,7 +206,7 @@ impl ShareReporter {
                             if !waits.is_empty() && url.starts_with("https:") {
                                 tokio::time::sleep(FETCH_GRACE).await;
                             }
-                            print(format!("{url} leads to {description}"));
+                            print(format!("{url} leads to {}", server.description));
                         }
                     }
                 }
@@ -215,8 +220,16 @@ impl ShareReporter {
                     status,
                     duration,
                 }) => {
-                    let status = status.map_or("no response".into(), |status| status.to_string());
-                    print(format!("{request} {status} {}ms", duration.as_millis()));
+                    let answer = status.map_or("no response".into(), |status| status.to_string());
+                    print(format!("{request} {answer} {}ms", duration.as_millis()));
+                    if let Some(status) = status.filter(|_| suggests_target_host) {
+                        let is_first = std::mem::take(&mut is_first_answer);
+                        if let Some(hint) = server.host_hint(status, is_first, target_host.as_ref())
+                        {
+                            suggests_target_host = false;
+                            printer.line(true, hint, &Value::Null);
+                        }
+                    }
                 }
                 Some(ShareEvent::Connection {
                     received_bytes,
@@ -226,17 +239,12 @@ impl ShareReporter {
                     "connection: {received_bytes} bytes received, {sent_bytes} bytes sent, {}ms",
                     duration.as_millis()
                 )),
-                Some(ShareEvent::HostRejected) => {
-                    if std::mem::take(&mut suggests_target_host) {
-                        printer.line(true, HOST_REJECTED.to_owned(), &Value::Null);
-                    }
-                }
                 Some(ShareEvent::Unreachable(why)) => {
                     printer.line(true, format!("warning: {why}"), &Value::Null);
                 }
                 Some(ShareEvent::NameInUse) => {
                     return Err(CliError::Failed(format!(
-                        "{agent} is already connected: create a join file for this share ({} certs bundle agent NAME)",
+                        "{agent} is already connected: stop the other process, or create a join file for this share ({} certs bundle agent NAME)",
                         program::name()
                     )));
                 }
@@ -265,38 +273,6 @@ fn target_host(text: &str) -> Result<Authority, &'static str> {
     let is_host = Target::default_port(text, 80).is_ok_and(|target| target.port().is_some());
     let host = text.parse().ok().filter(|_| is_host);
     host.ok_or("write host, host:port or [v6]:port, as in localhost or localhost:3000")
-}
-
-fn shared_port(text: &str) -> Result<SharedPort, &'static str> {
-    const REMEDY: &str = "write a port from 1 to 65535, as in 3000, localhost:3000 or [::1]:3000";
-    let has_host = text.contains(':');
-    let text = if has_host {
-        text.to_owned()
-    } else {
-        format!("{LOCAL_HOST}:{text}")
-    };
-    let mut target: Target = text.parse().map_err(|_| REMEDY)?;
-    let port = target.port().ok_or(REMEDY)?;
-    let description = if has_host {
-        format!("{target} until Ctrl-C")
-    } else {
-        format!("127.0.0.1:{port} until Ctrl-C (or to [::1]:{port})")
-    };
-    // Servers print 0.0.0.0 as their address. The kernel would dial loopback too, but the rule would cause a warning.
-    if let Target::Address(address) = &mut target
-        && address.ip().is_unspecified()
-    {
-        address.set_ip(if address.is_ipv4() {
-            Ipv4Addr::LOCALHOST.into()
-        } else {
-            Ipv6Addr::LOCALHOST.into()
-        });
-    }
-    Ok(SharedPort {
-        target,
-        port,
-        description,
-    })
 }
 
 #[cfg(any(test, mesh_fuzz))]

@@ -5,15 +5,6 @@ use std::collections::VecDeque;
 pub use super::scanner::RequestHead;
 use super::scanner::{MessagePart, MessageScanner, RequestKind, ResponseHead};
 
-/// A part of a final response.
-#[derive(Debug)]
-pub enum ResponsePart<'a, T> {
-    /// The value of the request, and the status.
-    Head(T, u16),
-    /// Bytes that follow the latest head. A chunk includes its line end, but not its size.
-    Body(&'a [u8]),
-}
-
 /// Keeps a `T` for each request without a response. After bytes that it cannot follow, it finds no further requests,
 /// and is never idle.
 #[derive(Debug)]
@@ -49,37 +40,17 @@ impl<T> ExchangeObserver<T> {
     }
 
     /// Calls `answered` with the request's value and the status, for each head of a final response that `bytes` complete.
-    pub fn target_sent(&mut self, bytes: &[u8], mut answered: impl FnMut(T, u16)) {
-        self.target_sent_parts(bytes, |part| {
-            if let ResponsePart::Head(value, status) = part {
-                answered(value, status);
-            }
-        });
-    }
-
-    /// Like [`Self::target_sent`], and also passes on the bodies.
-    pub fn target_sent_parts(
-        &mut self,
-        mut bytes: &[u8],
-        mut found: impl FnMut(ResponsePart<'_, T>),
-    ) {
+    pub fn target_sent(&mut self, mut bytes: &[u8], mut answered: impl FnMut(T, u16)) {
         while !bytes.is_empty() {
-            let (part, before) = (self.responses.part(), bytes);
             self.responses.advance(&mut bytes, |head| {
                 let response = ResponseHead::parse(head)?;
                 if response.is_interim() {
                     return Some(MessagePart::StartLine);
                 }
                 let (kind, value) = self.pending.pop_front()?;
-                found(ResponsePart::Head(value, response.status));
+                answered(value, response.status);
                 response.next(kind)
             });
-            if matches!(
-                part,
-                MessagePart::Body(_) | MessagePart::Chunk(_) | MessagePart::Opaque
-            ) {
-                found(ResponsePart::Body(&before[..before.len() - bytes.len()]));
-            }
         }
         if self.responses.part() == MessagePart::Opaque {
             self.requests.stop();
@@ -112,14 +83,11 @@ fuzz_target!(
         let [whole, bytewise] = [usize::MAX, 1].map(|size| {
             let mut observer = ExchangeObserver::new(2);
             observer.client_sent(&b"GET / HTTP/1.1\r\n\r\n".repeat(2), |_| ());
-            let (mut heads, mut bodies) = (Vec::new(), Vec::new());
+            let mut statuses = Vec::new();
             for piece in data.chunks(size) {
-                observer.target_sent_parts(piece, |part| match part {
-                    ResponsePart::Head((), status) => heads.push((status, bodies.len())),
-                    ResponsePart::Body(bytes) => bodies.extend_from_slice(bytes),
-                });
+                observer.target_sent(piece, |(), status| statuses.push(status));
             }
-            (heads, bodies)
+            statuses
         });
         assert_eq!(whole, bytewise);
     }

@@ -1,12 +1,11 @@
 //! Reports the HTTP/1 requests of a connection to the shared port, or its bytes if it has none.
 
-use mesh_io::http::exchanges::{ExchangeObserver, RequestHead, ResponsePart};
+use mesh_io::http::exchanges::{ExchangeObserver, RequestHead};
 use mesh_io::net::observed::SocketObserver;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::ShareEvent;
-use super::rejection::RejectionSearch;
 
 /// The most requests that wait for a response.
 const PENDING_MAX: usize = 64;
@@ -21,8 +20,6 @@ pub(super) struct RequestLog {
     opened: Instant,
     /// Keeps the description and the start of each request.
     exchanges: ExchangeObserver<(String, Instant)>,
-    /// In the body of the latest response.
-    rejection: RejectionSearch,
     received_bytes: u64,
     sent_bytes: u64,
     is_http: bool,
@@ -34,7 +31,6 @@ impl RequestLog {
             events,
             opened: Instant::now(),
             exchanges: ExchangeObserver::new(PENDING_MAX),
-            rejection: RejectionSearch::default(),
             received_bytes: 0,
             sent_bytes: 0,
             is_http: false,
@@ -51,17 +47,10 @@ impl RequestLog {
 
     fn target_sent(&mut self, bytes: &[u8]) {
         self.sent_bytes += bytes.len() as u64;
-        self.exchanges.target_sent_parts(bytes, |part| match part {
-            ResponsePart::Head((request, started), status) => {
-                self.rejection = RejectionSearch::new(status);
+        self.exchanges
+            .target_sent(bytes, |(request, started), status| {
                 report(&self.events, request, Some(status), started);
-            }
-            ResponsePart::Body(piece) => {
-                if self.rejection.finds(piece) {
-                    let _ = self.events.try_send(ShareEvent::HostRejected);
-                }
-            }
-        });
+            });
     }
 }
 
@@ -142,7 +131,6 @@ mod tests {
                     sent_bytes,
                     ..
                 } => format!("{received_bytes} in, {sent_bytes} out"),
-                ShareEvent::HostRejected => "rejected".into(),
                 ShareEvent::Urls(_)
                 | ShareEvent::NoCertificate(_)
                 | ShareEvent::NameInUse
@@ -202,41 +190,6 @@ mod tests {
                 &[&format!("GET /next {status}")],
             );
         }
-    }
-
-    #[test]
-    fn only_a_rejected_host_name_is_reported_as_one() {
-        const VITE: &str = "Blocked request. This host (\"a\") is not allowed.";
-        for (status, body, is_rejection) in [
-            (403, VITE, true),
-            (200, "Invalid Host header", true),
-            (403, "Forbidden", false),
-            (400, "Invalid signature header", false),
-            (200, VITE, false),
-            (200, "<h1>Invalid Host header</h1>", false),
-            (404, VITE, false),
-        ] {
-            let (line, length) = (format!("GET /next {status}"), body.len());
-            for framed in [
-                format!("Content-Length: {length}\r\n\r\n{body}"),
-                format!("Transfer-Encoding: chunked\r\n\r\n{length:x}\r\n{body}\r\n0\r\n\r\n"),
-                format!("\r\n{body}"),
-            ] {
-                check(
-                    &[GET, &format!("HTTP/1.1 {status} X\r\n{framed}")],
-                    &[line.as_str(), "rejected"][..=usize::from(is_rejection)],
-                );
-            }
-        }
-        // The search ends with its response.
-        let (forbidden, page) = (
-            OK.replace("200", "403"),
-            format!("HTTP/1.1 200 OK\r\n\r\n{VITE}"),
-        );
-        check(
-            &[GET, &forbidden, GET, &page],
-            &["GET /next 403", "GET /next 200"],
-        );
     }
 
     #[test]

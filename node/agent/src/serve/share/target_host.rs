@@ -1,4 +1,5 @@
-//! `mesh share --target-host`: makes each request look as if a browser had sent it to `http://HOST`.
+//! `mesh share --target-host`: makes each request look as if a browser had sent it to `HOST`. Without that option, only
+//! the redirects of an HTTPS server change, because the site does not know that scheme.
 //!
 //! Unlike the `target_host` of a site, it also removes the fields with the public host and scheme. Rails rejects an
 //! unknown name in `X-Forwarded-Host` too, and frameworks compare `Origin` with a URL that they build from those fields.
@@ -6,10 +7,11 @@
 use std::io;
 use std::sync::Arc;
 
-use http::header::{CONTENT_LOCATION, HOST, LOCATION, ORIGIN, REFERER};
+use http::header::{CONTENT_LOCATION, HOST, LOCATION};
 use http::uri::Authority;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use mesh_io::http::abandoned::HalfClosedClients;
+use mesh_io::http::rewrite::{self, ListeningPort, UrlParts, WebOrigin};
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream};
 use mesh_io::net::{BoxFuture, Socket, pipe};
 use mesh_io::slots::ApplicationId;
@@ -38,8 +40,15 @@ const PUBLIC_URL_FIELDS: [&str; 6] = [
 pub(super) struct HostRelay {
     pub(super) agent: Arc<ServeContext>,
     pub(super) target: Target,
-    pub(super) host: Authority,
-    pub(super) shared_port: Option<u16>,
+    pub(super) server: ServerOrigin,
+}
+
+/// The parts from which the shared server builds its URLs.
+pub(super) struct ServerOrigin {
+    pub(super) scheme: &'static str,
+    /// `None` if it receives the `Host` of the site.
+    pub(super) host: Option<Authority>,
+    pub(super) port: ListeningPort,
 }
 
 impl HostRelay {
@@ -79,10 +88,7 @@ impl Handler for HostRelay {
         target: &'a Upstream,
     ) -> BoxFuture<'a, io::Result<Response<RelayBody>>> {
         Box::pin(async move {
-            let mapping = HostMapping {
-                shared_port: self.shared_port,
-                ..HostMapping::new(&request, &self.host)
-            };
+            let mapping = HostMapping::new(&request, &self.server);
             mapping.to_target(&mut request).map_err(io::Error::other)?;
             let mut response = target.send(request, self).await?;
             mapping.to_client(response.headers_mut());
@@ -98,12 +104,11 @@ struct HostMapping<'a> {
     public_host: String,
     /// It differs from the public host if the site has `target_host`.
     received_host: String,
-    target_host: &'a Authority,
-    shared_port: Option<u16>,
+    server: &'a ServerOrigin,
 }
 
 impl<'a> HostMapping<'a> {
-    fn new<B>(request: &Request<B>, target_host: &'a Authority) -> Self {
+    fn new<B>(request: &Request<B>, server: &'a ServerOrigin) -> Self {
         let first = |name: &str| {
             let list = request.headers().get(name)?.to_str().ok()?;
             list.split(',').next().map(str::trim)
@@ -117,79 +122,73 @@ impl<'a> HostMapping<'a> {
             public_scheme: if has_tls { "https" } else { "http" },
             public_host: first(X_FORWARDED_HOST).unwrap_or(received_host).to_owned(),
             received_host: received_host.to_owned(),
-            target_host,
-            shared_port: None,
+            server,
         }
     }
 
     fn to_target<B>(&self, request: &mut Request<B>) -> http::Result<()> {
+        let ServerOrigin {
+            scheme,
+            host: Some(host),
+            ..
+        } = self.server
+        else {
+            return Ok(());
+        };
         // HTTP/2 has the host in the URL. The URL of CONNECT has no scheme, and names another server.
         let has_url = request.uri().scheme().is_some();
         if has_url {
             let mut url = request.uri().clone().into_parts();
-            url.authority = Some(self.target_host.clone());
+            url.authority = Some(host.clone());
             *request.uri_mut() = Uri::from_parts(url)?;
         }
         let headers = request.headers_mut();
-        if !has_url || headers.contains_key(HOST) {
-            headers.insert(HOST, HeaderValue::from_str(self.target_host.as_str())?);
+        let needs_host = !has_url || headers.contains_key(HOST);
+        let mut own = [self.public(); 2];
+        // A site with `target_host` has already replaced the public origin.
+        if !self.received_host.eq_ignore_ascii_case(&self.public_host) {
+            own[1] = WebOrigin {
+                scheme: "http",
+                host: &self.received_host,
+            };
+        }
+        let host = host.as_str();
+        rewrite::host_and_origin(headers, &own, scheme, HeaderValue::from_str(host)?);
+        rewrite::referer(headers, &own, WebOrigin { scheme, host }, &|_| None);
+        if !needs_host {
+            headers.remove(HOST);
         }
         for name in PUBLIC_URL_FIELDS {
             headers.remove(name);
-        }
-        for name in [ORIGIN, REFERER] {
-            rewrite(headers, &name, |url| self.target_url(url));
         }
         Ok(())
     }
 
     fn to_client(&self, headers: &mut HeaderMap) {
         for name in [LOCATION, CONTENT_LOCATION] {
-            rewrite(headers, &name, |url| self.public_url(url));
+            rewrite::field(headers, name, &|url| self.public_url(url));
         }
     }
 
-    /// Maps only the share's own origin, so that the server still recognizes requests from other pages.
-    fn target_url(&self, url: &str) -> Option<String> {
-        let (scheme, authority, rest) = split_url(url)?;
-        let is_own = if authority.eq_ignore_ascii_case(&self.public_host) {
-            // A server in front of the proxy may have terminated TLS.
-            scheme == self.public_scheme || scheme == "https"
-        } else {
-            authority.eq_ignore_ascii_case(&self.received_host)
-        };
-        is_own.then(|| format!("http://{}{rest}", self.target_host))
+    fn public(&self) -> WebOrigin<'_> {
+        WebOrigin {
+            scheme: self.public_scheme,
+            host: &self.public_host,
+        }
     }
 
     fn public_url(&self, url: &str) -> Option<String> {
-        let (_, authority, rest) = split_url(url)?;
-        let (authority, own) = (Authority::try_from(authority).ok()?, self.target_host);
-        // Servers such as nginx append the port on which they listen. Other ports belong to other servers.
-        let port = authority.port_u16().unwrap_or(80);
-        let is_own = authority.host().eq_ignore_ascii_case(own.host())
-            && (port == own.port_u16().unwrap_or(80) || Some(port) == self.shared_port);
-        (is_own && !self.public_host.is_empty())
-            .then(|| format!("{}://{}{rest}", self.public_scheme, self.public_host))
-    }
-}
-
-/// Splits a URL of HTTP into its scheme, which may be empty, its authority, which is not, and the rest.
-fn split_url(url: &str) -> Option<(&'static str, &str, &str)> {
-    let (prefix, rest) = url.split_once("//")?;
-    let (_, scheme) = [("http:", "http"), ("https:", "https"), ("", "")]
-        .into_iter()
-        .find(|(known, _)| prefix.eq_ignore_ascii_case(known))?;
-    let (authority, rest) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    (!authority.is_empty()).then_some((scheme, authority, rest))
-}
-
-/// Replaces the value of a field if `map` returns a new one.
-fn rewrite(headers: &mut HeaderMap, name: &HeaderName, map: impl Fn(&str) -> Option<String>) {
-    if let Some(value) = headers.get_mut(name)
-        && let Some(mapped) = std::str::from_utf8(value.as_bytes()).ok().and_then(map)
-        && let Ok(mapped) = HeaderValue::try_from(mapped)
-    {
-        *value = mapped;
+        let url = UrlParts::parse(url)?;
+        let ServerOrigin { scheme, host, port } = self.server;
+        // A server that reads `X-Forwarded-Proto` may send its visitors to `https://NAME/`, and would do so again.
+        if host.is_none() && url.authority == self.public_host && !url.authority.contains(':') {
+            return None;
+        }
+        let host = host
+            .as_ref()
+            .map_or(&*self.received_host, Authority::as_str);
+        let is_own = WebOrigin { scheme, host }.is_target_of(url, *port);
+        (is_own && !self.public_host.is_empty()).then(|| self.public().url(url.rest))
     }
 }
 
@@ -202,22 +201,41 @@ fuzz_target!(
             public_scheme: "https",
             public_host: "shop.test".into(),
             received_host: "shop.test".into(),
-            target_host: &Authority::from_static("localhost"),
-            shared_port: Some(3000),
+            server: &ServerOrigin {
+                scheme: "http",
+                host: Some(Authority::from_static("localhost")),
+                port: ListeningPort::Known(3000),
+            },
         };
         // A mapped URL never leads to a third host.
-        for (mapped, host) in [
-            (mapping.target_url(url), "localhost"),
-            (mapping.public_url(url), "shop.test"),
-        ] {
-            assert!(mapped.is_none_or(|url| split_url(&url).is_some_and(|parts| parts.1 == host)));
+        let leads_to =
+            |url: &str, host: &str| UrlParts::parse(url).is_some_and(|it| it.authority == host);
+        assert!(
+            mapping
+                .public_url(url)
+                .is_none_or(|url| leads_to(&url, "shop.test"))
+        );
+        if let Ok(mut request) = Request::get("/").header("referer", url).body(()) {
+            assert!(mapping.to_target(&mut request).is_ok());
+            let mapped = String::from_utf8_lossy(request.headers()["referer"].as_bytes());
+            assert!(mapped == url || leads_to(&mapped, "localhost"));
         }
     }
 );
 
 #[cfg(test)]
 mod tests {
+    use http::header::{ORIGIN, REFERER};
+
     use super::*;
+
+    fn server(host: &'static str) -> ServerOrigin {
+        ServerOrigin {
+            scheme: "http",
+            host: Some(Authority::from_static(host)),
+            port: ListeningPort::Known(3000),
+        }
+    }
 
     /// A request as it arrives from a site with HTTPS.
     fn from_site(host: &str) -> http::request::Builder {
@@ -230,7 +248,7 @@ mod tests {
     }
 
     fn mapped(request: http::request::Builder) -> Request<()> {
-        let (mut request, host) = (request.body(()).unwrap(), Authority::from_static("app:81"));
+        let (mut request, host) = (request.body(()).unwrap(), server("app:81"));
         HostMapping::new(&request, &host)
             .to_target(&mut request)
             .unwrap();
@@ -257,13 +275,10 @@ mod tests {
 
     #[test]
     fn only_the_own_origin_is_mapped() {
+        let request = mapped(from_site("shop.test").header(REFERER, "https://shop.test/?a"));
+        assert_eq!(request.headers()[REFERER], "http://app:81/?a");
         for (host, url, expected) in [
             ("shop.test", "https://Shop.test", Some("http://app:81")),
-            (
-                "shop.test",
-                "https://shop.test/?a",
-                Some("http://app:81/?a"),
-            ),
             ("inner", "http://inner", Some("http://app:81")),
             ("shop.test", "http://shop.test", None),
             ("shop.test", "https://shop.test:444", None),
@@ -292,11 +307,9 @@ mod tests {
             ("app", "/login?next=http://app/", None),
             ("app", "editor://app/", None),
         ] {
-            let (host, mut headers) = (Authority::from_static(host), HeaderMap::new());
+            let (host, mut headers) = (server(host), HeaderMap::new());
             headers.insert(LOCATION, HeaderValue::from_str(url).unwrap());
-            let mut mapping = HostMapping::new(&request, &host);
-            mapping.shared_port = Some(3000);
-            mapping.to_client(&mut headers);
+            HostMapping::new(&request, &host).to_client(&mut headers);
             assert_eq!(
                 headers[LOCATION].as_bytes(),
                 expected.unwrap_or(url).as_bytes()

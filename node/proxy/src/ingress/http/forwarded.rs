@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use http::header::{FORWARDED, HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 use mesh_io::digits;
+use mesh_io::http::rewrite::WebOrigin;
 
 use super::headers::append;
 use super::path::Scheme;
@@ -110,17 +111,15 @@ impl Client {
 
     /// Whether `origin` is that of the requested URL.
     pub(super) fn is_own_origin(&self, origin: &HeaderValue) -> bool {
-        let origin = origin
-            .to_str()
-            .ok()
-            .and_then(|origin| origin.split_once("://"));
-        origin
-            .zip(self.host())
-            .is_some_and(|((scheme, authority), host)| {
-                // A server in front of this ingress may have terminated TLS.
-                (scheme == self.scheme.as_str() || scheme == "https")
-                    && authority.eq_ignore_ascii_case(host)
-            })
+        self.origin().is_some_and(|own| own.matches(origin))
+    }
+
+    /// Returns the origin of the requested URL.
+    pub(super) fn origin(&self) -> Option<WebOrigin<'_>> {
+        Some(WebOrigin {
+            scheme: self.scheme.as_str(),
+            host: self.host()?,
+        })
     }
 
     /// Writes `Forwarded` and `X-Forwarded-*`. An empty `prefix` is not sent.

@@ -3,11 +3,10 @@
 use std::net::IpAddr;
 
 use http::header::{
-    CACHE_CONTROL, Entry, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER, SET_COOKIE,
-    VIA,
+    CACHE_CONTROL, Entry, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER, SET_COOKIE, VIA,
 };
 use http::{StatusCode, Version};
-use mesh_io::http::{hop_by_hop, refusal, web};
+use mesh_io::http::{hop_by_hop, refusal, rewrite, web};
 use mesh_proto::target::Target;
 
 use super::forwarded::Client;
@@ -52,20 +51,16 @@ pub(super) fn to_target(
         append(headers, VIA, via(arrival.version));
     }
     arrival.client.write_fields(headers, arrival.prefix);
-    // Applications that compare `Origin` with `Host` must accept their own pages.
-    let is_own = |origin| arrival.replaces_host && arrival.client.is_own_origin(origin);
-    let origin = headers
-        .get(ORIGIN)
-        .filter(|origin| is_own(*origin))
-        .and_then(|_| {
-            format!("{}://{}", arrival.target_scheme, host.to_str().ok()?)
-                .try_into()
-                .ok()
-        });
-    headers.insert(HOST, host);
-    origin
-        .map(|origin| headers.insert(ORIGIN, origin))
-        .is_some()
+    let public = arrival
+        .replaces_host
+        .then(|| arrival.client.origin())
+        .flatten();
+    rewrite::host_and_origin(
+        headers,
+        public.as_slice(),
+        arrival.target_scheme.as_str(),
+        host,
+    )
 }
 
 /// Replaces the mapped `Origin` of a request for Django, which it recognizes by its cookie.

@@ -1,11 +1,10 @@
 //! The paths of sites: rejects those that a target could resolve to another site, and maps `path` to `target_path`
 //! and back.
 
-use http::header::{
-    CONTENT_LOCATION, Entry, HeaderMap, HeaderName, HeaderValue, LOCATION, REFERER, SET_COOKIE,
-};
+use http::header::{CONTENT_LOCATION, HeaderMap, HeaderValue, LOCATION, SET_COOKIE};
 use http::uri::Authority;
 use mesh_io::http::request_target;
+use mesh_io::http::rewrite::{self, ListeningPort, UrlParts, WebOrigin};
 use percent_encoding::percent_decode_str;
 
 use super::forwarded::Client;
@@ -111,14 +110,18 @@ impl UrlMapping {
 
     /// Maps a `Referer` of the site's own origin to `target_host`, because applications compare it with `Host`.
     pub(super) fn map_referer(&self, headers: &mut HeaderMap, client: &Client, scheme: Scheme) {
-        rewrite(headers, REFERER, |url| {
-            let host = self.target_host.as_ref()?.to_str().ok()?;
-            let (origin, path) = url.split_at(url.match_indices('/').nth(2)?.0);
-            let path = self.to_target(path).unwrap_or_else(|| path.to_owned());
-            client
-                .is_own_origin(&origin.parse().ok()?)
-                .then(|| format!("{scheme}://{host}{path}"))
-        });
+        if let Some(target) = self.target_origin(scheme) {
+            rewrite::referer(headers, client.origin().as_slice(), target, &|path| {
+                self.to_target(path)
+            });
+        }
+    }
+
+    fn target_origin(&self, scheme: Scheme) -> Option<WebOrigin<'_>> {
+        Some(WebOrigin {
+            scheme: scheme.as_str(),
+            host: self.target_host.as_ref()?.to_str().ok()?,
+        })
     }
 
     /// Maps the URLs in the fields of a response. `fetched` is the target's path of a request that a redirect would repeat.
@@ -126,12 +129,14 @@ impl UrlMapping {
         if self.listener.is_none() {
             return;
         }
-        rewrite(headers, LOCATION, |url| self.location(url, client, fetched));
-        rewrite(headers, CONTENT_LOCATION, |url| {
+        rewrite::field(headers, LOCATION, &|url| {
+            self.location(url, client, fetched)
+        });
+        rewrite::field(headers, CONTENT_LOCATION, &|url| {
             self.location(url, client, None)
         });
         if self.path != self.target_path {
-            rewrite(headers, SET_COOKIE, |cookie| self.cookie(cookie));
+            rewrite::field(headers, SET_COOKIE, &|cookie| self.cookie(cookie));
         }
     }
 
@@ -145,9 +150,7 @@ impl UrlMapping {
         let port = url.port_u16().unwrap_or(own_scheme.default_port());
         let enforces_tls = (own_scheme, client.scheme, port) == (Scheme::Https, Scheme::Http, 443);
         Some(
-            scheme
-                .strip_suffix(':')?
-                .eq_ignore_ascii_case(own_scheme.as_str())
+            scheme.eq_ignore_ascii_case(own_scheme.as_str())
                 && url.host().eq_ignore_ascii_case(requested.host())
                 && (own_port.is_none_or(|own| own == port)
                     || url.port_u16() == requested.port_u16())
@@ -162,45 +165,19 @@ impl UrlMapping {
             // `/app//other.example` must not become a URL of another host.
             return public_path(url).filter(|path| is_path(path));
         }
-        let (scheme, rest) = url.split_once("//")?;
-        let default_port = match scheme.to_ascii_lowercase().as_str() {
-            "http:" => ":80",
-            "https:" => ":443",
-            "" => "",
-            _ => return None,
-        };
-        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        let is_host = |host: &str| {
-            let [host, authority] =
-                [host, authority].map(|text| text.strip_suffix(default_port).unwrap_or(text));
-            // Servers such as nginx append the port on which they listen.
-            let without_port = authority
-                .rsplit_once(':')
-                .map_or(authority, |(name, _)| name);
-            (
-                host.eq_ignore_ascii_case(authority),
-                host.eq_ignore_ascii_case(without_port),
-            )
-        };
+        let (parts, public) = (UrlParts::parse(url)?, client.origin()?);
         // A target that insists on its scheme or port would redirect again and again.
-        let is_of_listener =
-            fetched != Some(path) && self.is_of_listener(scheme, authority, client) == Some(true);
-        let path = public_path(path).unwrap_or_else(|| path.to_owned());
-        let host = client.host()?;
-        let target_host = self
-            .target_host
-            .as_ref()
-            .and_then(|host| host.to_str().ok());
-        if is_of_listener
-            || target_host
-                .map(is_host)
-                .is_some_and(|(exactly, by_name)| exactly || by_name)
+        let is_of_listener = fetched != Some(parts.rest)
+            && self.is_of_listener(parts.scheme, parts.authority, client) == Some(true);
+        let path = public_path(parts.rest);
+        let path = path.as_deref().unwrap_or(parts.rest);
+        let target = self.target_origin(self.listener?.0);
+        if is_of_listener || target.is_some_and(|it| it.is_target_of(parts, ListeningPort::Unknown))
         {
-            return Some(format!("{}://{host}{path}", client.scheme));
+            return Some(public.url(path));
         }
-        is_host(host)
-            .0
-            .then(|| format!("{scheme}//{authority}{path}"))
+        let origin = url.strip_suffix(parts.rest)?;
+        public.is_host_of(parts).then(|| [origin, path].concat())
     }
 
     fn cookie(&self, cookie: &str) -> Option<String> {
@@ -240,21 +217,6 @@ fn replace_prefix(path: &str, from: &str, to: &str) -> Option<String> {
     (rest.is_empty() || rest.starts_with(['/', '?', '#'])).then(|| [to, root, rest].concat())
 }
 
-/// Replaces the values of a field for which `map` returns a new one.
-fn rewrite(headers: &mut HeaderMap, name: HeaderName, map: impl Fn(&str) -> Option<String>) {
-    // `entry` would make room for a missing field.
-    if headers.contains_key(&name)
-        && let Entry::Occupied(mut entry) = headers.entry(name)
-    {
-        for value in entry.iter_mut() {
-            let mapped = std::str::from_utf8(value.as_bytes()).ok().and_then(&map);
-            if let Some(mapped) = mapped.and_then(|mapped| mapped.try_into().ok()) {
-                *value = mapped;
-            }
-        }
-    }
-}
-
 #[cfg(any(test, mesh_fuzz))]
 fuzz_target!(
     site_urls,
@@ -289,6 +251,8 @@ fuzz_target!(
 
 #[cfg(test)]
 mod tests {
+    use http::header::{HeaderName, REFERER};
+
     use super::*;
 
     fn to_user(path: &str, target_path: &str, name: &HeaderName, value: &str) -> HeaderValue {

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+use http::header::HOST;
 use mesh_io::http::hop_by_hop::wanted_upgrade;
 use proptest::prelude::*;
 
