@@ -23,6 +23,8 @@ proxy:
   secret: proxy-certs
   # Has the file `tokens`. Adds the Service `users`, through which pods with a token reach agents.
   tokensSecret: ""
+  # Has the file `key` of an ACME external account binding. In `config`, set eab_key_file = "/etc/mesh/eab/key".
+  eabSecret: ""
   # Accepts kubectl on port 8443, for agents of other releases. agent.access implies it.
   kubectlIngress: false
   # Limits users without a grant of `read` or `admin` to their own streams and the agents that they may dial.

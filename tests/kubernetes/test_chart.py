@@ -167,6 +167,11 @@ class Chart(unittest.TestCase):
             self.assertIn(volume, pod["volumes"])
             self.assertIn(mount, container["volumeMounts"])
 
+    def test_proxies_mount_the_key_of_an_account_binding(self):
+        pod = objects(f"{TEMPLATE} --set proxy.eabSecret=ca")["StatefulSet/mesh/proxy"]["spec"]["template"]["spec"]
+        self.assertIn({"name": "eab", "secret": {"secretName": "ca", "defaultMode": 0o440}}, pod["volumes"])
+        self.assertIn({"name": "eab", "mountPath": "/etc/mesh/eab", "readOnly": True}, pod["containers"][0]["volumeMounts"])
+
     def test_further_config_overrides_and_restarts_but_the_deny_list_restarts_nothing(self):
         values = {"agent": {"config": '[quic]\nbuffer_bytes_max = "100MiB"\n'}, "deny": ["user:a"]}
         before, after = objects(TEMPLATE), objects(f"{TEMPLATE} -f -", values)

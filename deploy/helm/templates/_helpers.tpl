@@ -73,6 +73,10 @@ spec:
       {{- else }}
       secret: { secretName: {{ quote $own.secret }}, defaultMode: 288 } # 0440
       {{- end }}
+    {{- with $own.eabSecret }}
+    - name: eab
+      secret: { secretName: {{ quote . }}, defaultMode: 288 }
+    {{- end }}
     {{- with $own.tokensSecret }}
     - name: tokens
       secret: { secretName: {{ quote . }}, defaultMode: 288 }
@@ -100,6 +104,9 @@ securityContext:
 volumeMounts:
   - { name: config, mountPath: /etc/mesh/config, readOnly: true }
   - { name: certs, mountPath: /etc/mesh/certs, readOnly: true }
+  {{- if $own.eabSecret }}
+  - { name: eab, mountPath: /etc/mesh/eab, readOnly: true }
+  {{- end }}
   {{- if $own.tokensSecret }}
   - { name: tokens, mountPath: /etc/mesh/tokens, readOnly: true }
   {{- end }}

@@ -38,7 +38,7 @@
   {{- if has $signer.namespace $agent.develop }}
     {{- fail "agent.develop names signer.namespace, which holds the CA key: remove it" }}
   {{- end }}
-  {{- if and $proxy.enabled (has $agent.secret (list $proxy.secret $proxy.tokensSecret)) }}
+  {{- if and $proxy.enabled (has $agent.secret (list $proxy.secret $proxy.tokensSecret $proxy.eabSecret)) }}
     {{- fail "agent.secret names a Secret of the proxies, which the agent could then read and change: give it one of its own" }}
   {{- end }}
   {{- if and (or $agent.tap.enabled $agent.secretsFor $agent.extraKinds) (not $agent.develop) }}

@@ -14,6 +14,9 @@ const OPEN_ACME: u16 = 0x0009;
 const OPEN_READ: u16 = 0x000a;
 const ACME_REPORT: u16 = 0x0801;
 
+const TAG_HTTP_ANSWERS: u16 = 1;
+const TAG_FAILED_CHALLENGES: u16 = 2;
+
 /// The most names in one report.
 pub const REPORT_NAMES_MAX: usize = 256;
 
@@ -55,7 +58,7 @@ pub enum AcmeSubject {
 }
 
 /// The answer to a query.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcmeReport {
     /// At most [`REPORT_NAMES_MAX`].
     #[serde(with = "list")]
@@ -63,6 +66,33 @@ pub struct AcmeReport {
     /// Entries of later versions.
     #[serde(with = "ext")]
     pub ext: Ext,
+}
+
+impl AcmeReport {
+    /// Returns the name and the key authorization of each open HTTP-01 challenge.
+    pub fn http_answers(&self) -> impl Iterator<Item = (&str, &str)> {
+        let mut words = ext::get_words(&self.ext, TAG_HTTP_ANSWERS);
+        std::iter::from_fn(move || words.next().zip(words.next()))
+    }
+
+    /// Sets [`Self::http_answers`]. They must not contain spaces.
+    pub fn set_http_answers(&mut self, answers: &[[&str; 2]]) {
+        ext::set_words(
+            &mut self.ext,
+            TAG_HTTP_ANSWERS,
+            answers.iter().flatten().copied(),
+        );
+    }
+
+    /// Returns how many challenges of the queried name have ever failed.
+    pub fn failed_challenges(&self) -> Option<u32> {
+        ext::get_array(&self.ext, TAG_FAILED_CHALLENGES).map(u32::from_be_bytes)
+    }
+
+    /// Sets [`Self::failed_challenges`].
+    pub fn set_failed_challenges(&mut self, count: u32) {
+        ext::set(&mut self.ext, TAG_FAILED_CHALLENGES, &count.to_be_bytes());
+    }
 }
 
 /// The state of one name. Fields outside the query's subject have their defaults.

@@ -74,3 +74,16 @@ fn acme_report() {
         ],
     );
 }
+
+#[test]
+fn entries_of_a_report_keep_their_bytes() {
+    let mut report = AcmeReport::default();
+    report.set_http_answers(&[["a", "t.k"], ["b", "u.k"]]);
+    report.set_failed_challenges(3);
+    assert_eq!(
+        report.ext,
+        [(1, b"a t.k b u.k".to_vec()), (2, vec![0, 0, 0, 3])]
+    );
+    assert!(report.http_answers().eq([("a", "t.k"), ("b", "u.k")]));
+    assert_eq!(report.failed_challenges(), Some(3));
+}

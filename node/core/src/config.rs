@@ -110,7 +110,7 @@ pub use role::Role;
 pub use schema::schema;
 pub use secret::TokenTable;
 pub use sections::RoleBase;
-pub use sections::acme::AcmeSettings;
+pub use sections::acme::{AccountBinding, AcmeSettings};
 pub use sections::agent::{AgentBase, AgentKeys};
 pub use sections::agent_choice::{AgentChoice, Preference};
 pub use sections::auth::{AuthFile, AuthSpec};

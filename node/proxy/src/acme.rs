@@ -1,4 +1,4 @@
-//! Certificates of sites from an ACME authority (RFC 8555), with the challenge TLS-ALPN-01 (RFC 8737).
+//! Certificates of sites from an ACME authority (RFC 8555), with the challenges TLS-ALPN-01 and HTTP-01.
 //!
 //! Each name has its own certificate, so that one name with wrong DNS records does not affect the others. Only the
 //! config, the clock, operators (`retry.rs`) and agents start orders; clients cannot. Agents do so by announcing a
@@ -7,7 +7,9 @@
 //! With `proxy.share_acme_keys`, proxies take turns (`turns.rs`), answer each other's challenges (`relay.rs`), and
 //! fetch (`peers.rs`) the certificates that the others offer (`offers.rs`).
 
+mod account;
 mod challenge;
+mod choice;
 mod demand;
 mod failure;
 mod files;
@@ -39,7 +41,7 @@ use rustls::sign::CertifiedKey;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::challenge::{ALPN, Challenge, placeholder};
+pub(crate) use self::challenge::{ALPN, Challenge, http_token, placeholder};
 use self::demand::OnDemandSites;
 pub(crate) use self::manager::run;
 use self::offers::{CertificateOffers, Claim};
@@ -107,6 +109,8 @@ struct WantedCertificates {
     names_per_week: u32,
     /// `proxy.share_acme_keys`
     is_shared: bool,
+    /// Whether an ingress suggests that port 80 leads to this proxy.
+    expects_http: bool,
     /// The last sequence number of each peer and epoch that was handled. A reload can add names, and so starts again.
     cursors: Mutex<SortedMap<(NodeName, u64), u64>>,
 }
@@ -211,6 +215,7 @@ impl Acme {
         let sites = &config.sites;
         let mut wanted = WantedCertificates {
             is_shared: config.share_acme_keys,
+            expects_http: config.ingresses.iter().any(choice::expects_http),
             names_per_week: config.acme_names_per_week,
             on_demand: OnDemandSites::new(sites.clone()),
             ..WantedCertificates::default()

@@ -1,5 +1,7 @@
 //! Certificates from pebble, the ACME server for tests. It resolves all names to 127.0.0.1 through its own DNS server.
 
+mod binding;
+mod challenges;
 mod fleet;
 mod lag;
 mod on_demand;
@@ -39,8 +41,18 @@ struct Pebble {
 }
 
 impl Pebble {
-    /// Starts an authority that validates at `mesh.secure`, and writes its root to `root.pem`.
+    /// Starts an authority that validates at `mesh.secure` and `mesh.plain`, and writes its root to `root.pem`.
     fn start(mesh: &Websites, address: SocketAddr, life_secs: u32) -> Result<Self> {
+        Self::start_with_keys(mesh, address, life_secs, &Value::Null)
+    }
+
+    /// With `keys`, it requires an external account binding.
+    fn start_with_keys(
+        mesh: &Websites,
+        address: SocketAddr,
+        life_secs: u32,
+        keys: &Value,
+    ) -> Result<Self> {
         let (control, dns_address, dns_control) = (free_port()?, free_port()?, free_port()?);
         let mut dns = command("pebble-challtestsrv")?;
         dns.args(["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="])
@@ -54,6 +66,9 @@ impl Pebble {
             "certificate": "pebble.pem",
             "privateKey": "pebble.key",
             "tlsPort": mesh.secure.port(),
+            "httpPort": mesh.plain.port(),
+            "externalAccountBindingRequired": !keys.is_null(),
+            "externalAccountMACKeys": keys,
             "certificateValidityPeriod": life_secs,
         }});
         mesh.write("pebble.json", &config.to_string())?;

@@ -1,9 +1,10 @@
-//! The challenge TLS-ALPN-01 (RFC 8737), and self-signed certificates.
+//! The challenges TLS-ALPN-01 (RFC 8737) and HTTP-01 (RFC 8555, section 8.3), and self-signed certificates.
 
 use std::io;
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use instant_acme::{ChallengeHandle, ChallengeType};
 use mesh_io::net::Socket;
 use rcgen::{CertificateParams, CustomExtension, DnType, KeyPair};
 use rustls::ServerConfig;
@@ -17,14 +18,34 @@ use crate::context::web_tls::HANDSHAKE_TIMEOUT;
 /// The protocol that an authority offers when it validates a name.
 pub(crate) const ALPN: &[u8] = b"acme-tls/1";
 
+const HTTP_PREFIX: &str = "/.well-known/acme-challenge/";
+
+/// With this length, the most challenges of a report still fit into its frame.
+const TOKEN_BYTES_MAX: usize = 256;
+
 /// The proof that this proxy serves a name.
 #[derive(Debug, Clone)]
 pub(crate) struct Challenge {
     tls: Arc<ServerConfig>,
     pub(super) digest: [u8; 32],
+    /// The key authorization, if the challenge is HTTP-01.
+    pub(super) http_answer: Option<String>,
 }
 
 impl Challenge {
+    pub(super) fn of(name: &str, offered: &ChallengeHandle<'_>) -> Result<Self> {
+        let authorization = offered.key_authorization();
+        let mut challenge = Self::new(name, authorization.digest().as_ref())?;
+        if offered.r#type == ChallengeType::Http01 {
+            ensure!(
+                is_token(&offered.token),
+                "the authority's token for HTTP-01 is malformed"
+            );
+            challenge.http_answer = Some(authorization.as_str().to_owned());
+        }
+        Ok(challenge)
+    }
+
     /// `digest` is the SHA-256 of the key authorization.
     pub(super) fn new(name: &str, digest: &[u8]) -> Result<Self> {
         let mut params = CertificateParams::new([name.to_owned()])?;
@@ -39,6 +60,7 @@ impl Challenge {
         Ok(Self {
             tls: Arc::new(tls),
             digest: digest.try_into()?,
+            http_answer: None,
         })
     }
 
@@ -53,6 +75,22 @@ impl Challenge {
         };
         tokio::time::timeout(HANDSHAKE_TIMEOUT, answer).await?
     }
+}
+
+/// Returns the token if a path can be that of an HTTP-01 challenge.
+pub(crate) fn http_token(path: &str) -> Option<&str> {
+    path.strip_prefix(HTTP_PREFIX).filter(|it| is_token(it))
+}
+
+/// Whether `answer` is a key authorization for `token`. A peer cannot make this proxy serve any other text.
+pub(super) fn is_answer_to(answer: &str, token: &str) -> bool {
+    let parts = answer.split_once('.');
+    parts.is_some_and(|(first, thumbprint)| first == token && is_token(thumbprint))
+}
+
+fn is_token(text: &str) -> bool {
+    let is_base64url = |byte: u8| byte.is_ascii_alphanumeric() || b"-_=".contains(&byte);
+    (1..=TOKEN_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_base64url)
 }
 
 /// Returns a certificate for all names that have none. Nodes need one to open their WebSockets, and do not verify it.

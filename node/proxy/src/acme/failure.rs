@@ -40,7 +40,8 @@ pub(super) struct AcmeFailure {
     pub(super) kind: AcmeFailureKind,
     pub(super) stage: AttemptStage,
     pub(super) retry_after_secs: Option<u64>,
-    pub(super) is_unknown_account: bool,
+    /// The type of the error that the ACME client or a validation has returned, such as `dns`.
+    pub(super) problem: Option<String>,
     /// The status was 404, which a replica of the authority also returns for an object that it has not received yet.
     pub(super) is_not_found: bool,
     /// The authority tried the challenge, and did not get its answer.
@@ -56,7 +57,7 @@ impl AcmeFailure {
             kind,
             stage: AttemptStage::Account,
             retry_after_secs: None,
-            is_unknown_account: false,
+            problem: None,
             is_not_found: false,
             is_failed_challenge: false,
             is_failed_validation: false,
@@ -80,6 +81,7 @@ impl AcmeFailure {
                 Some("caa" | "serverInternal")
             ),
             is_failed_validation: true,
+            problem: problem.and_then(problem_name).map(str::to_owned),
             ..failure
         }
     }
@@ -148,7 +150,7 @@ impl From<Error> for AcmeFailure {
                     Some("connection" | "dns" | "tls" | "incorrectResponse")
                 );
                 Self {
-                    is_unknown_account: name == Some("accountDoesNotExist"),
+                    problem: name.map(str::to_owned),
                     is_failed_challenge,
                     is_failed_validation: is_failed_challenge,
                     ..Self::new(kind, &problem)

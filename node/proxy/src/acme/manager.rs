@@ -1,5 +1,6 @@
 //! The task that orders and renews certificates.
 
+mod challenges;
 mod on_demand;
 mod orders;
 mod publish;
@@ -43,6 +44,7 @@ const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 const SITES: &str = "sites";
 const ACCOUNT: &str = "account.json";
 const CERTIFICATE: &str = "certificate.json";
+const CHALLENGES: &str = "challenges.json";
 const ORDER: &str = "order.json";
 const WAIT: &str = "wait.json";
 
@@ -196,6 +198,8 @@ impl OrderManager {
                 }
             }
         }
+        let challenges = self.files.read(&self.path(name, CHALLENGES)).await;
+        known.challenges = challenges.unwrap_or_default();
         known.deferred_until = 0;
         known.order = self.files.read(&self.path(name, ORDER)).await;
         known.wait = self.files.read(&self.path(name, WAIT)).await;

@@ -34,6 +34,7 @@ pub(super) struct CertificateOffers {
     /// Other failures may be those of this host or its account, and must not delay peers. These delay only the peers
     /// that were linked at the time, because the missing link may have been the cause.
     failed_validations: SortedMap<String, (WaitFile, Vec<NodeName>)>,
+    failed_challenges: SortedMap<String, u32>,
     /// The directory and the start of each order whose certificate the authority may still deliver.
     finalized_orders: SortedMap<String, (String, i64)>,
 }
@@ -60,6 +61,10 @@ impl CertificateOffers {
             if let Some(wait) = known.last_failure().filter(|wait| wait.is_failed_challenge) {
                 new.failed_validations
                     .insert(name.clone(), (wait.clone(), known.linked_peers.clone()));
+            }
+            if known.challenges.failed > 0 {
+                new.failed_challenges
+                    .insert(name.clone(), known.challenges.failed);
             }
             if let Some(order) = known.order.as_ref().filter(|order| order.key.is_some()) {
                 new.finalized_orders
@@ -162,8 +167,9 @@ impl Acme {
         }
         let directory = query.directory.as_str();
         let has_tag = |wanted| query.ext.iter().any(|(tag, _)| *tag == wanted);
-        let mut names = match &query.subject {
-            AcmeSubject::Challenges => self.open_challenges(),
+        let mut answer = AcmeReport::default();
+        answer.names = match &query.subject {
+            AcmeSubject::Challenges => return Some(self.open_challenges()),
             AcmeSubject::Versions(after) => self.offers.now().versions(*after, directory),
             AcmeSubject::Name(name) => {
                 // Read first, because the result of an order is published before its claim ends.
@@ -174,6 +180,9 @@ impl Acme {
                 let mut report = offers.name(peer, name, directory, now());
                 if has_tag(ORDERS_NEW_NAME) {
                     report.sequence = offers.last_sequence(directory);
+                }
+                if let Some(count) = offers.failed_challenges.get(name) {
+                    answer.set_failed_challenges(*count);
                 }
                 report.is_claimed |= is_claimed;
                 // Version 0.3.0 doubles its wait of an hour for each failure.
@@ -187,11 +196,8 @@ impl Acme {
                 Vec::new()
             }
         };
-        names.truncate(REPORT_NAMES_MAX);
-        Some(AcmeReport {
-            names,
-            ext: Vec::new(),
-        })
+        answer.names.truncate(REPORT_NAMES_MAX);
+        Some(answer)
     }
 
     pub(super) fn has_claimed(&self, name: &str) -> bool {
@@ -209,7 +215,7 @@ impl Acme {
     }
 
     /// The challenges of running orders are first.
-    fn open_challenges(&self) -> Vec<NameReport> {
+    fn open_challenges(&self) -> AcmeReport {
         let challenges = self.challenges.now();
         let mut names: Vec<_> = challenges
             .iter()
@@ -221,7 +227,14 @@ impl Acme {
             })
             .collect();
         names.order_by_key(|report| !report.is_claimed);
-        names
+        names.truncate(REPORT_NAMES_MAX);
+        let answers = names.iter().filter_map(|it| {
+            let answer = challenges.get(&it.name)?.http_answer.as_deref()?;
+            Some([it.name.as_str(), answer])
+        });
+        let mut report = AcmeReport::default();
+        report.set_http_answers(&Vec::from_iter(answers));
+        AcmeReport { names, ..report }
     }
 }
 
@@ -300,6 +313,7 @@ mod tests {
                 directory: "ca".into(),
                 contact: None,
                 directory_ca: None,
+                binding: None,
             }),
             is_shared: true,
             ..WantedCertificates::default()

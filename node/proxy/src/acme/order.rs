@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType,
-    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use mesh_core::config::AcmeSettings;
 use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair};
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
 use super::https::DirectoryClient;
 use super::state::{CertificateFile, OrderFile, SiteCertificate, StoredAccount};
-use super::{Acme, Challenge};
+use super::{Acme, Challenge, choice};
 
 /// The time limit until the end of [`OrderAttempt::authorize`], and that of [`OrderAttempt::collect`].
 const PHASE_TIMEOUT: Duration = Duration::from_secs(150);
@@ -31,6 +31,8 @@ pub(super) struct OrderAttempt {
     pub(super) client: DirectoryClient,
     pub(super) settings: AcmeSettings,
     pub(super) name: String,
+    /// The preferred one.
+    pub(super) challenge: ChallengeType,
     pub(super) previous_serial: Option<String>,
     pub(super) replaces: Option<CertificateIdentifier<'static>>,
     pub(super) account: Option<StoredAccount>,
@@ -47,7 +49,7 @@ impl OrderAttempt {
         let started = self.started;
         let phase = Box::pin(async {
             let mut order = match self.open().await {
-                Err(failure) if failure.is_unknown_account => {
+                Err(failure) if self.needs_new_account(&failure) => {
                     self.account = None;
                     self.open().await?
                 }
@@ -55,7 +57,7 @@ impl OrderAttempt {
             };
             self.file(&order);
             if needs_validation(&mut order) {
-                answer_challenge(&self.acme, &mut order, &self.name).await?;
+                answer_challenge(&self.acme, &mut order, &self.name, &self.challenge).await?;
             }
             Ok(order)
         });
@@ -165,47 +167,6 @@ impl OrderAttempt {
         }
         Ok(account.new_order(&NewOrder::new(&identifiers)).await?)
     }
-
-    async fn open_account(&mut self) -> Result<Account, AcmeFailure> {
-        let settings = &self.settings;
-        let builder = Account::builder_with_http(Box::new(self.client.clone()));
-        let mailto = settings
-            .contact
-            .as_ref()
-            .map(|address| format!("mailto:{address}"));
-        let contact = Vec::from_iter(mailto.as_deref());
-        if let Some(stored) = &mut self.account {
-            // The parser's message could quote the key.
-            let credentials = serde_json::from_value(stored.credentials.clone()).map_err(|_| {
-                AcmeFailure::refusal(
-                    "acme/account.json in proxy.state_dir is damaged: remove it and restart",
-                )
-            })?;
-            let account = builder.from_credentials(credentials).await?;
-            // A rejected contact must not end an open order.
-            if stored.contact != settings.contact && self.order.is_none() {
-                account.update_contacts(&contact).await?;
-                stored.contact.clone_from(&settings.contact);
-            }
-            return Ok(account);
-        }
-        // An order belongs to its account.
-        self.order = None;
-        let new = NewAccount {
-            contact: &contact,
-            terms_of_service_agreed: true,
-            only_return_existing: false,
-        };
-        let (account, credentials) = builder
-            .create(&new, settings.directory.clone(), None)
-            .await?;
-        self.account = Some(StoredAccount {
-            directory: settings.directory.clone(),
-            contact: settings.contact.clone(),
-            credentials: serde_json::to_value(credentials).map_err(AcmeFailure::refusal)?,
-        });
-        Ok(account)
-    }
 }
 
 /// Returns `None` if the order can neither yield a usable certificate nor report a failed validation.
@@ -233,18 +194,24 @@ fn needs_validation(order: &mut Order) -> bool {
 }
 
 /// Answers the challenge, unless the authority still accepts an earlier one.
-async fn answer_challenge(acme: &Acme, order: &mut Order, name: &str) -> Result<(), AcmeFailure> {
+async fn answer_challenge(
+    acme: &Acme,
+    order: &mut Order,
+    name: &str,
+    preferred: &ChallengeType,
+) -> Result<(), AcmeFailure> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
         if matches!(authorization.status, AuthorizationStatus::Pending) {
-            let mut offered = authorization
-                .challenge(ChallengeType::TlsAlpn01)
-                .ok_or_else(|| {
-                    AcmeFailure::refusal("the authority does not offer the challenge TLS-ALPN-01")
-                })?;
-            let challenge = Challenge::new(name, offered.key_authorization().digest().as_ref())
-                .map_err(AcmeFailure::refusal)?;
+            let offered = match choice::select(&authorization, preferred) {
+                Some(kind) => authorization.challenge(kind),
+                None => None,
+            };
+            let mut offered = offered.ok_or_else(|| {
+                AcmeFailure::refusal("the authority offers neither TLS-ALPN-01 nor HTTP-01")
+            })?;
+            let challenge = Challenge::of(name, &offered).map_err(AcmeFailure::refusal)?;
             acme.challenges.edit(|challenges| {
                 challenges.insert(name.to_owned(), challenge.clone());
             });

@@ -32,23 +32,26 @@ pub(super) async fn query_all(
     context: &AcmeContext,
     directory: &str,
     subject: AcmeSubject,
-) -> Vec<(NodeName, NameReport)> {
+) -> Vec<(NodeName, AcmeReport)> {
     let links = context.links.all();
     let mut queries = Vec::new();
     for link in &links {
         queries.push(query(context, link, directory, subject.clone()));
     }
     let answers = join_all(queries).await;
-    let mut reports = Vec::new();
-    for (link, names) in links.iter().zip(answers) {
-        reports.extend(
-            names
-                .into_iter()
-                .flatten()
-                .map(|it| (link.name.clone(), it)),
-        );
+    let answers = links.iter().zip(answers);
+    answers
+        .filter_map(|(link, report)| Some((link.name.clone(), report?)))
+        .collect()
+}
+
+/// Returns each name of the reports with its peer.
+pub(super) fn names(reports: Vec<(NodeName, AcmeReport)>) -> Vec<(NodeName, NameReport)> {
+    let mut names = Vec::new();
+    for (peer, report) in reports {
+        names.extend(report.names.into_iter().map(|it| (peer.clone(), it)));
     }
-    reports
+    names
 }
 
 /// Announces this proxy's new certificates, and fetches those of its peers. Never returns.
@@ -140,7 +143,8 @@ async fn fetch_page(
 ) -> u64 {
     let page = query(context, link, directory, AcmeSubject::Versions(after))
         .await
-        .unwrap_or_default();
+        .unwrap_or_default()
+        .names;
     let is_full = page.len() == REPORT_NAMES_MAX;
     for NameReport {
         name,
@@ -151,10 +155,10 @@ async fn fetch_page(
     {
         if version.is_some_and(|version| is_needed(context, &name, directory, &version)) {
             let subject = AcmeSubject::Name(name.clone());
-            let Some(mut reports) = query(context, link, directory, subject).await else {
+            let Some(mut report) = query(context, link, directory, subject).await else {
                 return after;
             };
-            if let Some(pem) = reports.pop().and_then(|report| report.pem) {
+            if let Some(pem) = report.names.pop().and_then(|it| it.pem) {
                 receive(context, &link.name, &name, directory, pem);
             }
         }
@@ -192,7 +196,7 @@ async fn query(
     link: &PeerLink,
     directory: &str,
     subject: AcmeSubject,
-) -> Option<Vec<NameReport>> {
+) -> Option<AcmeReport> {
     if link.connection.is_silent() {
         return None;
     }
@@ -218,8 +222,7 @@ async fn query(
             Answer::Refused(_) => None,
         }
     };
-    let report = tokio::time::timeout(QUERY_TIMEOUT, Box::pin(exchange))
+    tokio::time::timeout(QUERY_TIMEOUT, Box::pin(exchange))
         .await
-        .ok()??;
-    Some(report.names)
+        .ok()?
 }

@@ -9,7 +9,7 @@ use mesh_proto::name::NodeName;
 use mesh_proto::sorted::SortedMap;
 
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage, RETRY_AFTER_SECS_MAX};
-use super::state::{OrderFile, SiteCertificate, WaitFile};
+use super::state::{ChallengesFile, OrderFile, SiteCertificate, WaitFile};
 
 /// The waits of a name after its first failed validations, whose cause is often a DNS record or a load balancer that
 /// is not ready yet. Let's Encrypt allows an account five failures per name and hour, so one is left for an operator.
@@ -116,6 +116,7 @@ pub(super) fn next<'a>(
 pub(super) struct NameState {
     pub(super) demand: Demand,
     pub(super) certificate: Option<SiteCertificate>,
+    pub(super) challenges: ChallengesFile,
     pub(super) order: Option<OrderFile>,
     pub(super) wait: Option<WaitFile>,
     /// Until then, the name is left to a peer.

@@ -33,6 +33,9 @@ pub(super) struct AccountFile {
 pub(super) struct StoredAccount {
     pub(super) directory: String,
     pub(super) contact: Option<String>,
+    /// The external account to which it was bound.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) eab_kid: Option<String>,
     pub(super) credentials: serde_json::Value,
 }
 
@@ -68,6 +71,13 @@ pub(super) struct CertificateFile {
     /// For a renewal, the start of the name's first certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) first_issued_at: Option<i64>,
+}
+
+/// `sites/NAME/challenges.json`, which exists once a challenge has failed.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct ChallengesFile {
+    /// Determines the [choice](super::choice) of the next one.
+    pub(super) failed: u32,
 }
 
 /// `sites/NAME/order.json`, which exists while an order can be resumed.

@@ -4,6 +4,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `exchange` | one request and its response |
+//! | `challenge` | the HTTP-01 challenges of ACME |
 //! | `route` | authenticates a request, and finds its target |
 //! | `limits` | the part of the connections that one site may take; `requests_max` and `response_timeout` |
 //! | `login`, `login_client` | `forward_auth`: its header fields, and the connections to login services |
@@ -30,6 +31,7 @@
 
 mod access;
 mod body;
+mod challenge;
 mod exchange;
 mod forwarded;
 mod headers;

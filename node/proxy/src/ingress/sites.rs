@@ -59,7 +59,7 @@ impl Server {
             }
             Opening::Plain => Ok(Some(SiteConnection::Http(socket, ClientTls::default()))),
             // Such a site orders its own certificate, and no peer may obtain one for it through this proxy.
-            Opening::AcmeChallenge(name) if self.is_passthrough(&name) => {
+            Opening::AcmeChallenge(name) if self.ingress.is_passthrough(&name) => {
                 self.accept_named(socket, Some(name)).await
             }
             Opening::AcmeChallenge(name) => {
@@ -103,15 +103,6 @@ impl Server {
             _ = ingress.context.settings.access_changes.first_error(check) => {}
             () = tcp::forward_to(ingress, Some(&site.label), &site.backend, socket, None, &current) => {}
         }
-    }
-
-    fn is_passthrough(&self, name: &str) -> bool {
-        let settings = self.ingress.settings();
-        settings.sites.lookup(name).is_some_and(|found| {
-            found
-                .sites()
-                .any(|site| matches!(site.scheme, SiteScheme::Passthrough))
-        })
     }
 
     /// Returns whether nodes dial this port with this server name. They send none if they dial an IP address.
@@ -187,6 +178,17 @@ impl Server {
         };
         socket.set_reset_on_close(true);
         Err(io::Error::other(why))
+    }
+}
+
+impl Ingress {
+    pub(super) fn is_passthrough(&self, name: &str) -> bool {
+        let settings = self.settings();
+        settings.sites.lookup(name).is_some_and(|found| {
+            found
+                .sites()
+                .any(|site| matches!(site.scheme, SiteScheme::Passthrough))
+        })
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) struct BalancedProxies {
     pub(super) mesh: Websites,
     pub(super) quic: [SocketAddr; 3],
     pub(super) secure: [SocketAddr; 3],
-    admin: [SocketAddr; 3],
+    pub(super) admin: [SocketAddr; 3],
 }
 
 impl BalancedProxies {
@@ -73,7 +73,7 @@ impl BalancedProxies {
         Ok(fleet)
     }
 
-    fn start_proxy(&mut self, index: usize, is_sharing: bool) -> Result {
+    pub(super) fn start_proxy(&mut self, index: usize, is_sharing: bool) -> Result {
         let keys = format!("state_dir = 'p{index}'\nshare_acme_keys = {is_sharing}");
         let mut proxy = self
             .mesh

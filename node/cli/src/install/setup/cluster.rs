@@ -1,7 +1,7 @@
 //! `mesh setup cluster`: the first public host.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use certs::{AUTHORITY_CERT_FILE, AUTHORITY_DAYS, AUTHORITY_KEY_FILE, Authority, Kind, Validity};
 use clap::Args;
@@ -19,7 +19,10 @@ use super::templates::{ACCESS_FILE, FIRST_PROXY, ProxyTemplate, host_of, public_
 use super::verify::Check;
 use super::{HostArgs, LoopbackPorts, load, set_up_node, sources};
 use crate::terminal::error::{CliError, failed, usage};
+use crate::terminal::input::read_input;
 use crate::terminal::program;
+
+const EAB_KEY_FILE: &str = "acme-eab.key";
 
 const READ_NEEDS_GRANT: &str = "[proxy]
 read_needs_grant = true  # only users with the right \"read\" or \"admin\" see the activity of others
@@ -38,6 +41,12 @@ pub(super) struct ClusterArgs {
     /// The ACME directory, in place of Let's Encrypt.
     #[arg(long, value_name = "URL", requires = "email")]
     acme: Option<String>,
+    /// The key ID of an external account binding, if that CA requires one.
+    #[arg(long, value_name = "ID", requires_all = ["acme", "eab_key_file"], allow_hyphen_values = true)]
+    eab_kid: Option<String>,
+    /// A file with the HMAC key of that binding, or - for standard input. Setup copies it.
+    #[arg(long, value_name = "FILE", requires = "eab_kid")]
+    eab_key_file: Option<PathBuf>,
     /// Exchange the keys of ACME certificates with the other proxies of the cluster.
     #[arg(long, requires = "email")]
     share_acme_keys: bool,
@@ -193,7 +202,13 @@ fn add_shared(
     plan.file(path, &access, Content::List, host.config_owner);
     if let Some(email) = &args.email {
         let acme = args.acme.as_deref().unwrap_or("letsencrypt");
-        add_ingresses(plan, host, ip, acme, email);
+        let binding = add_binding(plan, host, args)?;
+        let tls = format!(
+            "acme = {}, contact = {}{binding}",
+            quoted(acme),
+            quoted(email)
+        );
+        add_ingresses(plan, host, ip, &tls);
     }
     Ok(())
 }
@@ -310,17 +325,33 @@ fn add_signer(
     Ok(())
 }
 
-fn add_ingresses(plan: &mut Plan, host: &Host, ip: IpAddr, acme: &str, email: &str) {
+/// Returns the further keys of `tls`. The key is in the shared directory, so that other proxies receive it.
+fn add_binding(plan: &mut Plan, host: &Host, args: &ClusterArgs) -> Result<String, CliError> {
+    let (Some(kid), Some(source)) = (&args.eab_kid, &args.eab_key_file) else {
+        return Ok(String::new());
+    };
+    let content = if args.host.replace {
+        Content::ChangedSecret
+    } else {
+        Content::Opaque
+    };
+    let path = host.shared_dir().join(EAB_KEY_FILE);
+    plan.file(path, &read_input(source)?.1, content, host.config_owner);
+    Ok(format!(
+        ", eab_kid = {}, eab_key_file = \"{EAB_KEY_FILE}\"",
+        quoted(kid)
+    ))
+}
+
+fn add_ingresses(plan: &mut Plan, host: &Host, ip: IpAddr, tls: &str) {
     let [https, http] = [443, 80].map(|port| SocketAddr::new(ip, port));
     let text = format!(
         "[[ingress]]\nkind = \"sites\"\nlisten = \"{https}\"\n\
-         tls = {{ acme = {}, contact = {} }}\n\
+         tls = {{ {tls} }}\n\
          open = true  # visitors need no login\n\n\
          [[ingress]]\nkind = \"sites\"\nlisten = \"{http}\"\nredirect = true\n\n\
          [[grant]]  # visitors may reach the sites\n\
-         who = [\"ingress:{https}\"]\nmay = [\"dial\"]\n",
-        quoted(acme),
-        quoted(email)
+         who = [\"ingress:{https}\"]\nmay = [\"dial\"]\n"
     );
     let path = host.shared_dir().join("ingress.toml");
     for address in [https, http] {

@@ -254,7 +254,7 @@ impl Running {
             SiteTlsState::Failed => (
                 format!("was not issued: {}", error.unwrap_or_default()),
                 format!(
-                    "check that the name leads to port 443 of this proxy, then run `mesh certs retry {}`",
+                    "check that the name leads to port 443 of this proxy, or through a CDN to port 80, then run `mesh certs retry {}`",
                     shell_word(site)
                 ),
             ),

@@ -1,5 +1,8 @@
 //! `tls = { acme = … }` of an ingress, and its rules with the proxy and the sites.
 
+use std::fmt;
+
+use data_encoding::BASE64URL_NOPAD;
 use http::Uri;
 use mesh_proto::site::SiteTable;
 use mesh_proto::sorted::SortedSet;
@@ -21,6 +24,23 @@ pub struct AcmeSettings {
     pub contact: Option<String>,
     /// The authorities of the directory's own certificate; `None`: the system's.
     pub directory_ca: Option<Vec<CertificateDer<'static>>>,
+    pub binding: Option<AccountBinding>,
+}
+
+/// The credentials that bind a new ACME account to a customer of the authority. `Debug` omits the key.
+#[derive(Clone, PartialEq, Eq)]
+pub struct AccountBinding {
+    pub kid: String,
+    /// The decoded HMAC key.
+    pub key: Vec<u8>,
+}
+
+impl fmt::Debug for AccountBinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AccountBinding")
+            .field("kid", &self.kid)
+            .finish_non_exhaustive()
+    }
 }
 
 impl IngressSpec {
@@ -70,7 +90,7 @@ pub(super) fn check_rules(
                 format!(
                     "differs from ingress[{first_index}].tls, but a proxy has one ACME account"
                 ),
-                "write the same acme, contact and acme_ca in both",
+                "write the same acme, contact, acme_ca, eab_kid and eab_key_file in both",
             );
         }
         if proxy.has_peers() && proxy.share_acme_keys == Some(false) {
@@ -140,4 +160,37 @@ pub(super) fn parse_contact(check: &mut Checker<'_>, key: &str, text: &str) -> O
         format!("{} is not an email address", quoted(text)),
         "write one address, as in \"ops@example.com\"",
     )
+}
+
+pub(super) fn parse_kid(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+    if !text.is_empty() && text.trim() == text {
+        return Some(text.to_owned());
+    }
+    check.reject(
+        key,
+        "is empty or has spaces around it",
+        "copy the key ID from your authority",
+    )
+}
+
+/// Authorities use both alphabets of base64, with and without padding.
+pub(super) fn decode_key(check: &mut Checker<'_>, key: &str, text: &str) -> Option<Vec<u8>> {
+    let text = text
+        .trim_end_matches('=')
+        .replace('+', "-")
+        .replace('/', "_");
+    // A key that consists of random characters can end with unused bits.
+    let mut lenient = BASE64URL_NOPAD.specification();
+    lenient.check_trailing_bits = false;
+    let decoded = lenient
+        .encoding()
+        .ok()
+        .and_then(|it| it.decode(text.as_bytes()).ok());
+    decoded.filter(|bytes| !bytes.is_empty()).or_else(|| {
+        check.reject(
+            key,
+            "names a file that is not in base64",
+            "write only the HMAC key into it, as your authority shows it",
+        )
+    })
 }

@@ -8,7 +8,10 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-use super::acme::{AcmeSettings, parse_contact, parse_directory};
+use super::acme::{
+    AccountBinding, AcmeSettings, decode_key, parse_contact, parse_directory, parse_kid,
+};
+use super::sso::{SecretFile, secret_file};
 use crate::config::checker::Checker;
 use crate::config::declare::section;
 use crate::config::key::full_key;
@@ -106,6 +109,10 @@ section! {
             .optional()
             .if_absent("the system's")
             .live_for_new_connections(),
+        /// The key ID of an external account binding (EAB), if the authority requires one.
+        eab_kid: Option<String> => string("string", parse_kid).optional().example(r#""kid-1""#).live_for_new_connections(),
+        /// A file with the HMAC key of that binding, in base64.
+        eab_key_file: Option<SecretFile> => secret_file().optional().example(r#""eab.key""#).live_for_new_connections(),
     }
 }
 
@@ -118,18 +125,18 @@ pub(super) fn load(
     let has_acme = check.is_set(&full_key(table, "acme"));
     let (excluded, what, remedy) = if has_acme {
         (
-            ["cert", "key"],
+            &["cert", "key"][..],
             "cannot be in one table with acme",
             "remove it, or write a list of two tables",
         )
     } else {
         (
-            ["contact", "acme_ca"],
+            &["contact", "acme_ca", "eab_kid", "eab_key_file"][..],
             "has no effect without acme",
             "remove it, or write acme = \"letsencrypt\" in place of cert and key",
         )
     };
-    for key in excluded.map(|name| full_key(table, name)) {
+    for key in excluded.iter().map(|name| full_key(table, name)) {
         if check.is_set(&key) {
             return check.reject(&key, what, remedy);
         }
@@ -147,10 +154,21 @@ pub(super) fn load(
         };
         return certificate.map(TlsEntry::Files);
     }
+    let (at_kid, at_key) = (full_key(table, "eab_kid"), full_key(table, "eab_key_file"));
+    let binding = match (section.eab_kid?, section.eab_key_file?) {
+        (Some(kid), Some(SecretFile(text))) => {
+            let key = decode_key(check, &at_key, &text)?;
+            Some(AccountBinding { kid, key })
+        }
+        (Some(_), None) => return check.reject(&at_kid, "needs eab_key_file", "set both"),
+        (None, Some(_)) => return check.reject(&at_key, "needs eab_kid", "set both"),
+        (None, None) => None,
+    };
     Some(TlsEntry::Acme(AcmeSettings {
         directory: section.acme??,
         contact: section.contact?,
         directory_ca: section.acme_ca?,
+        binding,
     }))
 }
 

@@ -155,7 +155,7 @@ settings! {
 /// The names of claims, and their values as text.
 pub type RequiredClaims = SortedMap<String, String>;
 
-/// The content of `client_secret_file` or `web_client_secret_file`.
+/// The content of a file with one secret, such as `client_secret_file`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretFile(pub String);
 
@@ -341,7 +341,7 @@ fn authorities() -> Setting<Authorities> {
     path().and_then(|check, key, path| Authorities::load(check, key, &path))
 }
 
-fn secret_file() -> Setting<SecretFile> {
+pub(super) fn secret_file() -> Setting<SecretFile> {
     path().and_then(|check, key, path| {
         let text = check.read_text(key, &path, FILE_BYTES_MAX)?;
         check.warn_if_readable(key, &path);

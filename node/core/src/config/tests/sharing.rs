@@ -202,3 +202,19 @@ fn keys_that_cannot_work_are_errors() {
         "{error}"
     );
 }
+
+#[test]
+fn an_account_binding_travels_in_each_form_of_base64() {
+    let files = with_shared();
+    let tls = "tls = { acme = 'letsencrypt', eab_kid = 'k1', eab_key_file = 'eab.key' }";
+    files.write("shared/a.toml", &ingress("sites", "127.0.0.1:1", tls));
+    for text in ["-_8", "-_8=\n", "+/8=\r\n", "-_9"] {
+        files.write("shared/eab.key", text);
+        let copy = load(&files, SOURCE).unwrap().sharing.files.unwrap();
+        let ingress = follow("proxy.share_acme_keys = true", &copy)
+            .unwrap()
+            .ingresses
+            .remove(0);
+        assert_eq!(ingress.acme.unwrap().binding.unwrap().key, [0xfb, 0xff]);
+    }
+}

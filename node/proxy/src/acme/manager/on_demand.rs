@@ -3,7 +3,9 @@
 use mesh_proto::sorted::SortedSet;
 use tokio::time::Instant;
 
-use super::{CERTIFICATE, CHECK_INTERVAL, LOG_TARGET, ORDER, OrderManager, SITES, WAIT};
+use super::{
+    CERTIFICATE, CHALLENGES, CHECK_INTERVAL, LOG_TARGET, ORDER, OrderManager, SITES, WAIT,
+};
 use crate::acme::demand::OnDemandSites;
 use crate::acme::files;
 use crate::acme::quota::{self, ON_DEMAND_NAMES_MAX, Quotas};
@@ -97,6 +99,7 @@ impl OrderManager {
         for (name, known) in &obsolete {
             for (file, was_read) in [
                 (CERTIFICATE, known.certificate.is_some()),
+                (CHALLENGES, known.challenges.failed > 0),
                 (ORDER, known.order.is_some()),
                 (WAIT, known.wait.is_some()),
             ] {

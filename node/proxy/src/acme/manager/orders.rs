@@ -116,6 +116,7 @@ impl OrderManager {
         if self.accounts.is_none() {
             self.accounts = self.files.read(&self.root.join(ACCOUNT)).await;
         }
+        let challenge = self.choose_challenge(name);
         let settings = authority.settings;
         let (accounts, directory) = (self.accounts.as_ref(), &settings.directory);
         let known = self.names.entry(name.to_owned()).or_default();
@@ -124,6 +125,7 @@ impl OrderManager {
             client: authority.client(&self.context)?,
             settings: settings.clone(),
             name: name.to_owned(),
+            challenge,
             previous_serial: known.serial().map(str::to_owned),
             replaces: known.replaces(directory),
             account: accounts.and_then(|file| file.get(directory)).cloned(),
@@ -164,6 +166,7 @@ impl OrderManager {
     ) {
         let name = claim.name.as_str();
         let now = self.context.env.clock.unix_time();
+        let has_left_http = self.count_challenge(name, issued.as_ref().err());
         let mut known = self.names.remove(name).unwrap_or_default();
         let result = issued.and_then(|issued| {
             let issued = known.replace(issued, now);
@@ -201,7 +204,8 @@ impl OrderManager {
         let was_requested = std::mem::take(&mut known.is_requested);
         self.names.insert(name.to_owned(), known);
         self.save().await;
-        if was_requested {
+        // A closed port 80 must not fail the request of an operator who has corrected another cause.
+        if was_requested && !has_left_http {
             self.context.acme.retries.retain(|other| other != name);
         }
         match result {

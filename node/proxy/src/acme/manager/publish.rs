@@ -78,9 +78,9 @@ impl OrderManager {
         let check = if wait.transient_failures > 0 {
             "if this lasts, check the authority's status and rate limits, and that this host reaches it"
         } else if wait.is_failed_challenge && !self.context.links.all().is_empty() {
-            "check that port 443 of this name leads to the ingress, and that all proxies set proxy.share_acme_keys"
+            "check that port 443 of this name, or port 80 behind a CDN, leads to an ingress, and that all proxies set proxy.share_acme_keys"
         } else if wait.is_failed_challenge {
-            "check that port 443 of this name leads to the ingress"
+            "check that port 443 of this name, or port 80 behind a CDN, leads to an ingress"
         } else {
             "correct the cause that the error names, or check the authority's status"
         };

@@ -39,6 +39,9 @@ impl OrderManager {
         }
         let reports =
             peers::query_all(&context, directory, AcmeSubject::Name(name.to_owned())).await;
+        let failed = reports.iter().filter_map(|(_, it)| it.failed_challenges());
+        self.raise_failed_challenges(name, failed.max().unwrap_or(0));
+        let reports = peers::names(reports);
         let is_requested = self.names.get(name).is_some_and(|known| known.is_requested);
         let turn = turns::decide(&context.settings.name, &reports, is_requested);
         let is_behind = is_new && peers::is_behind(&context, &reports);

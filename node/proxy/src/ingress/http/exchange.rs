@@ -140,6 +140,11 @@ impl Server {
             trace,
         ));
         self.open_requests.add(&access);
+        if let Some(challenge) = self.requested_challenge(&request)
+            && let Some(response) = Box::pin(self.answer_challenge(challenge, &access)).await
+        {
+            return Ok(response);
+        }
         let is_grpc = hop_by_hop::is_grpc(request.headers(), request.version());
         let is_http2 = request.version() == Version::HTTP_2;
         let page = PageRequest::of(&request);

@@ -144,6 +144,10 @@ const CHANGES: [(&str, &str); 41] = [
         "ingress.tls.contact = 'ops@example.com'",
     ),
     ("ingress.tls.acme_ca", "ingress.tls.acme_ca = 'ca.pem'"),
+    (
+        "ingress.tls.eab_kid ingress.tls.eab_key_file",
+        "ingress.tls = { eab_kid = 'a', eab_key_file = 'agents.txt' }",
+    ),
     ("site.path", "site.path = '/app'"),
     ("workload.intercept", "workload.intercept = 'db'"),
     ("workload.volumes.path", "workload.volumes.path = 'b'"),
