@@ -2,6 +2,7 @@
 
 Arguments: the port to listen on, and pebble's port. `front.json` maps a text to [status, fields, body]: a request gets
 that response if its line in the output contains the text. The line has the method, the path and the JWS payload.
+With the status 0, it gets no response.
 """
 
 import base64
@@ -24,6 +25,8 @@ class Front(BaseHTTPRequestHandler):
         rules = json.loads(Path("front.json").read_text())
         print(line, flush=True)
         for text, (status, fields, document) in rules.items():
+            if text in line and not status:
+                return self.rfile.read()
             if text in line:
                 return self.respond(status, fields.items(), json.dumps(document).encode())
 

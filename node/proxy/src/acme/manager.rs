@@ -15,9 +15,10 @@ use mesh_core::config::AcmeSettings;
 use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::acme::AcmeSubject;
 use rand::rngs::StdRng;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use self::orders::Validations;
+use self::orders::{EndedOrder, OPEN_ORDERS_MAX};
 use self::publish::label;
 use super::failure::AcmeFailure;
 use super::files::StateFiles;
@@ -99,7 +100,7 @@ struct AcmeAuthority<'a> {
     client: Option<DirectoryClient>,
     renewal_endpoint: RenewalEndpoint,
     pauses: AuthorityPauses,
-    validations: Validations,
+    orders: JoinSet<EndedOrder>,
     rng: StdRng,
     /// The earliest repetition of failed writes, which would otherwise precede each query.
     next_save: Instant,
@@ -130,8 +131,8 @@ impl OrderManager {
                 settings,
                 client: None,
                 renewal_endpoint: RenewalEndpoint::default(),
-                pauses: AuthorityPauses::default(),
-                validations: Validations::default(),
+                pauses: AuthorityPauses::new(&self.names, self.context.env.clock.unix_time()),
+                orders: JoinSet::new(),
                 rng: self.context.env.random.generator(),
                 next_save: Instant::now(),
             };
@@ -140,14 +141,14 @@ impl OrderManager {
                 tokio::select! {
                     biased;
                     () = changes.changed() => break,
-                    Some(ended) = authority.validations.next() => self.complete_order(&mut authority, ended).await,
+                    Some(ended) = authority.orders.join_next() => self.complete_order(&mut authority, ended).await,
                     () = demand.changed() => {}
                     () = acme.store_requested.notified() => {}
                     () = acme.retries.requested.notified() => {}
                     () = tokio::time::sleep(pause) => {}
                 }
             }
-            while let Some(ended) = authority.validations.next().await {
+            while let Some(ended) = authority.orders.join_next().await {
                 self.complete_order(&mut authority, ended).await;
             }
         }
@@ -228,7 +229,7 @@ impl OrderManager {
         let name = name.to_owned();
         match task {
             AcmeTask::Order if self.awaits_peers() => JOIN_INTERVAL,
-            AcmeTask::Order if authority.validations.is_full() => CHECK_INTERVAL,
+            AcmeTask::Order if authority.orders.len() >= OPEN_ORDERS_MAX => CHECK_INTERVAL,
             AcmeTask::Order => {
                 let demand = self.names.get(&name).map(|known| known.demand);
                 let is_new = demand == Some(Demand::New);
@@ -252,7 +253,7 @@ impl OrderManager {
                 return false;
             };
             // The open validation may have begun before the operator's correction.
-            if known.is_validating {
+            if known.is_ordering {
                 return true;
             }
             let is_needed = known.demand != Demand::Absent

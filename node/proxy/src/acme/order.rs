@@ -16,8 +16,7 @@ use super::https::DirectoryClient;
 use super::state::{CertificateFile, OrderFile, SiteCertificate, StoredAccount};
 use super::{Acme, Challenge, choice};
 
-/// The time limit until the end of [`OrderAttempt::authorize`], and that of [`OrderAttempt::collect`].
-const PHASE_TIMEOUT: Duration = Duration::from_secs(150);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A slower order is resumed later, so that it does not block other names.
 const POLLS: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
@@ -55,7 +54,7 @@ impl OrderAttempt {
                 }
                 opened => opened?,
             };
-            self.file(&order);
+            self.prepare_file(&order)?;
             if needs_validation(&mut order) {
                 answer_challenge(&self.acme, &mut order, &self.name, &self.challenge).await?;
             }
@@ -64,58 +63,44 @@ impl OrderAttempt {
         with_timeout(started, phase).await
     }
 
-    /// Waits until the name is validated. Also returns the key for the certificate.
-    pub(super) async fn authorize(
-        &mut self,
-        mut order: Order,
-    ) -> Result<(Order, KeyPair), AcmeFailure> {
-        if needs_validation(&mut order) {
-            with_timeout(self.started, Box::pin(validation(&mut order))).await?;
-        }
-        let file = self.file(&order);
-        let key = file
-            .key
-            .as_deref()
-            .map_or_else(KeyPair::generate, KeyPair::from_pem)
-            // The parser's message could quote the key.
-            .map_err(|_| AcmeFailure::refusal("the key of the order cannot be used"))?;
-        if file.key.replace(key.serialize_pem()).is_none() {
-            file.refusals = 0;
-        }
-        Ok((order, key))
-    }
-
-    /// Whether the time for the validation is over, so that [`Self::collect`] could outlast the claim.
-    pub(super) fn is_late(&self) -> bool {
-        self.started.elapsed() > PHASE_TIMEOUT
-    }
-
-    /// Returns the file of the order, which it creates if the order is new.
-    fn file(&mut self, order: &Order) -> &mut OrderFile {
-        self.order.get_or_insert_with(|| OrderFile {
+    /// Returns the file of the order and the key for its certificate, and creates both if the order is new.
+    fn prepare_file(&mut self, order: &Order) -> Result<(&mut OrderFile, KeyPair), AcmeFailure> {
+        let file = self.order.get_or_insert_with(|| OrderFile {
             directory: self.settings.directory.clone(),
             url: order.url().to_owned(),
             created_at: self.started_at,
             previous_serial: self.previous_serial.clone(),
-            key: None,
-            refusals: 0,
-        })
+            ..OrderFile::default()
+        });
+        let key = file.key.as_deref().or(file.prepared_key.as_deref());
+        let key = key
+            .map_or_else(KeyPair::generate, KeyPair::from_pem)
+            // The parser's message could quote the key.
+            .map_err(|_| AcmeFailure::refusal("the key of the order cannot be used"))?;
+        file.prepared_key = file.key.is_none().then(|| key.serialize_pem());
+        Ok((file, key))
     }
 
-    /// Finalizes the order unless an earlier attempt did, and downloads its certificate.
-    pub(super) async fn collect(
+    /// Waits for the validation, finalizes the order unless an earlier attempt did, and downloads its certificate.
+    pub(super) async fn finish(
         &mut self,
         mut order: Order,
-        key: &KeyPair,
     ) -> Result<SiteCertificate, AcmeFailure> {
+        if needs_validation(&mut order) {
+            with_timeout(self.started, Box::pin(validation(&mut order))).await?;
+        }
+        let (file, key) = self.prepare_file(&order)?;
+        if file.key.is_none() {
+            (file.key, file.refusals) = (file.prepared_key.take(), 0);
+        }
         let phase = Box::pin(async {
             if order.state().status == OrderStatus::Ready {
-                let request = signing_request(&self.name, key).map_err(AcmeFailure::refusal)?;
+                let request = signing_request(&self.name, &key).map_err(AcmeFailure::refusal)?;
                 order.finalize_csr(request.der()).await?;
             }
             Ok(order.poll_certificate(&POLLS).await?)
         });
-        let chain = with_timeout(Instant::now(), phase).await;
+        let chain = with_timeout(self.started, phase).await;
         let status = order.state().status;
         let is_refused = matches!(&chain, Err(failure) if failure.kind == AcmeFailureKind::Refusal && !failure.is_not_found);
         if status == OrderStatus::Invalid || (status == OrderStatus::Ready && is_refused) {
@@ -175,7 +160,9 @@ async fn resume(account: &Account, file: &OrderFile) -> Result<Option<Order>, Ac
     let is_useful = match order.state().status {
         OrderStatus::Pending | OrderStatus::Ready => true,
         // It was finalized, possibly with a key that could not be stored.
-        OrderStatus::Processing | OrderStatus::Valid => file.key.is_some(),
+        OrderStatus::Processing | OrderStatus::Valid => {
+            file.key.is_some() || file.prepared_key.is_some()
+        }
         OrderStatus::Invalid if file.key.is_some() => false,
         // An order also becomes invalid when it expires.
         OrderStatus::Invalid => match order.authorizations().next().await {
@@ -255,9 +242,9 @@ async fn with_timeout<T>(
     since: Instant,
     phase: impl Future<Output = Result<T, AcmeFailure>>,
 ) -> Result<T, AcmeFailure> {
-    let result = tokio::time::timeout_at(since + PHASE_TIMEOUT, phase).await;
+    let result = tokio::time::timeout_at(since + ATTEMPT_TIMEOUT, phase).await;
     result.map_err(|_| {
-        let message = format!("the order was not complete within {PHASE_TIMEOUT:?}");
+        let message = format!("the order was not complete within {ATTEMPT_TIMEOUT:?}");
         AcmeFailure::new(AcmeFailureKind::Delay, message)
     })?
 }

@@ -1,9 +1,9 @@
 //! Decides which names may be ordered on demand, so that a domain stays within the authority's limit of new names.
 //! All times are in Unix seconds.
 //!
-//! A domain has `proxy.acme_names_per_week` places. A name takes one from its first order until a week after it, or
-//! after its last failure. Configured names take places too, but never wait for one. Renewals need none, because
-//! Let's Encrypt does not count them.
+//! A domain has `proxy.acme_names_per_week` places. A name takes one while it is being ordered, and for a week after
+//! its first certificate. Configured names take places too, but never wait for one. Renewals and failed orders take
+//! none, because Let's Encrypt does not count them.
 
 use certs::format_utc;
 use mesh_core::api::admin_api::{ACME_LIMIT, Problem};
@@ -12,6 +12,9 @@ use mesh_proto::sorted::{SortedMap, SortedSet};
 use super::schedule::{Demand, NameState};
 
 const WEEK_SECS: i64 = 7 * 86_400;
+
+/// How long the failure of a name is kept, so that an agent does not end its wait by announcing it again.
+const FAILURE_KEPT_SECS: u64 = 86_400;
 
 /// The most names that a proxy keeps on demand.
 pub(super) const ON_DEMAND_NAMES_MAX: usize = 4096;
@@ -47,25 +50,22 @@ fn domain(name: &str) -> &str {
     dot.map_or(name, |(at, _)| &name[at + 1..])
 }
 
-/// Returns when the place of a name becomes free, if an earlier order has taken one.
+/// Returns when the place of a name becomes free, if a certificate or an open order has taken one.
 fn place_until(known: &NameState, directory: &str, now: i64) -> Option<i64> {
-    let wait = known.wait.as_ref().filter(|it| it.directory == directory);
-    let order = known.order.as_ref().filter(|it| it.directory == directory);
-    let attempts = [wait.map(|it| it.failed_at), order.map(|it| it.created_at)];
+    let ordered = known.resumable_order(directory).map(|it| it.created_at);
     // A time that is far in the future was recorded with a wrong clock.
-    let attempts = attempts.into_iter().flatten();
-    let attempted = attempts.filter(|time| *time < now + WEEK_SECS).max();
-    let attempted = attempted.filter(|_| !known.is_certified(directory, now));
+    let ordered = ordered.filter(|at| *at < now + WEEK_SECS && !known.is_certified(directory, now));
     let issued = known.certificate_from(directory);
-    let since = issued.map(|it| it.first_issued_at()).max(attempted)?;
+    let since = issued.map(|it| it.first_issued_at()).max(ordered)?;
     Some(since.saturating_add(WEEK_SECS)).filter(|until| now < *until)
 }
 
 /// Whether a name that no agent announces may be forgotten, with its files. A certificate must also have expired by
 /// `last_issue`, a time of the authority, so that a wrong clock deletes none.
 pub(super) fn is_obsolete(known: &NameState, directory: &str, now: i64, last_issue: i64) -> bool {
-    let mut certificate = known.certificate.iter();
+    let (mut certificate, mut wait) = (known.certificate.iter(), known.wait.iter());
     certificate.all(|it| it.not_after < now.min(last_issue))
+        && wait.all(|it| now.abs_diff(it.failed_at) > FAILURE_KEPT_SECS)
         && place_until(known, directory, now).is_none()
 }
 
@@ -81,37 +81,40 @@ impl Quotas {
             places,
             ..Self::default()
         };
-        let (mut admitted, mut attempted) = (Vec::new(), Vec::new());
+        // The order of such a name is about to be opened.
+        let is_untried = |known: &NameState| known.wait.is_none() && known.deferred_until == 0;
+        let (mut admitted, mut ordered, mut others) = (Vec::new(), Vec::new(), Vec::new());
         for (name, known) in names {
             let until = place_until(known, directory, now);
             let is_configured = known.demand == Demand::Configured;
+            let is_certified = known.is_certified(directory, now);
             quotas.kept += usize::from(!is_configured);
-            if known.is_certified(directory, now) {
+            if is_configured || is_certified {
                 admitted.extend((!is_configured && announced.contains(name)).then_some(name));
-                if until.is_some() {
+                if until.is_some() || (!is_certified && is_untried(known)) {
                     quotas.take(name, until);
                 }
-            } else if is_configured {
-                quotas.take(name, None);
             } else if until.is_some() {
-                attempted.push((name, until));
+                ordered.push((name, until));
+            } else if announced.contains(name) {
+                others.push(name);
             }
         }
-        // Peers may have filled the domain since these attempts.
-        for (name, until) in attempted {
+        // Peers may have filled the domain since these orders.
+        for (name, until) in ordered {
             admitted.extend((quotas.has_room(name) && announced.contains(name)).then_some(name));
             quotas.take(name, until);
         }
-        for name in announced {
+        others.extend(announced.iter().filter(|it| !names.contains_key(*it)));
+        for name in others {
             let known = names.get(name);
-            let is_decided = known.is_some_and(|known| {
-                known.is_certified(directory, now) || place_until(known, directory, now).is_some()
-            });
-            let fits = known.is_some() || quotas.kept < ON_DEMAND_NAMES_MAX;
-            if !is_decided && fits && quotas.has_room(name) {
+            if (known.is_some() || quotas.kept < ON_DEMAND_NAMES_MAX) && quotas.has_room(name) {
                 quotas.kept += usize::from(known.is_none());
-                quotas.take(name, Some(now + WEEK_SECS));
                 admitted.push(name);
+                // Failed names cannot overfill the domain, because the places are counted before each order.
+                if known.is_none_or(is_untried) {
+                    quotas.take(name, Some(now + WEEK_SECS));
+                }
             }
         }
         quotas.admitted = admitted.into_iter().cloned().collect();

@@ -1,12 +1,11 @@
 //! Decides which request is next, and how long failures delay one name or all. All times are in Unix seconds.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use instant_acme::CertificateIdentifier;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
+use mesh_proto::sorted::{Sort as _, SortedMap};
 
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage, RETRY_AFTER_SECS_MAX};
 use super::state::{ChallengesFile, OrderFile, SiteCertificate, WaitFile};
@@ -42,10 +41,10 @@ const PAUSE_SECS_MAX: u64 = 3600;
 const QUERY_PAUSES: Backoff =
     Backoff::new(Duration::from_secs(60), Duration::from_secs(PAUSE_SECS_MAX));
 
-/// The most failed orders of new names on demand within [`ORDER_WINDOW_SECS`]. Let's Encrypt allows an account 300 orders
-/// in that time, and configured names must find room.
-const FAILED_NEW_NAMES_MAX: usize = 100;
-const ORDER_WINDOW_SECS: i64 = 3 * 3600;
+/// New names on demand may fail 50 times in a row, and then once a minute. Let's Encrypt allows an account 300 orders,
+/// and then one in 36 s, so configured names find room.
+const NEW_NAME_COST_SECS: i64 = 60;
+const NEW_NAMES_CREDIT_SECS: i64 = 49 * NEW_NAME_COST_SECS;
 
 /// The most characters of an error that are kept.
 const ERROR_CHARS_MAX: usize = 500;
@@ -91,8 +90,9 @@ pub(super) fn next<'a>(
     let orders_at = plausible(pauses.all_until, now).max(now);
     let queries_at = plausible(pauses.queries_until, now).max(orders_at);
     let needed = names.iter();
-    let needed = needed.filter(|(_, it)| it.demand != Demand::Absent && !it.is_validating);
-    let new_at = plausible(pauses.new_names_until, now).max(orders_at);
+    let needed = needed.filter(|(_, it)| it.demand != Demand::Absent && !it.is_ordering);
+    let new_at = pauses.charged_until - NEW_NAMES_CREDIT_SECS;
+    let new_at = plausible(pauses.new_names_until.max(new_at), now).max(orders_at);
     let tasks = needed.flat_map(|(name, known)| {
         let due = known.order_due(directory, now);
         let start = due.max(if known.demand == Demand::New {
@@ -127,8 +127,8 @@ pub(super) struct NameState {
     pub(super) linked_peers: Vec<NodeName>,
     /// An operator has requested the next attempt, so no wait after a failure delays it.
     pub(super) is_requested: bool,
-    /// Its order waits for the authority's validation.
-    pub(super) is_validating: bool,
+    /// Its order waits for the authority's validation or signature.
+    pub(super) is_ordering: bool,
 }
 
 impl NameState {
@@ -316,14 +316,25 @@ pub(super) struct AuthorityPauses {
     queries_until: i64,
     failed_queries: u32,
     new_names_until: i64,
-    /// The times of the last [`FAILED_NEW_NAMES_MAX`] failed orders of new names on demand.
-    failed_new_names: VecDeque<i64>,
+    /// When the cost of the open and failed attempts for new names will have elapsed.
+    charged_until: i64,
 }
 
 impl AuthorityPauses {
+    /// Charges the stored failures, so that a restart or a reload does not renew the credit of new names.
+    pub(super) fn new(names: &SortedMap<String, NameState>, now: i64) -> Self {
+        let on_demand = names.values().filter(|it| it.demand != Demand::Configured);
+        let waits = on_demand.flat_map(|it| &it.wait);
+        let mut times = Vec::from_iter(waits.map(|it| it.failed_at.min(now)));
+        times.order_by_key(|time| *time);
+        let mut pauses = Self::default();
+        times.into_iter().for_each(|at| pauses.charge_new_name(at));
+        pauses
+    }
+
     pub(super) fn record_order(&mut self, failure: Option<&AcmeFailure>, now: i64) {
         // The orders that were open at the start of an outage do not count as further ones.
-        if self.is_down(now) {
+        if self.outages > 0 && now < plausible(self.all_until, now) {
             let outage = failure.filter(|failure| failure.kind == AcmeFailureKind::Outage);
             let secs = outage.map_or(0, requested_secs).min(PAUSE_SECS_MAX);
             self.all_until = self.all_until.max(now.saturating_add_unsigned(secs));
@@ -342,22 +353,17 @@ impl AuthorityPauses {
         self.all_until = plausible(self.all_until, now).max(now.saturating_add_unsigned(secs));
     }
 
-    /// Whether the pause after an outage still lasts.
-    pub(super) fn is_down(&self, now: i64) -> bool {
-        self.outages > 0 && now < plausible(self.all_until, now)
-    }
-
     pub(super) fn pause_new_names(&mut self, until: i64) {
         self.new_names_until = until;
     }
 
-    pub(super) fn record_failed_new_name(&mut self, now: i64) {
-        self.failed_new_names.push_back(now);
-        if self.failed_new_names.len() == FAILED_NEW_NAMES_MAX
-            && let Some(first) = self.failed_new_names.pop_front()
-        {
-            self.pause_new_names(first + ORDER_WINDOW_SECS);
-        }
+    pub(super) fn charge_new_name(&mut self, now: i64) {
+        let earlier = self.charged_until.clamp(now, now + NEW_NAMES_CREDIT_SECS);
+        self.charged_until = earlier + NEW_NAME_COST_SECS;
+    }
+
+    pub(super) fn refund_new_name(&mut self) {
+        self.charged_until -= NEW_NAME_COST_SECS;
     }
 
     /// Renewal information is optional, so its failures delay no order.

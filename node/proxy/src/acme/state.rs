@@ -81,7 +81,7 @@ pub(super) struct ChallengesFile {
 }
 
 /// `sites/NAME/order.json`, which exists while an order can be resumed.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct OrderFile {
     pub(super) directory: String,
     pub(super) url: String,
@@ -89,7 +89,9 @@ pub(super) struct OrderFile {
     pub(super) created_at: i64,
     /// The serial number of the name's certificate when the order was created. With another one, the order is obsolete.
     pub(super) previous_serial: Option<String>,
-    /// In PEM. It is set before the order is finalized, so the authority may have issued a certificate for it.
+    /// In PEM. It is stored with the new order, so that a crash cannot lose the key of a certificate.
+    pub(super) prepared_key: Option<String>,
+    /// Replaces `prepared_key` once the name is validated, so the authority may have issued a certificate for it.
     pub(super) key: Option<String>,
     /// The number of refused attempts to get that certificate or, without a key, to find the order.
     pub(super) refusals: u32,

@@ -1,4 +1,4 @@
-//! An authority that answers 404 for objects that it has just created.
+//! An authority that is slow, or answers 404 for objects that it has just created.
 
 use super::*;
 
@@ -66,5 +66,27 @@ async fn retries_after_404_end_and_do_not_blame_the_ingress() -> Result {
         status.contains("404 Not Found") && !status.contains("port 443"),
         "{status}"
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn signatures_are_awaited_together_and_survive_a_crash() -> Result {
+    let (mut mesh, address) = (Websites::new()?, free_port()?);
+    let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
+    inject(&mesh, &json!({ "/certZ/": [0, {}, ""] }))?;
+    let front = pebble.start_front(&mesh, address)?;
+    let tables = pebble.tables_through(&mesh, address, &["blog", "shop", "wiki"]);
+    mesh.start_proxy(&tables)?;
+    probe::until("three downloads", || {
+        front.log().matches("/certZ/").count() == 3
+    })
+    .await?;
+    assert!(!mesh.nodes[0].log().contains(FAILED));
+
+    inject(&mesh, &json!({}))?;
+    restart(&mut mesh, &tables)?;
+    mesh.nodes[0].wait_for_logs(ISSUED, 3)?;
+    assert_trusted(&mesh, "shop");
+    assert_eq!(pebble.requests(), [1, 3]);
     Ok(())
 }

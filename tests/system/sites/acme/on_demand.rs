@@ -205,15 +205,18 @@ async fn a_share_explains_why_it_has_no_certificate() -> Result {
     pebble.change_dns(&mesh, "set-servfail", "dev-a")?;
     let mut failing = start_share(&mesh, "dev-a", mesh.quic, 9)?;
     failing.wait_for_log("the order of a certificate has failed")?;
+    // The failed name leaves the only place to the next one.
+    pebble.change_dns(&mesh, "set-servfail", "dev-b")?;
     let mut limited = start_share(&mesh, "dev-b", mesh.quic, 9)?;
-    limited.wait_for_log("no certificates for new names")?;
+    limited.wait_for_log("the order of a certificate has failed")?;
     assert!(!failing.log().contains("https://"), "{}", failing.log());
 
     pebble.change_dns(&mesh, "clear-servfail", "dev-a")?;
     retry(&mesh, mesh.plain, &["dev-a.example.localhost"], 0)?;
     failing.wait_for_log("https://dev-a.example.localhost")?;
     assert_trusted(&mesh, "dev-a");
-    assert_eq!(pebble.requests()[1], 2);
+    limited.wait_for_log("no certificates for new names")?;
+    assert_eq!(pebble.requests()[1], 3);
     Ok(())
 }
 

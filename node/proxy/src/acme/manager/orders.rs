@@ -1,10 +1,7 @@
-//! The manager's steps for an order. It makes one request at a time, but does not wait while the authority validates a
-//! name: that takes many seconds if the name leads to a host that never answers.
+//! The manager's steps for an order. It opens one at a time; a task for each awaits the validation and the signature.
 
 use certs::format_utc;
-use instant_acme::Order;
-use rcgen::KeyPair;
-use tokio::task::JoinSet;
+use tokio::task::JoinError;
 use tokio::time::Instant;
 
 use super::{ACCOUNT, AcmeAuthority, CERTIFICATE, LOG_TARGET, ORDER, OrderManager, WAIT};
@@ -13,31 +10,14 @@ use crate::acme::offers::ClaimGuard;
 use crate::acme::order::OrderAttempt;
 use crate::acme::state::{AccountFile, SiteCertificate};
 
-/// The most orders that wait for their validation. Let's Encrypt allows an account 300.
-const VALIDATIONS_MAX: usize = 16;
+/// The most orders that are awaited at once. Let's Encrypt allows an account 300.
+pub(super) const OPEN_ORDERS_MAX: usize = 16;
 
-/// The tasks that wait for validations.
-#[derive(Default)]
-pub(super) struct Validations(JoinSet<Box<EndedValidation>>);
-
-pub(super) struct EndedValidation {
-    claim: ClaimGuard,
-    attempt: OrderAttempt,
-    result: Result<(Order, KeyPair), AcmeFailure>,
-}
-
-impl Validations {
-    pub(super) fn is_full(&self) -> bool {
-        self.0.len() >= VALIDATIONS_MAX
-    }
-
-    /// Returns `None` if none is open. Cancel safe.
-    pub(super) async fn next(&mut self) -> Option<Box<EndedValidation>> {
-        let ended = self.0.join_next().await?;
-        // Only dropping the set cancels a task.
-        Some(ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())))
-    }
-}
+pub(super) type EndedOrder = Box<(
+    ClaimGuard,
+    OrderAttempt,
+    Result<SiteCertificate, AcmeFailure>,
+)>;
 
 impl OrderManager {
     /// Opens the order of a claimed name, and begins its validation.
@@ -47,6 +27,10 @@ impl OrderManager {
         claim: ClaimGuard,
     ) {
         let name = claim.name.as_str();
+        if claim.is_new_name {
+            let now = self.context.env.clock.unix_time();
+            authority.pauses.charge_new_name(now);
+        }
         let mut attempt = match self.new_attempt(authority, name).await {
             Ok(attempt) => attempt,
             Err(failure) => return self.record_result(authority, &claim, Err(failure)).await,
@@ -60,49 +44,31 @@ impl OrderManager {
                 return self.record_result(authority, &claim, Err(failure)).await;
             }
         };
-        self.names.entry(name.to_owned()).or_default().is_validating = true;
-        authority.validations.0.spawn(Box::pin(async move {
-            let result = attempt.authorize(order).await;
-            Box::new(EndedValidation {
-                claim,
-                attempt,
-                result,
-            })
-        }));
+        self.names.entry(name.to_owned()).or_default().is_ordering = true;
+        // The key is stored before its certificate exists.
         self.files.save().await;
+        authority.orders.spawn(Box::pin(async move {
+            let issued = attempt.finish(order).await;
+            Box::new((claim, attempt, issued))
+        }));
     }
 
-    /// Collects the certificate if the name is validated.
     pub(super) async fn complete_order(
         &mut self,
         authority: &mut AcmeAuthority<'_>,
-        ended: Box<EndedValidation>,
+        ended: Result<EndedOrder, JoinError>,
     ) {
-        let EndedValidation {
-            claim,
-            mut attempt,
-            result,
-        } = *ended;
+        // Only dropping the set cancels a task.
+        let ended = ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+        let (claim, attempt, issued) = *ended;
         let Some(known) = self.names.get_mut(&attempt.name) else {
             return;
         };
-        known.is_validating = false;
+        known.is_ordering = false;
         // A peer's certificate has arrived meanwhile.
         if known.serial() != attempt.previous_serial.as_deref() {
             return;
         }
-        self.record_order(&attempt);
-        let is_down = authority.pauses.is_down(self.context.env.clock.unix_time());
-        let issued = match result {
-            // The next attempt resumes the order, with a new claim.
-            Ok(_) if is_down || attempt.is_late() => return self.save().await,
-            Ok((order, key)) => {
-                // The key is stored before its certificate exists, so that a restart cannot lose it.
-                self.files.save().await;
-                attempt.collect(order, &key).await
-            }
-            Err(failure) => Err(failure),
-        };
         self.record_order(&attempt);
         let issued = issued.map_err(|failure| failure.at(attempt.stage));
         self.record_result(authority, &claim, issued).await;
@@ -183,9 +149,8 @@ impl OrderManager {
             Ok(until)
         });
         authority.pauses.record_order(result.as_ref().err(), now);
-        let failed_stage = result.as_ref().err().map(|failure| failure.stage);
-        if claim.is_new_name && failed_stage == Some(AttemptStage::NewOrder) {
-            authority.pauses.record_failed_new_name(now);
+        if claim.is_new_name && result.is_ok() {
+            authority.pauses.refund_new_name();
         }
         let order = known.order.clone();
         let result = result.map_err(|failure| {

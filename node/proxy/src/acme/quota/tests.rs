@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::acme::failure::AcmeFailure;
-use crate::acme::schedule::tests::certified;
+use crate::acme::schedule::tests::{certified, order};
 use crate::acme::schedule::{AcmeTask, AuthorityPauses, next};
 
 const DAY: i64 = 86_400;
@@ -33,10 +33,12 @@ fn set(names: &[&str]) -> SortedSet<String> {
 }
 
 #[test]
-fn a_name_takes_a_place_for_a_week_after_its_first_order() {
+fn a_name_takes_a_place_for_a_week_unless_its_order_fails() {
     let mut renewed = issued(Demand::Absent);
     let certificate = renewed.certificate.as_mut().unwrap();
     certificate.file.first_issued_at = Some(-60 * DAY);
+    let [mut open, mut configured] = [failed(0), failed(0)];
+    (open.order, configured.demand) = (order(None, None), Demand::Configured);
     for (index, (other, now, is_admitted)) in [
         (issued(Demand::Absent), 7 * DAY - 1, false),
         (issued(Demand::Absent), 7 * DAY, true),
@@ -45,9 +47,9 @@ fn a_name_takes_a_place_for_a_week_after_its_first_order() {
         (fresh(Demand::Configured), DAY, false),
         (fresh(Demand::Absent), DAY, true),
         (renewed, DAY, true),
-        (failed(0), 7 * DAY - 1, false),
-        (failed(0), 7 * DAY, true),
-        (failed(400 * DAY), DAY, true),
+        (failed(0), 0, true),
+        (configured, 0, true),
+        (open, DAY, false),
     ]
     .into_iter()
     .enumerate()
@@ -73,9 +75,9 @@ fn a_full_domain_renews_but_orders_nothing_new() {
     let announced = set(&["a.x.test", "b.x.test", "c.x.test", "d.x.test"]);
     for (places, directory, expected) in [
         (1, "ca", &["b.x.test", "c.x.test"][..]),
-        (4, "ca", &["a.x.test", "b.x.test", "c.x.test"]),
+        (4, "ca", &["a.x.test", "b.x.test", "c.x.test", "d.x.test"]),
         // The names are new to another authority.
-        (1, "production", &["a.x.test"]),
+        (1, "production", &["a.x.test", "b.x.test"]),
     ] {
         let quotas = Quotas::new(&names, &announced, places, directory, DAY);
         assert_eq!(quotas.admitted, set(expected), "{places} {directory}");
@@ -107,7 +109,7 @@ fn a_name_is_forgotten_after_its_certificate_and_its_place() {
         (issued(Demand::Absent), 90 * DAY, false),
         (issued(Demand::Absent), 90 * DAY + 1, true),
         (failed(0), DAY, false),
-        (failed(0), 7 * DAY, true),
+        (failed(0), DAY + 1, true),
         (fresh(Demand::Absent), 0, true),
     ] {
         assert_eq!(is_obsolete(&known, "ca", now, now), expected, "{now}");
@@ -158,15 +160,15 @@ fn a_deferred_new_name_precedes_the_queries_after_a_start() {
 
 #[test]
 fn failing_new_names_leave_orders_for_configured_ones() {
-    let mut pauses = AuthorityPauses::default();
     for (failures, demand, start) in [
-        (99, Demand::New, 0),
-        (1, Demand::New, 3 * 3600),
-        (0, Demand::Configured, 0),
+        (49, Demand::New, 0),
+        (50, Demand::New, 60),
+        (500, Demand::New, 60),
+        (500, Demand::Configured, 0),
     ] {
-        (0..failures).for_each(|_| pauses.record_failed_new_name(0));
-        let names = SortedMap::from([("a".to_owned(), fresh(demand))]);
-        let task = next(&names, &pauses, "ca", 0);
+        let mut names = SortedMap::from_iter((0..failures).map(|it| (format!("{it}"), failed(0))));
+        names.insert("a".to_owned(), fresh(demand));
+        let task = next(&names, &AuthorityPauses::new(&names, 0), "ca", 0);
         assert_eq!(task, Some((start, AcmeTask::Order, "a")));
     }
 }

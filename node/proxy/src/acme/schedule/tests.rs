@@ -25,14 +25,16 @@ pub(in crate::acme) fn certified() -> NameState {
     }
 }
 
-fn order(previous_serial: Option<&str>, key: Option<&str>) -> Option<OrderFile> {
+pub(in crate::acme) fn order(
+    previous_serial: Option<&str>,
+    key: Option<&str>,
+) -> Option<OrderFile> {
     Some(OrderFile {
         directory: "ca".into(),
         url: "order".into(),
-        created_at: 0,
         previous_serial: previous_serial.map(str::to_owned),
         key: key.map(str::to_owned),
-        refusals: 0,
+        ..OrderFile::default()
     })
 }
 
