@@ -9,9 +9,6 @@ use instant_acme::{Challenge, Error, Problem};
 /// The longest `Retry-After` that is followed.
 pub(super) const RETRY_AFTER_SECS_MAX: u64 = 86_400;
 
-/// The wait after a rate limit without `Retry-After`.
-const RATE_LIMIT_SECS: u64 = 3600;
-
 /// Decides how long the next request waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AcmeFailureKind {
@@ -19,6 +16,8 @@ pub(super) enum AcmeFailureKind {
     Outage,
     /// The authority works, but this request must be repeated later.
     Delay,
+    /// A rate limit without `Retry-After`. The order stays open, and the waits are those of a refusal.
+    Limit,
     /// A repetition would fail too, and may count against the authority's limit of failed validations.
     Refusal,
 }
@@ -32,6 +31,8 @@ pub(super) enum AttemptStage {
     StoredOrder,
     /// It requested a new order, which the authority may have created.
     NewOrder,
+    /// It received a certificate.
+    Issued,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +45,8 @@ pub(super) struct AcmeFailure {
     pub(super) problem: Option<String>,
     /// The status was 404, which a replica of the authority also returns for an object that it has not received yet.
     pub(super) is_not_found: bool,
+    /// The status was 409.
+    pub(super) is_conflict: bool,
     /// The authority tried the challenge, and did not get its answer.
     pub(super) is_failed_challenge: bool,
     /// The authority did not validate the name, for that cause or another one, such as a CAA record.
@@ -59,6 +62,7 @@ impl AcmeFailure {
             retry_after_secs: None,
             problem: None,
             is_not_found: false,
+            is_conflict: false,
             is_failed_challenge: false,
             is_failed_validation: false,
             message: format!("{message:#}"),
@@ -95,7 +99,7 @@ impl AcmeFailure {
     pub(super) fn from_response(
         url: impl Display,
         status: StatusCode,
-        mut retry_after_secs: Option<u64>,
+        retry_after_secs: Option<u64>,
         body: &[u8],
     ) -> Option<Self> {
         if status.is_success() {
@@ -108,14 +112,14 @@ impl AcmeFailure {
         let problem = problem.filter(|problem| problem.r#type.is_some());
         let name = problem.as_ref().and_then(problem_name);
         let is_not_found = status == StatusCode::NOT_FOUND && name != Some("accountDoesNotExist");
+        let is_conflict = status == StatusCode::CONFLICT;
         let kind = if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT {
             AcmeFailureKind::Outage
         } else if name == Some("rateLimited") {
-            retry_after_secs.get_or_insert(RATE_LIMIT_SECS);
-            AcmeFailureKind::Delay
+            retry_after_secs.map_or(AcmeFailureKind::Limit, |_| AcmeFailureKind::Delay)
         } else if status == StatusCode::TOO_MANY_REQUESTS {
             AcmeFailureKind::Outage
-        } else if problem.is_none() || is_not_found {
+        } else if problem.is_none() || is_not_found || is_conflict {
             AcmeFailureKind::Refusal
         } else {
             return None;
@@ -124,6 +128,7 @@ impl AcmeFailure {
         Some(Self {
             retry_after_secs,
             is_not_found,
+            is_conflict,
             ..Self::new(kind, format!("{url}: {status}{detail}"))
         })
     }
@@ -220,7 +225,7 @@ fuzz_target!(
 
 #[cfg(test)]
 mod tests {
-    use super::AcmeFailureKind::{Delay, Outage, Refusal};
+    use super::AcmeFailureKind::{Delay, Limit, Outage, Refusal};
     use super::*;
 
     fn problem(name: &str) -> String {
@@ -233,13 +238,18 @@ mod tests {
         for (status, retry_after, body, expected) in [
             (200, Some(3), &page, None),
             (400, None, &problem("badNonce"), None),
-            (409, None, &problem("alreadyReplaced"), None),
+            (
+                409,
+                None,
+                &problem("alreadyReplaced"),
+                Some((Refusal, None)),
+            ),
             (404, None, &page, Some((Refusal, None))),
             (403, None, &"{}".to_owned(), Some((Refusal, None))),
             (408, None, &page, Some((Outage, None))),
             (429, Some(7), &page, Some((Outage, Some(7)))),
             (429, Some(7), &limited, Some((Delay, Some(7)))),
-            (429, None, &limited, Some((Delay, Some(3600)))),
+            (429, None, &limited, Some((Limit, None))),
             (500, None, &problem("serverInternal"), Some((Outage, None))),
             (502, None, &page, Some((Outage, None))),
             (503, Some(2), &limited, Some((Outage, Some(2)))),

@@ -158,6 +158,7 @@ impl OrderManager {
     /// can end them.
     async fn load(&mut self, wanted: Arc<WantedCertificates>) {
         let earlier = self.earlier_names(&wanted.on_demand).await;
+        let digest = schedule::settings_digest(&wanted);
         let mut before = std::mem::take(&mut self.names);
         for name in wanted.names.iter().chain(&earlier) {
             let mut known = before.remove(name).unwrap_or_default();
@@ -174,6 +175,9 @@ impl OrderManager {
                 || known.certificate.is_none()
             {
                 known = self.read(name, known).await;
+            }
+            if let (Some(wait), Some(digest)) = (&mut known.wait, &digest) {
+                wait.follow_settings(digest);
             }
             self.names.insert(name.clone(), known);
         }

@@ -203,7 +203,11 @@ async fn answer_challenge(
                 challenges.insert(name.to_owned(), challenge.clone());
             });
             if offered.status == ChallengeStatus::Pending {
-                offered.set_ready().await?;
+                match offered.set_ready().await.map_err(AcmeFailure::from) {
+                    // At Let's Encrypt, a challenge is still pending while an earlier request is being validated.
+                    Err(failure) if failure.is_conflict => {}
+                    requested => requested?,
+                }
             }
         }
     }

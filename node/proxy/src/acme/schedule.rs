@@ -2,20 +2,27 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::digest;
 use instant_acme::CertificateIdentifier;
+use mesh_core::config::AcmeSettings;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
 use mesh_proto::sorted::{Sort as _, SortedMap};
 
+use super::WantedCertificates;
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage, RETRY_AFTER_SECS_MAX};
 use super::state::{ChallengesFile, OrderFile, SiteCertificate, WaitFile};
 
-/// The waits of a name after its first failed validations, whose cause is often a DNS record or a load balancer that
-/// is not ready yet. Let's Encrypt allows an account five failures per name and hour, so one is left for an operator.
+/// Let's Encrypt allows an account five failed validations per name and hour.
+const FAILED_VALIDATIONS_MAX: usize = 5;
+const VALIDATION_WINDOW_SECS: i64 = 3600;
+
+/// The waits of a name after its first refusals, whose cause is often a DNS record or a load balancer that is not
+/// ready yet. They leave one of [`FAILED_VALIDATIONS_MAX`] for an operator.
 const EARLY_WAITS_SECS: [u64; EARLY_FAILURES as usize] = [60, 300, 900];
 pub(super) const EARLY_FAILURES: u32 = 3;
 
-/// The waits of a name after further failed validations, and after other refusals.
+/// The waits of a name after further refusals.
 const REFUSAL_WAITS: Backoff = Backoff::new(Duration::from_secs(3600), Duration::from_secs(86_400));
 
 /// The waits after transient failures.
@@ -192,86 +199,70 @@ impl NameState {
         directory: &str,
         failure: &AcmeFailure,
         now: i64,
-    ) -> &WaitFile {
+    ) -> &mut WaitFile {
         let earlier = self.wait.take().filter(|wait| wait.directory == directory);
-        let peer_failures = std::mem::take(&mut self.peer_failures);
-        let mut early_failures = earlier.as_ref().map_or(0, |wait| wait.early_failures);
-        early_failures = early_failures.max(peer_failures).min(EARLY_FAILURES);
-        let (mut failures, mut transient_failures, mut new_orders) = earlier
-            .map_or((0, 0, 0), |wait| {
-                (wait.failures, wait.transient_failures, wait.new_orders)
-            });
-        failures = failures.max(peer_failures.saturating_sub(EARLY_FAILURES));
+        let mut wait = earlier.unwrap_or_default();
+        if failure.is_failed_validation {
+            // Other refusals must not use up the early retries of validations.
+            if wait.failed_validations.is_empty() && !wait.is_failed_challenge {
+                (wait.failures, wait.early_failures) = (0, 0);
+            }
+            wait.failed_validations.insert(0, now);
+            wait.failed_validations.truncate(FAILED_VALIDATIONS_MAX);
+        }
+        let of_peers = std::mem::take(&mut self.peer_failures);
+        wait.early_failures = wait.early_failures.max(of_peers).min(EARLY_FAILURES);
+        wait.failures = wait.failures.max(of_peers.saturating_sub(EARLY_FAILURES));
         let is_new_order = failure.stage == AttemptStage::NewOrder;
-        new_orders = new_orders.saturating_add(is_new_order.into());
+        wait.new_orders = wait.new_orders.saturating_add(is_new_order.into());
         let is_refusal = failure.kind == AcmeFailureKind::Refusal;
-        // Only one refused order is replaced quickly, because each may cost a certificate.
-        let is_final = is_refusal && !self.record_refusal(failure, new_orders <= 1);
+        let is_finalized = self.order.as_ref().is_some_and(|it| it.key.is_some());
+        let costs_certificate =
+            failure.stage == AttemptStage::Issued || (is_refusal && is_finalized);
+        let is_final = is_refusal && !self.record_refusal(failure);
         self.order.take_if(|order| {
             failure.stage == AttemptStage::StoredOrder
                 && now.abs_diff(order.created_at) >= ORDER_AGE_SECS_MAX
         });
-        let secs = if is_final {
-            (transient_failures, new_orders) = (0, 0);
+        let secs = if is_final || failure.kind == AcmeFailureKind::Limit {
             // An impatient operator must not cause a wait of a day.
             if self.is_requested {
-                failures = 0;
+                wait.failures = 0;
             }
-            match EARLY_WAITS_SECS.get(early_failures as usize) {
-                Some(secs) if failure.is_failed_validation => {
-                    early_failures += 1;
-                    *secs
-                }
-                Some(_) | None => {
-                    let secs = REFUSAL_WAITS.delay(failures).as_secs();
-                    failures = failures.saturating_add(1);
-                    secs
-                }
-            }
+            wait.count_refusal(costs_certificate)
         } else {
-            let secs = if is_new_order && new_orders > QUICK_ORDERS_MAX {
+            wait.transient_failures = wait.transient_failures.saturating_add(1);
+            if is_new_order && wait.new_orders > QUICK_ORDERS_MAX {
                 SLOW_WAIT_SECS
             } else {
-                QUICK_WAITS.delay(transient_failures).as_secs()
-            };
-            transient_failures = transient_failures.saturating_add(1);
-            secs
+                QUICK_WAITS.delay(wait.transient_failures - 1).as_secs()
+            }
         };
+        let oldest = wait.failed_validations.get(FAILED_VALIDATIONS_MAX - 1);
+        let oldest = oldest.filter(|at| **at <= now);
+        let allowed_at = oldest.map_or(now, |at| at + VALIDATION_WINDOW_SECS);
+        let required_until = allowed_at.max(now.saturating_add_unsigned(requested_secs(failure)));
+        // The authority chooses parts of the text.
+        let error = failure.to_string().replace(char::is_control, " ");
         self.wait.insert(WaitFile {
             directory: directory.to_owned(),
-            failures,
-            early_failures,
-            transient_failures,
-            new_orders,
             is_failed_challenge: failure.is_failed_challenge,
             is_superseded: false,
             failed_at: now,
-            until: now.saturating_add_unsigned(secs.max(requested_secs(failure))),
-            // The authority chooses parts of the text.
-            error: failure
-                .to_string()
-                .replace(char::is_control, " ")
-                .chars()
-                .take(ERROR_CHARS_MAX)
-                .collect(),
+            until: required_until.max(now.saturating_add_unsigned(secs)),
+            required_until,
+            error: error.chars().take(ERROR_CHARS_MAX).collect(),
+            ..wait
         })
     }
 
-    /// Returns whether the next attempt may follow quickly, which requires a validated name or status 404.
-    fn record_refusal(&mut self, failure: &AcmeFailure, may_replace: bool) -> bool {
-        let Some(mut order) = self
-            .order
-            .take()
-            .filter(|order| order.key.is_some() || failure.is_not_found)
-        else {
-            return false;
-        };
-        if order.refusals >= ORDER_REFUSALS_MAX {
-            return may_replace;
-        }
-        order.refusals += 1;
-        self.order = Some(order);
-        true
+    /// Returns whether the order stays open, which requires a validated name or status 404.
+    fn record_refusal(&mut self, failure: &AcmeFailure) -> bool {
+        self.order.take_if(|order| {
+            order.refusals = order.refusals.saturating_add(1);
+            order.refusals > ORDER_REFUSALS_MAX || (order.key.is_none() && !failure.is_not_found)
+        });
+        self.order.is_some()
     }
 
     /// A name that keeps failing has no priority, because it could always be overdue.
@@ -306,6 +297,49 @@ impl NameState {
             .as_ref()
             .filter(|certificate| certificate.file.directory == directory)
     }
+}
+
+impl WaitFile {
+    /// If the settings have changed since the failure, keeps only the wait that the authority requires.
+    pub(super) fn follow_settings(&mut self, digest: &str) {
+        // Without a digest, `required_until` is unknown too, so only the wait after a plain refusal can end.
+        let is_plain = self.transient_failures == 0 && !self.is_failed_challenge;
+        if self.settings.as_ref().map_or(is_plain, |old| old != digest) {
+            (self.failures, self.early_failures, self.new_orders) = (0, 0, 0);
+            self.until = self.required_until.max(self.failed_at);
+        }
+    }
+
+    /// Returns the seconds to wait.
+    fn count_refusal(&mut self, costs_certificate: bool) -> u64 {
+        (self.transient_failures, self.new_orders) = (0, 0);
+        let Some(secs) = EARLY_WAITS_SECS.get(self.early_failures as usize) else {
+            self.failures = self.failures.saturating_add(1);
+            return REFUSAL_WAITS.delay(self.failures - 1).as_secs();
+        };
+        self.early_failures += 1;
+        // Let's Encrypt issues only five certificates for a name in a week.
+        if costs_certificate {
+            self.early_failures = EARLY_FAILURES;
+        }
+        *secs
+    }
+}
+
+/// Returns a text that changes with each setting that can cause a failure, and reveals none.
+pub(super) fn settings_digest(wanted: &WantedCertificates) -> Option<String> {
+    let AcmeSettings {
+        directory,
+        contact,
+        directory_ca,
+        binding,
+    } = wanted.settings.as_ref()?;
+    let binding = binding.as_ref().map(|it| (&it.kid, &it.key));
+    let modes = [wanted.is_shared, wanted.expects_http];
+    let roots = Vec::from_iter(directory_ca.iter().flatten().map(|root| &root[..]));
+    let text = serde_json::json!([directory, contact, roots, binding, modes]).to_string();
+    let digest = digest::digest(&digest::SHA256, text.as_bytes());
+    Some(data_encoding::HEXLOWER.encode(digest.as_ref()))
 }
 
 /// The pauses that apply to all names, so that the rate of failing requests does not grow with their number.
@@ -346,7 +380,7 @@ impl AuthorityPauses {
                 self.outages = outages.saturating_add(1);
                 pause_secs(&QUICK_WAITS, outages, failure)
             }
-            AcmeFailureKind::Delay => DELAY_PAUSE_SECS,
+            AcmeFailureKind::Delay | AcmeFailureKind::Limit => DELAY_PAUSE_SECS,
             AcmeFailureKind::Refusal => REFUSAL_PAUSE_SECS,
         });
         // An order that was already open must not end the pause that another one has caused.

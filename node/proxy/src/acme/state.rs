@@ -98,12 +98,14 @@ pub(super) struct OrderFile {
 }
 
 /// `sites/NAME/wait.json`, which exists if the last attempt failed.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct WaitFile {
     pub(super) directory: String,
+    /// The digest of the ACME settings of the failed attempt. Versions up to 0.4 store none.
+    pub(super) settings: Option<String>,
     /// The number of refusals since the last certificate, without the early failures.
     pub(super) failures: u32,
-    /// The number of failed validations that were retried early. Earlier versions would wait for hours if `failures`
+    /// The number of refusals that were retried early. Earlier versions would wait for hours if `failures`
     /// included them.
     #[serde(default)]
     pub(super) early_failures: u32,
@@ -121,6 +123,12 @@ pub(super) struct WaitFile {
     pub(super) is_superseded: bool,
     pub(super) failed_at: i64,
     pub(super) until: i64,
+    /// The end of the part of the wait that `Retry-After` or the limit of failed validations requires.
+    #[serde(default)]
+    pub(super) required_until: i64,
+    /// The times of the last failed validations at this proxy, the latest first.
+    #[serde(default)]
+    pub(super) failed_validations: Vec<i64>,
     pub(super) error: String,
 }
 

@@ -51,13 +51,13 @@ async fn retries_after_404_end_and_do_not_blame_the_ingress() -> Result {
     mesh.start_proxy(&tables)?;
     for attempt in 1.. {
         mesh.nodes[0].wait_for_log(FAILED)?;
-        if read_json(&mesh, &state_file("shop", "wait"))?["failures"] == 1 {
+        if read_json(&mesh, &state_file("shop", "wait"))?["early_failures"] == 1 {
             break;
         }
-        assert!(attempt < 22);
+        assert!(attempt < 11);
         skip_wait(&mut mesh, &tables)?;
     }
-    assert_eq!(pebble.requests(), [1, 2]);
+    assert_eq!(pebble.requests(), [1, 1]);
     wait_for_problems(&mesh, &["certificates"]).await?;
     let status = mesh
         .curl(&format!("http://{}/api/v1/status", mesh.plain), &[])?
@@ -88,5 +88,24 @@ async fn signatures_are_awaited_together_and_survive_a_crash() -> Result {
     mesh.nodes[0].wait_for_logs(ISSUED, 3)?;
     assert_trusted(&mesh, "shop");
     assert_eq!(pebble.requests(), [1, 3]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_order_is_polled_after_409_for_its_challenge() -> Result {
+    let (mut mesh, address) = (Websites::new()?, free_port()?);
+    let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
+    inject(
+        &mesh,
+        &json!({ "/chalZ/": problem(409, "conflict", &json!({})) }),
+    )?;
+    let front = pebble.start_front(&mesh, address)?;
+    mesh.start_proxy(&pebble.tables_through(&mesh, address, &["shop"]))?;
+    probe::until("two polls", || {
+        front.log().matches("/my-order/").count() >= 2
+    })
+    .await?;
+    assert_eq!(front.log().matches("/chalZ/").count(), 1);
+    assert!(!mesh.nodes[0].log().contains(FAILED));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `mesh certs retry` at a single proxy.
+//! How an operator ends the waits of a single proxy.
 
 use super::*;
 
@@ -48,4 +48,28 @@ async fn an_operator_retries_failed_orders() -> Result {
     expect(&[], 0, "has no failed ACME order", 4)?;
     assert!(mesh.nodes[0].log().contains("acme_retry"));
     wait_for_problems(&mesh, &[]).await
+}
+
+#[tokio::test]
+async fn a_corrected_contact_ends_the_wait() -> Result {
+    let (mut mesh, address) = (Websites::new()?, free_port()?);
+    let pebble = Pebble::start(&mesh, free_port()?, NINETY_DAYS)?;
+    inject(
+        &mesh,
+        &json!({ "ops@": problem(400, "invalidContact", &json!({})) }),
+    )?;
+    let _front = pebble.start_front(&mesh, address)?;
+    let tables = pebble.tables_through(&mesh, address, &["shop"]);
+    mesh.start_proxy(&tables)?;
+    mesh.nodes[0].wait_for_log(FAILED)?;
+    let file = state_file("shop", "wait");
+    let mut wait = read_json(&mesh, &file)?;
+    assert_eq!(wait["until"], wait["failed_at"].as_i64().unwrap() + 60);
+    wait["until"] = json!(u32::MAX);
+    mesh.write(&file, &wait.to_string())?;
+
+    restart(&mut mesh, &tables.replace("ops@", "web@"))?;
+    mesh.nodes[0].wait_for_log(ISSUED)?;
+    assert_trusted(&mesh, "shop");
+    Ok(())
 }

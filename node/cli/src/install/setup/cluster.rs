@@ -209,8 +209,21 @@ fn add_shared(
             quoted(email)
         );
         add_ingresses(plan, host, ip, &tls);
+        if is_refused_contact(acme, email) {
+            plan.notices.push(format!(
+                "Let's Encrypt refuses example addresses such as {email}, so sites will get no certificate: repeat \
+                 this command with your own address in --email, and with --replace"
+            ));
+        }
     }
     Ok(())
+}
+
+fn is_refused_contact(acme: &str, email: &str) -> bool {
+    let email = email.to_ascii_lowercase();
+    let examples = ["@example.com", "@example.net", "@example.org"];
+    (acme == "letsencrypt" || acme.contains(".api.letsencrypt.org/"))
+        && examples.iter().any(|domain| email.ends_with(domain))
 }
 
 /// Returns `None` unless the proxy has a valid config.
@@ -368,6 +381,19 @@ fn add_ingresses(plan: &mut Plan, host: &Host, ip: IpAddr, tls: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_lets_encrypt_refuses_example_addresses() {
+        let staging = "https://acme-staging-v02.api.letsencrypt.org/directory";
+        for (acme, email, expected) in [
+            ("letsencrypt", "ops@example.com", true),
+            (staging, "ops@Example.ORG", true),
+            ("https://ca.test/directory", "ops@example.com", false),
+            ("letsencrypt", "ops@my-example.com", false),
+        ] {
+            assert_eq!(is_refused_contact(acme, email), expected, "{acme} {email}");
+        }
+    }
 
     #[test]
     fn cluster_is_named_after_the_domain() {

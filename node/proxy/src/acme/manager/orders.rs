@@ -8,6 +8,7 @@ use super::{ACCOUNT, AcmeAuthority, CERTIFICATE, LOG_TARGET, ORDER, OrderManager
 use crate::acme::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
 use crate::acme::offers::ClaimGuard;
 use crate::acme::order::OrderAttempt;
+use crate::acme::schedule::settings_digest;
 use crate::acme::state::{AccountFile, SiteCertificate};
 
 /// The most orders that are awaited at once. Let's Encrypt allows an account 300.
@@ -143,7 +144,8 @@ impl OrderManager {
             if issued.renewal.renew_at() <= now {
                 return Err(AcmeFailure::refusal(
                     "the new certificate is already due for renewal: check this host's clock",
-                ));
+                )
+                .at(AttemptStage::Issued));
             }
             known.wait = None;
             Ok(until)
@@ -159,6 +161,7 @@ impl OrderManager {
                 .client
                 .take_if(|_| failure.kind == AcmeFailureKind::Outage);
             let wait = known.record_failure(&authority.settings.directory, &failure, now);
+            wait.settings = settings_digest(&self.wanted);
             (wait.error.clone(), format_utc(wait.until))
         });
         if known.order != order {

@@ -2,9 +2,9 @@
 
 use mesh_proto::sorted::SortedMap;
 
-use super::AcmeFailureKind::{Delay, Outage, Refusal};
+use super::AcmeFailureKind::{Delay, Limit, Outage, Refusal};
 use super::AcmeTask::{Order, QueryRenewal};
-use super::AttemptStage::{Account, NewOrder, StoredOrder};
+use super::AttemptStage::{Account, Issued, NewOrder, StoredOrder};
 use super::*;
 use crate::acme::renewal::tests::suggest;
 use crate::acme::state::tests::certificate_json;
@@ -46,11 +46,13 @@ fn waits_and_pauses_depend_on_the_failure() {
         (Outage, Some(0), 4, 4),
         (Outage, Some(120), 121, 121),
         (Outage, Some(86_400), 86_401, 3600),
-        (Refusal, None, 3600, 1),
+        (Refusal, None, 60, 1),
         (Outage, None, 2, 2),
         (Delay, None, 4, 5),
         (Delay, Some(7200), 7201, 5),
-        (Refusal, None, 7200, 1),
+        (Refusal, None, 300, 1),
+        (Limit, None, 900, 5),
+        (Refusal, None, 3600, 1),
     ] {
         let failure = failure(kind, retry_after);
         let now = pauses.all_until;
@@ -107,6 +109,37 @@ fn requested_attempts_are_counted_but_cause_no_long_wait() {
     });
     assert_eq!(waits, [60, 300, 900, 3600, 3600, 3600]);
     assert_eq!(known.record_failure("ca", &failure, 0).until, 7200);
+}
+
+#[test]
+fn new_settings_end_no_wait_that_the_authority_requires() {
+    for (failure, digest, expected) in [
+        (failure(Refusal, None), "old", [60, 300, 900, 3600, 7200]),
+        (failure(Refusal, None), "new", [0; 5]),
+        (failure(Delay, Some(99)), "new", [100; 5]),
+        (AcmeFailure::validation(None), "new", [0, 0, 0, 0, 3600]),
+    ] {
+        let mut known = NameState::default();
+        let waits = [(); 5].map(|()| {
+            let wait = known.record_failure("ca", &failure, 0);
+            wait.settings = Some("old".into());
+            wait.follow_settings(digest);
+            known.order_due("ca", 0)
+        });
+        assert_eq!(waits, expected, "{failure:?}");
+    }
+}
+
+#[test]
+fn a_useless_certificate_has_one_early_retry_and_leaves_those_of_validations() {
+    let mut known = NameState::default();
+    let (useless, invalid) = (
+        failure(Refusal, None).at(Issued),
+        AcmeFailure::validation(None),
+    );
+    let failures = [&useless, &useless, &invalid, &invalid];
+    let waits = failures.map(|it| known.record_failure("ca", it, 0).until);
+    assert_eq!(waits, [60, 3600, 60, 300]);
 }
 
 #[test]
@@ -177,6 +210,7 @@ fn finalized_orders_outlast_failures() {
     for (key, kind, expected) in [
         (None, Refusal, 0),
         (None, Outage, 100),
+        (None, Limit, 100),
         (Some("key"), Refusal, 10),
         (Some("key"), Outage, 100),
         (Some("key"), Delay, 100),
@@ -188,7 +222,7 @@ fn finalized_orders_outlast_failures() {
         let survived = (0..100).take_while(|_| {
             let failure = failure(kind, None).at(StoredOrder);
             let until = known.record_failure("ca", &failure, 0).until;
-            assert_eq!(until == 3600, key.is_none() && kind == Refusal);
+            assert!(until <= 60 || kind == Limit);
             known.order.is_some()
         });
         assert_eq!(survived.count(), expected, "{key:?} {kind:?}");
@@ -205,7 +239,7 @@ fn old_orders_that_fail_are_replaced() {
         (Some("key"), Delay, StoredOrder, DAY, false, 2),
         (Some("key"), Refusal, StoredOrder, DAY, false, 2),
         (None, Outage, StoredOrder, DAY, false, 2),
-        (None, Refusal, StoredOrder, DAY, false, 3600),
+        (None, Refusal, StoredOrder, DAY, false, 60),
     ] {
         let mut known = NameState {
             order: order(None, key),
@@ -221,7 +255,7 @@ fn old_orders_that_fail_are_replaced() {
 #[test]
 fn refused_downloads_cause_no_loop_of_orders() {
     let mut known = NameState::default();
-    for expected in [60, 3600, 60, 7200] {
+    for expected in [60, 3600, 7200] {
         known.order = order(None, Some("key"));
         for stage in [NewOrder].into_iter().chain([StoredOrder; 10]) {
             known.record_failure("ca", &failure(Refusal, None).at(stage), 0);
@@ -236,7 +270,7 @@ fn certificates_of_peers_cause_no_loop_of_orders() {
     for (now, is_revoked, due) in [
         (DAY, false, 60 * DAY),
         (DAY, true, DAY + 3600),
-        (70 * DAY, false, 70 * DAY + 3600),
+        (70 * DAY, false, 70 * DAY + 60),
     ] {
         let mut known = NameState::default();
         known.record_failure("ca", &failure(Refusal, None), now);
@@ -262,7 +296,7 @@ fn only_current_orders_are_resumed() {
 fn waits_of_another_directory_or_a_wrong_clock_are_ignored() {
     let mut known = NameState::default();
     known.record_failure("ca", &failure(Refusal, None), 9 * DAY);
-    assert_eq!(known.order_due("ca", 9 * DAY), 9 * DAY + 3600);
+    assert_eq!(known.order_due("ca", 9 * DAY), 9 * DAY + 60);
     assert_eq!(known.order_due("another", 9 * DAY), 0);
     assert_eq!(known.order_due("ca", DAY), 0);
 }
