@@ -116,7 +116,7 @@ pub use sections::agent_choice::{AgentChoice, Preference};
 pub use sections::auth::{AuthFile, AuthSpec};
 pub use sections::authorities::Authorities;
 pub use sections::backend::{AgentSelector, Backend, ProxyVersion};
-pub use sections::clients::ClientNetworks;
+pub use sections::clients::{ClientNetworks, RefusedAddress};
 pub use sections::common::CommonSpec;
 pub use sections::error_page::{ErrorPage, InvalidErrorPage, Placeholder};
 pub use sections::header_edits::HeaderEdits;

@@ -8,6 +8,7 @@
 //! | `metrics.rs` | the metrics, the traffic by name, and the results of requests |
 //! | `disconnect.rs` | the reasons for which connections of agents end |
 //! | `member_state.rs` | what the states and generations of proxies mean |
+//! | `rate.rs` | a rate limiter |
 //! | `source.rs` | groups addresses into clients |
 //! | `spread.rs` | spreads reconnects over time |
 //! | `state_file.rs` | saves a value after each change |
@@ -18,6 +19,7 @@ pub(crate) mod environment;
 pub(crate) mod lifecycle;
 pub(crate) mod member_state;
 pub(crate) mod metrics;
+pub(crate) mod rate;
 pub(crate) mod settings;
 pub(crate) mod source;
 pub(crate) mod spread;

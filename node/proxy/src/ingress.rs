@@ -8,6 +8,7 @@ mod bandwidth;
 mod capacity;
 mod certificates;
 mod client_hello;
+mod client_rates;
 mod counting;
 mod gateway;
 mod http;
@@ -23,6 +24,7 @@ mod tcp;
 mod tls;
 mod tls_context;
 mod udp;
+mod visitors;
 
 use std::io;
 use std::net::SocketAddr;
@@ -31,7 +33,6 @@ use std::time::Duration;
 
 use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, LoginUrl, Site};
 use mesh_core::link::flow::NodePorts;
-use mesh_core::observe::metrics::GaugeGuard;
 use mesh_io::forward::{self, ForwardError};
 use mesh_io::live::Live;
 use mesh_io::net::Socket;
@@ -43,6 +44,8 @@ use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio_util::sync::CancellationToken;
 
+use self::capacity::ConnectionPermit;
+pub(super) use self::client_rates::ClientRates;
 pub(super) use self::http::target_tls;
 use self::ports::{BoundPorts, Listeners};
 use self::running::{ConfigEntry, PreparedIngress};
@@ -113,7 +116,11 @@ trait ServeConnection: Sized + Send + Sync + 'static {
 
     /// Serves one connection to its end. When the ingress is leaving, the connection ends as soon
     /// as it is idle.
-    fn serve(self: Arc<Self>, socket: Box<dyn Socket>) -> impl Future<Output = ()> + Send;
+    fn serve(
+        self: Arc<Self>,
+        socket: Box<dyn Socket>,
+        permit: ConnectionPermit,
+    ) -> impl Future<Output = ()> + Send;
 
     /// Runs in parallel with the connections, and is stopped after the last of them.
     fn background(self: Arc<Self>) -> impl Future<Output = ()> + Send {
@@ -137,6 +144,7 @@ pub(super) struct IngressContext {
     pub(super) acme: Arc<Acme>,
     pub(super) shards: Arc<Shards>,
     pub(super) udp_ports: Arc<NodePorts>,
+    pub(super) client_rates: ClientRates,
     /// The ingresses of the current config.
     pub(super) running: Live<Vec<Weak<Ingress>>>,
 }
@@ -162,6 +170,8 @@ pub(super) struct Ingress {
     header_warnings: Mutex<Throttle>,
     bandwidth: bandwidth::BandwidthLimit,
     capacity: capacity::Capacity,
+    /// Only the kind `sites` has any.
+    visitors: visitors::Visitors,
     /// Only the kinds `tcp` and `udp` record any.
     outcomes: Arc<OutcomeCounters>,
 }
@@ -277,15 +287,13 @@ async fn serve<S: ServeConnection>(
         };
         match accepted {
             (offset, Ok(socket)) => {
-                let permit = ingress.count_connection();
+                let permit = ingress.count_connection(&connections);
                 let (ingress, server) = (ingress.clone(), server.for_port(offset));
-                let counted = GaugeGuard::new(&connections);
                 let serve = move |socket| async move {
                     let socket = ingress.accept_proxy_header(socket).await;
                     if let Some(socket) = socket {
-                        server.serve(ingress.bandwidth.apply(socket)).await;
+                        server.serve(ingress.bandwidth.apply(socket), permit).await;
                     }
-                    drop((permit, counted));
                 };
                 if shards.count() == 1 {
                     tasks.spawn_until(cut, serve(socket));

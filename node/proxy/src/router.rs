@@ -35,6 +35,7 @@
 //! | `journal.rs` | records the hops that a dial tried, for `mesh explain` |
 //! | `stream_route.rs` | the hop of an open stream, and how long data takes to its agent |
 //! | `stream_waits.rs` | the dials that wait for a stream |
+//! | `room.rs` | takes a stream from an address that has most of them |
 //! | `trace.rs` | trace ids, which all nodes on the path of a dial log |
 
 mod balance;
@@ -55,6 +56,7 @@ mod record;
 pub(crate) mod refusals;
 mod request;
 mod revocation;
+pub(crate) mod room;
 mod search;
 pub(crate) mod signer;
 mod stalls;
@@ -66,7 +68,7 @@ mod trace;
 mod usage;
 mod verdict;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use mesh_core::link::dial::EarlyBytes;
 use mesh_core::link::hooks::DialInfo;
@@ -139,6 +141,7 @@ pub(super) struct Router {
     pub(super) stream_waits: Arc<StreamWaits>,
     /// The requests of the sites with `requests_max`, at all ingresses.
     pub(super) site_requests: Slots,
+    pub(super) room: OnceLock<Weak<dyn room::MakeRoom>>,
     pub(super) traces: Traces,
     pub(super) refusals: Refusals,
     pub(super) streams: Arc<Streams>,
@@ -167,6 +170,7 @@ impl Router {
             budget,
             stream_waits: Arc::default(),
             site_requests: Slots::default(),
+            room: OnceLock::new(),
             traces: Traces::new(&env.random),
             refusals: Refusals::default(),
             streams: Streams::new(

@@ -51,7 +51,7 @@ use crate::directory::agent_connection::AgentConnections;
 use crate::directory::members::Mesh;
 use crate::directory::peer_links::PeerLinks;
 use crate::health::isolation::IsolationMonitor;
-use crate::ingress::{self, IngressContext, Ingresses, Shards};
+use crate::ingress::{self, ClientRates, IngressContext, Ingresses, Shards};
 use crate::listen::admission::Admission;
 use crate::listen::websocket::WebSocketServer;
 use crate::listen::{listen, server_config};
@@ -245,6 +245,7 @@ impl Proxy {
         let acme = Arc::new(Acme::new());
         let context = IngressContext {
             running: Live::new(Vec::new()),
+            client_rates: ClientRates::default(),
             udp_ports: NodePorts::new(env.node_metrics.flows.clone()),
             acme: acme.clone(),
             websocket: websocket.clone(),

@@ -1,4 +1,4 @@
-//! `allow_from`. curl chooses its address with `--interface`.
+//! `allow_from` and `deny_from`. curl chooses its address with `--interface`.
 
 use anyhow::ensure;
 use mesh_harness::binary::free_port;
@@ -68,8 +68,9 @@ async fn connections_are_admitted_by_the_address_of_their_client() -> Result {
         &format!("ssl_certificate {dir}/web.pem; ssl_certificate_key {dir}/web.key; return 200;"),
     )?;
     let (port, target) = (free_port()?, nginx.addr);
-    let tcp =
-        |more| tcp_port(port, "a1", target) + &format!("accept_proxy = ['127.0.0.9']\n{more}\n");
+    let tcp = |more: &str| {
+        tcp_port(port, "a1", target) + &format!("accept_proxy = ['127.0.0.9']\n{more}\n")
+    };
     mesh.write("conf.d/tcp.toml", &tcp(OFFICE))?;
     mesh.start(&[
         ingress(mesh.secure, ""),
@@ -95,9 +96,60 @@ async fn connections_are_admitted_by_the_address_of_their_client() -> Result {
         stream.write_all(request.as_bytes()).await?;
         assert_eq!(stream.read_u8().await.is_ok(), is_admitted, "{client}");
     }
-    mesh.write("conf.d/tcp.toml", &tcp("allow_from = ['127.0.0.1']"))?;
-    probe::eventually("the new list applies", || async {
-        ensure!(is_admitted(&forwarded, "127.0.0.1") && !is_admitted(&forwarded, "127.0.0.8"));
+    for (key, admitted, refused) in [
+        ("allow_from", "127.0.0.1", "127.0.0.8"),
+        ("deny_from", "127.0.0.8", "127.0.0.1"),
+    ] {
+        mesh.write("conf.d/tcp.toml", &tcp(&format!("{key} = ['127.0.0.1']")))?;
+        probe::eventually("the new list applies", || async {
+            ensure!(is_admitted(&forwarded, admitted) && !is_admitted(&forwarded, refused));
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_spelling_of_a_path_avoids_a_denial_or_a_rate() -> Result {
+    let (web, mut mesh) = (web::start().await?, Websites::new()?);
+    mesh.start(&[
+        ingress(
+            mesh.plain,
+            "trusted_proxies = ['127.0.0.1']\ndeny_from = ['198.51.100.0/24']",
+        ),
+        site("shop", web.addr, ""),
+        site(
+            "shop",
+            web.addr,
+            &format!("path = '/admin'\n{OFFICE}\ndeny_from = ['192.0.2.7']"),
+        ),
+        site(
+            "shop",
+            web.addr,
+            "path = '/login'\nclient_requests_per_second = 1",
+        ),
+    ])?;
+    for (path, client, status) in [
+        ("/", "198.51.100.1", 403),
+        ("/", "::ffff:198.51.100.1", 403),
+        ("/", "192.0.2.7", 200),
+        ("/admin", "192.0.2.6", 200),
+        ("/admin", "192.0.2.7", 403),
+        ("/%61dmin", "192.0.2.7", 400),
+        ("/login", "192.0.2.6", 200),
+        ("/%6cogin", "192.0.2.6", 400),
+    ] {
+        let reply = mesh.curl(
+            &mesh.http("shop", path),
+            &[&format!("-HX-Forwarded-For:{client}")],
+        )?;
+        assert_eq!(reply.status, status, "{path} {client}");
+        assert_eq!(reply.body.contains("deny_from"), status == 403);
+    }
+    probe::eventually("the rate is exceeded", || async {
+        let reply = mesh.curl(&mesh.http("shop", "/login"), &[])?;
+        ensure!(reply.status == 429 && reply.header("retry-after") == "1");
         Ok(())
     })
     .await

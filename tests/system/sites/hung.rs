@@ -1,5 +1,7 @@
 //! An application that hangs affects only its own clients.
 
+mod visitors;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -58,6 +60,10 @@ struct HungSite {
 
 /// `ingress` and `sites` are further keys.
 fn config(world: &World, way: &WayIn, ingress: &str, sites: &str) -> Result<Settings> {
+    settings(world, Kind::Proxy, &config_text(way, ingress, sites))
+}
+
+fn config_text(way: &WayIn, ingress: &str, sites: &str) -> String {
     let mut text = format!(
         "role = 'proxy'\n[[ingress]]\nlisten = '0.0.0.0:80'\n{OPEN}\n{}\n{ingress}\n\
          [[ingress]]\nkind = 'tcp'\nlisten = '0.0.0.0:81'\n{OPEN}\nagent = 'a-1'\ntarget = '127.0.0.1:1'\n",
@@ -74,7 +80,7 @@ fn config(world: &World, way: &WayIn, ingress: &str, sites: &str) -> Result<Sett
             "[[site]]\nname = 'hung'\npath = '/{path}'\nagent = '{agent}'\ntarget = '127.0.0.1:1'\n"
         );
     }
-    settings(world, Kind::Proxy, &text)
+    text
 }
 
 impl HungSite {

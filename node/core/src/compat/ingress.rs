@@ -98,6 +98,7 @@ impl From<IngressConfig> for IngressSpec {
             has_proxy_certificate: false,
             auth: config.auth.into(),
             allow_from: ClientNetworks::default(),
+            deny_from: ClientNetworks::empty(),
             protocol,
         }
     }

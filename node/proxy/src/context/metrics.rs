@@ -66,6 +66,7 @@ pub struct ProxyMetrics {
     pub(crate) request_duration: Histogram,
     ingress_connections: IntGaugeVec,
     ingress_connections_max: IntGaugeVec,
+    pub(crate) displaced: IntCounter,
     handshakes_refused: IntCounterVec,
     /// Handshakes answered with Retry.
     pub handshakes_retried: IntCounter,
@@ -377,6 +378,11 @@ impl ProxyMetrics {
             ingress_connections_max: per_ingress(
                 "mesh_ingress_connections_max",
                 "Maximum number of concurrent connections of an ingress (ingress.connections_max); further ones wait.",
+            )?,
+            displaced: metrics::counter(
+                registry,
+                "mesh_ingress_displaced_total",
+                "Connections that were closed to make room for visitors from other addresses (ingress.make_room).",
             )?,
             handshakes_refused: metrics::counter_vec(
                 registry,

@@ -1,18 +1,31 @@
 //! The `connections_max` of a TCP ingress, and its division among sites and targets.
 
-use std::sync::Arc;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use mesh_core::config::IngressProtocol;
 use mesh_io::changes::Changes;
-use mesh_io::slots::{Application, Slot, SlotLimit, Slots};
+use mesh_io::ports::file_limits;
+use mesh_io::slots::{Application, ApplicationId, Slot, SlotLimit, Slots};
+use parking_lot::Mutex;
+use prometheus::IntGauge;
+use tokio::sync::Semaphore;
 
 use super::{Ingress, IngressSettings};
+use crate::router::room;
 
 /// How long a request waits when its application has its share. This serves a burst. A longer wait would occupy the
 /// connections that are kept for other applications.
 const SLOT_WAIT: Duration = Duration::from_secs(1);
+
+/// The most connections beyond `connections_max`: those that wait, and those that no site has admitted yet. They take
+/// at most a quarter of the open files.
+static EXTRA_MAX: LazyLock<usize> = LazyLock::new(|| {
+    let files = file_limits().map_or(u64::MAX, |limits| limits.soft);
+    usize::try_from(files / 4).unwrap_or(usize::MAX).min(1280)
+});
 
 /// An application may not take another connection of the ingress.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +38,11 @@ pub(super) struct IngressFull;
 #[derive(Debug, Default)]
 pub(super) struct Capacity {
     open: AtomicUsize,
-    closed: Changes,
+    extra: AtomicUsize,
+    waiting: AtomicUsize,
+    front: QueueFront,
+    /// Notified when the ingress may be able to accept or admit another connection.
+    pub(super) changes: Changes,
     /// Whether less than a tenth was free when the ingress last looked for room.
     was_nearly_full: AtomicBool,
     became_nearly_full: Changes,
@@ -34,13 +51,32 @@ pub(super) struct Capacity {
 }
 
 /// Counts a connection until it is dropped.
-pub(super) struct ConnectionPermit(Arc<Ingress>);
+#[derive(Debug)]
+pub(super) struct ConnectionPermit {
+    pub(super) ingress: Arc<Ingress>,
+    gauge: IntGauge,
+    /// A full `sites` ingress has accepted the connection only to learn its address.
+    is_extra: AtomicBool,
+}
+
+/// One permit, which waiting connections get in the order of their arrival.
+#[derive(Debug)]
+struct QueueFront(Semaphore);
+
+impl Default for QueueFront {
+    fn default() -> Self {
+        Self(Semaphore::new(1))
+    }
+}
+
+/// Counts a waiting connection until it is dropped.
+struct Waiting<'a>(&'a Capacity);
 
 impl Ingress {
     /// Completes when another connection may be accepted. Call it again after a reload.
     pub(super) async fn wait_for_room(&self) {
         let capacity = &self.capacity;
-        let mut closed = capacity.closed.watch();
+        let mut changes = capacity.changes.watch();
         loop {
             let is_nearly_full = self.is_nearly_full();
             if !capacity
@@ -50,16 +86,39 @@ impl Ingress {
             {
                 capacity.became_nearly_full.notify();
             }
-            if capacity.open.load(Ordering::Acquire) < self.connections_max() {
+            if self.has_room()
+                || (capacity.extra.load(Ordering::Acquire) < *EXTRA_MAX && self.can_make_room(None))
+            {
                 return;
             }
-            closed.changed().await;
+            changes.changed().await;
         }
     }
 
-    pub(super) fn count_connection(self: &Arc<Self>) -> ConnectionPermit {
-        self.capacity.open.fetch_add(1, Ordering::AcqRel);
-        ConnectionPermit(self.clone())
+    pub(super) fn count_connection(self: &Arc<Self>, gauge: &IntGauge) -> ConnectionPermit {
+        self.capacity.extra.fetch_add(1, Ordering::AcqRel);
+        let permit = ConnectionPermit {
+            ingress: self.clone(),
+            gauge: gauge.clone(),
+            is_extra: AtomicBool::new(true),
+        };
+        if self.has_room()
+            || !matches!(
+                self.settings().config.protocol,
+                IngressProtocol::Sites { .. }
+            )
+        {
+            permit.admit();
+        }
+        permit
+    }
+
+    fn has_room(&self) -> bool {
+        self.capacity.waiting.load(Ordering::Acquire) == 0 && !self.is_full()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.capacity.open.load(Ordering::Acquire) >= self.connections_max()
     }
 
     /// Whether less than a tenth of the connections is free.
@@ -82,7 +141,11 @@ impl Ingress {
     }
 
     /// Counts a connection as used by `application` until the slot is dropped.
-    pub(super) async fn take_slot(&self, application: Application) -> Result<Slot, IngressFull> {
+    pub(super) async fn take_slot(
+        &self,
+        application: Application,
+        client: Option<IpAddr>,
+    ) -> Result<Slot, IngressFull> {
         // The slots alone could overstate the use, because an HTTP/2 connection can count for several applications.
         let limit = if self.is_nearly_full() && self.has_several_applications() {
             let capacity = self.connections_max();
@@ -93,6 +156,12 @@ impl Ingress {
         } else {
             SlotLimit::Unlimited
         };
+        let make_room = |capacity| {
+            client.is_some_and(|client| self.free_slot(application.target, capacity, client))
+        };
+        if let Some(slot) = room::take_now(&self.capacity.busy, application, limit, make_room) {
+            return Ok(slot);
+        }
         self.capacity
             .busy
             .take(application, limit)
@@ -107,7 +176,7 @@ impl Ingress {
                 .is_some_and(|(_, https)| https.has_several_applications())
     }
 
-    fn connections_max(&self) -> usize {
+    pub(super) fn connections_max(&self) -> usize {
         self.settings().config.connections_max as usize
     }
 }
@@ -129,9 +198,102 @@ impl IngressSettings {
     }
 }
 
+impl ConnectionPermit {
+    pub(super) fn is_extra(&self) -> bool {
+        self.is_extra.load(Ordering::Acquire)
+    }
+
+    /// Counts the connection as open, even if the ingress is full.
+    pub(super) fn admit(&self) {
+        if self.is_extra.swap(false, Ordering::AcqRel) {
+            let capacity = &self.ingress.capacity;
+            capacity.open.fetch_add(1, Ordering::AcqRel);
+            capacity.extra.fetch_sub(1, Ordering::AcqRel);
+            self.gauge.inc();
+        }
+    }
+
+    /// Admits the connection when there is room, after those that came before it. Fails if too many wait, or if the
+    /// ingress is leaving.
+    pub(super) async fn wait_for_turn(&self) -> Result<(), IngressFull> {
+        let (ingress, capacity) = (&self.ingress, &self.ingress.capacity);
+        let (ahead, _waiting) = (
+            capacity.waiting.fetch_add(1, Ordering::AcqRel),
+            Waiting(capacity),
+        );
+        // The last fifth is for visitors from other addresses, which may be behind these in the kernel's queue.
+        if ahead >= *EXTRA_MAX / 5 * 4 {
+            return Err(IngressFull);
+        }
+        let _front = capacity.front.0.acquire().await;
+        let (mut changes, mut reloads) = (capacity.changes.watch(), ingress.settings.changes());
+        while self.is_extra() && ingress.is_full() {
+            tokio::select! {
+                biased;
+                () = ingress.leaving() => return Err(IngressFull),
+                () = changes.changed() => {}
+                () = reloads.changed() => {}
+            }
+        }
+        self.admit();
+        Ok(())
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.fetch_sub(1, Ordering::AcqRel);
+        self.0.changes.notify();
+    }
+}
+
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.0.capacity.open.fetch_sub(1, Ordering::AcqRel);
-        self.0.capacity.closed.notify();
+        let capacity = &self.ingress.capacity;
+        if self.is_extra() {
+            capacity.extra.fetch_sub(1, Ordering::AcqRel);
+        } else {
+            capacity.open.fetch_sub(1, Ordering::AcqRel);
+            self.gauge.dec();
+        }
+        capacity.changes.notify();
+    }
+}
+
+/// The sites for which a connection counts. Concurrent HTTP/2 requests to one site share a slot.
+#[derive(Debug, Default)]
+pub(super) struct ConnectionSlots(Mutex<Vec<(Application, Weak<Slot>)>>);
+
+impl ConnectionSlots {
+    /// Returns the application of the current HTTP/1 request.
+    pub(super) fn application(&self) -> ApplicationId {
+        self.0
+            .lock()
+            .last()
+            .map(|(application, _)| application.site)
+            .unwrap_or_default()
+    }
+
+    pub(super) fn get(&self, application: ApplicationId) -> Option<Arc<Slot>> {
+        let mut slots = self.0.lock();
+        slots.retain(|(_, slot)| slot.strong_count() > 0);
+        slots
+            .iter()
+            .find(|(other, _)| other.site == application)?
+            .1
+            .upgrade()
+    }
+
+    /// Visits the target of each site, with the number of its open requests.
+    pub(super) fn for_each(&self, mut visit: impl FnMut(ApplicationId, usize)) {
+        for (application, slot) in self.0.lock().iter() {
+            visit(application.target, slot.strong_count());
+        }
+    }
+
+    pub(super) fn insert(&self, application: Application, slot: Slot) -> Arc<Slot> {
+        let slot = Arc::new(slot);
+        self.0.lock().push((application, Arc::downgrade(&slot)));
+        slot
     }
 }

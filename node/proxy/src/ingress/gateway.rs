@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::revocation::{AdmittedClient, CurrentStream};
 use super::tls::{ClientTls, ONLY_USERS, has_client_left};
-use super::{Ingress, IngressError, ServeConnection, shards, tcp};
+use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, shards, tcp};
 use crate::access_log::logins::{LoginLog, RefusedLogin, Secret};
 use crate::router::stream::Stream;
 
@@ -66,14 +66,9 @@ impl ServeConnection for Server {
         })
     }
 
-    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>) {
+    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, _permit: ConnectionPermit) {
         let (ingress, peer) = (&self.ingress, socket.peer_addr());
-        if !tcp::admits(
-            ingress,
-            self.kind,
-            &ingress.settings().config.allow_from,
-            &*socket,
-        ) {
+        if !tcp::admits(ingress, self.kind, None, &*socket) {
             return;
         }
         let (socket, tls) = match ingress.accept_tls(socket).await {
@@ -286,14 +281,15 @@ impl Gateway for GatewayClient {
         let client = peer.map(|peer| peer.ip().to_canonical());
         let application = backend.application(None, context.router.cluster());
         *self.slot.lock() = None;
-        let slot = ingress
-            .take_slot(application)
-            .await
-            .map_err(|full| GatewayError::Target {
-                reason: Reason::Overloaded,
-                diagnosis: format!("cannot reach {}: {full}", backend.target).into(),
-                trace: None,
-            });
+        let slot =
+            ingress
+                .take_slot(application, None)
+                .await
+                .map_err(|full| GatewayError::Target {
+                    reason: Reason::Overloaded,
+                    diagnosis: format!("cannot reach {}: {full}", backend.target).into(),
+                    trace: None,
+                });
         *self.slot.lock() = Some(slot.inspect_err(|it| self.report(it))?);
         let is_visitor = ingress.settings().config.auth == AuthSpec::Open
             && !client.is_some_and(|client| client.is_loopback());

@@ -84,7 +84,8 @@ use self::sso::TicketCache;
 use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
 use super::tls::{ClientTls, has_client_left};
-use super::{Ingress, IngressError, ServeConnection, shards};
+use super::visitors::Place;
+use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, shards};
 use crate::access_log::logins::LoginLog;
 
 const LOG_TARGET: &str = "node::proxy::ingress::http";
@@ -111,6 +112,7 @@ impl Server {
         self: Arc<Self>,
         mut socket: Box<dyn Socket>,
         tls: ClientTls,
+        place: Option<&Arc<Place>>,
     ) {
         let peer = socket.peer_addr();
         let preface = tokio::select! {
@@ -121,7 +123,7 @@ impl Server {
         match preface {
             Ok(Ok(Some((first, is_http2)))) => {
                 let state = ConnectionState::new(!is_http2);
-                let user = Arc::new(UserConnection::new(state.clone(), peer, tls));
+                let user = Arc::new(UserConnection::new(state.clone(), peer, tls, place));
                 let served = Box::pin(abortable(
                     self.serve_requests(UserIo::new(socket, first, state), user.clone()),
                 ));
@@ -279,7 +281,7 @@ impl ServeConnection for Server {
         })
     }
 
-    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>) {
+    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, _permit: ConnectionPermit) {
         let peer = socket.peer_addr();
         let (socket, tls) = match self.ingress.accept_tls(socket).await {
             Ok(accepted) => accepted,
@@ -289,7 +291,7 @@ impl ServeConnection for Server {
                 return;
             }
         };
-        self.serve_accepted(socket, tls).await;
+        self.serve_accepted(socket, tls, None).await;
     }
 
     async fn background(self: Arc<Self>) {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use mesh_core::config::secret::Digest;
-use mesh_core::config::{AuthSpec, Backend, ClientNetworks, IngressProtocol, Site};
+use mesh_core::config::{AuthSpec, Backend, IngressProtocol, RefusedAddress, Site};
 use mesh_core::link::final_end;
 use mesh_io::tasks::or_pending;
 use mesh_proto::actor::Actor;
@@ -179,7 +179,10 @@ impl Ingress {
             return Err("the ingress was removed".to_owned());
         }
         let settings = self.settings();
-        check_address(&settings.config.allow_from, client.address)?;
+        settings
+            .config
+            .check_client(client.address)
+            .map_err(describe_refusal)?;
         Ok(settings)
     }
 
@@ -203,7 +206,8 @@ impl Ingress {
         if !is_served || site.redirect().is_some() {
             return Err(SITE_REMOVED.to_owned());
         }
-        check_address(&site.allow_from, client.address)?;
+        site.check_client(client.address)
+            .map_err(describe_refusal)?;
         if client.is_preflight && site.open_preflight {
             return Ok(self.actor(None));
         }
@@ -251,12 +255,6 @@ impl Ingress {
     }
 }
 
-pub(super) fn check_address(
-    allow_from: &ClientNetworks,
-    address: Option<IpAddr>,
-) -> Result<(), String> {
-    if !allow_from.admits(address) {
-        return Err("the client's address is not in allow_from".to_owned());
-    }
-    Ok(())
+pub(super) fn describe_refusal(why: RefusedAddress) -> String {
+    format!("the client's address is {why}")
 }

@@ -21,6 +21,7 @@ use super::bandwidth::BandwidthLimit;
 use super::capacity::Capacity;
 use super::ports::{self, BindError, Binding, BoundPorts};
 use super::tls_context::{ServerContext, TargetConfigs};
+use super::visitors::Visitors;
 use super::{
     Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, https, open_files,
     proxy_protocol, serve, tls, udp,
@@ -59,8 +60,13 @@ pub(crate) struct RunningPort {
 impl Ingresses {
     /// Creates an empty set. Ingresses will be served on `runtime`.
     pub(crate) fn new(context: IngressContext, runtime: Handle) -> Self {
+        let context = Arc::new(context);
+        let _ = context
+            .router
+            .room
+            .set(Arc::<IngressContext>::downgrade(&context));
         Self {
-            context: Arc::new(context),
+            context,
             addresses: Arc::new(Live::new(Vec::new())),
             ports: Arc::new(Live::new(Vec::new())),
             runtime,
@@ -332,6 +338,7 @@ impl ConfigEntry<'_> {
             removed: CancellationToken::new(),
             bandwidth: BandwidthLimit::default(),
             capacity: Capacity::default(),
+            visitors: Visitors::new(),
             outcomes: Arc::default(),
             header_warnings: Mutex::new(Throttle::every(proxy_protocol::WARNING_INTERVAL)),
         });

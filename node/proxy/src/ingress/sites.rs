@@ -7,12 +7,15 @@ use std::sync::Arc;
 use mesh_core::config::{AuthSpec, Backend, SiteScheme};
 use mesh_io::net::Socket;
 use mesh_io::net::rewound::Rewound;
+use mesh_io::tasks::when_woken;
+use mesh_proto::refusal::Reason;
 use tokio::io::AsyncWriteExt as _;
 
 use super::client_hello::{self, Opening};
 use super::revocation::{AdmittedClient, CurrentStream, SiteVisit};
 use super::tls::{ClientTls, has_client_left};
-use super::{Ingress, IngressError, ServeConnection, http, shards, tcp};
+use super::visitors::{Place, Usage};
+use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, http, shards, tcp};
 
 const LOG_TARGET: &str = "node::proxy::ingress::sites";
 
@@ -40,6 +43,48 @@ struct PassthroughSite {
 }
 
 impl Server {
+    async fn serve_at(&self, place: &Arc<Place>, socket: Box<dyn Socket>) {
+        if place.arrive().await.is_err() {
+            return self.refuse_as_full(&*socket);
+        }
+        let peer = socket.peer_addr();
+        let socket = match self.ingress.https_for(peer.map(|peer| peer.ip())) {
+            Some((https, _)) => https.bandwidth.apply(socket),
+            None => socket,
+        };
+        // Boxed, so that the task does not keep the handshake's memory.
+        let accepted = Box::pin(self.accept(socket)).await;
+        match accepted {
+            Ok(Some(SiteConnection::Http(socket, client))) => {
+                self.http
+                    .clone()
+                    .serve_accepted(socket, client, Some(place))
+                    .await;
+            }
+            Ok(Some(SiteConnection::Passthrough(socket, site))) => {
+                if place.enter(peer.map(|peer| peer.ip()), true).await.is_err() {
+                    return self.refuse_as_full(&*socket);
+                }
+                let application = site
+                    .backend
+                    .application(Some(&site.label), self.ingress.context.router.cluster());
+                place.set_usage(Usage::Passthrough(application.target));
+                shards::pin_to_home();
+                Box::pin(self.pass_through(socket, &site)).await;
+            }
+            Ok(None) => {}
+            Err(error) if has_client_left(&error) => {}
+            Err(error) => {
+                tracing::info!(target: LOG_TARGET, listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
+            }
+        }
+    }
+
+    fn refuse_as_full(&self, socket: &dyn Socket) {
+        socket.set_reset_on_close(true);
+        self.ingress.count("sites", None, Some(Reason::Overloaded));
+    }
+
     /// Returns `None` if the client sent nothing, only validated a name or is not admitted, or if the ingress is leaving.
     async fn accept(&self, mut socket: Box<dyn Socket>) -> io::Result<Option<SiteConnection>> {
         let (opening, read) = tokio::select! {
@@ -151,9 +196,7 @@ impl Server {
                 found.as_ref().and_then(|found| site.backend(found.covered)),
             ) {
                 (AuthSpec::Open, Some(backend)) => {
-                    let is_admitted = [&settings.config.allow_from, &site.allow_from]
-                        .into_iter()
-                        .all(|networks| tcp::admits(&self.ingress, "sites", networks, &*socket));
+                    let is_admitted = tcp::admits(&self.ingress, "sites", Some(site), &*socket);
                     let (label, host) = (site.label.clone(), name.clone());
                     let site = PassthroughSite {
                         label,
@@ -200,27 +243,12 @@ impl ServeConnection for Server {
         Ok(Self { ingress, http })
     }
 
-    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>) {
-        let peer = socket.peer_addr();
-        let socket = match self.ingress.https_for(peer.map(|peer| peer.ip())) {
-            Some((https, _)) => https.bandwidth.apply(socket),
-            None => socket,
-        };
-        // Boxed, so that the task does not keep the handshake's memory.
-        let accepted = Box::pin(self.accept(socket)).await;
-        match accepted {
-            Ok(Some(SiteConnection::Http(socket, client))) => {
-                self.http.clone().serve_accepted(socket, client).await;
-            }
-            Ok(Some(SiteConnection::Passthrough(socket, site))) => {
-                shards::pin_to_home();
-                Box::pin(self.pass_through(socket, &site)).await;
-            }
-            Ok(None) => {}
-            Err(error) if has_client_left(&error) => {}
-            Err(error) => {
-                tracing::info!(target: LOG_TARGET, listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
-            }
+    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, permit: ConnectionPermit) {
+        let place = Place::new(permit, socket.peer_addr().map(|peer| peer.ip()));
+        tokio::select! {
+            biased;
+            () = when_woken(place.displaced()) => {}
+            () = self.serve_at(&place, socket) => {}
         }
     }
 

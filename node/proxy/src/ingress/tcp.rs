@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_core::api::kube;
-use mesh_core::config::{AuthSpec, Backend, ClientNetworks, IngressProtocol};
+use mesh_core::config::{AuthSpec, Backend, IngressProtocol, Site};
 use mesh_core::link::dial::EarlyBytes;
 use mesh_io::net::Socket;
 use mesh_proto::actor::Actor;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::revocation::{AdmittedClient, CurrentStream};
 use super::tls::{ClientTls, ONLY_USERS, has_client_left};
-use super::{Ingress, IngressError, ServeConnection, proxy_protocol};
+use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, proxy_protocol};
 use crate::context::metrics::outcomes::Outcome;
 
 const LOG_TARGET: &str = "node::proxy::ingress::tcp";
@@ -37,7 +37,7 @@ impl ServeConnection for Server {
         Arc::new(Self { ingress, offset })
     }
 
-    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>) {
+    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, _permit: ConnectionPermit) {
         let peer = socket.peer_addr();
         // A reload can change the backend, but not the kind.
         let backend = if let IngressProtocol::Tcp(ports) = &self.ingress.settings().config.protocol
@@ -46,12 +46,7 @@ impl ServeConnection for Server {
         } else {
             return;
         };
-        if !admits(
-            &self.ingress,
-            "tcp",
-            &self.ingress.settings().config.allow_from,
-            &*socket,
-        ) {
+        if !admits(&self.ingress, "tcp", None, &*socket) {
             return;
         }
         match self.ingress.accept_tls(socket).await {
@@ -115,21 +110,26 @@ impl Server {
     }
 }
 
-/// Whether the peer is in `networks`. Otherwise this reports the refusal, and dropping the socket resets it.
+/// Whether the ingress and `site` admit the peer. Otherwise this reports the refusal, and dropping the socket resets it.
 pub(super) fn admits(
     ingress: &Ingress,
     kind: &str,
-    networks: &ClientNetworks,
+    site: Option<&Site>,
     socket: &dyn Socket,
 ) -> bool {
     let peer = socket.peer_addr();
-    let is_admitted = networks.admits(peer.map(|peer| peer.ip()));
-    if !is_admitted {
+    let client = peer.map(|peer| peer.ip());
+    let checked = ingress
+        .settings()
+        .config
+        .check_client(client)
+        .and_then(|()| site.map_or(Ok(()), |site| site.check_client(client)));
+    if let Err(why) = checked {
         socket.set_reset_on_close(true);
         ingress.count(kind, None, Some(Reason::NotAllowed));
-        tracing::info!(target: LOG_TARGET, listen = %ingress.name, ?peer, error = "the address is not in allow_from", "refused a connection");
+        tracing::info!(target: LOG_TARGET, listen = %ingress.name, ?peer, error = format!("the address is {why}"), "refused a connection");
     }
-    is_admitted
+    checked.is_ok()
 }
 
 /// Whether a reload has removed the client's authority during its handshake.
@@ -184,7 +184,7 @@ pub(super) async fn forward_to(
         }
     };
     let application = backend.application(site, ingress.context.router.cluster());
-    let _slot = match ingress.take_slot(application).await {
+    let _slot = match ingress.take_slot(application, client).await {
         Ok(slot) => slot,
         Err(error) => {
             count(Some(Reason::Overloaded));

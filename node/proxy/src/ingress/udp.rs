@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::ports::UdpPort;
-use super::revocation::check_address;
+use super::revocation::describe_refusal;
 use super::{Ingress, IngressSettings};
 use crate::context::lifecycle::Phase;
 use crate::router::{DialRequest, FlowVerdict, on_verdict};
@@ -98,7 +98,10 @@ impl Origin {
     /// Checks that the port still admits the client of an open flow, and leads to the agent and the target of its dial.
     fn check_flow(&self, path: UdpPath, dial: &DialRequest) -> Result<(), String> {
         let (settings, router) = (self.ingress.settings(), &self.ingress.context.router);
-        check_address(&settings.config.allow_from, Some(path.remote.ip()))?;
+        settings
+            .config
+            .check_client(Some(path.remote.ip()))
+            .map_err(describe_refusal)?;
         let has_target = spec_of(&settings).is_some_and(|UdpSpec { ports, .. }| {
             ports.choice().includes(&dial.agent, router.cluster())
                 && ports.targets.at(self.offset).target == dial.target
@@ -130,12 +133,15 @@ impl Origin {
 
 impl FlowOrigin for Origin {
     fn admits(&self, path: UdpPath) -> bool {
-        let networks = &self.ingress.settings().config.allow_from;
-        let is_admitted = networks.admits(Some(path.remote.ip()));
-        if !is_admitted {
-            self.refused(path, Reason::NotAllowed, "the address is not in allow_from");
+        let checked = self
+            .ingress
+            .settings()
+            .config
+            .check_client(Some(path.remote.ip()));
+        if let Err(why) = checked {
+            self.refused(path, Reason::NotAllowed, &format!("the address is {why}"));
         }
-        is_admitted
+        checked.is_ok()
     }
 
     fn idle_timeout(&self) -> Duration {

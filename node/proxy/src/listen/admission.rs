@@ -5,46 +5,25 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use certs::{Enrolment, Identity, Kind};
-use governor::{Quota, RateLimiter};
+use governor::Quota;
 use mesh_core::config::{ProxySpec, QuicConfig};
 use mesh_proto::name::Cluster;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
+
+use crate::context::rate::{Limiter, limiter};
 
 /// One user, or the holders of one enrolment file, get this fraction of `quic.connections_max`: one eighth.
 const SHARE: usize = 8;
 
-/// The rate limiter uses tokio's clock, so that it also runs in virtual time.
-#[derive(Debug, Clone, Default)]
-struct TokioClock;
-
-impl governor::clock::Clock for TokioClock {
-    type Instant = std::time::Instant;
-
-    fn now(&self) -> Self::Instant {
-        Instant::now().into_std()
-    }
-}
-
-type HandshakeLimiter = RateLimiter<
-    governor::state::NotKeyed,
-    governor::state::InMemoryState,
-    TokioClock,
-    governor::middleware::NoOpMiddleware<std::time::Instant>,
->;
-
 /// Limits the handshakes of one transport.
 #[derive(Debug)]
-pub(crate) struct HandshakeRate(HandshakeLimiter);
+pub(crate) struct HandshakeRate(Limiter);
 
 impl HandshakeRate {
     pub(crate) fn new(per_second: u32) -> Self {
         let per_second = NonZeroU32::new(per_second).unwrap_or(NonZeroU32::MIN);
-        Self(RateLimiter::direct_with_clock(
-            Quota::per_second(per_second),
-            TokioClock,
-        ))
+        Self(limiter(Quota::per_second(per_second)))
     }
 
     /// Waits until the rate allows a handshake, and counts it.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mesh_core::config::{AgentChoice, AgentSelector, Backend, Preference};
 use mesh_core::link::dial::EarlyBytes;
-use mesh_io::slots::{Application, ApplicationId};
+use mesh_io::slots::Application;
 use mesh_proto::actor::Actor;
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::{AgentRef, NodeName};
@@ -48,7 +48,7 @@ pub(crate) struct Attempts<'a> {
     sticky: Option<IpAddr>,
     client: Option<IpAddr>,
     entry: DialEntry,
-    application: Option<ApplicationId>,
+    application: Option<Application>,
     trace: Option<TraceContext>,
     is_probe: bool,
     /// The part of the deadline that earlier attempts have not used.
@@ -191,7 +191,7 @@ impl Attempts<'_> {
     /// Sets the site or target for which the streams of all attempts count.
     pub(crate) fn with_application(mut self, application: Application) -> Self {
         // Each hop identifies the target itself, because it knows which agent a pattern has selected.
-        self.application = Some(application.site);
+        self.application = Some(application);
         self
     }
 
@@ -414,7 +414,8 @@ impl Attempts<'_> {
                 is_probe: self.is_probe,
                 client: self.client,
                 entry: self.entry.clone(),
-                application: self.application,
+                application: self.application.map(|it| it.site),
+                backend: self.application.map(|it| it.target).unwrap_or_default(),
                 ..DialRequest::of_actor(agent, target, actor, self.time_left, trace)
             },
             started: Instant::now(),

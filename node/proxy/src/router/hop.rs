@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::record::record_end;
 use super::stream::Stream;
-use super::{DialRequest, Refusal, Router, open_streams};
+use super::{DialRequest, Refusal, Router, open_streams, room};
 use crate::context::metrics::Path;
 use crate::directory::agent_connection::AgentConnection;
 use crate::directory::peer_links::PeerLink;
@@ -137,9 +137,18 @@ impl NextHop {
         };
         let wait = until.saturating_duration_since(Instant::now());
         let limit = self.stream_limit(router, request, wait);
-        let slot = connection.slots.take(application, limit);
-        let slot = router.stream_waits.during(slot).await;
-        let slot = slot.ok_or(DialFailure::ApplicationLimit)?;
+        let make_room = |capacity| router.free_stream(request, capacity);
+        let slot = match room::take_now(&connection.slots, application, limit, make_room) {
+            Some(slot) => slot,
+            None => {
+                let slot = connection.slots.take(application, limit);
+                router
+                    .stream_waits
+                    .during(slot)
+                    .await
+                    .ok_or(DialFailure::ApplicationLimit)?
+            }
+        };
         let opening = PendingDial::open(connection, until, &router.env.node_metrics, early);
         let mut pending = router.stream_waits.during(opening).await?;
         pending.set_protocol(

@@ -16,9 +16,10 @@ use crate::config::values::is_loopback;
 use crate::config::{AuthSpec, IngressProtocol, IngressSpec, ProxySpec, Site};
 
 /// The keys of a site that decide who reaches what, besides `auth`.
-const SITE_KEYS: [&str; 12] = [
+const SITE_KEYS: [&str; 13] = [
     "agent",
     "allow_from",
+    "deny_from",
     "http_target",
     "login_url",
     "open_preflight",
@@ -66,11 +67,14 @@ impl AccessRules {
     pub fn of(spec: &ProxySpec) -> Self {
         let (mut rules, mut for_sites) = (Self::default(), Vec::new());
         for ingress in &spec.ingresses {
-            let clients = ingress
+            let mut clients = ingress
                 .allow_from
                 .networks()
                 .map(digest)
                 .unwrap_or_default();
+            if let Some(denied) = ingress.deny_from.non_empty() {
+                let _ = write!(clients, " except {}", digest(denied));
+            }
             if matches!(ingress.protocol, IngressProtocol::Sites { .. }) {
                 for_sites.push((ingress, clients));
             } else {
@@ -173,6 +177,7 @@ impl AccessRules {
             ..Scope::of(&site.name)
         };
         if site.allow_from.is_restricted()
+            || site.deny_from.non_empty().is_some()
             || site.auth.as_ref().is_some_and(|it| *it != AuthSpec::Open)
         {
             scope.protects.clone_from(&site.name);

@@ -18,15 +18,22 @@ use crate::config::{
 pub(super) struct Entrance {
     auth: AuthSpec,
     allow_from: ClientNetworks,
+    deny_from: ClientNetworks,
     /// Empty if there is no fixed one.
     destination: String,
 }
 
 impl Entrance {
-    pub(super) fn new(auth: &AuthSpec, allow_from: &ClientNetworks, destination: String) -> Self {
+    pub(super) fn new(
+        auth: &AuthSpec,
+        allow_from: &ClientNetworks,
+        deny_from: &ClientNetworks,
+        destination: String,
+    ) -> Self {
         Self {
             auth: auth.clone(),
             allow_from: allow_from.clone(),
+            deny_from: deny_from.clone(),
             destination,
         }
     }
@@ -39,8 +46,12 @@ impl Entrance {
             Some(sso) => logins(&sso.people),
             None => clients(&self.auth).to_owned(),
         };
-        match self.allow_from.networks() {
+        let who = match self.allow_from.networks() {
             Some(networks) => format!("{who} in {}", listed(networks)),
+            None => who,
+        };
+        match self.deny_from.non_empty() {
+            Some(networks) => format!("{who} outside {}", listed(networks)),
             None => who,
         }
     }
@@ -78,7 +89,9 @@ impl Entrances {
         };
         self.compare_auth(name, &old.auth, &new.auth);
         let changes = &mut self.changes;
-        for (effect, with, without) in directions(&old.allow_from, &new.allow_from) {
+        let allowed = directions(&old.allow_from, &new.allow_from);
+        let denied = directions(&new.deny_from, &old.deny_from);
+        for (effect, with, without) in allowed.into_iter().chain(denied) {
             changes.extend(
                 with.describe_beyond(without)
                     .map(|who| effect.of(who, name)),
@@ -156,13 +169,23 @@ fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> SortedMap<String, Entrance> {
         && let AdminListen::Tcp(address) = &admin.listen
     {
         let auth = AuthSpec::from(admin.auth.clone());
-        let entrance = Entrance::new(&auth, &ClientNetworks::default(), String::new());
+        let entrance = Entrance::new(
+            &auth,
+            &ClientNetworks::default(),
+            &ClientNetworks::empty(),
+            String::new(),
+        );
         all.insert(format!("the admin API at {address}"), entrance);
     }
     let ingresses = by_address(&spec.ingresses);
     for (plain, https) in https_ingresses(&spec.ingresses) {
         let ((from, _), (at, https)) = (&ingresses[plain], &ingresses[https]);
-        let entrance = Entrance::new(&https.auth, &https.allow_from, String::new());
+        let entrance = Entrance::new(
+            &https.auth,
+            &https.allow_from,
+            &https.deny_from,
+            String::new(),
+        );
         all.insert(
             format!("ingress {at} through the trusted proxies of ingress {from}"),
             entrance,
@@ -170,7 +193,12 @@ fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> SortedMap<String, Entrance> {
     }
     for (at, ingress) in ingresses {
         let destination = destination(&ingress.protocol);
-        let entrance = Entrance::new(&ingress.auth, &ingress.allow_from, destination);
+        let entrance = Entrance::new(
+            &ingress.auth,
+            &ingress.allow_from,
+            &ingress.deny_from,
+            destination,
+        );
         all.insert(format!("ingress {at}"), entrance);
     }
     all

@@ -89,12 +89,23 @@ fn entrance((site, ingress): (&Site, &IngressSpec)) -> Entrance {
     if let Some(standby) = &site.standby {
         destination += &format!(" (standby: {standby})");
     }
-    Entrance::new(site.auth_at(ingress), &site.allow_from, destination)
+    Entrance::new(
+        site.auth_at(ingress),
+        &site.allow_from,
+        &site.deny_from,
+        destination,
+    )
 }
 
 fn preflights((site, _): (&Site, &IngressSpec)) -> Option<Entrance> {
-    site.open_preflight
-        .then(|| Entrance::new(&AuthSpec::Open, &site.allow_from, String::new()))
+    site.open_preflight.then(|| {
+        Entrance::new(
+            &AuthSpec::Open,
+            &site.allow_from,
+            &site.deny_from,
+            String::new(),
+        )
+    })
 }
 
 fn ingress_pairs<'a>(

@@ -1,10 +1,14 @@
-//! `allow_from`: the addresses of the clients that an ingress or a site admits.
+//! `allow_from` and `deny_from`: the addresses of the clients that an ingress or a site admits.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
+use super::ingress_spec::IngressSpec;
+use super::site::Site;
+use crate::config::checker::Checker;
+use crate::config::key::full_key;
 use crate::config::rights::listed;
 use crate::config::setting::Setting;
 use crate::config::values::network;
@@ -12,11 +16,50 @@ use crate::config::values::network;
 /// The most networks of one key, which covers the published ranges of large providers.
 const NETWORKS_MAX: usize = 16_384;
 
-/// Sorted networks that do not overlap; `None` admits every client.
+/// Sorted networks that do not overlap; `None` has every client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientNetworks(Option<Arc<[IpNet]>>);
 
+/// Why a client's address is refused. The text completes "the address is".
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RefusedAddress {
+    #[error("not in allow_from")]
+    NotAllowed,
+    #[error("in deny_from")]
+    Denied,
+}
+
+impl IngressSpec {
+    pub fn check_client(&self, client: Option<IpAddr>) -> Result<(), RefusedAddress> {
+        check_client(&self.allow_from, &self.deny_from, client)
+    }
+}
+
+impl Site {
+    pub fn check_client(&self, client: Option<IpAddr>) -> Result<(), RefusedAddress> {
+        check_client(&self.allow_from, &self.deny_from, client)
+    }
+}
+
+fn check_client(
+    allowed: &ClientNetworks,
+    denied: &ClientNetworks,
+    client: Option<IpAddr>,
+) -> Result<(), RefusedAddress> {
+    if denied.admits(client) {
+        return Err(RefusedAddress::Denied);
+    }
+    allowed
+        .admits(client)
+        .then_some(())
+        .ok_or(RefusedAddress::NotAllowed)
+}
+
 impl ClientNetworks {
+    pub(crate) fn empty() -> Self {
+        Self(Some(Arc::default()))
+    }
+
     fn only(networks: &Vec<IpNet>) -> Self {
         Self(Some(IpNet::aggregate(networks).into()))
     }
@@ -55,6 +98,17 @@ impl ClientNetworks {
         Self::only(&own.chain(others).copied().collect())
     }
 
+    pub(super) fn union(&self, other: &Self) -> Self {
+        let both = self.networks().zip(other.networks());
+        both.map(|(own, others)| Self::only(&[own, others].concat()))
+            .unwrap_or_default()
+    }
+
+    /// Returns the networks if there is at least one.
+    pub(in crate::config) fn non_empty(&self) -> Option<&[IpNet]> {
+        self.networks().filter(|networks| !networks.is_empty())
+    }
+
     pub(in crate::config) fn networks(&self) -> Option<&[IpNet]> {
         self.0.as_deref()
     }
@@ -89,15 +143,43 @@ impl ClientNetworks {
     }
 }
 
-pub(super) fn allow_from() -> Setting<ClientNetworks> {
+fn client_networks() -> Setting<ClientNetworks> {
     network()
         .list()
         .at_most(NETWORKS_MAX, "use larger networks")
         .shown_if_empty()
         .map(|networks| ClientNetworks::only(&networks))
+}
+
+pub(super) fn allow_from() -> Setting<ClientNetworks> {
+    client_networks()
         .or(ClientNetworks::default())
         .if_absent("every address")
         .example(r#"["192.0.2.0/24"]"#)
+}
+
+pub(super) fn deny_from() -> Setting<ClientNetworks> {
+    client_networks()
+        .or(ClientNetworks::empty())
+        .example(r#"["198.51.100.7"]"#)
+}
+
+/// Other servers use the first rule that matches, so people end their lists by denying all addresses.
+pub(super) fn warn_if_all_denied(
+    check: &mut Checker<'_>,
+    table: &str,
+    allowed: &ClientNetworks,
+    denied: &ClientNetworks,
+) {
+    if allowed
+        .non_empty()
+        .is_some_and(|networks| networks.iter().all(|it| denied.covers(it)))
+    {
+        check.warn(
+            &full_key(table, "deny_from"),
+            "covers all of allow_from, so no client is admitted: remove it, because allow_from alone refuses all other addresses",
+        );
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use mesh_proto::target::HostName;
 
 use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuthSection};
-use super::clients::{ClientNetworks, allow_from};
+use super::clients::{ClientNetworks, allow_from, deny_from, warn_if_all_denied};
 use super::ingress_gateway::USE_CONNECT;
 use super::ingress_kind::{KindKeys, KindSection, KindSpec};
 use super::ingress_port::{permit_udp, read_port_count};
@@ -38,7 +38,7 @@ section! {
             .at_most(256, "leave hosts out to serve any name")
             .kinds(&["http"])
             .live(),
-        /// The most connections of users at one time; further ones wait in the kernel's queue.
+        /// The most connections of users at one time; further ones wait in a queue.
         ///
         /// It applies to all ports of a range together. For `udp` it counts flows, and packets that would begin
         /// further ones are dropped.
@@ -61,6 +61,8 @@ section! {
         ///
         /// It does not replace `auth` or `open`, and does not apply to nodes that use the port. An empty list admits no client.
         allow_from: ClientNetworks => allow_from().live_for_new_connections(),
+        /// The networks whose clients are refused, even if they are in `allow_from`.
+        deny_from: ClientNetworks => deny_from().live_for_new_connections(),
         /// The bandwidth in each direction, for all clients together.
         ///
         /// Not for `udp`.
@@ -128,6 +130,12 @@ impl IngressSection {
                 "has no effect without auth = { users = true }",
             );
         }
+        warn_if_all_denied(
+            check,
+            table,
+            self.listener.allow_from.as_ref()?,
+            self.listener.deny_from.as_ref()?,
+        );
         Some(IngressSpec {
             has_proxy_certificate: auth == AuthSpec::Users
                 && certificates.is_empty()
@@ -140,6 +148,7 @@ impl IngressSection {
             acme,
             auth,
             allow_from: self.listener.allow_from?,
+            deny_from: self.listener.deny_from?,
             protocol: protocol?,
         })
     }

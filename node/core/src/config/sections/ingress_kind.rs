@@ -169,6 +169,10 @@ section! {
         /// Only for `sites` without `tls`. It needs neither `auth` nor `open`. Sites with `http_target` are exempt, and so are
         /// [HTTPS visitors of a trusted proxy](http.md#behind-a-cdn).
         redirect: bool => flag().kinds(&["sites"]).live(),
+        /// Close a connection of the busiest address when others find no room.
+        ///
+        /// Only for `sites`. That address must [hold over half of the limit](http.md#limits-for-each-visitor).
+        make_room: bool = true => boolean().example("false").kinds(&["sites"]).live(),
         /// The URL that `mesh kube login` writes into kubeconfigs.
         ///
         /// Only for `http` with `auth.users`.
@@ -220,9 +224,8 @@ impl KindSpec {
             "send_proxy" if own != "udp" => {
                 return (format!("is not for kind {own:?}"), SEND_PROXY_REMEDY);
             }
-            "accept_proxy" | "error_page" | "idle_timeout" | "redirect" | "public_url" => {
-                "remove it, or change the kind"
-            }
+            "accept_proxy" | "error_page" | "idle_timeout" | "make_room" | "redirect"
+            | "public_url" => "remove it, or change the kind",
             _ => self.other_key_remedy,
         };
         let owners = alternatives(kinds);

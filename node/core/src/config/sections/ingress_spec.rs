@@ -53,6 +53,7 @@ pub struct IngressSpec {
     /// ingress must accept no client.
     pub auth: AuthSpec,
     pub allow_from: ClientNetworks,
+    pub deny_from: ClientNetworks,
     pub protocol: IngressProtocol,
 }
 
@@ -160,16 +161,22 @@ impl IngressSpec {
         if !same_kind {
             report.needs_restart.push(full_key(table, "kind"));
         }
-        let written = new.allow_from.clone();
-        // Like `auth`, it only becomes stricter while the listener waits for a restart.
+        let (allowed, denied) = (new.allow_from.clone(), new.deny_from.clone());
+        // Like `auth`, they only become stricter while the listener waits for a restart.
         if !(same_listener && keeps_tls) {
-            new.allow_from = self.allow_from.intersection(&written);
+            new.allow_from = self.allow_from.intersection(&allowed);
+            new.deny_from = self.deny_from.union(&denied);
         }
-        if new.allow_from != self.allow_from {
-            report.changed.push(full_key(table, "allow_from"));
-        }
-        if new.allow_from != written {
-            report.needs_restart.push(full_key(table, "allow_from"));
+        for (name, old, applied, written) in [
+            ("allow_from", &self.allow_from, &new.allow_from, &allowed),
+            ("deny_from", &self.deny_from, &new.deny_from, &denied),
+        ] {
+            if applied != old {
+                report.changed.push(full_key(table, name));
+            }
+            if applied != written {
+                report.needs_restart.push(full_key(table, name));
+            }
         }
         if !same_listener {
             *new = Self {
@@ -182,6 +189,7 @@ impl IngressSpec {
                 has_proxy_certificate: new.has_proxy_certificate,
                 auth: new.auth.clone(),
                 allow_from: new.allow_from.clone(),
+                deny_from: new.deny_from.clone(),
                 ..self.clone()
             };
         }
@@ -218,6 +226,7 @@ impl IngressSpec {
         self.listen == other.listen
             && self.auth == other.auth
             && self.allow_from == other.allow_from
+            && self.deny_from == other.deny_from
             && self.protocol == other.protocol
     }
 }

@@ -25,7 +25,7 @@ use self::target_tls::{key_pins, parse_tls_name, tls_name_of};
 use super::agent_choice::{AgentChoice, Preference, preference, standby_agents};
 use super::auth::AuthSpec;
 use super::backend::{AgentSelector, Backend, KnownClusters, ProxyVersion, proxy_version};
-use super::clients::{ClientNetworks, allow_from};
+use super::clients::{ClientNetworks, allow_from, deny_from, warn_if_all_denied};
 use super::header_edits::{HeaderEdits, header_edits, secret_header_edits};
 use super::ingress_spec::IngressSpec;
 use super::site_auth::{LoginUrl, SiteAuthSection};
@@ -202,6 +202,8 @@ section! {
         ///
         /// It applies besides `auth` and the `allow_from` of the ingress. An empty list admits no client.
         allow_from: ClientNetworks = ClientNetworks::default() => allow_from().live(),
+        /// The networks whose clients are refused, even if they are in `allow_from`.
+        deny_from: ClientNetworks = ClientNetworks::empty() => deny_from().live(),
         /// The ingresses that serve the site, each named by its `listen`.
         ingresses: Option<Vec<SocketAddr>> => listen_address()
             .list()
@@ -221,6 +223,14 @@ section! {
         /// Further ones wait in [a queue](http.md#timeouts-and-overload), or get 503.
         requests_max: Option<u32> = None =>
             integer(1..=1_000_000).optional().if_absent("no limit").example("100").live(),
+        /// The requests per second that this proxy accepts from one client address.
+        ///
+        /// Further ones [get 429](http.md#limits-for-each-visitor).
+        client_requests_per_second: Option<u32> = None =>
+            integer(1..=1_000_000).optional().if_absent("no limit").example("20").live(),
+        /// The requests that one client address may send at once, after a pause.
+        client_requests_burst: Option<u32> = None =>
+            integer(1..=1_000_000).optional().if_absent("as `client_requests_per_second`").example("200").live(),
         /// Lead one client address always to the same agent of a pattern.
         sticky: bool = false => flag().live(),
         /// The agents that get requests only while none of `agent` is healthy.
@@ -379,6 +389,15 @@ impl SiteSection {
         let destination = self.destination(check, table, clusters);
         let redirects = check.is_set(&full_key(table, "redirect_to"));
         let keys = SiteKeys::of(&self);
+        if let Some(keys) = &keys {
+            warn_if_all_denied(check, table, &keys.allow_from, &keys.deny_from);
+            if keys.client_requests_burst.is_some() && keys.client_requests_per_second.is_none() {
+                check.warn(
+                    &full_key(table, "client_requests_burst"),
+                    "has no effect without client_requests_per_second",
+                );
+            }
+        }
         let auth = match self.auth? {
             _ if redirects => Some(AuthSpec::Open),
             Some(auth) => Some(auth.load(check, table, self.open?)?),

@@ -76,6 +76,12 @@ fn other_access_is_named_and_other_spelling_is_not() {
             &site("a.test", "allow_from = ['10.0.0.0/8']"),
             "the site a.test/",
         ),
+        (
+            &public,
+            &site("a.test", "deny_from = ['10.0.0.0/8']"),
+            "the site a.test/",
+        ),
+        (&public, &site("a.test", "deny_from = []"), ""),
         (&public, &site("a.test", "response_timeout = '5s'"), ""),
         (
             &public,

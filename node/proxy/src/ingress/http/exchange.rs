@@ -3,7 +3,7 @@
 mod error;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderName, SET_COOKIE};
@@ -25,14 +25,15 @@ use self::error::{ExchangeError, failure};
 use super::access::AccessLogEntry;
 use super::body::{RequestBody, ResponseBody, UserBody};
 use super::headers::{self, Arrival};
-use super::limits::ConnectionSlots;
 use super::page::PageRequest;
 use super::respond::ErrorResponse;
 use super::route::Route;
 use super::upgrade::{AfterHttp, Upgrade};
 use super::upstream::ReservedConnections;
 use super::{Server, path, pin_in_place, preflight};
+use crate::ingress::capacity::ConnectionSlots;
 use crate::ingress::tls::ClientTls;
+use crate::ingress::visitors::{Place, Usage};
 use crate::listen::websocket;
 
 /// W3C Trace Context. The header of a user is forwarded unchanged. If there is none, the proxy does
@@ -49,7 +50,9 @@ pub(super) struct UserConnection {
     pub(super) closing: CancellationToken,
     /// Cancelled by the first request for `service:kube`.
     pub(super) uses_kube: CancellationToken,
-    pub(super) slots: ConnectionSlots,
+    pub(super) slots: Arc<ConnectionSlots>,
+    /// Only at a `sites` ingress.
+    pub(super) place: Weak<Place>,
     /// Set if the connection is used during a drain. It must then end after its current requests.
     pub(super) work: OnceCell<Work>,
     /// Connections to targets that the user has authenticated (NTLM, Negotiate).
@@ -63,14 +66,20 @@ impl UserConnection {
         state: Arc<ConnectionState>,
         peer: Option<SocketAddr>,
         tls: ClientTls,
+        place: Option<&Arc<Place>>,
     ) -> Self {
+        let slots = Arc::<ConnectionSlots>::default();
+        if let Some(place) = place {
+            place.set_usage(Usage::Http(state.clone(), slots.clone()));
+        }
         Self {
             state,
             peer,
             tls: Arc::new(tls),
             closing: CancellationToken::new(),
             uses_kube: CancellationToken::new(),
-            slots: ConnectionSlots::default(),
+            slots,
+            place: place.map(Arc::downgrade).unwrap_or_default(),
             work: OnceCell::new(),
             reserved: ReservedConnections::default(),
             upgrade: Mutex::default(),

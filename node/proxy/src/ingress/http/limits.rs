@@ -1,11 +1,9 @@
 //! Keeps an application that hangs from taking the connections of others, and applies the limits of a site.
 
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mesh_io::slots::{ApplicationId, Slot, SlotLimit};
+use mesh_io::slots::SlotLimit;
 use mesh_proto::refusal::Reason;
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Server;
@@ -13,6 +11,7 @@ use super::access::AccessLogEntry;
 use super::exchange::UserConnection;
 use super::respond::ErrorResponse;
 use super::route::Route;
+use crate::ingress::capacity::IngressFull;
 
 /// The most requests that wait because of a site's `requests_max`. One page can send 100 at once.
 const QUEUE_REQUESTS_MAX: usize = 256;
@@ -23,37 +22,6 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a connection may stay idle while its ingress is nearly full.
 const NEARLY_FULL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The sites for which a connection counts. Concurrent HTTP/2 requests to one site share a slot.
-#[derive(Debug, Default)]
-pub(super) struct ConnectionSlots(Mutex<Vec<(ApplicationId, Weak<Slot>)>>);
-
-impl ConnectionSlots {
-    /// Returns the application of the current HTTP/1 request.
-    pub(super) fn application(&self) -> ApplicationId {
-        self.0
-            .lock()
-            .last()
-            .map(|(application, _)| *application)
-            .unwrap_or_default()
-    }
-
-    fn get(&self, application: ApplicationId) -> Option<Arc<Slot>> {
-        let mut slots = self.0.lock();
-        slots.retain(|(_, slot)| slot.strong_count() > 0);
-        slots
-            .iter()
-            .find(|(other, _)| *other == application)?
-            .1
-            .upgrade()
-    }
-
-    fn insert(&self, application: ApplicationId, slot: Slot) -> Arc<Slot> {
-        let slot = Arc::new(slot);
-        self.0.lock().push((application, Arc::downgrade(&slot)));
-        slot
-    }
-}
-
 impl Server {
     /// Counts the connection for the request's application, until the request has ended.
     pub(super) async fn admit_to_ingress(
@@ -62,15 +30,25 @@ impl Server {
         route: &Route,
         access: &AccessLogEntry,
     ) -> Result<(), ErrorResponse> {
+        let client = route.client.address;
+        let refuse = |full: IngressFull| {
+            connection.closing.cancel();
+            ErrorResponse::new(Reason::Overloaded, full.to_string()).closing()
+        };
+        if let Some(place) = connection.place.upgrade() {
+            place
+                .enter(client, !connection.state.is_http1())
+                .await
+                .map_err(refuse)?;
+        }
         let slot = match connection.slots.get(route.application.site) {
             Some(slot) => slot,
-            None => match self.ingress.take_slot(route.application).await {
-                Ok(slot) => connection.slots.insert(route.application.site, slot),
-                Err(full) => {
-                    connection.closing.cancel();
-                    return Err(ErrorResponse::new(Reason::Overloaded, full.to_string()).closing());
-                }
-            },
+            None => {
+                let slot = self.ingress.take_slot(route.application, client).await;
+                connection
+                    .slots
+                    .insert(route.application, slot.map_err(refuse)?)
+            }
         };
         let _ = access.ingress_slot.set(slot);
         Ok(())

@@ -146,6 +146,10 @@ fn wording(error: &ErrorResponse) -> (&'static str, &'static str) {
             "This site needs a new connection",
             "Reload the page. If that does not help, restart your browser.",
         ),
+        (429, _) => (
+            "Too many requests",
+            "Your network has sent this site too many requests. Please try again in a moment.",
+        ),
         (400..=499 | 501, _) => (
             "This request cannot be served",
             "Check the address for typing errors.",

@@ -8,6 +8,7 @@ use http::header::{
 };
 use http::{Response, StatusCode};
 use mesh_core::api::kube;
+use mesh_core::config::RefusedAddress;
 use mesh_io::escape;
 use mesh_io::http::{refusal, web};
 use mesh_proto::diagnosis::Diagnosis;
@@ -153,13 +154,28 @@ impl ErrorResponse {
         }
     }
 
-    /// The client's address is not in the `allow_from` of `owner`.
-    pub(super) fn not_admitted(client: Option<IpAddr>, owner: &str) -> Self {
+    /// `owner` refuses the client's address.
+    pub(super) fn not_admitted(client: Option<IpAddr>, why: RefusedAddress, owner: &str) -> Self {
+        let place = match why {
+            RefusedAddress::NotAllowed => "not in the allow_from",
+            RefusedAddress::Denied => "in the deny_from",
+        };
         let client = client.map_or_else(|| "unknown".to_owned(), |client| client.to_string());
         Self::new(
             Reason::NotAllowed,
-            format!("the client's address ({client}) is not in the allow_from of this {owner}"),
+            format!("the client's address ({client}) is {place} of this {owner}"),
         )
+    }
+
+    /// The client has exceeded the rate of a site. That is at least one request a second, so no wait is longer.
+    pub(super) fn too_many_requests() -> Self {
+        Self {
+            status: StatusCode::TOO_MANY_REQUESTS,
+            fields: vec![(RETRY_AFTER, HeaderValue::from_static("1"))],
+            ..Self::bad_request(
+                "your address has exceeded the client_requests_per_second of this site; try again in a second",
+            )
+        }
     }
 
     /// A WebDAV request would reach a path that is not published in the same way as its own.

@@ -157,8 +157,8 @@ impl Server {
         if let Some(address) = logged.address {
             access.set_client(address);
         }
-        if !config.allow_from.admits(client.address) {
-            return Err(ErrorResponse::not_admitted(client.address, "ingress"));
+        if let Err(why) = config.check_client(client.address) {
+            return Err(ErrorResponse::not_admitted(client.address, why, "ingress"));
         }
         let lookup = Lookup {
             server: self,
@@ -194,8 +194,8 @@ impl Server {
             }
             return Err(redirect(&name, requested(request)));
         };
-        if !rules.config.allow_from.admits(client.address) {
-            return Err(ErrorResponse::not_admitted(client.address, "ingress"));
+        if let Err(why) = rules.config.check_client(client.address) {
+            return Err(ErrorResponse::not_admitted(client.address, why, "ingress"));
         }
         // The connection has no TLS, so passthrough sites and those for client certificates answer 421.
         let lookup = Lookup {

@@ -79,6 +79,7 @@ impl Site {
             ("auth", auth.as_ref().map(|auth| auth.method().to_owned())),
             ("open_preflight", flag(keys.open_preflight)),
             ("allow_from", keys.allow_from.networks().map(listed)),
+            ("deny_from", keys.deny_from.non_empty().map(listed)),
             (
                 "ingresses",
                 flag(matches!(ingresses, SiteIngresses::Named(_))),

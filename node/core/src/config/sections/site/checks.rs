@@ -32,6 +32,8 @@ impl SiteSection {
                     "open_preflight",
                     "response_timeout",
                     "requests_max",
+                    "client_requests_per_second",
+                    "client_requests_burst",
                 ],
                 "cannot be used with scheme = \"passthrough\", because TLS is not decrypted",
                 "remove it",

@@ -15,12 +15,13 @@ use crate::config::declare::Section as _;
 use crate::config::key::full_key;
 
 /// The keys that a site with `redirect_to` may have. It may also have `open = true`, which changes nothing.
-const KEYS: [&str; 6] = [
+const KEYS: [&str; 7] = [
     "name",
     "path",
     "redirect_to",
     "response_headers",
     "allow_from",
+    "deny_from",
     "ingresses",
 ];
 

@@ -20,9 +20,12 @@ impl Lookup<'_> {
         mapping: &UrlMapping,
         same_name: impl IntoIterator<Item = &'a Site>,
     ) -> Result<(), ErrorResponse> {
+        let has_own_rate = |other: &Site| {
+            other.client_requests_per_second.is_some() && other.path.len() > site.path.len()
+        };
         let mut protected = same_name
             .into_iter()
-            .filter(|other| self.is_protected(other, site))
+            .filter(|other| self.is_protected(other, site) || has_own_rate(other))
             .peekable();
         if !mapping.has_prefix() && protected.peek().is_none() {
             return Ok(());
@@ -145,6 +148,6 @@ impl Lookup<'_> {
 
     /// Whether the site is served at this ingress, and to the client's address.
     pub(super) fn admits_client(&self, site: &Site) -> bool {
-        self.settings.config.serves(site) && site.allow_from.admits(self.client.address)
+        self.settings.config.serves(site) && site.check_client(self.client.address).is_ok()
     }
 }

@@ -78,8 +78,21 @@ impl Lookup<'_> {
         };
         let backend = backend.ok_or_else(|| ErrorResponse::no_site(name))?;
         self.access.set_site(label.clone());
-        if !site.allow_from.admits(self.client.address) {
-            return Err(ErrorResponse::not_admitted(self.client.address, "site"));
+        if let Err(why) = site.check_client(self.client.address) {
+            return Err(ErrorResponse::not_admitted(
+                self.client.address,
+                why,
+                "site",
+            ));
+        }
+        // Before the credentials are checked, so that it also limits guesses.
+        if !self
+            .ingress
+            .context
+            .client_rates
+            .admits(site, self.client.address)
+        {
+            return Err(ErrorResponse::too_many_requests());
         }
         let scheme = match site.scheme {
             SiteScheme::Http => Scheme::Http,
@@ -179,8 +192,8 @@ impl Lookup<'_> {
             return ErrorResponse::no_site(name);
         };
         self.access.set_site(site.label.as_str().into());
-        if !site.allow_from.admits(self.client.address) {
-            return ErrorResponse::not_admitted(self.client.address, "site");
+        if let Err(why) = site.check_client(self.client.address) {
+            return ErrorResponse::not_admitted(self.client.address, why, "site");
         }
         let Ok(location) = HeaderValue::try_from(location) else {
             return ErrorResponse::bad_request("the URL is malformed");

@@ -1,0 +1,26 @@
+//! A rate limiter that also runs in virtual time.
+
+use governor::{Quota, RateLimiter};
+use tokio::time::Instant;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TokioClock;
+
+impl governor::clock::Clock for TokioClock {
+    type Instant = std::time::Instant;
+
+    fn now(&self) -> Self::Instant {
+        Instant::now().into_std()
+    }
+}
+
+pub(crate) type Limiter = RateLimiter<
+    governor::state::NotKeyed,
+    governor::state::InMemoryState,
+    TokioClock,
+    governor::middleware::NoOpMiddleware<std::time::Instant>,
+>;
+
+pub(crate) fn limiter(quota: Quota) -> Limiter {
+    RateLimiter::direct_with_clock(quota, TokioClock)
+}
