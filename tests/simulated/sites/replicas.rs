@@ -14,6 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use mesh_harness::Result;
 use mesh_harness::sim::{Answer, Fleet, HostId, World, run, settings};
+use node::config::{IngressConfig, IngressKind};
 use node::net::{Listener, Network as _};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -51,11 +52,15 @@ impl Replicas {
     ) -> Result<Self> {
         let config = format!(
             "role = 'proxy'\n[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:80'\nopen = true\n\
-             [[ingress]]\nkind = 'http'\nlisten = '0.0.0.0:8123'\nopen = true\n\
              [[site]]\nname = 'shop.test'\nagent = 'a-*'\ntarget = '{target}'\nresponse_timeout = '2s'\n{keys}"
         );
         let fleet = Fleet::builder(1, count)
             .proxy_settings(settings(world, Kind::Proxy, &config)?)
+            .each_proxy(&|plan| {
+                let http = IngressKind::Http { upstream_ca: None };
+                plan.config.ingresses = vec![IngressConfig::new("0.0.0.0:8123".parse()?, http)];
+                Ok(())
+            })
             .allow(target)
             .allow("10.0.0.0/8:80")
             .at_first_proxy()
