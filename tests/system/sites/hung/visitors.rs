@@ -5,8 +5,8 @@ use mesh_harness::Result;
 use mesh_harness::sim::{World, run, settings};
 use node::config::Settings;
 use node::net::Socket;
-use tokio::io::AsyncWriteExt as _;
-use tokio::time::sleep;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::{sleep, timeout};
 
 use super::{HungSite, OPEN, SECOND, SITES, config_text, status};
 
@@ -57,6 +57,13 @@ async fn crowd(
     Ok(sockets)
 }
 
+async fn is_reset(socket: &mut Box<dyn Socket>) -> bool {
+    matches!(
+        timeout(SECOND / 2, socket.read_to_end(&mut Vec::new())).await,
+        Ok(Err(_))
+    )
+}
+
 fn displaced(scene: &HungSite, world: &World, proxy: usize) -> Result<f64> {
     world
         .metrics(scene.fleet.proxies[proxy])?
@@ -91,12 +98,8 @@ fn another_address_gets_room_at_each_limit() -> Result {
                     .ask(world, &from(front, "2::1", SITES.healthy))
                     .await?;
                 assert_eq!(answer == "200", makes_room, "{keys}: {answer}");
-                assert_eq!(
-                    status(&mut leaked[0]).await == "ended",
-                    makes_room,
-                    "{keys}"
-                );
-                assert_eq!(status(&mut leaked[1]).await, "waits", "{keys}");
+                assert_eq!(is_reset(&mut leaked[0]).await, makes_room, "{keys}");
+                assert!(!is_reset(&mut leaked[1]).await, "{keys}");
                 assert_eq!(
                     displaced(&scene, world, proxy)?,
                     f64::from(u8::from(makes_room)),
@@ -126,12 +129,12 @@ fn an_address_loses_idle_connections_first_and_keeps_half() -> Result {
             sleep(3 * SECOND).await;
             let _second = crowd(&scene, world, BALANCER, 2, LEAK, 2).await?;
             assert_eq!(displaced(&scene, world, 0)?, 2.0);
-            assert_eq!(status(&mut busy[0]).await, "waits");
+            assert!(!is_reset(&mut busy[0]).await);
 
             let _third = crowd(&scene, world, BALANCER, 3, LEAK, 5).await?;
             assert_eq!(displaced(&scene, world, 0)?, 4.0);
-            assert_eq!(status(&mut busy[1]).await, "ended");
-            assert_eq!(status(&mut busy[2]).await, "waits");
+            assert!(is_reset(&mut busy[1]).await);
+            assert!(!is_reset(&mut busy[2]).await);
             Ok(())
         },
     )
