@@ -31,7 +31,7 @@ use super::state::{AccountFile, SiteCertificate};
 use super::{AcmeContext, WantedCertificates, demand, peers};
 use crate::context::lifecycle::Phase;
 
-const LOG_TARGET: &str = "node::proxy::ingress::acme::manager";
+pub(super) const LOG_TARGET: &str = "node::proxy::ingress::acme::manager";
 
 /// The longest time between two readings of the wall clock, which can jump, and between attempts to write a file.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
 use super::https::DirectoryClient;
+use super::manager::LOG_TARGET;
 use super::state::{CertificateFile, OrderFile, SiteCertificate, StoredAccount};
 use super::{Acme, Challenge, choice};
 
@@ -43,12 +44,18 @@ pub(super) struct OrderAttempt {
 }
 
 impl OrderAttempt {
+    /// Creates the account, which [`Self::start`] would otherwise do.
+    pub(super) async fn register(&mut self) -> Result<Account, AcmeFailure> {
+        with_timeout(self.started, Box::pin(self.open_account())).await
+    }
+
     /// Returns a new or resumed order, whose challenge is answered.
     pub(super) async fn start(&mut self) -> Result<Order, AcmeFailure> {
         let started = self.started;
         let phase = Box::pin(async {
             let mut order = match self.open().await {
                 Err(failure) if self.needs_new_account(&failure) => {
+                    tracing::warn!(target: LOG_TARGET, error = %failure, "replacing the ACME account, which the authority refuses");
                     self.account = None;
                     self.open().await?
                 }

@@ -18,7 +18,7 @@ const FAILED_VALIDATIONS_MAX: usize = 5;
 const VALIDATION_WINDOW_SECS: i64 = 3600;
 
 /// The waits of a name after its first refusals, whose cause is often a DNS record or a load balancer that is not
-/// ready yet. They leave one of [`FAILED_VALIDATIONS_MAX`] for an operator.
+/// ready yet. They leave one of [`FAILED_VALIDATIONS_MAX`] for an operator or the other challenge.
 const EARLY_WAITS_SECS: [u64; EARLY_FAILURES as usize] = [60, 300, 900];
 pub(super) const EARLY_FAILURES: u32 = 3;
 
@@ -134,6 +134,8 @@ pub(super) struct NameState {
     pub(super) linked_peers: Vec<NodeName>,
     /// An operator has requested the next attempt, so no wait after a failure delays it.
     pub(super) is_requested: bool,
+    /// That request has already failed with one challenge.
+    pub(super) has_tried_one_challenge: bool,
     /// Its order waits for the authority's validation or signature.
     pub(super) is_ordering: bool,
 }
@@ -256,6 +258,19 @@ impl NameState {
         })
     }
 
+    /// Returns whether an operator's request ends with this attempt. It also covers one attempt with the other
+    /// challenge, because the operator may have corrected only that one.
+    pub(super) fn end_attempt(&mut self, has_new_challenge: bool, now: i64) -> bool {
+        let was_requested = std::mem::take(&mut self.is_requested);
+        let is_allowed = self
+            .wait
+            .as_ref()
+            .is_some_and(|it| it.required_until <= now);
+        self.has_tried_one_challenge =
+            was_requested && has_new_challenge && is_allowed && !self.has_tried_one_challenge;
+        was_requested && !self.has_tried_one_challenge
+    }
+
     /// Returns whether the order stays open, which requires a validated name or status 404.
     fn record_refusal(&mut self, failure: &AcmeFailure) -> bool {
         self.order.take_if(|order| {
@@ -307,6 +322,14 @@ impl WaitFile {
         if self.settings.as_ref().map_or(is_plain, |old| old != digest) {
             (self.failures, self.early_failures, self.new_orders) = (0, 0, 0);
             self.until = self.required_until.max(self.failed_at);
+        }
+    }
+
+    /// Leaves a wait of hours to the next failure, so that a closed port 80 does not double the time between useful attempts.
+    pub(super) fn postpone_long_wait(&mut self) {
+        if let Some(failures) = self.failures.checked_sub(1) {
+            let soon = self.failed_at.saturating_add_unsigned(EARLY_WAITS_SECS[0]);
+            (self.failures, self.until) = (failures, self.required_until.max(soon));
         }
     }
 

@@ -24,13 +24,17 @@ impl OrderManager {
         self.preferred_challenge(name)
     }
 
-    /// Returns whether the failure has changed the challenge from HTTP-01 back to TLS-ALPN-01.
-    pub(super) fn count_challenge(&mut self, name: &str, failure: Option<&AcmeFailure>) -> bool {
-        let was_http = self.preferred_challenge(name) == ChallengeType::Http01;
+    /// Returns the next challenge, if the failure has changed it.
+    pub(super) fn count_challenge(
+        &mut self,
+        name: &str,
+        failure: Option<&AcmeFailure>,
+    ) -> Option<ChallengeType> {
+        let before = self.preferred_challenge(name);
         if failure.is_some_and(choice::is_counted) {
             self.raise_failed_challenges(name, self.failed_challenges(name).saturating_add(1));
         }
-        was_http && self.preferred_challenge(name) == ChallengeType::TlsAlpn01
+        Some(self.preferred_challenge(name)).filter(|next| *next != before)
     }
 
     pub(super) fn raise_failed_challenges(&mut self, name: &str, failed: u32) {

@@ -1,6 +1,7 @@
 //! The manager's steps for an order. It opens one at a time; a task for each awaits the validation and the signature.
 
 use certs::format_utc;
+use instant_acme::ChallengeType;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
@@ -36,7 +37,16 @@ impl OrderManager {
             Ok(attempt) => attempt,
             Err(failure) => return self.record_result(authority, &claim, Err(failure)).await,
         };
-        let started = attempt.start().await;
+        let started = async {
+            // Some bindings create only one account, so it is stored before anything else can hang.
+            if attempt.account.is_none() && attempt.settings.binding.is_some() {
+                attempt.register().await?;
+                self.record_progress(&attempt);
+                self.files.save().await;
+            }
+            attempt.start().await
+        };
+        let started = started.await;
         self.record_progress(&attempt);
         let order = match started {
             Ok(order) => order,
@@ -133,7 +143,7 @@ impl OrderManager {
     ) {
         let name = claim.name.as_str();
         let now = self.context.env.clock.unix_time();
-        let has_left_http = self.count_challenge(name, issued.as_ref().err());
+        let new_challenge = self.count_challenge(name, issued.as_ref().err());
         let mut known = self.names.remove(name).unwrap_or_default();
         let result = issued.and_then(|issued| {
             let issued = known.replace(issued, now);
@@ -162,6 +172,9 @@ impl OrderManager {
                 .take_if(|_| failure.kind == AcmeFailureKind::Outage);
             let wait = known.record_failure(&authority.settings.directory, &failure, now);
             wait.settings = settings_digest(&self.wanted);
+            if new_challenge == Some(ChallengeType::TlsAlpn01) {
+                wait.postpone_long_wait();
+            }
             (wait.error.clone(), format_utc(wait.until))
         });
         if known.order != order {
@@ -169,11 +182,10 @@ impl OrderManager {
                 .queue(self.path(name, ORDER), known.order.as_ref());
         }
         self.files.queue(self.path(name, WAIT), known.wait.as_ref());
-        let was_requested = std::mem::take(&mut known.is_requested);
+        let is_request_over = known.end_attempt(new_challenge.is_some(), now);
         self.names.insert(name.to_owned(), known);
         self.save().await;
-        // A closed port 80 must not fail the request of an operator who has corrected another cause.
-        if was_requested && !has_left_http {
+        if is_request_over {
             self.context.acme.retries.retain(|other| other != name);
         }
         match result {

@@ -98,6 +98,31 @@ fn only_four_validations_fail_within_an_hour() {
 }
 
 #[test]
+fn both_challenges_are_tried_before_each_long_wait() {
+    let (mut known, failure) = (NameState::default(), AcmeFailure::validation(None));
+    let minutes: [i64; 9] = std::array::from_fn(|attempt| {
+        let now = known.order_due("ca", DAY);
+        let wait = known.record_failure("ca", &failure, now);
+        if attempt % 2 == 1 {
+            wait.postpone_long_wait();
+        }
+        now / 60
+    });
+    assert_eq!(minutes, [0, 1, 6, 21, 22, 82, 83, 203, 204]);
+}
+
+#[test]
+fn a_request_tries_both_challenges_within_the_limit_of_the_authority() {
+    let (mut known, failure) = (NameState::default(), AcmeFailure::validation(None));
+    let ends = [(); 5].map(|()| {
+        known.is_requested = true;
+        known.record_failure("ca", &failure, 0);
+        known.end_attempt(true, 0)
+    });
+    assert_eq!(ends, [false, true, false, true, true]);
+}
+
+#[test]
 fn requested_attempts_are_counted_but_cause_no_long_wait() {
     let (mut known, failure) = (NameState::default(), AcmeFailure::validation(None));
     let waits = [(); 6].map(|()| {
