@@ -156,6 +156,8 @@ fn sticky_visitors_leave_a_frozen_replica_and_return() -> Result {
             assert_eq!(site.send(world, reader, "GET /").await?, (200, vec![0, 1]));
             world.run_for(40 * SECOND).await;
             assert_eq!(site.send(world, writer, "POST / x").await?, (504, vec![0]));
+            let slow = site.send(world, reader, "POST /slow").await?;
+            assert_eq!(slow, (504, vec![1]));
             for client in [reader, writer] {
                 assert_eq!(site.send(world, client, "POST / x").await?, (200, vec![1]));
             }

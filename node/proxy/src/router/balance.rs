@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mesh_core::config::{AgentChoice, AgentSelector, Backend, Preference};
 use mesh_core::link::dial::EarlyBytes;
-use mesh_io::slots::Application;
+use mesh_io::slots::{Application, ApplicationId};
 use mesh_proto::actor::Actor;
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::{AgentRef, NodeName};
@@ -283,13 +283,17 @@ impl Attempts<'_> {
         let mut untried: Vec<_> = agents.iter().collect();
         untried.retain(|agent| !self.tried.contains(agent));
         if let Some(client) = self.sticky {
-            let avoided = router.stalls.avoided(client, target);
-            let can_take_over = |agent: &&NodeName| {
-                !avoided.contains(agent) && router.condition(agent, target) < Condition::Paused
-            };
-            if !avoided.is_empty() && untried.iter().any(can_take_over) {
-                untried.retain(|agent| !avoided.contains(agent));
-            }
+            let left = router.stalls.avoided(client, self.site());
+            let is_ready = |agent| router.condition(agent, target) == Condition::Ready;
+            // A slow request at the last agent that works must not send the client back to a frozen one.
+            let avoided = (0..left.len())
+                .map(|skipped| &left[skipped..])
+                .find(|avoided| {
+                    untried
+                        .iter()
+                        .any(|it| !avoided.contains(it) && is_ready(it))
+                });
+            untried.retain(|agent| !avoided.unwrap_or_default().contains(agent));
         }
         if self.choice.prefer == Preference::Near {
             let list = format!("{label}{}", self.choice);
@@ -311,8 +315,7 @@ impl Attempts<'_> {
     /// Like [`Self::succeeded`], for an HTTP response. A connection proves less, because a frozen target accepts those too.
     pub(crate) fn responded(&self, attempt: Attempt) -> Option<LoadGuard> {
         if let Some(load) = attempt.load.as_ref().filter(|_| self.sticky.is_some()) {
-            let target = attempt.request.dial_target();
-            self.router.stalls.responded(load.agent(), target);
+            self.router.stalls.responded(load.agent(), self.site());
         }
         self.succeeded(attempt)
     }
@@ -368,14 +371,14 @@ impl Attempts<'_> {
         is_sticky: bool,
     ) {
         if let (Some(client), Some(load)) = (self.sticky, &attempt.load) {
-            let (stalls, target) = (&self.router.stalls, attempt.request.dial_target());
+            let (stalls, site) = (&self.router.stalls, self.site());
             // A request that is slow at two agents shows no fault of the first. The client still avoids the second,
             // so that its next repetition reaches a third.
             if let Some(first) = self.left.replace(load.agent().clone()) {
-                stalls.come_back(client, &first, &target);
+                stalls.come_back(client, &first, site);
             }
             // Another target would not know the session, and might replace its cookie.
-            attempt.request.has_alternatives &= stalls.leave(client, load.agent(), &target, waited);
+            attempt.request.has_alternatives &= stalls.leave(client, load.agent(), site, waited);
         }
         self.unanswered(attempt, error, is_sticky);
     }
@@ -393,6 +396,11 @@ impl Attempts<'_> {
             self.note_healthy_main(&attempt.request);
             self.failure = Some((error, attempt.request.has_alternatives));
         }
+    }
+
+    fn site(&self) -> ApplicationId {
+        self.application
+            .map_or_else(|| ApplicationId::of(self.target), |it| it.site)
     }
 
     /// Keeps further attempts away from the standby if `request` has failed at a main agent that is still healthy.

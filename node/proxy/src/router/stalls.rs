@@ -1,14 +1,14 @@
 //! Lets sticky clients leave a target that has stopped responding.
 //!
 //! A timeout may be caused by one slow URL, and a client that moves loses its session. Each client therefore moves only
-//! after a timeout of its own, and only while the target responds to no other request.
+//! after a timeout of its own, and only while the target responds to no other request for the site.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use mesh_io::slots::ApplicationId;
 use mesh_proto::name::NodeName;
-use mesh_proto::target::DialTarget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ const ABSENCE_MAX: Duration = Duration::from_secs(60);
 /// The most entries of each table. Beyond it all are forgotten, which costs each client another timeout.
 const ENTRIES_MAX: usize = 16_384;
 
-/// The most agents that one client avoids for a target.
+/// The most agents that one client avoids for a site.
 const AVOIDED_MAX: usize = 8;
 
 /// The responses and timeouts of sticky clients at this proxy.
@@ -27,19 +27,19 @@ pub(super) struct Stalls(Mutex<StallTables>);
 
 #[derive(Debug, Default)]
 struct StallTables {
-    last_responses: HashMap<(NodeName, DialTarget), Instant>,
+    last_responses: HashMap<(NodeName, ApplicationId), Instant>,
     /// The agents that a client has left, and when.
-    left: HashMap<(IpAddr, DialTarget), Vec<(NodeName, Instant)>>,
+    left: HashMap<(IpAddr, ApplicationId), Vec<(NodeName, Instant)>>,
 }
 
 impl Stalls {
     /// Records a response, which brings back all clients of `agent`.
-    pub(super) fn responded(&self, agent: &NodeName, target: DialTarget) {
+    pub(super) fn responded(&self, agent: &NodeName, site: ApplicationId) {
         let responses = &mut self.0.lock().last_responses;
         if responses.len() >= ENTRIES_MAX {
             responses.clear();
         }
-        responses.insert((agent.clone(), target), Instant::now());
+        responses.insert((agent.clone(), site), Instant::now());
     }
 
     /// Moves `client` off `agent` after it has `waited` in vain. Returns `false` instead if the target still responds.
@@ -47,18 +47,18 @@ impl Stalls {
         &self,
         client: IpAddr,
         agent: &NodeName,
-        target: &DialTarget,
+        site: ApplicationId,
         waited: Duration,
     ) -> bool {
         let mut tables = self.0.lock();
         // Responses from before a freeze can arrive early in the wait.
-        if tables.has_responded_within(waited / 2, agent, target) {
+        if tables.has_responded_within(waited / 2, agent, site) {
             return false;
         }
         if tables.left.len() >= ENTRIES_MAX {
             tables.left.clear();
         }
-        let left = tables.left.entry((client, target.clone())).or_default();
+        let left = tables.left.entry((client, site)).or_default();
         left.retain(|(other, _)| other != agent);
         left.truncate(AVOIDED_MAX - 1);
         left.insert(0, (agent.clone(), Instant::now()));
@@ -66,27 +66,27 @@ impl Stalls {
     }
 
     /// Reverts [`Self::leave`].
-    pub(super) fn come_back(&self, client: IpAddr, agent: &NodeName, target: &DialTarget) {
-        if let Some(left) = self.0.lock().left.get_mut(&(client, target.clone())) {
+    pub(super) fn come_back(&self, client: IpAddr, agent: &NodeName, site: ApplicationId) {
+        if let Some(left) = self.0.lock().left.get_mut(&(client, site)) {
             left.retain(|(other, _)| other != agent);
         }
     }
 
-    /// Returns the agents that `client` should not use now.
-    pub(super) fn avoided(&self, client: IpAddr, target: &DialTarget) -> Vec<NodeName> {
+    /// Returns the agents that `client` should not use now, beginning with the one that it has left last.
+    pub(super) fn avoided(&self, client: IpAddr, site: ApplicationId) -> Vec<NodeName> {
         let tables = self.0.lock();
-        let left = tables.left.get(&(client, target.clone()));
+        let left = tables.left.get(&(client, site));
         let avoided = left.into_iter().flatten().filter(|(agent, since)| {
             let absence = since.elapsed();
-            absence < ABSENCE_MAX && !tables.has_responded_within(absence, agent, target)
+            absence < ABSENCE_MAX && !tables.has_responded_within(absence, agent, site)
         });
         avoided.map(|(agent, _)| agent.clone()).collect()
     }
 }
 
 impl StallTables {
-    fn has_responded_within(&self, time: Duration, agent: &NodeName, target: &DialTarget) -> bool {
-        let last = self.last_responses.get(&(agent.clone(), target.clone()));
+    fn has_responded_within(&self, time: Duration, agent: &NodeName, site: ApplicationId) -> bool {
+        let last = self.last_responses.get(&(agent.clone(), site));
         last.is_some_and(|last| last.elapsed() <= time)
     }
 }
@@ -100,16 +100,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn tables_are_bounded() {
         let (stalls, client) = (Stalls::default(), Ipv6Addr::LOCALHOST.into());
-        let web = "service:web".parse().unwrap();
+        let web = ApplicationId::of("web");
         let agent = |number: usize| format!("a{number}").parse::<NodeName>().unwrap();
         for number in 0..=AVOIDED_MAX {
-            stalls.leave(client, &agent(number), &web, ABSENCE_MAX);
+            stalls.leave(client, &agent(number), web, ABSENCE_MAX);
         }
-        assert_eq!(stalls.avoided(client, &web).len(), AVOIDED_MAX);
+        assert_eq!(stalls.avoided(client, web).len(), AVOIDED_MAX);
         for number in 0..=ENTRIES_MAX {
             let client = Ipv6Addr::from(number as u128).into();
-            assert!(stalls.leave(client, &agent(number), &web, ABSENCE_MAX));
-            stalls.responded(&agent(number), web.clone());
+            assert!(stalls.leave(client, &agent(number), web, ABSENCE_MAX));
+            stalls.responded(&agent(number), web);
         }
         let tables = stalls.0.lock();
         assert!(tables.left.len().max(tables.last_responses.len()) <= ENTRIES_MAX);

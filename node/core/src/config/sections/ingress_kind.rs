@@ -128,7 +128,7 @@ section! {
             .example(r#""127.0.0.1:5432""#)
             .kinds(&["tcp", "udp"])
             .live_for_new_connections(),
-        /// Lead one client address always to the same agent of a pattern.
+        /// Lead one client address to the same agent of a pattern, while that one works.
         ///
         /// Only for the kinds with `agent`.
         sticky: bool => flag().kinds(&["tcp", "udp", "socks5", "connect"]).live_for_new_connections(),

@@ -213,7 +213,7 @@ section! {
             .if_absent("all; for a `.localhost` name, those on loopback if there are any")
             .example(r#"["127.0.0.1:8126"]"#)
             .live(),
-        /// The time in which the target must begin its response; after it, the client gets 504.
+        /// The time in which the target must begin its response; after it, the request is retried or gets 504.
         ///
         /// It does not limit uploads that make progress, or the body of the response.
         response_timeout: Option<Duration> = None =>
@@ -231,7 +231,7 @@ section! {
         /// The requests that one client address may send at once, after a pause.
         client_requests_burst: Option<u32> = None =>
             integer(1..=1_000_000).optional().if_absent("as `client_requests_per_second`").example("200").live(),
-        /// Lead one client address always to the same agent of a pattern.
+        /// Lead one client address to the same agent of a pattern, while that one works.
         sticky: bool = false => flag().live(),
         /// The agents that get requests only while none of `agent` is healthy.
         ///

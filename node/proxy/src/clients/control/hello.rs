@@ -78,8 +78,10 @@ impl AgentServer {
         self.directory.absent.connected(agent);
         // Dials go to the newest connection first.
         self.directory.changes.notify(agent);
-        if connections.of(agent).iter().any(|it| it.quic.is_silent()) {
-            // The routes do not change, but peers must give up their idle streams on the silent connection.
+        // The other connection of a share may be that of a killed process.
+        let is_restart = share.is_some() && connections.of(agent).len() > 1;
+        if is_restart || connections.of(agent).iter().any(|it| it.quic.is_silent()) {
+            // The routes do not change, but peers must give up their idle streams on the old connection.
             self.directory.changes.notify_reconfigured(agent);
         }
         let route = self
