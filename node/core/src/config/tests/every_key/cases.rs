@@ -67,7 +67,7 @@ const SITES: &str = "role = 'proxy'\ntls = { ca = 'ca.pem', cert = 'proxy.pem', 
     ingress = [{ kind = 'sites', listen = '127.0.0.1:8126', tls = { cert = 'proxy.pem', key = 'proxy.key' } }]\n";
 
 /// Changes of the keys whose declarations suggest no valid value, or that need a file or a second key.
-const CHANGES: [(&str, &str); 41] = [
+const CHANGES: [(&str, &str); 42] = [
     ("role", "role = 'agent'\njoin = 'agent.join'"),
     (
         "name",
