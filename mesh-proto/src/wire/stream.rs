@@ -120,6 +120,9 @@ const PREVIOUS_CERTIFICATE: u16 = 5;
 /// The tag in a [`Dial`] with the number of its site or target.
 const APPLICATION: u16 = 6;
 
+/// The tag of a dial whose stream may be closed to make room for other visitors.
+const BACKEND: u16 = 9;
+
 impl Dial {
     /// Adds the certificate, in DER, that a machine had before it enrols again.
     #[must_use]
@@ -163,6 +166,21 @@ impl Dial {
     #[must_use]
     pub fn application(&self) -> Option<u64> {
         ext::get_array(&self.ext, APPLICATION).map(u64::from_be_bytes)
+    }
+
+    /// Lets a peer close the stream if its client takes most streams of the backend with this number.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_backend(mut self, number: u64) -> Self {
+        ext::set(&mut self.ext, BACKEND, &number.to_be_bytes());
+        self
+    }
+
+    /// The number of the backend. Ignore it unless a peer sent the dial.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn backend(&self) -> Option<u64> {
+        ext::get_array(&self.ext, BACKEND).map(u64::from_be_bytes)
     }
 
     /// Marks this dial as a probe: only its answer matters, and nodes exclude it from the metrics of user dials.

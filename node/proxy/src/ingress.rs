@@ -24,7 +24,7 @@ mod tcp;
 mod tls;
 mod tls_context;
 mod udp;
-mod visitors;
+pub(crate) mod visitors;
 
 use std::io;
 use std::net::SocketAddr;
@@ -145,6 +145,8 @@ pub(super) struct IngressContext {
     pub(super) shards: Arc<Shards>,
     pub(super) udp_ports: Arc<NodePorts>,
     pub(super) client_rates: ClientRates,
+    /// The streams that peers have forwarded for their visitors.
+    pub(super) forwarded: visitors::Visitors,
     /// The ingresses of the current config.
     pub(super) running: Live<Vec<Weak<Ingress>>>,
 }

@@ -51,6 +51,7 @@ use crate::directory::agent_connection::AgentConnections;
 use crate::directory::members::Mesh;
 use crate::directory::peer_links::PeerLinks;
 use crate::health::isolation::IsolationMonitor;
+use crate::ingress::visitors::Visitors;
 use crate::ingress::{self, ClientRates, IngressContext, Ingresses, Shards};
 use crate::listen::admission::Admission;
 use crate::listen::websocket::WebSocketServer;
@@ -245,6 +246,7 @@ impl Proxy {
         let acme = Arc::new(Acme::new());
         let context = IngressContext {
             running: Live::new(Vec::new()),
+            forwarded: Visitors::new(),
             client_rates: ClientRates::default(),
             udp_ports: NodePorts::new(env.node_metrics.flows.clone()),
             acme: acme.clone(),

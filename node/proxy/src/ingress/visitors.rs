@@ -10,6 +10,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use mesh_core::config::ListenRange;
+use mesh_io::net::BoxFuture;
 use mesh_io::slots::ApplicationId;
 use mesh_io::throttle::Throttle;
 use parking_lot::Mutex;
@@ -28,19 +30,42 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a waiting connection checks whether another address has come to hold over half.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The connections of an ingress, by their visitors.
+/// The connections of an ingress, or the streams from peers, by their visitors.
 #[derive(Debug)]
-pub(super) struct Visitors {
+pub(crate) struct Visitors {
     table: Mutex<OccupantTable>,
     warnings: Mutex<Throttle>,
 }
 
 impl Visitors {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             table: Mutex::default(),
             warnings: Mutex::new(Throttle::every(WARNING_INTERVAL)),
         }
+    }
+
+    fn displace(
+        &self,
+        context: &IngressContext,
+        listen: Option<ListenRange>,
+        limit: &str,
+        choose: impl FnOnce(&mut OccupantTable) -> Option<IpAddr>,
+    ) -> bool {
+        let Some(client) = choose(&mut self.table.lock()) else {
+            return false;
+        };
+        context.env.metrics.displaced.inc();
+        let due = self.warnings.lock().record((), Instant::now());
+        if let Some(suppressed) = due {
+            tracing::warn!(
+                target: LOG_TARGET,
+                listen = listen.map(tracing::field::display), %client, limit, suppressed,
+                "closed a connection to make room for other visitors, because its address holds over half of a limit; \
+                 if it is a load balancer, add it to trusted_proxies or accept_proxy"
+            );
+        }
+        true
     }
 }
 
@@ -79,34 +104,54 @@ impl Ingress {
         limit: &str,
         choose: impl FnOnce(&mut OccupantTable) -> Option<IpAddr>,
     ) -> bool {
-        if !self.settings().config.kind_keys.make_room {
-            return false;
-        }
-        let Some(client) = choose(&mut self.visitors.table.lock()) else {
-            return false;
-        };
-        self.context.env.metrics.displaced.inc();
-        let due = self.visitors.warnings.lock().record((), Instant::now());
-        if let Some(suppressed) = due {
-            tracing::warn!(
-                target: LOG_TARGET,
-                listen = %self.name, %client, limit, suppressed,
-                "closed a connection to make room for other visitors, because its address holds over half of a limit; \
-                 if it is a load balancer, add it to trusted_proxies or accept_proxy"
-            );
-        }
-        true
+        self.settings().config.kind_keys.make_room
+            && self
+                .visitors
+                .displace(&self.context, Some(self.name), limit, choose)
     }
 }
 
 impl MakeRoom for IngressContext {
     fn free_stream(&self, target: ApplicationId, capacity: usize, client: IpAddr) -> bool {
+        const LIMIT: &str = "quic.streams_max";
+        let choose = |table: &mut OccupantTable| {
+            table.displace_requests(target, capacity, source_of(client))
+        };
         let running = self.running.now();
-        running.iter().filter_map(Weak::upgrade).any(|ingress| {
-            ingress.displace("quic.streams_max", |table| {
-                table.displace_requests(target, capacity, source_of(client))
-            })
+        let mut ingresses = running.iter().filter_map(Weak::upgrade);
+        ingresses.any(|ingress| ingress.displace(LIMIT, choose))
+            || self.forwarded.displace(self, None, LIMIT, choose)
+    }
+
+    fn is_enabled(&self, ingress: ListenRange) -> bool {
+        let running = self.running.now();
+        let mut all = running.iter().filter_map(Weak::upgrade);
+        all.any(|it| it.name == ingress && it.settings().config.kind_keys.make_room)
+    }
+
+    fn hold_forwarded(
+        self: Arc<Self>,
+        target: ApplicationId,
+        client: IpAddr,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (table, occupant) = (&self.forwarded.table, Arc::<Occupant>::default());
+            let _ = occupant.usage.set(Usage::Passthrough(target));
+            let _counted = ForwardedStream(
+                table,
+                table.lock().insert(source_of(client), occupant.clone()),
+            );
+            occupant.displaced.notified().await;
         })
+    }
+}
+
+/// Counts a stream from a peer until it is dropped.
+struct ForwardedStream<'a>(&'a Mutex<OccupantTable>, Position);
+
+impl Drop for ForwardedStream<'_> {
+    fn drop(&mut self) {
+        self.0.lock().remove(self.1);
     }
 }
 

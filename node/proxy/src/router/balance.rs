@@ -423,7 +423,7 @@ impl Attempts<'_> {
                 client: self.client,
                 entry: self.entry.clone(),
                 application: self.application.map(|it| it.site),
-                backend: self.application.map(|it| it.target).unwrap_or_default(),
+                backend: self.application.map(|it| it.target),
                 ..DialRequest::of_actor(agent, target, actor, self.time_left, trace)
             },
             started: Instant::now(),

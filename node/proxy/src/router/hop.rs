@@ -159,7 +159,7 @@ impl NextHop {
         let meter = pending.meter().clone();
         // Pinned here, because each function that takes the future itself would reserve memory for it.
         let silence = pin!(self.silence(agent));
-        let dial = self.dial_frame(request, until);
+        let dial = self.dial_frame(router, request, until);
         let stream = pending
             .request(dial, until, silence, &router.budget)
             .await?;
@@ -196,7 +196,7 @@ impl NextHop {
         }
     }
 
-    fn dial_frame(&self, request: &DialRequest, until: Instant) -> Dial {
+    fn dial_frame(&self, router: &Router, request: &DialRequest, until: Instant) -> Dial {
         let remaining = until.saturating_duration_since(Instant::now());
         // The other end gets an earlier deadline, so that its answer about the target arrives in time.
         let margin = self.rtt() + ANSWER_MARGIN;
@@ -218,7 +218,10 @@ impl NextHop {
             dial.with_attributes(&request.attributes)
         };
         let dial = match (self, request.client) {
-            (Self::Peer(_), Some(client)) => dial.with_client(client),
+            (Self::Peer(_), Some(client)) => match router.backend_for_peer(request) {
+                Some(backend) => dial.with_client(client).with_backend(backend.0),
+                None => dial.with_client(client),
+            },
             _ => dial,
         };
         let dial = match request.application.filter(|_| self.leads_to_proxy()) {

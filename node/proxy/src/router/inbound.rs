@@ -206,6 +206,7 @@ impl InboundStream<'_> {
         let is_from_peer = scope == DialScope::Here && !is_from_other_cluster;
         let is_probe = is_from_peer && dial.is_probe();
         let client = dial.client().filter(|_| is_from_peer);
+        let backend = dial.backend().filter(|_| is_from_peer).map(ApplicationId);
         let is_cluster = matches!(actor.principal, Principal::Cluster(_));
         let is_from_proxy = scope == DialScope::Here || is_cluster;
         let application = if is_from_proxy {
@@ -230,6 +231,7 @@ impl InboundStream<'_> {
             requester,
             client,
             application,
+            backend,
             ..DialRequest::of_actor(
                 dial.agent,
                 dial.target,
@@ -282,6 +284,7 @@ impl InboundStream<'_> {
                     (Stream::Tunnel(tunnel), None) => tokio::select! {
                         biased;
                         () = revoked => return,
+                        () = router.displaced(&request) => return,
                         forwarded = forward::tunnels(client, tunnel) => forwarded,
                     },
                     (Stream::Direct(socket), _) => tokio::select! {

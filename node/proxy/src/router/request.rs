@@ -68,7 +68,7 @@ pub struct DialRequest {
     /// The site or target whose streams are limited together, so that it cannot fill a connection.
     pub(super) application: Option<ApplicationId>,
     /// The agents and the target, as the ingress of a site counts them.
-    pub(super) backend: ApplicationId,
+    pub(super) backend: Option<ApplicationId>,
     /// A probe: its result is logged, but it is not counted, and a refusal is not remembered.
     pub(crate) is_probe: bool,
     /// The caller that has requested a probe. Without `is_probe`, this is the claim of another cluster.
@@ -116,7 +116,7 @@ impl DialRequest {
             client: None,
             entry: DialEntry::Process,
             application: None,
-            backend: ApplicationId::default(),
+            backend: None,
             is_probe: false,
             requester: None,
             journal: None,

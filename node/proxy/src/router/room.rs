@@ -2,27 +2,57 @@
 
 use std::fmt::Debug;
 use std::net::IpAddr;
-use std::sync::Weak;
+use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use mesh_core::config::ListenRange;
+use mesh_io::net::BoxFuture;
 use mesh_io::slots::{Application, ApplicationId, Slot, SlotLimit, Slots};
+use mesh_io::tasks::or_pending;
 
-use super::{DialRequest, Router};
+use super::{DialEntry, DialRequest, Router};
 
 /// The ingresses, which know the visitors that use the streams.
 pub(crate) trait MakeRoom: Debug + Send + Sync {
     /// Closes a connection of an address other than `client` that has over half of `capacity` streams to `target`.
     /// Returns whether there was one.
     fn free_stream(&self, target: ApplicationId, capacity: usize, client: IpAddr) -> bool;
+
+    /// Whether the ingress with this name has `make_room`.
+    fn is_enabled(&self, ingress: ListenRange) -> bool;
+
+    /// Counts a stream that a peer has forwarded for `client`. Completes when that stream must give way.
+    fn hold_forwarded(
+        self: Arc<Self>,
+        target: ApplicationId,
+        client: IpAddr,
+    ) -> BoxFuture<'static, ()>;
 }
 
 impl Router {
     pub(super) fn free_stream(&self, request: &DialRequest, capacity: usize) -> bool {
-        let client = request.client.filter(|_| request.site().is_some());
-        let ingresses = self.room.get().and_then(Weak::upgrade);
-        ingresses.zip(client).is_some_and(|(ingresses, client)| {
-            ingresses.free_stream(request.backend, capacity, client)
-        })
+        let visit = self.visit(request);
+        visit.is_some_and(|(room, backend, client)| room.free_stream(backend, capacity, client))
+    }
+
+    /// Returns the backend that a peer needs to make room for the visitors of this proxy.
+    pub(super) fn backend_for_peer(&self, request: &DialRequest) -> Option<ApplicationId> {
+        let (room, backend, _) = self.visit(request)?;
+        room.is_enabled(request.ingress_and_site().0?)
+            .then_some(backend)
+    }
+
+    /// Completes when the stream that a peer has forwarded must make room.
+    pub(super) fn displaced(&self, request: &DialRequest) -> impl Future<Output = ()> {
+        let visit = self.visit(request);
+        or_pending(visit.map(|(room, backend, client)| room.hold_forwarded(backend, client)))
+    }
+
+    /// Returns `None` unless the dial is for the visitor of a site.
+    fn visit(&self, request: &DialRequest) -> Option<(Arc<dyn MakeRoom>, ApplicationId, IpAddr)> {
+        let may_be_of_site = request.site().is_some() || matches!(request.entry, DialEntry::Peer);
+        let backend = request.backend.filter(|_| may_be_of_site)?;
+        Some((self.room.get()?.upgrade()?, backend, request.client?))
     }
 }
 

@@ -64,9 +64,10 @@ async fn is_reset(socket: &mut Box<dyn Socket>) -> bool {
     )
 }
 
-fn displaced(scene: &HungSite, world: &World, proxy: usize) -> Result<f64> {
+/// Counts at the proxy that has the agent.
+fn displaced(scene: &HungSite, world: &World) -> Result<f64> {
     world
-        .metrics(scene.fleet.proxies[proxy])?
+        .metrics(scene.fleet.proxies[0])?
         .get("mesh_ingress_displaced_total")
 }
 
@@ -92,7 +93,7 @@ fn another_address_gets_room_at_each_limit() -> Result {
                     .set_ip(world.net().ip(scene.fleet.proxies[proxy]));
                 let mut leaked = crowd(&scene, world, front, 1, LEAK, leaks).await?;
                 sleep(3 * SECOND).await;
-                assert_eq!(displaced(&scene, world, proxy)?, 0.0, "{keys}");
+                assert_eq!(displaced(&scene, world)?, 0.0, "{keys}");
 
                 let answer = scene
                     .ask(world, &from(front, "2::1", SITES.healthy))
@@ -101,7 +102,7 @@ fn another_address_gets_room_at_each_limit() -> Result {
                 assert_eq!(is_reset(&mut leaked[0]).await, makes_room, "{keys}");
                 assert!(!is_reset(&mut leaked[1]).await, "{keys}");
                 assert_eq!(
-                    displaced(&scene, world, proxy)?,
+                    displaced(&scene, world)?,
                     f64::from(u8::from(makes_room)),
                     "{keys}"
                 );
@@ -128,11 +129,11 @@ fn an_address_loses_idle_connections_first_and_keeps_half() -> Result {
             let _silent = crowd(&scene, world, BALANCER, 1, "", 1).await?;
             sleep(3 * SECOND).await;
             let _second = crowd(&scene, world, BALANCER, 2, LEAK, 2).await?;
-            assert_eq!(displaced(&scene, world, 0)?, 2.0);
+            assert_eq!(displaced(&scene, world)?, 2.0);
             assert!(!is_reset(&mut busy[0]).await);
 
             let _third = crowd(&scene, world, BALANCER, 3, LEAK, 5).await?;
-            assert_eq!(displaced(&scene, world, 0)?, 4.0);
+            assert_eq!(displaced(&scene, world)?, 4.0);
             assert!(is_reset(&mut busy[1]).await);
             assert!(!is_reset(&mut busy[2]).await);
             Ok(())
@@ -182,7 +183,7 @@ fn a_connection_of_a_trusted_proxy_counts_for_its_current_visitor() -> Result {
                 scene.ask(world, &from(CDN, "3::1", SITES.healthy)).await?,
                 "waits"
             );
-            assert_eq!(displaced(&scene, world, 0)?, 0.0);
+            assert_eq!(displaced(&scene, world)?, 0.0);
             Ok(())
         },
     )
@@ -206,7 +207,7 @@ fn only_a_visitor_who_would_be_served_displaces_another() -> Result {
                 scene.ask(world, &from(BALANCER, "3::1", "")).await?,
                 "waits"
             );
-            assert_eq!(displaced(&scene, world, 0)?, 0.0);
+            assert_eq!(displaced(&scene, world)?, 0.0);
             Ok(())
         },
     )
@@ -223,7 +224,7 @@ fn a_site_that_hangs_takes_no_connection_from_another() -> Result {
             let _others = crowd(&scene, world, BALANCER, 2, SITES.hung, 39).await?;
             sleep(3 * SECOND).await;
             assert_eq!(scene.hung.stats.accepted(), 36);
-            assert_eq!(displaced(&scene, world, 0)?, 0.0);
+            assert_eq!(displaced(&scene, world)?, 0.0);
             Ok(())
         },
     )
