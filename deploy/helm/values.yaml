@@ -110,6 +110,10 @@ agent:
   develop: []
   # Further kinds of owners whose pods sessions may use, as in [Rollout, Revision].
   extraKinds: []
+  # The containers that sessions may select with --container; "*" is each.
+  otherContainers: []
+  # The ports of localhost that lead to the workload's pod in sessions, as [6432] for a database sidecar.
+  podPorts: []
   # The users whose sessions also get the values of Secrets.
   secretsFor: []
   # Lets sessions intercept those workloads and mount their persistent volumes, by ephemeral containers.

@@ -17,7 +17,7 @@ HERE = Path(__file__).resolve().parent
 REPOSITORY = HERE.parent.parent
 IMAGE = os.environ["MESH_TEST_IMAGE"]
 NAMESPACES = (
-    "mesh-earlier mesh-options mesh-owners mesh-values owners "
+    "mesh-domain mesh-earlier mesh-options mesh-owners mesh-running mesh-values owners "
     "mesh mesh-agent mesh-fleet mesh-helm mesh-ports mesh-reader mesh-signer mesh-sso mesh-sso-signer mesh-upgrade "
     "mesh-writer shop shop-helm sso-jobs store"
 )

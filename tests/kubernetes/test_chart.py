@@ -131,6 +131,8 @@ class Chart(unittest.TestCase):
             ("agent.join --access ops --who user:a", "agent.access.enabled=true,agent.access.group=ops,agent.who={user:a}"),
             ("agent.join --access --who user:a --who group:b", "agent.access.enabled=true,agent.who={user:a,group:b}"),
             ("agent.join --develop a --develop b --secrets-for user:a", "agent.develop={a,b},agent.secretsFor={user:a}"),
+            ("agent.join --develop a --pod-ports 6432,6379", "agent.develop={a},agent.podPorts={6432,6379}"),
+            ("agent.join --develop a --other-containers worker", "agent.develop={a},agent.otherContainers={worker}"),
             ("agent.join --develop a --extra-kinds Rollout,Revision", "agent.develop={a},agent.extraKinds={Rollout,Revision}"),
             (tap, TAP),
             (f"{tap} --close-earlier", f"{TAP},agent.tap.closeEarlier=true"),
@@ -444,7 +446,10 @@ class Chart(unittest.TestCase):
                     # Sessions read these owners of pods, which reveal no more than the pods.
                     for rule in item["rules"]:
                         rule["resources"] = [it for it in rule["resources"] if it not in ("replicasets", "replicationcontrollers")]
-                    item["rules"] = [it for it in item["rules"] if it["resources"]]
+                    item["rules"] = sorted(
+                        (it["apiGroups"], it["resources"], it.get("resourceNames", []), verb)
+                        for it in item["rules"] if it["resources"] for verb in it["verbs"]
+                    )
             return items
 
         service = {"annotations": {"a": "1"}, "nodePort": 30443, "extraPorts": [{"name": "dns", "port": 53, "protocol": "UDP"}]}

@@ -64,6 +64,12 @@ secrets_for = {{ $agent.secretsFor | default list | toJson }}
 {{- with $agent.extraKinds }}
 extra_kinds = {{ toJson . }}
 {{- end }}
+{{- with $agent.otherContainers }}
+other_containers = {{ toJson . }}
+{{- end }}
+{{- with $agent.podPorts }}
+pod_ports = {{ toJson . }}
+{{- end }}
 {{- if $agent.tap.enabled }}
 intercept = ["*"]
 pod_volumes = {{ include "mesh.volumes" . | toJson }}

@@ -41,8 +41,8 @@
   {{- if and $proxy.enabled (has $agent.secret (list $proxy.secret $proxy.tokensSecret $proxy.eabSecret)) }}
     {{- fail "agent.secret names a Secret of the proxies, which the agent could then read and change: give it one of its own" }}
   {{- end }}
-  {{- if and (or $agent.tap.enabled $agent.secretsFor $agent.extraKinds) (not $agent.develop) }}
-    {{- fail "agent.tap, agent.secretsFor and agent.extraKinds apply to the namespaces of agent.develop: name at least one" }}
+  {{- if and (or $agent.tap.enabled $agent.secretsFor $agent.extraKinds $agent.otherContainers $agent.podPorts) (not $agent.develop) }}
+    {{- fail "agent.tap, agent.secretsFor, agent.extraKinds, agent.otherContainers and agent.podPorts apply to the namespaces of agent.develop: name at least one" }}
   {{- end }}
   {{- if and $agent.enrol (or $agent.access.enabled $agent.develop) }}
     {{- fail "agent.enrol: kubectl and sessions need one agent with a fixed name; use a file of `mesh certs bundle agent`" }}

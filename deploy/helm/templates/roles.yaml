@@ -62,13 +62,15 @@ rules:
   - { apiGroups: [apps], resources: [deployments, statefulsets, daemonsets, replicasets], verbs: [get] }
   - { apiGroups: [batch], resources: [jobs, cronjobs], verbs: [get] }
   - { apiGroups: [""], resources: [replicationcontrollers], verbs: [get] }
-  - { apiGroups: [""], resources: [pods], verbs: [get, list] }
+  - { apiGroups: [""], resources: [pods], verbs: [get, list, watch] }
   - { apiGroups: [""], resources: [configmaps], verbs: [get] }
   {{- if $agent.secretsFor }}
   - { apiGroups: [""], resources: [secrets], verbs: [get] }
   {{- end }}
+  {{- if $agent.podPorts }}
+  - { apiGroups: [""], resources: [pods/portforward], verbs: [get, create] }
+  {{- end }}
   {{- if $agent.tap.enabled }}
-  - { apiGroups: [""], resources: [pods], verbs: [watch] }
   - { apiGroups: [""], resources: [pods/ephemeralcontainers], verbs: [patch] }
   - { apiGroups: [""], resources: [pods/exec], verbs: [get, create] }
   {{- end }}

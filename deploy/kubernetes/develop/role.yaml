@@ -13,6 +13,7 @@ rules:
   # For the pods and the named ports of headless Services.
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [apps], resources: [deployments], verbs: [get] }
+  - { apiGroups: [""], resources: [pods], verbs: [list, watch] }
   # Name those that the Deployment's variables refer to. An empty list of names would permit all.
   - { apiGroups: [""], resources: [configmaps], resourceNames: [web], verbs: [get] }
   - { apiGroups: [""], resources: [secrets], resourceNames: [web], verbs: [get] }

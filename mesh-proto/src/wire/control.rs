@@ -134,6 +134,28 @@ pub struct Service {
     pub ext: Ext,
 }
 
+/// The tag of a service's second name.
+const ALIAS: u16 = 1;
+
+impl Service {
+    /// Adds a second name, which dials may use and lists do not show.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_alias(mut self, alias: Option<&ServiceName>) -> Self {
+        if let Some(alias) = alias {
+            ext::set(&mut self.ext, ALIAS, alias.as_str().as_bytes());
+        }
+        self
+    }
+
+    /// Whether this is its name or its alias.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_named(&self, name: &ServiceName) -> bool {
+        self.name == *name || ext::get(&self.ext, ALIAS) == Some(name.as_str().as_bytes())
+    }
+}
+
 impl list::Entry for Service {
     const PLURAL: &str = "services";
     const COUNT_MAX: usize = SERVICES_MAX;

@@ -38,6 +38,9 @@ use crate::pool::leave::Leave;
 /// count only until their upgrade.
 const WORKLOAD_STREAMS_MAX: usize = 256;
 
+/// The most connections to the localhost of pods. Each has one to the API server.
+const POD_CONNECTIONS_MAX: usize = 1024;
+
 /// The memory for all waiting copies of requests, in bytes.
 const COPIES_BYTES_MAX: usize = 64 << 20;
 
@@ -50,6 +53,7 @@ pub(crate) struct DevelopContext {
     pub(crate) half_closed: HalfClosedClients,
     /// Limits the streams to the workload API.
     pub(crate) workload_streams: Semaphore,
+    pod_connections: Arc<Semaphore>,
     volumes: VolumeMounts,
     config: Arc<Live<AgentSpec>>,
     name: NodeName,
@@ -72,6 +76,7 @@ impl DevelopContext {
             copies: Copies::new(pool.cut.clone(), COPIES_BYTES_MAX),
             half_closed: HalfClosedClients::default(),
             workload_streams: Semaphore::new(WORKLOAD_STREAMS_MAX),
+            pod_connections: Arc::new(Semaphore::new(POD_CONNECTIONS_MAX)),
             volumes: VolumeMounts::default(),
             config: pool.config.clone(),
             name: pool.name.clone(),

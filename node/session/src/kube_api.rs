@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use mesh_core::api::kube;
-use mesh_core::api::workload::{Workload, sha256};
+use mesh_core::api::workload::{Workload, is_host_name, sha256};
 use mesh_core::user::forward::{ConnectionRelay, Forwarder};
 use mesh_core::user::spec::{ForwardSpec, Local};
 use mesh_io::http::executor::TrackedExecutor;
@@ -61,6 +61,7 @@ impl KubeApi {
     /// of connections of other users.
     pub(super) async fn start(
         api: &WorkloadApi,
+        cluster_domain: &str,
         mode: Mode,
         directory: &Path,
         own_ports: &[u16],
@@ -70,8 +71,12 @@ impl KubeApi {
         let wanted = SocketAddr::from((ADDRESS, if is_reserved { 0 } else { HTTPS_PORT }));
         let listener = listen(wanted, mode, directory, rejected).await?;
         let address = listener.local_addr()?;
+        let mut names = Vec::from(NAMES.map(String::from));
+        let full = format!("kubernetes.default.svc.{cluster_domain}");
+        names.extend(Some(full).filter(|name| is_host_name(name)));
+        names.dedup();
         let (acceptor, authority) =
-            tls::generate().context("cannot create a certificate for --kube-api")?;
+            tls::generate(names.clone()).context("cannot create a certificate for --kube-api")?;
         let token = HEXLOWER.encode(&Random::system().bytes::<32>());
         let request = api.dial_request(kube::SERVICE.parse()?)?;
         let cut = CancellationToken::new();
@@ -94,7 +99,7 @@ impl KubeApi {
                 name: kube::SERVICE.parse()?,
                 address,
                 local: address,
-                names: NAMES.map(String::from).into(),
+                names,
                 is_udp: false,
             },
             files: SortedMap::from([
@@ -128,7 +133,9 @@ impl KubeApi {
         (workload.file_versions).retain(|path, _| !self.files.contains_key(path));
         // An agent that offers the namespace `default` has a service with these names.
         for service in &mut workload.services {
-            service.names.retain(|name| !NAMES.contains(&name.as_str()));
+            service
+                .names
+                .retain(|name| !self.service.names.contains(name));
         }
     }
 

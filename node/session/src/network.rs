@@ -111,8 +111,13 @@ impl SessionNetwork {
                 "connect succeeds even if a remote port is closed; load the kernel modules nft_log and nfnetlink_log, and restart the session ({error:#})"
             )
         });
-        let remote =
-            RemoteConnections::new(outgoing, names.clone(), connections.clone(), syns.ok());
+        let remote = RemoteConnections::new(
+            outgoing,
+            (api.clone(), workload.clone()),
+            names.clone(),
+            connections.clone(),
+            syns.ok(),
+        );
         listeners.spawn(remote.clone().serve_syns());
         let listener = sides
             .listen(Side::Namespace, (Ipv4Addr::LOCALHOST, 0).into())

@@ -317,7 +317,7 @@ pub(super) fn hosts_entries(services: &[LocalService], origin: &str) -> String {
         let ip = service.address.ip();
         for name in service.names.iter().filter(|name| listed.insert(*name)) {
             // The C library does not ignore a final dot, with which pods avoid their search domains.
-            let absolute = name.ends_with(".svc.cluster.local").then_some(".");
+            let absolute = name.contains(".svc.").then_some(".");
             let ends = [""].into_iter().chain(absolute);
             entries.extend(ends.map(|end| format!("{ip} {name}{end}{ORIGIN_COMMENT}{origin}\n")));
         }

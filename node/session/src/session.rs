@@ -149,7 +149,7 @@ impl Session {
         });
         let intercepts = SessionIntercepts::new(InterceptContext {
             api: api.clone(),
-            workload: workload.name.clone(),
+            workload: workload.service_name()?,
             pattern,
             flag: flag.clone(),
             namespace: network_plan.as_ref().map(|plan| plan.sides.clone()),

@@ -2,6 +2,7 @@
 
 mod names;
 mod pods;
+mod running;
 mod tap;
 mod udp;
 
@@ -77,6 +78,7 @@ fn kubernetes_access_is_read_only() -> Result {
             0,
             "deployments/absent in the namespace shop does not exist",
         ),
+        ("web", 0, "warning: the session has the workload's template"),
         ("partial", 0, "URL (depends on KEY)"),
         ("partial", 0, "secrets/other (access"),
         ("unreadable", 1, "no variable or file of unreadable remains"),
@@ -136,25 +138,14 @@ fn variables_follow_changes_and_outlast_an_outage() -> Result {
     let (office, _server) = start()?;
     let has = |text: &str| format!("mesh session env a1/web | grep {text}");
     office.laptop.sh(DEV, &has("north-1"))?;
-    office.remote.sh(
-        ROOT,
-        "cd /shared; mv objects.json away; : >requests; chmod a+r requests",
-    )?;
-    office.laptop.sh(
-        DEV,
-        &format!(
-            "eventually '{0}; grep deployments /shared/requests'; {0}",
-            has("north-1")
-        ),
-    )?;
+    office.remote.sh(ROOT, "cd /shared; mv objects.json away")?;
+    let warning = "warning: the variables and files are from";
+    office.laptop.exits(DEV, &has("north-1"), 0, warning)?;
     office.remote.sh(
         ROOT,
         "cd /shared; sed -i s/north/south/ away; mv away objects.json",
     )?;
-    office
-        .laptop
-        .sh(DEV, &format!("eventually '{}'", has("south-1")))
-        .map(drop)
+    office.laptop.sh(DEV, &has("south-1")).map(drop)
 }
 
 #[test]
@@ -209,6 +200,7 @@ fn start() -> Result<(Office, Process)> {
         ("server.key", &tls.signing_key.serialize_pem()),
         ("token", "first-token"),
         ("events", ""),
+        ("epoch", ""),
     ] {
         fs::write(office.shared.dir().join(name), content)?;
     }

@@ -3,6 +3,7 @@
 It enforces role.json, and appends each request to `requests`. A watch sends the lines that are appended to `events`.
 Objects of other namespaces than `shop` have the prefix `NAMESPACE/`, and the Role does not apply in `closed`.
 The file `postponed`, with a path and a number of seconds, causes one response with 429.
+A change of the file `epoch` ends all watches in order.
 """
 
 import json
@@ -83,7 +84,8 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         with open("events", "rb") as events:
             events.seek(offset)
-            while True:
+            epoch = Path("epoch").read_text()
+            while Path("epoch").read_text() == epoch:
                 # In pieces, as a large event arrives.
                 self.wfile.write(events.read(50))
                 time.sleep(0.02)

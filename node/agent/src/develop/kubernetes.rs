@@ -11,8 +11,11 @@ mod fields;
 mod files_container;
 mod hosts;
 mod lineage;
+mod objects;
 mod owners;
 mod pod;
+mod pod_cache;
+mod port_forward;
 mod secret;
 mod server;
 mod service_objects;
@@ -26,13 +29,15 @@ use std::time::Duration;
 use mesh_core::api::workload::{WorkloadName, WorkloadService};
 use mesh_core::config::{AgentSpec, NameOrAny, WorkloadConfig};
 use mesh_io::clock::WallClock;
+use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use self::client::{Client, KubernetesError, TIMEOUT};
 pub(crate) use self::discovery::run;
@@ -40,11 +45,16 @@ pub(super) use self::exec::Exec;
 pub(super) use self::files_container::{FilesError, exec_files};
 use self::pod::Selection;
 pub(super) use self::pod::{MountPoints, PodContents, PodFile, PodVolume, Variable};
+pub(super) use self::port_forward::PodConnection;
 pub(crate) use self::secret::save as save_in_secret;
-pub(super) use self::services::DiscoveredService;
+use self::server::{ApiConnector, ApiServer};
+pub(crate) use self::services::{DiscoveredService, port_choices};
 
-/// How long all sessions of a workload share what was read for one of them.
+/// How long the open sessions of a workload share what was read for one of them.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// The time after which an open session learns that its values are old.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The longest wait for a selection that changes the services.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -55,7 +65,10 @@ const CACHED_WORKLOADS_MAX: usize = 128;
 /// An agent's access to the API, and what it has read.
 pub(crate) struct KubernetesState {
     config: Arc<Live<AgentSpec>>,
-    network: Arc<dyn Network>,
+    server: ApiServer,
+    /// Runs the connections and the watches of pods, until `stopped` is cancelled.
+    executor: TrackedExecutor,
+    stopped: CancellationToken,
     clock: WallClock,
     pub(crate) services: Live<Vec<DiscoveredService>>,
     /// The namespaces whose first attempt to list the Services has ended. An entry stays `Ok` after the first success.
@@ -64,6 +77,7 @@ pub(crate) struct KubernetesState {
     paused_until: Mutex<Option<Instant>>,
     workloads: Mutex<WorkloadCache>,
     owners: owners::OwnerCache,
+    pods: pod_cache::PodCache,
     pub(super) taps: taps::Taps,
     /// Ends the pause after a selection of the services.
     select_now: Notify,
@@ -75,9 +89,18 @@ type WorkloadCache = SortedMap<(NodeName, Selection), Arc<SharedRead>>;
 /// One attempt to read a workload, which concurrent requests share.
 #[derive(Default)]
 struct SharedRead {
-    previous: Option<Arc<PodContents>>,
+    previous: Option<ReadContents>,
     /// With the time at which the attempt ended.
-    result: OnceCell<(Instant, Result<Arc<PodContents>, String>)>,
+    result: OnceCell<(Instant, Result<ReadContents, String>)>,
+}
+
+#[derive(Clone)]
+struct ReadContents {
+    pod: Arc<PodContents>,
+    /// In Unix seconds.
+    read_at: i64,
+    /// Why a later read has failed.
+    failure: Option<String>,
 }
 
 /// The part of a workload that comes from the API.
@@ -89,14 +112,17 @@ pub(super) struct DiscoveredWorkload {
     /// The names of the Services that select its pods.
     pub(super) selected_by: Vec<ServiceName>,
     pub(super) pod: Arc<PodContents>,
+    /// A warning, if `pod` could not be read again.
+    pub(super) outdated: Option<String>,
 }
 
 /// Returns the services, and the variables and files of the workload `name`, whose table is `table`. All are empty
-/// without `[kubernetes]`.
+/// without `[kubernetes]`. A new session reads `afresh`.
 pub(super) async fn workload(
-    kubernetes: &KubernetesState,
+    kubernetes: &Arc<KubernetesState>,
     name: &WorkloadName,
     table: &WorkloadConfig,
+    afresh: bool,
 ) -> Result<DiscoveredWorkload, String> {
     let Some(default) = namespace(kubernetes) else {
         return Ok(DiscoveredWorkload::default());
@@ -122,9 +148,14 @@ pub(super) async fn workload(
         kubernetes,
         namespace,
     };
-    let mut services = kubernetes.session_services(namespace).await?;
+    let deadline = Instant::now() + TIMEOUT;
+    let mut services = kubernetes.session_services(namespace, deadline).await?;
     pod::use_cluster_ips(&mut services, &kubernetes.services.now());
-    let pod = Box::pin(kubernetes.pod(client, &selection)).await?;
+    let ReadContents {
+        pod,
+        read_at,
+        failure,
+    } = Box::pin(kubernetes.pod(client, &selection, afresh, deadline)).await?;
     // The config may have changed since the contents were read.
     if let Some(lineage) = &pod.lineage {
         pod::check_name(client, lineage, &selection).map_err(|error| error.to_string())?;
@@ -141,6 +172,10 @@ pub(super) async fn workload(
         services,
         selected_by: services::selecting(&kubernetes.services.now(), namespace, &pod.labels),
         pod,
+        outdated: failure.map(|why| {
+            let time = certs::format_utc(read_at);
+            format!("the variables and files are from {time} and may be outdated, because {why}")
+        }),
     })
 }
 
@@ -182,15 +217,26 @@ impl KubernetesState {
         network: Arc<dyn Network>,
         clock: WallClock,
     ) -> Self {
+        let stopped = CancellationToken::new();
+        let executor = TrackedExecutor::new(stopped.clone());
         Self {
             config,
-            network,
+            server: ApiServer::new(
+                ApiConnector {
+                    network,
+                    clock: clock.clone(),
+                },
+                &executor,
+            ),
+            executor,
+            stopped,
             clock,
             services: Live::new(Vec::new()),
             listed: Live::new(SortedMap::new()),
             paused_until: Mutex::default(),
             workloads: Mutex::default(),
             owners: owners::OwnerCache::default(),
+            pods: pod_cache::PodCache::default(),
             taps: taps::Taps::default(),
             select_now: Notify::new(),
         }
@@ -201,15 +247,18 @@ impl KubernetesState {
     }
 
     /// Returns the services of all namespaces for a workload in `namespace`, once that one has been listed.
-    async fn session_services(&self, namespace: &NodeName) -> Result<Vec<WorkloadService>, String> {
+    async fn session_services(
+        &self,
+        namespace: &NodeName,
+        deadline: Instant,
+    ) -> Result<Vec<WorkloadService>, String> {
         let mut changes = self.listed.changes();
-        let deadline = Instant::now() + TIMEOUT * 2;
         loop {
             if let Some(result) = self.listed.now().get(namespace) {
                 result.clone()?;
                 return Ok(services::seen_from(&self.services.now(), namespace));
             }
-            let changed = tokio::time::timeout_at(deadline, changes.changed()).await;
+            let changed = timeout_at(deadline, changes.changed()).await;
             changed.map_err(|_| {
                 format!("the Services of {namespace} are not listed yet: try again")
             })?;
@@ -221,15 +270,41 @@ impl KubernetesState {
         &self,
         client: Client<'_>,
         selection: &Selection,
-    ) -> Result<Arc<PodContents>, String> {
-        let shared = self.current_read((client.namespace.clone(), selection.clone()));
+        afresh: bool,
+        mut deadline: Instant,
+    ) -> Result<ReadContents, String> {
+        let shared = self.current_read((client.namespace.clone(), selection.clone()), afresh);
+        let reused = shared
+            .previous
+            .as_ref()
+            .filter(|_| !afresh)
+            .map(|it| &*it.pod);
+        // After that warning, a slow server gets the whole time.
+        if !afresh
+            && shared
+                .previous
+                .as_ref()
+                .is_some_and(|it| it.failure.is_none())
+        {
+            deadline = deadline.min(Instant::now() + UPDATE_TIMEOUT);
+        }
         let read = || async {
-            let read = timeout(TIMEOUT, Box::pin(pod::read(client, selection))).await;
-            let result = match read.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                Err(error @ KubernetesError::Unavailable(_)) => {
-                    shared.previous.clone().ok_or(error)
+            let read = timeout_at(deadline, Box::pin(pod::read(client, selection, reused))).await;
+            let result = match (
+                read.unwrap_or_else(|elapsed| Err(elapsed.into())),
+                &shared.previous,
+            ) {
+                (Err(error @ KubernetesError::Unavailable(_)), Some(previous)) => {
+                    Ok(ReadContents {
+                        failure: Some(error.to_string()),
+                        ..previous.clone()
+                    })
                 }
-                other => other.map(Arc::new),
+                (read, _) => read.map(|pod| ReadContents {
+                    pod: Arc::new(pod),
+                    read_at: self.clock.unix_time(),
+                    failure: None,
+                }),
             };
             (Instant::now(), result.map_err(|error| error.to_string()))
         };
@@ -237,8 +312,8 @@ impl KubernetesState {
         result.clone()
     }
 
-    /// Returns the attempt that is in progress or has recently succeeded, or else a new one.
-    fn current_read(&self, key: (NodeName, Selection)) -> Arc<SharedRead> {
+    /// Returns the attempt that is in progress or has recently succeeded, or else a new one. With `afresh` it is always new.
+    fn current_read(&self, key: (NodeName, Selection), afresh: bool) -> Arc<SharedRead> {
         let mut cache = self.workloads.lock();
         if cache.len() >= CACHED_WORKLOADS_MAX && !cache.contains_key(&key) {
             // Failures go first, then the oldest.
@@ -254,11 +329,13 @@ impl KubernetesState {
             }
         }
         let shared = cache.entry(key).or_default();
-        if let Some((ended, result)) = shared.result.get()
-            && (result.is_err() || ended.elapsed() >= CACHE_AGE_MAX)
+        let last = shared.result.get();
+        if afresh
+            || last
+                .is_some_and(|(ended, result)| result.is_err() || ended.elapsed() >= CACHE_AGE_MAX)
         {
             *shared = Arc::new(SharedRead {
-                previous: result.clone().ok(),
+                previous: last.map_or_else(|| shared.previous.clone(), |(_, it)| it.clone().ok()),
                 result: OnceCell::new(),
             });
         }

@@ -27,6 +27,8 @@ pub(crate) enum Remedy {
     Who,
     ExtraKinds,
     Secrets,
+    Containers,
+    PodPorts,
     Tap,
     TapImage,
     InterceptAll,
@@ -121,6 +123,12 @@ impl Remedy {
             Self::Who => names!("workload.who", "agent.who", "--who"),
             Self::ExtraKinds => names!("workload.extra_kinds", "agent.extraKinds", "--extra-kinds"),
             Self::Secrets => names!("workload.secrets_for", "agent.secretsFor", "--secrets-for"),
+            Self::Containers => names!(
+                "workload.other_containers",
+                "agent.otherContainers",
+                "--other-containers"
+            ),
+            Self::PodPorts => names!("workload.pod_ports", "agent.podPorts", "--pod-ports"),
             Self::Tap => names!("kubernetes.tap", "agent.tap.enabled", "--tap"),
             Self::TapImage => names!("kubernetes.tap_image", "image", "--image"),
             Self::InterceptAll => names!(

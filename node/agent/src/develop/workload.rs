@@ -6,6 +6,7 @@ mod document;
 mod env_file;
 mod intercept_api;
 mod intercept_rights;
+mod pod_port;
 mod resolve;
 mod volume;
 
@@ -46,6 +47,7 @@ use tokio_util::sync::CancellationToken;
 use self::authenticate::authenticate;
 use self::document::Document;
 pub(crate) use self::intercept_api::supervise_intercepts;
+use self::pod_port::PortStream;
 use self::volume::VolumeStream;
 pub use self::volume::serve_pod_volume;
 pub(crate) use self::volume::{VolumeMounts, supervise_volumes};
@@ -140,6 +142,13 @@ async fn serve_request(
             drop(permit);
             return Box::pin(volume.serve(socket, forwarding, &idle_end)).await;
         }
+        Ok(Some(Upgrade::Port(port))) => {
+            drop(permit);
+            if beside(&mut forwarding, Box::pin(port.serve(&mut socket))).await {
+                close(socket, forwarding, REQUEST_TIMEOUT).await;
+            }
+            return;
+        }
         Ok(None) => return close(socket, forwarding, REQUEST_TIMEOUT).await,
         Err(error) => {
             tracing::debug!(target: "node::agent::workload", %error, "a request of a developer session failed");
@@ -184,6 +193,7 @@ struct IdleEnd {
 enum Upgrade {
     Reverse(ReverseConnection),
     Volume(VolumeStream),
+    Port(PortStream),
 }
 
 /// Responds to one request; with 403 if there is a `denial`.
@@ -196,11 +206,13 @@ async fn respond(
     let head_timeout = developer.agent.config().common.quic.handshake_timeout;
     let (sender, mut upgraded) = mpsc::channel::<ReverseConnection>(1);
     let (volume_sender, mut volumes) = mpsc::channel::<VolumeStream>(1);
+    let (port_sender, mut ports) = mpsc::channel::<PortStream>(1);
     let routes = Router::new()
         .route("/v1/workloads", get(list))
         .route("/v1/workloads/{name}", get(show))
         .route("/v1/workloads/{name}/events", get(events))
         .route("/v1/workloads/{name}/file", get(file))
+        .route("/v1/workloads/{name}/ports/{port}", get(pod_port::open))
         .route("/v1/workloads/{name}/resolve", get(resolve::answer))
         .route("/v1/workloads/{name}/volumes/{volume}", get(volume::open))
         .route(
@@ -219,6 +231,7 @@ async fn respond(
     extensions.insert(idle_end);
     extensions.insert(sender);
     extensions.insert(volume_sender);
+    extensions.insert(port_sender);
     let mut options = hyper::server::conn::http1::Builder::new();
     options
         .timer(TokioTimer::new())
@@ -227,7 +240,8 @@ async fn respond(
         .await
         .map_err(io::Error::other)?;
     let reverse = upgraded.try_recv().map(Upgrade::Reverse);
-    let upgrade = reverse.or(volumes.try_recv().map(Upgrade::Volume)).ok();
+    let upgrade = reverse.or(volumes.try_recv().map(Upgrade::Volume));
+    let upgrade = upgrade.or(ports.try_recv().map(Upgrade::Port)).ok();
     if upgrade.is_some() {
         socket.flush().await?;
     }
@@ -263,16 +277,32 @@ impl Developer {
             .collect())
     }
 
-    /// Returns the table of a workload, if the current config permits it.
+    /// Returns the table of a workload with the container of `name`, if the current config permits both.
     fn table(&self, name: &WorkloadName) -> Result<Option<WorkloadConfig>, RequestError> {
         let permitted = self.workloads()?;
         let config = self.agent.config();
         let table = config.sessions.workload(name);
-        Ok(table.filter(|table| permitted.contains(table)).cloned())
+        let mut table = table.filter(|table| permitted.contains(table)).cloned();
+        if let Some((table, wanted)) = table.as_mut().zip(name.container.as_ref()) {
+            let mut others = table.other_containers.iter();
+            if table.container.as_ref() != Some(wanted)
+                && !others.any(|it| it.name().is_none_or(|it| it == wanted))
+            {
+                let (setting, agent) = (Remedy::Containers.name_in(table), &self.agent.name);
+                let message = format!("--container {wanted} needs {setting} at {agent}");
+                return Err(RequestError(StatusCode::FORBIDDEN, message));
+            }
+            table.container = Some(wanted.clone());
+        }
+        Ok(table)
+    }
+
+    fn resolved(&self, name: WorkloadName) -> WorkloadName {
+        name.resolved(&self.agent.config().sessions.kubernetes.namespaces)
     }
 
     fn workload(&self, name: &str) -> Result<(WorkloadName, WorkloadConfig), RequestError> {
-        let found = match name.parse() {
+        let found = match name.parse().map(|name| self.resolved(name)) {
             Ok(name) => self.table(&name)?.map(|table| (name, table)),
             Err(_) => None,
         };
@@ -305,19 +335,27 @@ impl Developer {
     async fn discover(
         &self,
         name: &str,
+        afresh: bool,
     ) -> Result<(WorkloadConfig, DiscoveredWorkload), RequestError> {
         let (parsed, table) = self.workload(name)?;
-        let discovered = kubernetes::workload(&self.agent.kubernetes, &parsed, &table).await;
+        let discovered =
+            kubernetes::workload(&self.agent.kubernetes, &parsed, &table, afresh).await;
         let discovered = discovered.map_err(|why| {
-            let message = format!("{} cannot read from Kubernetes: {why}", self.agent.name);
+            let mut message = format!("{} cannot read from Kubernetes: {why}", self.agent.name);
+            if let Some((_, last)) = name.rsplit_once('.').filter(|_| parsed.name == name) {
+                message += &format!(
+                    "; if {last} is a namespace, add it to {}",
+                    Remedy::Namespaces.name()
+                );
+            }
             RequestError(StatusCode::INTERNAL_SERVER_ERROR, message)
         })?;
         // A reload may have changed the rights meanwhile.
         Ok((self.workload(name)?.1, discovered))
     }
 
-    async fn document(&self, name: &str) -> Result<Document, RequestError> {
-        let (workload, discovered) = self.discover(name).await?;
+    async fn document(&self, name: &str, afresh: bool) -> Result<Document, RequestError> {
+        let (workload, discovered) = self.discover(name, afresh).await?;
         let (config, user) = (self.agent.config(), self.user.clone());
         let read = move || document::read(&config, &config.sessions, &workload, &user, discovered);
         let mut document = self.read_files(name, read).await?;
@@ -366,7 +404,7 @@ impl Developer {
         let mut intercepts = self.agent.intercepts.changes();
         let mut services = self.agent.kubernetes.services.changes();
         loop {
-            let document = self.document(&name).await.ok()?;
+            let document = self.document(&name, false).await.ok()?;
             let json = serde_json::to_string(&document.workload).ok()?;
             let id = sha256(json.as_bytes());
             if id != last_id {
@@ -390,7 +428,7 @@ async fn list(State(developer): State<Developer>) -> Result<Json<WorkloadList>, 
         .into_iter()
         .filter_map(|table| table.name.name().cloned())
         .filter(|workload| workload.namespace.is_none())
-        .map(|workload| workload.name)
+        .filter_map(|workload| workload.name.parse().ok())
         .collect();
     Ok(Json(WorkloadList { workloads }))
 }
@@ -399,7 +437,7 @@ async fn show(
     State(developer): State<Developer>,
     Path(name): Path<String>,
 ) -> Result<Json<Workload>, RequestError> {
-    let document = developer.document(&name).await?;
+    let document = developer.document(&name, true).await?;
     developer.audit(&name, &document);
     Ok(Json(document.workload))
 }
@@ -410,11 +448,11 @@ async fn events(
     Path(name): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, RequestError> {
-    developer.document(&name).await?;
     let last_id = headers
         .get("last-event-id")
         .and_then(|id| id.to_str().ok())
         .unwrap_or_default();
+    developer.document(&name, last_id.is_empty()).await?;
     let end = timeout(EVENTS_DURATION, idle_end.token.cancelled_owned());
     let events = stream::unfold(last_id.to_owned(), move |id| {
         developer.clone().next_event(name.clone(), id)
@@ -441,7 +479,7 @@ async fn file(
         };
         developer.read_files(&query.path, read).await?.into()
     } else {
-        let (table, discovered) = developer.discover(&name).await?;
+        let (table, discovered) = developer.discover(&name, false).await?;
         let file = discovered.pod.files.get(&query.path);
         let file = file.filter(|file| document::may_read(&table, &developer.user, file));
         file.map(|file| file.content.clone()).ok_or_else(|| {

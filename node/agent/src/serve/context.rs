@@ -7,12 +7,14 @@ use mesh_core::config::AgentSpec;
 use mesh_core::link::targets::AttemptLimits;
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::ServiceName;
+use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::wire::{Members, Protocol, SERVICES_MAX, Service};
 
 use super::health::HealthChecks;
 use super::resume::ResumableStreams;
 use super::share::{ShareOptions, ShareState};
 use crate::develop::DevelopContext;
+use crate::develop::kubernetes::DiscoveredService;
 use crate::identity::IdentityContext;
 use crate::identity::signer::sso;
 use crate::pool::{IncomingStream, OwnerChanges, PoolContext, PoolOwner};
@@ -64,15 +66,28 @@ impl PoolOwner for ServeContext {
         exposed.extend(sso::offered_name(&self.identity).filter(|name| !exposed.contains(name)));
         // An exposed port whose name or place a reload has taken is about to end.
         exposed.retain(|name| services.iter().all(|service| service.name != *name));
+        let discovered = self.develop.kubernetes.services.now();
+        let defaults = discovered.iter().filter_map(DiscoveredService::as_default);
+        let aliases: SortedMap<_, _> = discovered
+            .iter()
+            .filter_map(|it| Some((&it.config.name, it.alias.as_ref()?)))
+            .collect();
+        let mut seen = SortedSet::new();
         services
             .iter()
             .map(|service| (service.name.clone(), service.protocol))
             .chain(exposed.into_iter().map(|name| (name, Protocol::Http)))
+            .chain(defaults.map(|service| (service.name, service.protocol)))
+            .filter(|(name, _)| seen.insert(name.clone()))
             .take(SERVICES_MAX)
-            .map(|(name, protocol)| Service {
-                name,
-                protocol,
-                ext: Vec::new(),
+            .map(|(name, protocol)| {
+                let alias = aliases.get(&name).copied();
+                Service {
+                    name,
+                    protocol,
+                    ext: Vec::new(),
+                }
+                .with_alias(alias)
             })
             .collect()
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use mesh_core::link::flow::FlowAddresses;
 use mesh_core::link::{denied, revocation};
-use mesh_proto::target::Target;
+use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::Dial;
 
 use super::ServeContext;
@@ -46,7 +46,7 @@ pub(super) fn local_client_revoked(
 pub(super) async fn flow_revoked(context: &ServeContext, dial: &Dial, addresses: FlowAddresses) {
     let check = || {
         denied::check_principal(&context.config(), &dial.principal)?;
-        let settings = DialSettings::now(context, &dial.target);
+        let settings = DialSettings::now(context, IpProtocol::Udp, &dial.target);
         settings
             .targets(context)
             .check_flow(&dial.target, &addresses)
@@ -69,6 +69,6 @@ fn check_target(
     if is_exposed(context, target) {
         return Ok(());
     }
-    let settings = DialSettings::now(context, target);
+    let settings = DialSettings::now(context, IpProtocol::Tcp, target);
     settings.targets(context).check_open(target, peer)
 }

@@ -9,11 +9,12 @@ use mesh_core::link::flow::TargetEnd;
 use mesh_core::link::targets::Targets;
 use mesh_io::net::{BoxFuture, Socket};
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::Target;
+use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::Refused;
 use tokio::time::{Instant, timeout_at};
 
 use super::ServeContext;
+use crate::develop::kubernetes::port_choices;
 use crate::develop::remedy::{Installer, Remedy};
 
 /// A connection to a target, or to the relay in front of it.
@@ -39,7 +40,10 @@ pub(super) async fn connect_target(
     started: Instant,
     deadline: Duration,
 ) -> Result<Box<dyn Socket>, Refused> {
-    let (settings, until) = (DialSettings::now(context, target), started + deadline);
+    let (settings, until) = (
+        DialSettings::of_dial(context, IpProtocol::Tcp, target)?,
+        started + deadline,
+    );
     let targets = settings.targets(context);
     timeout_at(until, context.share.connect(&targets, target, until))
         .await
@@ -55,7 +59,7 @@ pub(super) async fn connect_flow(
     started: Instant,
     deadline: Duration,
 ) -> Result<TargetEnd, Refused> {
-    let settings = DialSettings::now(context, target);
+    let settings = DialSettings::of_dial(context, IpProtocol::Udp, target)?;
     timeout_at(
         started + deadline,
         settings.targets(context).connect_flow(target),
@@ -74,7 +78,7 @@ pub(super) async fn check_connected(
     if is_exposed(context, target) {
         return Ok(());
     }
-    let settings = DialSettings::now(context, target);
+    let settings = DialSettings::now(context, IpProtocol::Tcp, target);
     Ok(settings.targets(context).check(target, peer).await?)
 }
 
@@ -93,20 +97,51 @@ pub(super) struct DialSettings {
     config: Arc<AgentSpec>,
     /// The dialled service, if it was discovered and the config has none of its name.
     discovered: Option<Box<ServiceConfig>>,
+    ambiguous: Option<Box<Refused>>,
 }
 
 impl DialSettings {
-    pub(super) fn now(context: &ServeContext, target: &Target) -> Self {
-        let (config, discovered) = (context.config(), context.develop.kubernetes.services.now());
-        let found = discovered
-            .iter()
-            .map(|service| &service.config)
-            .find(|service| matches!(target, Target::Service(name) if *name == service.name))
-            .filter(|found| config.services.iter().all(|own| own.name != found.name));
-        Self {
-            discovered: found.cloned().map(Box::new),
-            config,
+    pub(super) fn now(context: &ServeContext, protocol: IpProtocol, target: &Target) -> Self {
+        let (config, mut discovered, mut ambiguous) = (context.config(), None, None);
+        if let Target::Service(name) = target
+            && config.services.iter().all(|own| own.name != *name)
+        {
+            let all = context.develop.kubernetes.services.now();
+            let named = all.iter().filter_map(|found| found.named(name));
+            discovered = named
+                .min_by_key(|it| it.protocol.ip_protocol() != protocol)
+                .map(Box::new);
+            if discovered.is_none()
+                && let Some(remedy) = port_choices(&all, name)
+            {
+                let cause = format!(
+                    "the agent {} offers no default port of `{name}`",
+                    context.pool.name
+                );
+                ambiguous = Some(Box::new(Refused::new(
+                    Reason::BadTarget,
+                    &format!("{cause}: {remedy}"),
+                )));
+            }
         }
+        Self {
+            config,
+            discovered,
+            ambiguous,
+        }
+    }
+
+    /// Like [`Self::now`], but refuses the name of a Service that does not select one of its ports.
+    fn of_dial(
+        context: &ServeContext,
+        protocol: IpProtocol,
+        target: &Target,
+    ) -> Result<Self, Refused> {
+        let mut settings = Self::now(context, protocol, target);
+        settings
+            .ambiguous
+            .take()
+            .map_or(Ok(settings), |refused| Err(*refused))
     }
 
     pub(super) fn targets<'a>(&'a self, context: &'a ServeContext) -> Targets<'a> {

@@ -1,8 +1,12 @@
 //! `service:kube`, through which users reach the Kubernetes API of an agent's cluster.
 
+use std::sync::LazyLock;
+
 use http::header::{CONTENT_TYPE, WARNING};
 use http::{HeaderValue, Response, StatusCode};
+use mesh_io::dns;
 use mesh_io::http::transparent::{RelayBody, full};
+use mesh_proto::allow::AllowList;
 use mesh_proto::target::Target;
 use serde_json::json;
 
@@ -63,6 +67,39 @@ pub fn ingress_url(text: &str) -> Option<String> {
     authority.parse::<http::uri::Authority>().ok()?;
     Target::default_port(authority, 443).ok()?.port()?;
     Some(format!("https://{authority}"))
+}
+
+/// Returns the DNS domain of the cluster in which this process runs.
+pub fn cluster_domain() -> &'static str {
+    static DOMAIN: LazyLock<String> = LazyLock::new(|| {
+        let is_in_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
+        let config = is_in_pod.then(|| std::fs::read_to_string(dns::CONFIG_PATH).ok());
+        let config = config.flatten().unwrap_or_default().to_lowercase();
+        domain_of(dns::search_domains(&config)).to_owned()
+    });
+    &DOMAIN
+}
+
+/// Returns the cluster's domain by the search domains of a pod, which begin with `NAMESPACE.svc.DOMAIN`.
+pub fn domain_of<'a>(search_domains: impl IntoIterator<Item = &'a str>) -> &'a str {
+    let found = search_domains
+        .into_iter()
+        .find_map(|it| it.split_once('.')?.1.strip_prefix("svc."));
+    found.map_or("cluster.local", |domain| domain.trim_end_matches('.'))
+}
+
+/// Repeats the rules for `svc.cluster.local` with the real domain, which installers cannot know.
+pub(crate) fn allow_cluster_domain(allow: &mut AllowList) {
+    let own = format!(".svc.{}:", cluster_domain());
+    let texts = allow.0.iter().map(ToString::to_string);
+    let twins = texts.filter_map(|text| {
+        Some(text.replace(".svc.cluster.local:", &own))
+            .filter(|twin| *twin != text)?
+            .parse()
+            .ok()
+    });
+    let missing = Vec::from_iter(twins.filter(|twin| !allow.0.contains(twin)));
+    allow.0.extend(missing);
 }
 
 #[cfg(test)]

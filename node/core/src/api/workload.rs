@@ -29,6 +29,9 @@ pub const ALPN: &[u8] = b"mesh-workloads/1";
 /// The protocol to which a reverse connection is upgraded: HTTP with the roles reversed.
 pub const UPGRADE: &str = "ptth";
 
+/// The protocol to which a connection to a port of a pod is upgraded: its bytes.
+pub const PORT_UPGRADE: &str = "tcp";
+
 /// In the response to an upgrade: the number of the service's connections that intercepts do not apply to.
 pub const EARLIER_CONNECTIONS_HEADER: &str = "x-mesh-earlier-connections";
 
@@ -58,6 +61,11 @@ pub const HOST_ALIASES: &str = "hostAliases";
 
 /// The key of a pod's own search domains and name servers in [`Workload::withheld`].
 pub const DNS_SETTINGS: &str = "DNS settings";
+
+/// The keys in [`Workload::withheld`] whose reason is a warning about the whole workload: that it could not be read
+/// again, and that it comes from a template. Released sessions show no other text of the agent.
+pub const CURRENT_VALUES: &str = "current values";
+pub const POD_SETTINGS: &str = "settings of a pod";
 
 /// The most volumes of a workload.
 pub const VOLUMES_MAX: usize = 16;
@@ -125,6 +133,12 @@ pub struct Workload {
     /// The ports of localhost that lead to the agent's localhost.
     #[serde(default)]
     pub sidecar_ports: Vec<u16>,
+    /// The ports of localhost that lead to the pod's localhost.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pod_ports: Vec<u16>,
+    /// The name of the setting for those, if the workload is in Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_ports_setting: Option<String>,
 }
 
 impl Workload {
@@ -182,6 +196,9 @@ pub struct WorkloadService {
     /// Set for a host with several ports: services with the same value share an address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub same_host_as: Option<ServiceName>,
+    /// A second name of the service, which a grant may have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alias: Option<ServiceName>,
     /// Whether the host may have other ports too. A session with a name server then resolves `names` as the host of
     /// `address`, and gives the service no address of its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -280,8 +297,10 @@ pub fn sha256(content: &[u8]) -> String {
 pub fn host_names(service: &str, namespace: Option<&NodeName>) -> Vec<String> {
     let mut names = vec![service.to_owned()];
     if let Some(namespace) = namespace {
-        let suffixes = ["", ".svc", ".svc.cluster.local"];
+        let own = format!(".svc.{}", super::kube::cluster_domain());
+        let suffixes = ["", ".svc", ".svc.cluster.local", &own];
         names.extend(suffixes.map(|suffix| format!("{service}.{namespace}{suffix}")));
+        names.dedup();
     }
     names
 }

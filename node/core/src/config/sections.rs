@@ -242,7 +242,12 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<RoleBase>> {
             spec.keys.sso = keys;
         }
         spec.sessions = SessionsConfig::validate(check, &agent, &services, workloads, kubernetes);
-        let agent = agent.validate(check, common, services);
+        let mut agent = agent.validate(check, common, services);
+        if let Some(agent) = &mut agent
+            && !spec.sessions.kubernetes.namespaces.is_empty()
+        {
+            crate::api::kube::allow_cluster_domain(&mut agent.allow);
+        }
         config = agent.map(|agent| RoleBase::Agent(Box::new(agent)));
     }
     check_listeners(

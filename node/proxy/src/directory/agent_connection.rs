@@ -103,7 +103,7 @@ impl AgentConnection {
 
     pub(crate) fn offers(&self, name: &ServiceName) -> bool {
         let services = self.services.lock();
-        services.iter().any(|service| service.name == *name)
+        services.iter().any(|service| service.is_named(name))
     }
 
     pub(crate) fn fails_check(&self, name: &ServiceName) -> bool {

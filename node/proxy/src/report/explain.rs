@@ -229,7 +229,7 @@ impl Observer {
             .iter()
             .filter_map(|connection| {
                 let services = connection.services();
-                let offered = services.iter().find(|it| it.name == *service)?;
+                let offered = services.iter().find(|it| it.is_named(service))?;
                 Some((connection.agent.node()?, offered.protocol.ip_protocol()))
             })
             .collect();

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures_util::FutureExt as _;
 use http::{HeaderMap, HeaderValue, Method, Version};
@@ -59,7 +59,12 @@ impl From<&WorkloadService> for Destination {
             address: format!("{}:{}", service.name, service.port),
             is_http: service.is_http,
             may_be_http: service.may_be_http,
-            targets: vec![Target::Service(service.name.clone())],
+            targets: [&service.name]
+                .into_iter()
+                .chain(&service.alias)
+                .cloned()
+                .map(Target::Service)
+                .collect(),
         }
     }
 }
@@ -70,6 +75,8 @@ pub(crate) struct Outgoing {
     pub(crate) destination: Destination,
     /// The position of the last target that was allowed.
     allowed: AtomicUsize,
+    /// Whether that target was allowed at the last dial.
+    is_proven: AtomicBool,
     /// Each kind of failure is shown once, until a dial succeeds.
     failures: Mutex<Throttle<&'static str>>,
 }
@@ -80,6 +87,7 @@ impl Outgoing {
             context,
             destination,
             allowed: AtomicUsize::new(0),
+            is_proven: AtomicBool::new(false),
             failures: Mutex::new(Throttle::once()),
         })
     }
@@ -174,22 +182,19 @@ impl Outgoing {
         let targets = &self.destination.targets;
         let first = self.allowed.load(Ordering::Relaxed);
         let mut refusal = None;
-        for (position, target) in targets
-            .iter()
-            .enumerate()
-            .cycle()
-            .skip(first)
-            .take(targets.len())
-        {
+        // Early data would be lost with a refusal, so a dial with it tries only one target.
+        let is_settled = client.is_some() && self.is_proven.load(Ordering::Relaxed);
+        let count = if is_settled { 1 } else { targets.len() };
+        for (position, target) in targets.iter().enumerate().cycle().skip(first).take(count) {
             let request = Request {
                 agent: self.context.agent.clone(),
                 target: target.clone(),
             };
-            // Early data would be lost with a refusal.
-            let early = client.take().filter(|_| targets.len() == 1);
+            let early = client.take().filter(|_| count == 1);
             match Box::pin(self.context.dialer.dial_resumable(&request, early)).await {
                 Ok(stream) => {
                     self.allowed.store(position, Ordering::Relaxed);
+                    self.is_proven.store(true, Ordering::Relaxed);
                     self.failures.lock().reset();
                     return Ok(stream);
                 }
@@ -202,6 +207,7 @@ impl Outgoing {
                 Err(error) => return Err(error),
             }
         }
+        self.is_proven.store(false, Ordering::Relaxed);
         Err(refusal.unwrap_or(DialError::Ended(None)))
     }
 

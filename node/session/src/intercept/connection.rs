@@ -26,7 +26,7 @@ const CLOSE_GRACE: Duration = Duration::from_secs(2);
 
 const ERROR_BYTES_MAX: u64 = 4096;
 
-/// An upgraded stream to the workload API. Volumes use it too.
+/// An upgraded stream to the workload API. Volumes and the ports of pods use it too.
 pub(crate) struct WorkloadStream {
     pub(crate) socket: Box<dyn Socket>,
     /// Moves the bytes between `socket` and the tunnel.
@@ -110,6 +110,13 @@ impl WorkloadStream {
             let recorder = &intercept.context.recorder;
             Box::pin(recorder.serve(&intercept.route(), self.socket, program)).await;
             self.forwarding.join_all().await;
+        }
+    }
+
+    /// Forwards a connection to its end. After an error, the client gets a reset.
+    pub(crate) async fn relay(mut self, client: Box<dyn Socket>) {
+        if mesh_io::forward::sockets(client, self.socket).await.is_ok() {
+            self.forwarding.shutdown(CLOSE_GRACE).await;
         }
     }
 

@@ -76,9 +76,14 @@ impl InterceptSpec {
             return Ok(first.name.clone());
         }
         let ports = || all().filter(|service| service.same_host_as == first.same_host_as);
-        let http: Vec<_> = ports().filter(|service| service.is_http).collect();
+        let default = ports().find(|service| service.alias == service.same_host_as);
+        let http =
+            ports().filter(|service| service.is_http && default.is_none_or(|it| it == *service));
+        let http = Vec::from_iter(http);
         match (
-            ports().find(|service| Some(service.port) == self.port),
+            ports()
+                .find(|service| Some(service.port) == self.port)
+                .or(default),
             &http[..],
         ) {
             (_, &[only]) | (Some(only), _) => Ok(only.name.clone()),
@@ -168,11 +173,13 @@ mod tests {
             ("web--data", "web", 80, true, None),
             ("api-80", "api", 80, true, Some("api")),
             ("api-9090", "api-9090", 9090, false, Some("api")),
+            ("rpc-90", "rpc", 90, true, Some("rpc")),
+            ("rpc-91", "rpc-91", 91, false, Some("rpc")),
             ("db-5432", "db", 5432, false, Some("db")),
             ("db-9187", "db-9187", 9187, false, Some("db")),
         ];
         let services = services.map(|(name, host, port, is_http, same_host_as)| {
-            let service = serde_json::json!({"name": name, "names": [host], "port": port, "is_http": is_http, "same_host_as": same_host_as});
+            let service = serde_json::json!({"name": name, "names": [host], "port": port, "is_http": is_http, "same_host_as": same_host_as, "alias": (port == 91).then_some("rpc")});
             serde_json::from_value(service).unwrap()
         });
         let workload = Workload {
@@ -189,6 +196,7 @@ mod tests {
                 1,
                 "db has several ports: write SERVICE=PORT with one of db-5432, db-9187",
             ),
+            ("rpc", 1, "rpc-91"),
             ("other", 1, "other"),
         ] {
             let spec = InterceptSpec {

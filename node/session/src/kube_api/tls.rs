@@ -11,10 +11,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 
-use super::{ADDRESS, NAMES};
+use super::ADDRESS;
 
 /// Returns an acceptor, and the certificate of its new authority as PEM. The authority's key is discarded.
-pub(super) fn generate() -> Result<(TlsAcceptor, String)> {
+pub(super) fn generate(mut names: Vec<String>) -> Result<(TlsAcceptor, String)> {
     let (authority_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
     let mut authority = CertificateParams::new(Vec::<String>::new())?;
     (authority.distinguished_name).push(DnType::CommonName, "mesh session");
@@ -22,7 +22,6 @@ pub(super) fn generate() -> Result<(TlsAcceptor, String)> {
     authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let pem = authority.self_signed(&authority_key)?.pem();
 
-    let mut names = Vec::from(NAMES.map(String::from));
     names.push(ADDRESS.to_string());
     let mut leaf = CertificateParams::new(names)?;
     (leaf.distinguished_name).push(DnType::CommonName, "kubernetes");

@@ -25,6 +25,8 @@ pub(super) enum Way {
     Agent(Destination),
     /// The address belongs to a name of `--local`.
     Host,
+    /// The same port of localhost in the pod.
+    Pod,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -213,6 +215,8 @@ impl Names {
         let targets = if let Some(name) = self.stand_in_names.get(&ip) {
             self.alias_targets(name, port)
                 .or_else(|| Some(vec![named(name)?]))?
+        } else if is_localhost && self.rules.pod_ports.contains(&port) {
+            return Some(Way::Pod);
         } else if is_localhost {
             self.rules
                 .sidecar_ports
@@ -288,6 +292,7 @@ mod tests {
             address_port: None,
             address: Some("db-0.db.shop.svc.test:80".into()),
             same_host_as: None,
+            alias: None,
             prefers_dns: true,
             is_udp: false,
         };
@@ -347,6 +352,7 @@ mod tests {
             address_port: None,
             address: Some(address.into()),
             same_host_as: None,
+            alias: None,
             prefers_dns: false,
             is_udp: false,
         });
@@ -415,6 +421,7 @@ mod tests {
                     .collect::<Vec<_>>()
                     .join(" "),
                 Some(Way::Host) => "host".to_owned(),
+                Some(Way::Pod) => "pod".to_owned(),
                 None => "none".to_owned(),
             };
             assert_eq!(way, expected, "{address}");

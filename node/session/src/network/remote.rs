@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::rt::Executor as _;
+use mesh_core::api::workload::{PORT_UPGRADE, WorkloadName};
 use mesh_core::user::{DialError, UserStream};
 use mesh_io::forward;
 use mesh_io::http::executor::TrackedExecutor;
@@ -21,7 +22,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::ACCEPT_PAUSE;
 use super::names::{Names, Way};
 use super::syns::{Endpoints, HeldSyns};
+use crate::api::WorkloadApi;
 use crate::inspect::{Destination, Outgoing, OutgoingContext};
+use crate::intercept::WorkloadStream;
 
 /// The most connections at one time.
 const CONNECTIONS_MAX: usize = 8192;
@@ -35,6 +38,7 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Only commands of the session can reach these listeners, so they check no user.
 pub(super) struct RemoteConnections {
     context: OutgoingContext,
+    workload: (WorkloadApi, WorkloadName),
     names: Arc<Mutex<Names>>,
     destinations: Mutex<HashMap<SocketAddr, Arc<Outgoing>>>,
     permits: Semaphore,
@@ -46,17 +50,20 @@ pub(super) struct RemoteConnections {
 enum DialledTarget {
     Agent(Arc<Outgoing>, Box<UserStream>),
     Host(Box<dyn Socket>),
+    Pod(WorkloadStream),
 }
 
 impl RemoteConnections {
     pub(super) fn new(
         context: OutgoingContext,
+        workload: (WorkloadApi, WorkloadName),
         names: Arc<Mutex<Names>>,
         executor: TrackedExecutor,
         syns: Option<HeldSyns>,
     ) -> Arc<Self> {
         Arc::new(Self {
             context,
+            workload,
             names,
             destinations: Mutex::default(),
             permits: Semaphore::new(CONNECTIONS_MAX),
@@ -123,10 +130,17 @@ impl RemoteConnections {
     /// Reports a failure to the developer.
     async fn dial(&self, address: SocketAddr) -> Option<(DialledTarget, SemaphorePermit<'_>)> {
         let (way, permit) = (self.names.lock().way(address), self.permits.try_acquire());
-        let Way::Agent(destination) = way? else {
-            let permit = permit.ok()?;
-            let server = SystemNetwork.connect(address).await.ok()?;
-            return Some((DialledTarget::Host(server), permit));
+        let destination = match way? {
+            Way::Agent(destination) => destination,
+            Way::Host => {
+                let permit = permit.ok()?;
+                let server = SystemNetwork.connect(address).await.ok()?;
+                return Some((DialledTarget::Host(server), permit));
+            }
+            Way::Pod => {
+                let permit = permit.ok()?;
+                return Some((Box::pin(self.dial_pod(address.port())).await?, permit));
+            }
         };
         let outgoing = self.outgoing(address, destination);
         let Ok(permit) = permit else {
@@ -141,6 +155,21 @@ impl RemoteConnections {
             .inspect_err(|error| report(&outgoing, address, error))
             .ok()?;
         Some((DialledTarget::Agent(outgoing, Box::new(stream)), permit))
+    }
+
+    async fn dial_pod(&self, port: u16) -> Option<DialledTarget> {
+        let (api, name) = &self.workload;
+        let uri = format!("/v1/workloads/{name}/ports/{port}");
+        let opened = WorkloadStream::upgrade(api, &uri, PORT_UPGRADE)
+            .await
+            .inspect_err(|error| {
+                // If the queue is full, the developer has enough warnings.
+                let _ = self
+                    .context
+                    .warnings
+                    .try_send(format!("localhost:{port}: {error}"));
+            });
+        Some(DialledTarget::Pod(opened.ok()?.0))
     }
 
     fn outgoing(&self, address: SocketAddr, destination: Destination) -> Arc<Outgoing> {
@@ -167,6 +196,7 @@ impl DialledTarget {
             Self::Agent(outgoing, stream) => {
                 let _ = Box::pin(outgoing.relay(client, Some(*stream))).await;
             }
+            Self::Pod(stream) => stream.relay(client).await,
             Self::Host(server) => {
                 let _ = forward::sockets(client, server).await;
             }

@@ -151,6 +151,8 @@ pub(super) struct Rules {
     /// Networks, and whether they are remote. The first one with an address decides.
     pub(super) networks: Vec<(IpNet, bool)>,
     pub(super) sidecar_ports: Vec<u16>,
+    /// Those of them that lead to the pod, and not to the agent.
+    pub(super) pod_ports: Vec<u16>,
     /// Without a default route, the kernel refuses an address before it is redirected.
     pub(super) lacks_ipv4: bool,
     pub(super) search_domains: Vec<String>,
@@ -203,6 +205,14 @@ impl Rules {
         rules
             .sidecar_ports
             .extend(workload.sidecar_ports.iter().take(DECLARED_MAX));
+        // With the table `*`, the port of one workload's sidecar may be the own port of another.
+        let own_port = variables::own_port(&workload.variables);
+        let of_pod = workload.pod_ports.iter().take(DECLARED_MAX);
+        rules.pod_ports.extend(of_pod.filter(|port| {
+            rules.sidecar_ports.contains(port)
+                || (!own_ports.contains(port) && own_port != Some(**port))
+        }));
+        rules.sidecar_ports.extend(&rules.pod_ports);
         // A variable with a service's own address means that service, also on localhost.
         let named = variables::ports(&workload.variables);
         let addresses = workload

@@ -1,5 +1,6 @@
 //! Finds the variables that name a port of localhost, which means another machine in a session.
 
+use mesh_core::api::workload::Workload;
 use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::wire::clean_message;
 
@@ -35,23 +36,19 @@ pub(super) fn ports(variables: &SortedMap<String, String>) -> SortedMap<u16, Sor
 }
 
 /// Returns a warning for each port that a variable names and that is not `expected`. None has a value.
-pub(crate) fn warnings(
-    variables: &SortedMap<String, String>,
-    expected: &[u16],
-    has_namespace: bool,
-) -> Vec<String> {
+pub(crate) fn warnings(workload: &Workload, expected: &[u16], has_namespace: bool) -> Vec<String> {
     let warning = |(port, names): (u16, SortedSet<&str>)| {
         let names = clean_message(&Vec::from_iter(names).join(", "));
-        let remedy = if has_namespace {
-            format!("add --remote localhost:{port}, or the port to workload.sidecar_ports")
-        } else {
-            "use the name of a service instead".to_owned()
+        let remedy = match &workload.pod_ports_setting {
+            _ if !has_namespace => "use the name of a service instead".to_owned(),
+            Some(setting) => format!("add the port to {} at the agent", clean_message(setting)),
+            None => format!("add --remote localhost:{port}, or the port to workload.sidecar_ports"),
         };
         format!(
             "localhost:{port} in {names} is this host, not the workload's: {remedy}; --local localhost:{port} hides this warning"
         )
     };
-    ports(variables)
+    ports(&workload.variables)
         .into_iter()
         .filter(|(port, _)| !expected.contains(port))
         .take(WARNINGS_MAX)
@@ -106,9 +103,12 @@ mod tests {
             ("CACHE", "localhost:6379"),
         ];
         let found = warnings(
-            &variables
-                .map(|(name, value)| (name.into(), value.into()))
-                .into(),
+            &Workload {
+                variables: variables
+                    .map(|(name, value)| (name.into(), value.into()))
+                    .into(),
+                ..Workload::default()
+            },
             &[6379],
             true,
         );

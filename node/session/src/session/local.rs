@@ -1,6 +1,7 @@
 //! Gives this machine the services, names and files of the workload.
 
 use anyhow::{Context as _, Result, bail};
+use mesh_core::api::kube::domain_of;
 use mesh_core::api::workload::Workload;
 
 use super::Session;
@@ -16,7 +17,14 @@ impl Session {
     pub(super) async fn start_kube_api(&mut self) -> Result<()> {
         let (mode, ports) = (self.isolation.mode(), self.own_ports());
         let (directory, rejected) = (&self.directory.path, self.services.rejected.clone());
-        let kube_api = KubeApi::start(&self.api, mode, directory, &ports, rejected).await?;
+        let domain = domain_of(
+            self.state
+                .workload
+                .search_domains
+                .iter()
+                .map(String::as_str),
+        );
+        let kube_api = KubeApi::start(&self.api, domain, mode, directory, &ports, rejected).await?;
         kube_api.add_to(&mut self.state.workload);
         self.files.own.clone_from(&kube_api.files);
         self.kube_api = Some(kube_api);
@@ -34,7 +42,7 @@ impl Session {
                 .flat_map(|routing| &routing.sidecar_ports),
         );
         info.warnings.extend(network::variables::warnings(
-            &workload.variables,
+            workload,
             &expected,
             info.routing.is_some(),
         ));
@@ -44,7 +52,13 @@ impl Session {
     /// Returns the ports on which the developer's program may listen in place of the workload.
     fn own_ports(&self) -> Vec<u16> {
         let services = self.state.workload.services.iter();
-        let own = services.filter(|service| service.name == self.workload.name);
+        let own = services.filter(|service| {
+            service
+                .alias
+                .iter()
+                .chain([&service.name])
+                .any(|it| it.as_str() == self.workload.name)
+        });
         own.filter_map(|service| service.address_port)
             .chain(self.services.reserved_ports.iter().copied())
             .collect()

@@ -135,7 +135,7 @@ fn a_role_without_endpoint_slices_is_reported_once() -> Result {
 fn the_agent_obeys_retry_after() -> Result {
     let (mut office, _server) = start()?;
     let (laptop, remote) = (&office.laptop, &office.remote);
-    remote.sh(ROOT, "echo deployments/web 1 >/shared/postponed")?;
+    remote.sh(ROOT, "echo deployments/web 3 >/shared/postponed")?;
     laptop.sh(DEV, "mesh session env a1/web | grep north-1")?;
     remote.sh(
         ROOT,

@@ -53,7 +53,10 @@ fn each_kind_of_workload_has_its_variables() -> Result {
             "none",
             "deployments/none in the namespace shop does not exist",
         ),
-        ("db.other", "offers no workload"),
+        (
+            "db.other",
+            "if other is a namespace, add it to kubernetes.namespaces",
+        ),
     ] {
         let script = format!("mesh session env a1/{name}");
         office.laptop.exits(DEV, &script, 1, message)?;
@@ -64,7 +67,7 @@ fn each_kind_of_workload_has_its_variables() -> Result {
     let script = "mesh session env a1/pair";
     office
         .laptop
-        .exits(DEV, script, 0, "has the first of sidecar, main")?;
+        .exits(DEV, script, 0, "has sidecar of sidecar, main")?;
     office.reconfigure("'twice'\nkind = 'Pod'", "'pair'\ncontainer = 'main'")?;
     assert_eq!(env(&office, "pair", "LEVEL")?, "main");
     office.reconfigure("'main'", "'mian'")?;

@@ -161,7 +161,6 @@ fn rights_of_the_tap_follow_their_policy() -> Result {
     assert!(notes.contains("Pod Security"), "{notes}");
     let rule = |resource: &str, verbs: &[&str]| json!({ "apiGroups": [""], "resources": [resource], "verbs": verbs });
     let added = [
-        rule("pods", &["watch"]),
         rule("pods/ephemeralcontainers", &["patch"]),
         rule("pods/exec", &["get", "create"]),
     ];

@@ -24,7 +24,7 @@ use mesh_proto::target::Target;
 use tokio::time::timeout;
 
 use self::impersonation::{Impersonation, Refusal};
-use super::client::TIMEOUT;
+use super::client::HANDSHAKE_TIMEOUT;
 use super::server;
 use crate::develop::DevelopContext;
 
@@ -121,10 +121,15 @@ impl Handler for ApiRelay {
 
     fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
         Box::pin(async move {
-            match timeout(TIMEOUT, Box::pin(server::connect(&self.agent.kubernetes))).await {
+            match timeout(
+                HANDSHAKE_TIMEOUT,
+                Box::pin(self.agent.kubernetes.server.connector.connect()),
+            )
+            .await
+            {
                 Ok(connected) => connected.map_err(|error| io::Error::other(format!("{error:#}"))),
                 Err(_) => Err(io::Error::other(format!(
-                    "no connection to the API server within {TIMEOUT:?}"
+                    "no connection to the API server within {HANDSHAKE_TIMEOUT:?}"
                 ))),
             }
         })

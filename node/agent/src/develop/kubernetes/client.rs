@@ -1,8 +1,9 @@
 //! Sends requests to the API server, as the pod's service account.
 //!
-//! The crate `kube` is not used, because it logs a response that it cannot parse, which may be a Secret.
+//! The crate `kube` is not used, because of its build time: see docs/internals/performance.md.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -12,19 +13,20 @@ use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use mesh_io::http::fetch;
-use mesh_io::tasks::Tasks;
 use mesh_proto::name::NodeName;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::KubernetesState;
-use super::server;
 use crate::develop::remedy::Installer;
 
-/// The time limit for one page of a list, and to read a workload.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
+/// The time limit for a read, and for all reads of a workload together. Sessions wait 30 s.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(25);
+
+/// The time limit for the start of a connection.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The largest response, and the largest event of a watch, in bytes.
 pub(super) const RESPONSE_BYTES_MAX: usize = 32 << 20;
@@ -33,10 +35,10 @@ pub(super) const RESPONSE_BYTES_MAX: usize = 32 << 20;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The longest rest of a pause for which a request waits. During a longer one it fails without being sent.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The most attempts of a request that the server postpones.
-const ATTEMPTS_MAX: usize = 3;
+const ATTEMPTS_MAX: usize = 10;
 
 /// The most characters of the server's message in an error.
 const MESSAGE_CHARS_MAX: usize = 300;
@@ -87,10 +89,10 @@ impl From<Elapsed> for KubernetesError {
     }
 }
 
-/// Reads the objects of one namespace. Callers limit the time.
+/// Reads the objects of one namespace.
 #[derive(Clone, Copy)]
 pub(super) struct Client<'a> {
-    pub(super) kubernetes: &'a KubernetesState,
+    pub(super) kubernetes: &'a Arc<KubernetesState>,
     pub(super) namespace: &'a NodeName,
 }
 
@@ -111,23 +113,21 @@ impl Client<'_> {
         resource: &str,
         query: &str,
     ) -> Result<T, KubernetesError> {
-        let (response, _connection) = self.open(group, resource, query).await?;
-        parse(&fetch::read_body(response, RESPONSE_BYTES_MAX).await?)
+        let read = async {
+            let response = self
+                .send(self.request(group, resource, query), Bytes::new())
+                .await?;
+            self.check(response.status(), resource)?;
+            parse(&fetch::read_body(response, RESPONSE_BYTES_MAX).await?)
+        };
+        timeout(TIMEOUT, read).await?
     }
 
-    /// Returns a successful response, whose body can be read until the task is dropped.
-    pub(super) async fn open(
-        self,
-        group: &str,
-        resource: &str,
-        query: &str,
-    ) -> Result<(Response<Incoming>, Tasks), KubernetesError> {
-        let namespace = self.namespace;
-        let request = self.request(group, resource, query);
-        let (response, connection) = self.send(request, Bytes::new()).await?;
-        let object = format!("{resource} in the namespace {namespace}");
-        Err(match response.status() {
-            StatusCode::OK => return Ok((response, connection)),
+    /// Fails unless a read of `resource` has succeeded.
+    pub(super) fn check(self, status: StatusCode, resource: &str) -> Result<(), KubernetesError> {
+        let object = format!("{resource} in the namespace {}", self.namespace);
+        Err(match status {
+            StatusCode::OK => return Ok(()),
             StatusCode::NOT_FOUND => KubernetesError::NotFound(object),
             StatusCode::FORBIDDEN => KubernetesError::Forbidden(object),
             StatusCode::UNAUTHORIZED => KubernetesError::Unauthorized,
@@ -143,12 +143,12 @@ impl Client<'_> {
         Request::get(format!("/{group}/namespaces/{namespace}/{resource}{query}"))
     }
 
-    /// Returns the first response that does not postpone the request.
+    /// Returns the first response that does not postpone the request. Callers limit the time.
     pub(super) async fn send(
         self,
         request: Builder,
         body: Bytes,
-    ) -> Result<(Response<Incoming>, Tasks), KubernetesError> {
+    ) -> Result<Response<Incoming>, KubernetesError> {
         let sent = Box::pin(self.send_patiently(request, body)).await;
         sent.map_err(KubernetesError::Unavailable)
     }
@@ -164,16 +164,16 @@ impl Client<'_> {
         self,
         request: Builder,
         body: Bytes,
-    ) -> anyhow::Result<(Response<Incoming>, Tasks)> {
+    ) -> anyhow::Result<Response<Incoming>> {
         let request = request.body(Full::new(body))?;
         for _ in 0..ATTEMPTS_MAX {
             if !self.wait_for_pause().await {
                 break;
             }
-            let (response, connection) = server::send(self.kubernetes, request.clone()).await?;
+            let response = self.kubernetes.server.send(request.clone()).await?;
             match retry_after(&response) {
                 Some(seconds) => self.pause(seconds),
-                None => return Ok((response, connection)),
+                None => return Ok(response),
             }
         }
         Err(anyhow!(
@@ -201,11 +201,16 @@ pub(super) async fn refusal(response: Response<Incoming>) -> KubernetesError {
     let body = fetch::read_body(response, RESPONSE_BYTES_MAX).await;
     let status: serde_json::Value = parse(&body.unwrap_or_default()).unwrap_or_default();
     let message = status["message"].as_str().unwrap_or(code.as_str());
-    let message = format!(
-        "{:.MESSAGE_CHARS_MAX$}",
-        message.lines().next().unwrap_or_default()
-    );
+    let is_by_webhook = message.starts_with("admission webhook");
+    // Further lines of the server's own messages may quote the pod's variables.
+    let lines = message
+        .lines()
+        .take(if is_by_webhook { usize::MAX } else { 1 });
+    let words = Vec::from_iter(lines.flat_map(str::split_whitespace));
+    let message = format!("{:.MESSAGE_CHARS_MAX$}", words.join(" "));
     match code {
+        // A webhook chooses the status itself.
+        _ if is_by_webhook => KubernetesError::Rejected(message),
         StatusCode::UNAUTHORIZED => KubernetesError::Unauthorized,
         StatusCode::FORBIDDEN | StatusCode::UNPROCESSABLE_ENTITY => {
             KubernetesError::Rejected(message)

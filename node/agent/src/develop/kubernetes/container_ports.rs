@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use mesh_proto::backoff::Backoff;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::client::{Client, KubernetesError, TIMEOUT, encode};
-use super::service_objects::{ContainerPorts, NamespaceObjects, Namespaces, PodPorts};
+use super::client::{Client, KubernetesError, encode};
+use super::objects::Pod;
+use super::service_objects::{ContainerPorts, NamespaceObjects, Namespaces};
 
 /// The pause between two rounds, which grows while they fail.
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -65,7 +66,7 @@ async fn read(
 ) -> Result<(), KubernetesError> {
     for (service, pod) in wanted {
         let resource = format!("pods/{}", encode(&pod));
-        let ports = match timeout(TIMEOUT, client.get::<PodPorts>("api/v1", &resource)).await? {
+        let ports = match client.get::<Pod>("api/v1", &resource).await {
             // The EndpointSlice is about to change.
             Err(KubernetesError::NotFound(_)) => continue,
             // Without the pod's name, the error is the same after a rollout, and is logged once.

@@ -30,6 +30,7 @@ const HEADLESS: &str = "?labelSelector=service.kubernetes.io%2Fheadless&";
 
 /// Follows the namespaces of the current config. Never completes.
 pub(crate) async fn run(kubernetes: Arc<KubernetesState>) {
+    let _tasks = kubernetes.stopped.clone().drop_guard();
     let (all, mut reloads) = (Sender::new(Namespaces::new()), kubernetes.config.changes());
     let (mut changes, mut followers) = (all.subscribe(), SortedMap::new());
     let (mut logged, mut pause, mut changed_at) = (SortedMap::new(), PAUSE, Instant::now());
@@ -70,7 +71,7 @@ fn follow(kubernetes: Arc<KubernetesState>, namespace: NodeName, all: Sender<Nam
     all.send_modify(|all| drop(all.insert(namespace.clone(), NamespaceObjects::default())));
     let mut task = Tasks::new("watches of a Kubernetes namespace");
     task.spawn(async move {
-        let (kubernetes, namespace) = (&*kubernetes, &namespace);
+        let (kubernetes, namespace) = (&kubernetes, &namespace);
         let client = Client {
             kubernetes,
             namespace,

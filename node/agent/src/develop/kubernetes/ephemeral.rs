@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, header};
+use hyper::rt::Executor as _;
 use mesh_core::api::tap::ContainerKind;
 use mesh_proto::backoff::Backoff;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::client::{Client, KubernetesError, TIMEOUT, encode, refusal};
+use super::client::{Client, KubernetesError, encode, refusal};
 use super::exec::{self, Exec};
 use crate::develop::remedy::Remedy;
 
@@ -21,8 +23,8 @@ const CONTAINERS_MAX: usize = 16;
 /// The pauses between looks at a container that is starting.
 const POLL: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(500));
 
-/// The longest wait for a container to start.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest wait for a container to start. The API server gives its admission webhooks up to a minute.
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The exit codes of a container that a signal has ended, or the restart of its node. Any other would recur.
 const INTERRUPTED: [i64; 4] = [0, 137, 143, 255];
@@ -77,7 +79,7 @@ pub(super) async fn connect(
             "the mesh's container has not started yet: see `kubectl describe pod`"
         ))
     })??;
-    timeout(TIMEOUT, exec::start(client, wanted.pod, &name, wanted.kind)).await?
+    exec::start(client, wanted.pod, &name, wanted.kind).await
 }
 
 async fn running_container(
@@ -99,14 +101,14 @@ async fn running_container(
     container["workingDir"] = wanted.kind.working_directory.into();
     let (resource, mut poll) = (format!("pods/{}", encode(wanted.pod)), POLL);
     loop {
-        let pod: Pod = timeout(TIMEOUT, client.get("api/v1", &resource)).await??;
+        let pod: Pod = client.get("api/v1", &resource).await?;
         if pod.metadata["uid"] != wanted.pod_uid {
             return Err(KubernetesError::NotFound(resource));
         }
         match next_step(&pod, wanted.kind.prefix, &container) {
             Step::Use(name) => return Ok(name),
             Step::Fail(why) => return Err(KubernetesError::Refused(why)),
-            Step::Add(name) => timeout(TIMEOUT, add(client, wanted, &container, &name)).await??,
+            Step::Add(name) => add(client, wanted, &container, name).await?,
             Step::Wait => {}
         }
         sleep(poll.next_delay()).await;
@@ -175,10 +177,10 @@ async fn add(
     client: Client<'_>,
     wanted: &Wanted<'_>,
     container: &Value,
-    name: &str,
+    name: String,
 ) -> Result<(), KubernetesError> {
     let (pod, mut container) = (wanted.pod, container.clone());
-    container["name"] = name.into();
+    container["name"] = name.as_str().into();
     let patch = json!({
         "metadata": { "uid": wanted.pod_uid },
         "spec": { "ephemeralContainers": [container] },
@@ -191,12 +193,30 @@ async fn add(
             header::CONTENT_TYPE,
             "application/strategic-merge-patch+json",
         );
-    let (response, _connection) = client.send(request, Bytes::from(patch.to_string())).await?;
-    if !response.status().is_success() {
-        return Err(refusal(response).await);
-    }
-    tracing::info!(target: "audit", action = %"tap", namespace = %client.namespace, pod, container = name, "added an ephemeral container");
-    Ok(())
+    let (kubernetes, namespace, pod) = (
+        client.kubernetes.clone(),
+        client.namespace.clone(),
+        pod.to_owned(),
+    );
+    let adding = async move {
+        let client = Client {
+            kubernetes: &kubernetes,
+            namespace: &namespace,
+        };
+        let response = client.send(request, Bytes::from(patch.to_string())).await?;
+        if !response.status().is_success() {
+            return Err(refusal(response).await);
+        }
+        tracing::info!(target: "audit", action = %"tap", %namespace, pod, container = name, "added an ephemeral container");
+        Ok(())
+    };
+    // A webhook may take longer than the caller waits. Its next attempt then finds the container.
+    let (sender, added) = oneshot::channel();
+    let executor = &client.kubernetes.executor;
+    executor.execute(async { if let Err(Ok(Err(error))) = sender.send(timeout(START_TIMEOUT, adding).await) {
+        tracing::warn!(target: "node::agent::kubernetes::ephemeral", %error, "cannot add an ephemeral container");
+    } });
+    added.await.map_err(std::io::Error::other)??
 }
 
 #[cfg(test)]

@@ -117,7 +117,7 @@ pub(super) struct Address {
 }
 
 /// A port of a Service, an EndpointSlice or a container.
-#[derive(Default, PartialEq, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Port {
     pub(super) name: String,

@@ -1,5 +1,7 @@
 //! Starts the command that serves a volume in its pod.
 
+use std::sync::Arc;
+
 use mesh_core::api::tap::{FILES, WRITABLE_FILES};
 use mesh_proto::name::NodeName;
 
@@ -18,7 +20,7 @@ pub(crate) enum FilesError {
 
 /// Without `may_write`, the container has all volumes read-only.
 pub(crate) async fn exec_files(
-    kubernetes: &KubernetesState,
+    kubernetes: &Arc<KubernetesState>,
     namespace: &NodeName,
     pod: &VolumePod,
     may_write: bool,

@@ -39,9 +39,12 @@ pub(super) struct HostPort<'a> {
     pub(super) number: u16,
     /// The `targetPort` of a Service.
     pub(super) target: Option<&'a PortReference>,
-    /// The number in the name of the agent's service, if the host has several ports; for a TCP port, several of TCP.
-    /// Pods do not change it, because a grant for a name must not move to another port.
-    pub(super) label: Option<u16>,
+    /// The number in `NAME-PORT`. Pods do not change it, because a grant for a name must not move to another port.
+    pub(super) label: u16,
+    /// Whether that is the name of the agent's service: if the host has several ports; for a TCP port, several of TCP.
+    pub(super) is_numbered: bool,
+    /// Whether `NAME` leads to it in that case too.
+    pub(super) is_default: bool,
     pub(super) protocol: Protocol,
     /// Whether the protocol is `tcp` only by default.
     pub(super) may_be_http: bool,
@@ -110,7 +113,11 @@ impl<'a> Index<'a> {
 
     /// Returns the ports of a Service, or else those of its containers.
     fn ports(&self, service: &str, slices: &[&EndpointSlice]) -> Option<Vec<HostPort<'a>>> {
-        let spec = &self.objects.services.by_name.get(service)?.spec;
+        let object = self.objects.services.by_name.get(service)?;
+        let (spec, annotated) = (
+            &object.spec,
+            object.metadata.annotations.default_port.as_deref(),
+        );
         let ports = if spec.ports.is_empty() && spec.is_headless() {
             &self.objects.container_ports.get(service)?.ports
         } else {
@@ -118,6 +125,7 @@ impl<'a> Index<'a> {
         };
         let of = |protocol| ports.iter().filter(move |port| port.protocol == protocol);
         let (tcp, udp, mut seen) = (of("TCP").count(), of("UDP").count(), SortedSet::new());
+        let default = default_port(ports, annotated);
         let found = of("TCP").chain(of("UDP")).filter_map(|port| {
             let (declared, number) = numbers(spec, port, slices);
             let has_several = match protocol(port).ip_protocol() {
@@ -128,13 +136,29 @@ impl<'a> Index<'a> {
                 name: &port.name,
                 number,
                 target: port.target_port.as_ref(),
-                label: has_several.then_some(declared),
+                label: declared,
+                is_numbered: has_several || (annotated.is_some() && default != Some(port)),
+                is_default: default == Some(port),
                 protocol: protocol(port),
                 may_be_http: protocol(port) == Protocol::Tcp
                     && declared_protocol(port) != Some("tcp"),
             })
         });
         (!ports.is_empty()).then(|| found.collect())
+    }
+}
+
+/// Returns the annotated port, or else the only one that is not for metrics. TCP has precedence. `agent.allow` has no
+/// influence, so that a rule cannot move a name to another port.
+fn default_port<'a>(ports: &'a [Port], annotated: Option<&str>) -> Option<&'a Port> {
+    let candidates = ports.iter().filter(|port| match annotated {
+        Some(text) => port.name == text || text.parse() == Ok(port.port),
+        None => !port.name.contains("metrics"),
+    });
+    let (tcp, others): (Vec<_>, Vec<_>) = candidates.partition(|port| port.protocol == "TCP");
+    match (&tcp[..], &others[..]) {
+        ([only], _) | ([], [only]) => Some(only),
+        _ => None,
     }
 }
 

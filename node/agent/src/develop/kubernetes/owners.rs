@@ -10,9 +10,9 @@ use mesh_proto::name::NodeName;
 use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::client::{Client, KubernetesError, TIMEOUT};
+use super::client::{Client, KubernetesError};
 use super::fields::{Metadata, Owner, Owners, api_of, resource};
 use super::lineage::{CustomOwner, may_name_any_kind, table_named};
 
@@ -65,10 +65,7 @@ pub(super) async fn custom_owner(
     let cached = cache.lock().get(&key).cloned();
     let (read_at, mut custom) = match cached.filter(|(read_at, _)| is_fresh(read_at)) {
         Some(cached) => cached,
-        None => (
-            Instant::now(),
-            timeout(TIMEOUT, follow(client, first)).await??,
-        ),
+        None => (Instant::now(), follow(client, first).await?),
     };
     let config = client.kubernetes.config();
     if let Some(custom) = &mut custom
@@ -76,7 +73,7 @@ pub(super) async fn custom_owner(
         && table_named(&config.sessions, client.namespace, &custom.name)
             .is_some_and(may_name_any_kind)
     {
-        custom.has_namesake = Some(timeout(TIMEOUT, has_namesake(client, &custom.name)).await??);
+        custom.has_namesake = Some(has_namesake(client, &custom.name).await?);
     }
     let mut cache = cache.lock();
     if cache.len() >= CACHED_MAX {

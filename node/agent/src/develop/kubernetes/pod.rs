@@ -5,7 +5,6 @@ mod downward;
 mod files;
 mod find;
 mod links;
-mod objects;
 mod owned;
 mod sources;
 #[cfg(test)]
@@ -15,29 +14,28 @@ mod volumes;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use mesh_core::api::workload::POD_SETTINGS;
 use mesh_proto::name::NodeName;
 use mesh_proto::sorted::{SortedMap, SortedSet};
 
 pub(super) use self::downward::nano_units;
 pub(crate) use self::files::PodFile;
-use self::find::{Found, NoPod};
+use self::find::{Found, Located, NoPod};
 pub(super) use self::find::{MESH_LABEL, Selection, check_name};
 pub(super) use self::links::use_cluster_ips;
-use self::objects::{Container, Pod, PodSpec};
 use self::sources::Sources;
 pub(crate) use self::variables::Variable;
 use self::variables::Variables;
 pub(crate) use self::volumes::{MountPoints, PodVolume, VolumePod};
 use super::client::{Client, KubernetesError};
 use super::lineage::Lineage;
-use crate::develop::remedy::in_own_table;
+use super::objects::{self, Container, Pod, PodSpec};
+use crate::develop::remedy::{Remedy, in_own_table};
 
 /// The annotation by which kubectl chooses among the containers of a pod.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
-
-/// The reason for what admission has added to a pod, or a rollout has removed from its template.
-const ONLY_IN_POD: &str = "is in the running pod, but not in its template";
 
 /// What a container has. It has no `Debug`, because it may contain secrets.
 #[derive(Default)]
@@ -64,71 +62,102 @@ pub(crate) struct PodContents {
     pub(crate) of_secrets: SortedSet<String>,
     /// Set if the agent's Role has left no variable and no file of the container.
     pub(crate) nothing_readable: Option<String>,
+    /// The pod whose localhost sessions can reach, or why there is none. It is not set for a workload without an object.
+    pub(crate) local_host: Option<Result<String, String>>,
+    /// The ports that the container declares. The developer's program replaces it there.
+    pub(crate) own_ports: Vec<u16>,
+    pub(super) located: Option<Arc<Located>>,
     /// Of the object that was read.
     pub(super) lineage: Option<Lineage>,
     /// Of each running pod, or else of the template.
     pub(super) labels: Vec<SortedMap<String, String>>,
 }
 
-/// A container of a workload's template. A pod may be older, so it gives only the values of the downward API.
+/// A container of a pod, or of a template.
 #[derive(Clone, Copy)]
 struct PodView<'a> {
     namespace: &'a str,
-    template: &'a Pod,
-    container: &'a Container,
-    /// A ready pod, or else the template.
     pod: &'a Pod,
-    /// The container as `pod` has it.
-    in_pod: &'a Container,
+    container: &'a Container,
     /// The reason why `pod` is the template.
     no_pod: Option<&'a NoPod>,
     /// The running pods, also those that are not ready.
-    running: &'a [Pod],
+    running: &'a [Arc<Pod>],
 }
 
+/// Reads the ConfigMaps and Secrets again, but may reuse the object of the `previous` contents.
 pub(super) async fn read(
     client: Client<'_>,
     selection: &Selection,
+    previous: Option<&PodContents>,
 ) -> Result<PodContents, KubernetesError> {
-    let (found, withheld_objects) = find::workload(client, selection).await?;
-    let mut contents = match found {
-        Some((found, lineage)) => {
-            let template = found.running.is_empty().then_some(&found.template);
-            let pods = found.running.iter().chain(template);
-            PodContents {
-                lineage: Some(lineage),
-                labels: pods.map(|pod| pod.metadata.labels.clone()).collect(),
-                ..read_container(client, &found, selection).await?
-            }
+    let located = find::locate(
+        client,
+        selection,
+        previous.and_then(|it| it.located.clone()),
+    )
+    .await?;
+    let mut contents = PodContents::default();
+    if let Some(object) = &located.object {
+        let (found, lineage) = object.open(client, selection, previous.is_none()).await?;
+        let pods = found.running.iter().map(Arc::as_ref).chain([&found.pod]);
+        contents = PodContents {
+            lineage: Some(lineage),
+            labels: pods.map(|pod| pod.metadata.labels.clone()).collect(),
+            local_host: Some(match &found.no_pod {
+                Some(why) => Err(why.to_string()),
+                None if found.pod.spec.host_network => {
+                    Err("the localhost of a pod with hostNetwork is that of its node".into())
+                }
+                None => Ok(found.pod.metadata.name.clone()),
+            }),
+            ..read_container(client, &found, &object.template, selection).await?
+        };
+        if let Some(why) = &found.no_pod {
+            let why = format!(
+                "the session has the workload's template, without what admission adds to a pod, because {why}"
+            );
+            contents.withheld_objects.insert(POD_SETTINGS.into(), why);
+        } else if found.pod.status.phase == "Pending" {
+            let why = format!(
+                "the session has the settings of the pod {}, which has not started",
+                found.pod.metadata.name
+            );
+            contents.withheld_objects.insert(POD_SETTINGS.into(), why);
         }
-        None => PodContents::default(),
-    };
-    contents.withheld_objects.extend(withheld_objects);
+    }
+    contents.withheld_objects.extend(located.withheld.clone());
+    contents.located = Some(located);
     Ok(contents)
 }
 
 async fn read_container(
     client: Client<'_>,
     found: &Found,
+    template: &Pod,
     selection: &Selection,
 ) -> Result<PodContents, KubernetesError> {
-    let containers = &found.template.spec.containers;
-    let names = || Vec::from_iter(containers.iter().map(|it| it.name.as_str())).join(", ");
+    let (pod, declared) = (&found.pod, &template.spec.containers);
+    let names = || Vec::from_iter(pod.containers().map(|it| it.name.as_str())).join(", ");
     let configured = selection.container.as_ref().map(NodeName::as_str);
-    let annotated = found.template.metadata.annotations.get(DEFAULT_CONTAINER);
-    let preferred = configured.or(annotated.map(String::as_str));
-    let named = container_named(
-        &found.template,
-        preferred.unwrap_or(selection.name.as_str()),
-    );
-    if let (None, Some(name)) = (named, configured) {
-        return Err(KubernetesError::Refused(format!(
-            "{} has no container {name}: set workload.container to one of {}",
-            selection.name,
-            names()
-        )));
-    }
-    let Some(container) = named.or(containers.first()) else {
+    let annotated = pod.metadata.annotations.get(DEFAULT_CONTAINER);
+    let named = match configured {
+        Some(name) => Some(pod.container(name).ok_or_else(|| {
+            KubernetesError::Refused(format!(
+                "{} has no container {name}: set --container or workload.container to one of {}",
+                selection.name,
+                names()
+            ))
+        })?),
+        None => pod
+            .spec
+            .containers
+            .iter()
+            .find(|it| it.name == *annotated.unwrap_or(&selection.name)),
+    };
+    // Admission may put a sidecar first.
+    let first = declared.iter().find_map(|it| pod.container(&it.name));
+    let Some(container) = named.or(first).or(pod.spec.containers.first()) else {
         return Ok(PodContents::default());
     };
     let view = PodView::new(found, client.namespace.as_str(), container);
@@ -139,12 +168,15 @@ async fn read_container(
         "Kubernetes does not report a Dockerfile's ENV: set them in your shell or in workload.env"
             .into(),
     );
+    contents.own_ports = container.ports.iter().map(|it| it.port).collect();
     account::add_namespace(&mut contents, view);
-    if named.is_none() && containers.len() > 1 {
+    if named.is_none() && declared.len() > 1 {
         let why = format!(
-            "the session has the first of {}; {} selects another",
+            "the session has {} of {}; {} selects another, and so does --container with {}",
+            container.name,
             names(),
-            in_own_table("workload.container")
+            in_own_table("workload.container"),
+            Remedy::Containers.name()
         );
         contents
             .withheld_objects
@@ -153,17 +185,12 @@ async fn read_container(
     Ok(contents)
 }
 
-fn container_named<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
-    let mut all = pod.spec.containers.iter();
-    all.find(|container| container.name == name)
-}
-
 fn build(
     view: PodView<'_>,
     sources: &Sources,
     mut links: Variables,
 ) -> Result<PodContents, KubernetesError> {
-    if view.template.spec.enable_service_links == Some(false) {
+    if view.pod.spec.enable_service_links == Some(false) {
         links.clear();
     }
     let mut contents = PodContents::default();
@@ -177,7 +204,7 @@ fn build(
         contents.nothing_readable = sources.first_forbidden(view);
     }
     files::withhold_shared_content(&mut contents, view);
-    add_name_settings(&mut contents, &view.template.spec);
+    add_name_settings(&mut contents, &view.pod.spec);
     Ok(contents)
 }
 
@@ -203,19 +230,11 @@ fn add_name_settings(contents: &mut PodContents, spec: &PodSpec) {
 
 impl<'a> PodView<'a> {
     fn new(found: &'a Found, namespace: &'a str, container: &'a Container) -> Self {
-        let template = &found.template;
-        let running = found.pod.as_ref().and_then(|pod| {
-            let in_pod = container_named(pod, &container.name).ok_or(&NoPod::NotReady)?;
-            Ok((pod, in_pod))
-        });
-        let (pod, in_pod) = running.unwrap_or((template, container));
         Self {
             namespace,
-            template,
+            pod: &found.pod,
             container,
-            pod,
-            in_pod,
-            no_pod: running.err(),
+            no_pod: found.no_pod.as_ref(),
             running: &found.running,
         }
     }

@@ -59,7 +59,7 @@ pub(crate) async fn save(
         request(kubernetes, Method::PATCH, &uri, serde_json::to_vec(&patch)?).await?;
         anyhow::Ok(())
     };
-    let result = tokio::time::timeout(TIMEOUT * 2, saved)
+    let result = tokio::time::timeout(TIMEOUT, saved)
         .await
         .context("the API server did not respond in time");
     result
@@ -108,7 +108,10 @@ async fn request(
         .method(method)
         .uri(uri)
         .header(header::CONTENT_TYPE, "application/merge-patch+json");
-    let (response, _connection) = server::send(kubernetes, request.body(Full::from(body))?).await?;
+    let response = kubernetes
+        .server
+        .send(request.body(Full::from(body))?)
+        .await?;
     match response.status() {
         StatusCode::OK => Ok(fetch::read_body(response, RESPONSE_BYTES_MAX).await?),
         StatusCode::FORBIDDEN => {

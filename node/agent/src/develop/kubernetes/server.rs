@@ -1,36 +1,135 @@
 //! The API server of the pod's cluster, and the credentials of the pod's service account.
 
 use std::env;
+use std::error::Error as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, header};
+use futures_util::future::select_ok;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use hyper_util::client::legacy;
+use hyper_util::rt::{TokioIo, TokioTimer};
 pub(super) use mesh_core::api::kube::SERVICE_ACCOUNT;
 use mesh_core::config::input::read_bounded;
-use mesh_io::http::fetch;
-use mesh_io::net::{Socket, connector};
-use mesh_io::tasks::Tasks;
+use mesh_io::clock::WallClock;
+use mesh_io::http::executor::TrackedExecutor;
+use mesh_io::net::{BoxFuture, Network, Socket, connector};
 use mesh_proto::name::NodeName;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-
-use super::KubernetesState;
 
 /// The largest file of the service account, in bytes.
 const CREDENTIAL_BYTES_MAX: u64 = 1 << 20;
 
-/// Opens a TLS connection to the API server. Callers limit the time.
-pub(super) async fn connect(kubernetes: &KubernetesState) -> anyhow::Result<Box<dyn Socket>> {
-    let server = address()?;
-    connector::connect(&*kubernetes.network, &server, Some(tls(kubernetes)?))
-        .await
-        .with_context(|| format!("cannot reach the API server at {server}"))
+/// How long an unused connection is kept, and the most of them.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const IDLE_CONNECTIONS_MAX: usize = 16;
+
+/// The time after which a read is repeated. Its connection may have been lost without a reset.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The connections to the API server. Callers limit the time of all requests.
+pub(super) struct ApiServer {
+    pub(super) connector: ApiConnector,
+    kept: legacy::Client<ApiConnector, Full<Bytes>>,
+    /// Opens a connection for each request.
+    new: legacy::Client<ApiConnector, Full<Bytes>>,
+}
+
+#[derive(Clone)]
+pub(super) struct ApiConnector {
+    pub(super) network: Arc<dyn Network>,
+    pub(super) clock: WallClock,
+}
+
+impl ApiServer {
+    pub(super) fn new(connector: ApiConnector, executor: &TrackedExecutor) -> Self {
+        let client = |idle_max| {
+            legacy::Client::builder(executor.clone())
+                .pool_timer(TokioTimer::new())
+                .pool_idle_timeout(IDLE_TIMEOUT)
+                .pool_max_idle_per_host(idle_max)
+                .build(connector.clone())
+        };
+        Self {
+            kept: client(IDLE_CONNECTIONS_MAX),
+            new: client(0),
+            connector,
+        }
+    }
+
+    /// Sends a request of the agent itself. Only a read, which can be repeated, uses a kept connection.
+    pub(super) async fn send(
+        &self,
+        mut request: Request<Full<Bytes>>,
+    ) -> anyhow::Result<Response<Incoming>> {
+        *request.uri_mut() = format!("https://{}{}", address()?, request.uri()).parse()?;
+        let headers = request.headers_mut();
+        authorize(headers)?;
+        headers.insert(
+            header::ACCEPT,
+            HeaderValue::from_static("application/json, */*"),
+        );
+        headers.insert(header::USER_AGENT, HeaderValue::from_static("mesh-agent"));
+        let is_read = !headers.contains_key(header::UPGRADE) && request.method() == Method::GET;
+        let mut attempts = Vec::new();
+        if is_read {
+            let mut first = self.kept.request(request.clone());
+            match timeout(FIRST_READ_TIMEOUT, &mut first).await {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(_)) => {}
+                Err(_) => attempts.push(first),
+            }
+        }
+        attempts.push(self.new.request(request));
+        select_ok(attempts)
+            .await
+            .map(|(response, _)| response)
+            .map_err(|error| match error.source() {
+                Some(cause) if error.is_connect() => anyhow!("{cause}"),
+                cause => anyhow!(
+                    "the request to the API server failed: {}",
+                    cause.unwrap_or(&error)
+                ),
+            })
+    }
+}
+
+impl ApiConnector {
+    pub(super) async fn connect(&self) -> anyhow::Result<Box<dyn Socket>> {
+        let server = address()?;
+        let socket = connector::connect(&*self.network, &server, Some(tls(&self.clock)?)).await;
+        socket.map_err(|error| anyhow!("cannot reach the API server at {server}: {error}"))
+    }
+}
+
+impl tower::Service<Uri> for ApiConnector {
+    type Response = TokioIo<Box<dyn Socket>>;
+    type Error = anyhow::Error;
+    type Future = BoxFuture<'static, anyhow::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut task::Context<'_>) -> Poll<anyhow::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let connector = self.clone();
+        // The pool completes a connection also after its request has got another one.
+        Box::pin(async move {
+            timeout(IDLE_TIMEOUT, connector.connect())
+                .await?
+                .map(TokioIo::new)
+        })
+    }
 }
 
 /// Sets `Host`, and `Authorization` with the agent's own token. Kubernetes replaces it, so each request reads it.
@@ -42,21 +141,6 @@ pub(super) fn authorize(headers: &mut HeaderMap) -> anyhow::Result<()> {
     bearer.set_sensitive(true);
     headers.insert(header::AUTHORIZATION, bearer);
     Ok(())
-}
-
-/// Sends one request of the agent itself. The body of the response can be read until the task is dropped.
-pub(super) async fn send(
-    kubernetes: &KubernetesState,
-    mut request: Request<Full<Bytes>>,
-) -> anyhow::Result<(Response<Incoming>, Tasks)> {
-    let headers = request.headers_mut();
-    authorize(headers)?;
-    headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
-    headers.insert(header::USER_AGENT, HeaderValue::from_static("mesh-agent"));
-    let stream = connect(kubernetes).await?;
-    fetch::send(stream, request)
-        .await
-        .context("the request to the API server failed")
 }
 
 /// The namespace of the agent's own pod.
@@ -83,14 +167,14 @@ fn address() -> anyhow::Result<String> {
     })
 }
 
-fn tls(kubernetes: &KubernetesState) -> anyhow::Result<TlsConnector> {
+fn tls(clock: &WallClock) -> anyhow::Result<TlsConnector> {
     let (pem, mut roots) = (credential("ca.crt")?, RootCertStore::empty());
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
     anyhow::ensure!(
         !roots.is_empty(),
         "{SERVICE_ACCOUNT}/ca.crt has no certificate"
     );
-    let config = ClientConfig::builder_with_details(certs::provider(), kubernetes.clock.provider())
+    let config = ClientConfig::builder_with_details(certs::provider(), clock.provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();

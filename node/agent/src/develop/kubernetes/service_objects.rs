@@ -1,4 +1,4 @@
-//! The fields of Services, EndpointSlices and pods that decide names and ports.
+//! The fields of Services and EndpointSlices that decide names and ports.
 //!
 //! The addresses and the readiness of pods are left out, so that their frequent changes have no effect.
 
@@ -7,6 +7,7 @@ use mesh_proto::sorted::SortedMap;
 use serde::Deserialize;
 
 use super::fields::Port;
+use super::watch::Collection;
 
 /// What the agent has read from each of its namespaces.
 pub(super) type Namespaces = SortedMap<NodeName, NamespaceObjects>;
@@ -32,18 +33,10 @@ impl NamespaceObjects {
         let mut all = SortedMap::<_, Vec<_>>::new();
         for slice in self.slices.by_name.values() {
             let service = slice.metadata.labels.service.as_str();
-            all.entry(service).or_default().push(slice);
+            all.entry(service).or_default().push(&**slice);
         }
         all
     }
-}
-
-/// The objects of one kind in one namespace.
-#[derive(Default)]
-pub(super) struct Collection<T> {
-    pub(super) by_name: SortedMap<String, T>,
-    /// `None` during the first attempt to list them. It stays `Ok` after the first success.
-    pub(super) listed: Option<Result<(), String>>,
 }
 
 /// The ports that the containers of one pod declare.
@@ -57,6 +50,15 @@ pub(super) struct ContainerPorts {
 pub(super) struct ObjectName {
     pub(super) name: String,
     pub(super) labels: Labels,
+    pub(super) annotations: Annotations,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(super) struct Annotations {
+    /// The name or number of the port that has the name of the Service.
+    #[serde(rename = "mesh/default-port")]
+    pub(super) default_port: Option<String>,
 }
 
 #[derive(Default, PartialEq, Deserialize)]
@@ -131,29 +133,4 @@ struct Endpoint {
 struct ObjectReference {
     kind: String,
     name: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct PodPorts {
-    spec: PodPortsSpec,
-}
-
-impl PodPorts {
-    pub(super) fn into_ports(self) -> Vec<Port> {
-        let containers = self.spec.containers.into_iter();
-        containers.flat_map(|container| container.ports).collect()
-    }
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct PodPortsSpec {
-    containers: Vec<PortList>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct PortList {
-    ports: Vec<Port>,
 }

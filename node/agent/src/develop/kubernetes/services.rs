@@ -6,6 +6,7 @@ mod tests;
 use std::net::{IpAddr, SocketAddr};
 
 use aws_lc_rs::digest;
+use mesh_core::api::kube::cluster_domain;
 use mesh_core::api::workload::{SERVICE, WorkloadService, host_names};
 use mesh_core::config::ServiceConfig;
 use mesh_proto::allow::AllowList;
@@ -30,6 +31,8 @@ const NAME_BYTES_MAX: usize = 63;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct DiscoveredService {
     pub(crate) config: ServiceConfig,
+    /// `NAME-PORT` for the only port of a host, and `NAME` for the default among several.
+    pub(crate) alias: Option<ServiceName>,
     /// With the names that it has in its own namespace.
     pub(super) in_sessions: WorkloadService,
     pub(super) namespace: NodeName,
@@ -43,6 +46,33 @@ pub(crate) struct DiscoveredService {
     pub(super) tap: Option<TapTarget>,
     /// The name that works only in its own namespace.
     short_name: String,
+}
+
+impl DiscoveredService {
+    /// Returns the service under `name`, if that is its name or its alias.
+    pub(crate) fn named(&self, name: &ServiceName) -> Option<ServiceConfig> {
+        (self.config.name == *name || self.alias.as_ref() == Some(name)).then(|| ServiceConfig {
+            name: name.clone(),
+            ..self.config.clone()
+        })
+    }
+
+    /// Returns the service under the name of its host, if it is the default among several TCP ports.
+    pub(crate) fn as_default(&self) -> Option<ServiceConfig> {
+        self.in_sessions.same_host_as.as_ref()?;
+        self.named(self.in_sessions.alias.as_ref()?)
+    }
+}
+
+/// Returns the remedy for a dial of `name`, if that is a host whose ports have names of their own.
+pub(crate) fn port_choices(all: &[DiscoveredService], name: &ServiceName) -> Option<String> {
+    let ports = all
+        .iter()
+        .filter(|it| it.in_sessions.same_host_as.as_ref() == Some(name));
+    let names = Vec::from_iter(ports.map(|it| it.config.name.as_str())).join(", ");
+    (!names.is_empty()).then(|| {
+        format!("name one of {names}, or set the annotation mesh/default-port of the Service")
+    })
 }
 
 /// Returns the services to offer, and the reason for each port that is left out. The first of `namespaces` is the
@@ -76,6 +106,7 @@ pub(super) fn select(
             selection.add(host, protocol);
         }
     }
+    selection.settle_aliases();
     (selection.services, selection.skipped)
 }
 
@@ -127,6 +158,26 @@ struct Selection<'a> {
 }
 
 impl Selection<'_> {
+    /// Removes the aliases that are names of something else too.
+    fn settle_aliases(&mut self) {
+        let (mut seen, mut contested) = (SortedSet::new(), self.configured.clone());
+        for found in &self.services {
+            for name in found.alias.iter().chain([&found.config.name]) {
+                let key = (found.config.protocol.ip_protocol(), name.to_string());
+                contested.extend((!seen.insert(key.clone())).then_some(key));
+            }
+        }
+        for found in &mut self.services {
+            let protocol = found.config.protocol.ip_protocol();
+            found.alias.take_if(|it| {
+                it.as_str() == SERVICE || contested.contains(&(protocol, it.to_string()))
+            });
+            if protocol == IpProtocol::Tcp {
+                found.in_sessions.alias.clone_from(&found.alias);
+            }
+        }
+    }
+
     fn add(&mut self, host: &Host<'_>, protocol: IpProtocol) {
         let is_default = self.namespaces.first() == Some(host.namespace);
         let mut names = host_names(&host.short_name(), Some(host.namespace));
@@ -151,7 +202,7 @@ impl Selection<'_> {
         {
             match self.offer(host, port) {
                 Ok(mut found) => {
-                    names.extend(port.label.map(|_| found.config.name.to_string()));
+                    names.extend(port.is_numbered.then(|| found.config.name.to_string()));
                     found.in_sessions.names = std::mem::take(&mut names);
                     self.names.insert(found.config.name.clone());
                     self.services.push(found);
@@ -166,7 +217,12 @@ impl Selection<'_> {
 
     fn offer(&self, host: &Host<'_>, port: &HostPort<'_>) -> Result<DiscoveredService, String> {
         let address = address(host, port, self.allow)?;
-        let name = self.name(host, Some(port))?;
+        let (plain, numbered) = (self.name(host, None), self.name(host, Some(port)));
+        let (name, alias) = if port.is_numbered {
+            (numbered?, plain.ok().filter(|_| port.is_default))
+        } else {
+            (plain?, numbered.ok())
+        };
         let is_udp = port.protocol == Protocol::UDP;
         if name.as_str() == SERVICE
             || self
@@ -186,8 +242,10 @@ impl Selection<'_> {
         }
         let has_pods = host.pod.is_none() && !host.selector.is_empty();
         Ok(DiscoveredService {
+            alias,
             tap: (has_pods && !is_udp).then(|| TapTarget {
                 name: name.clone(),
+                other_name: None,
                 namespace: host.namespace.clone(),
                 service: host.service.to_owned(),
                 selector: host.selector.clone(),
@@ -207,7 +265,11 @@ impl Selection<'_> {
                 may_be_http: port.may_be_http && !host.selector.is_empty(),
                 address_port: Some(port.number),
                 address: Some(address.to_string()),
-                same_host_as: port.label.map(|_| self.name(host, None)).transpose()?,
+                same_host_as: port
+                    .is_numbered
+                    .then(|| self.name(host, None))
+                    .transpose()?,
+                alias: None,
                 prefers_dns: host.is_derived && !is_udp,
                 is_udp,
             },
@@ -228,13 +290,13 @@ impl Selection<'_> {
     fn name(&self, host: &Host<'_>, port: Option<&HostPort<'_>>) -> Result<ServiceName, String> {
         let mut stem = host.service.to_owned();
         stem.extend(host.pod.map(|pod| format!("-{pod}")));
-        if let Some((port, label)) = port.and_then(|port| Some((port, port.label?))) {
+        if let Some(port) = port {
             let protocol = if port.protocol == Protocol::UDP {
                 "-udp"
             } else {
                 ""
             };
-            stem = format!("{stem}-{label}{protocol}");
+            stem = format!("{stem}-{}{protocol}", port.label);
         }
         let others = self.namespaces.get(1..).unwrap_or_default();
         let own = others.iter().find(|other| *other == host.namespace);
@@ -283,9 +345,8 @@ fn address(host: &Host<'_>, port: &HostPort<'_>, allow: &AllowList) -> Result<Ta
     let ip = host
         .cluster_ip
         .map(|ip| Target::Address(SocketAddr::new(ip, port)));
-    // The short form also resolves in a cluster with another domain.
-    let [long, short] =
-        [".cluster.local", ""].map(|domain| format!("{name}.{namespace}.svc{domain}:{port}"));
+    let short = format!("{name}.{namespace}.svc:{port}");
+    let long = format!("{name}.{namespace}.svc.{}:{port}", cluster_domain());
     [ip, long.parse().ok(), short.parse().ok()]
         .into_iter()
         .flatten()

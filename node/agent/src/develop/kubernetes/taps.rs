@@ -40,8 +40,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// One port of a Service that has a selector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TapTarget {
-    /// That of the agent's service.
+    /// That of the agent's service, as the intercept has it.
     pub(super) name: ServiceName,
+    /// A port can have the names `NAME` and `NAME-PORT`.
+    pub(super) other_name: Option<ServiceName>,
     pub(super) namespace: NodeName,
     /// That of the Service.
     pub(super) service: String,
@@ -58,14 +60,32 @@ impl TapTarget {
     pub(crate) fn find(agent: &DevelopContext, name: &ServiceName) -> Option<Self> {
         agent.config().sessions.kubernetes.tap_image.as_ref()?;
         let services = agent.kubernetes.services.now();
-        let found = services.iter().find(|found| found.config.name == *name);
-        found?.tap.clone()
+        let find = |name: &ServiceName| {
+            services
+                .iter()
+                .find(|it| !it.in_sessions.is_udp && it.named(name).is_some())
+        };
+        let found = find(name).or_else(|| {
+            let earlier = agent.kubernetes.taps.get(name)?.other_name.lock().clone()?;
+            // An intercept of `NAME` stays at its port when the Service gains another one.
+            find(&earlier).filter(|it| it.in_sessions.same_host_as.as_ref() == Some(name))
+        })?;
+        let mut names = found.alias.iter().chain([&found.config.name]);
+        Some(Self {
+            name: name.clone(),
+            other_name: names.find(|other| *other != name).cloned(),
+            ..found.tap.clone()?
+        })
     }
 
     /// Returns whether `workload.intercept` covers the Service. That is a right for the workload's own pods alone.
     /// Two stars leave out the Services that a table of their namespace has in its `name` or `intercept`.
     pub(crate) fn is_listed_in(&self, sessions: &SessionsConfig, table: &WorkloadConfig) -> bool {
-        let is_named = |name: &ServiceName| *name == self.name || name.as_str() == self.service;
+        let is_named = |name: &ServiceName| {
+            *name == self.name
+                || Some(name) == self.other_name.as_ref()
+                || name.as_str() == self.service
+        };
         let names = |table: &WorkloadConfig| {
             table
                 .intercept
@@ -79,7 +99,8 @@ impl TapTarget {
                     .namespace
                     .as_ref()
                     .or(sessions.kubernetes.namespaces.first());
-                namespace == Some(&self.namespace) && (is_named(&workload.name) || names(other))
+                namespace == Some(&self.namespace)
+                    && (workload.service_name().is_ok_and(|name| is_named(&name)) || names(other))
             })
         });
         names(table)

@@ -1,9 +1,11 @@
 //! Keeps a copy of the objects of one kind in one namespace.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use http::StatusCode;
 use http_body_util::BodyExt as _;
@@ -12,14 +14,14 @@ use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
 use mesh_proto::sorted::SortedMap;
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::io::StreamReader;
 
 use super::client::{Client, KubernetesError, RESPONSE_BYTES_MAX, TIMEOUT, encode, parse};
-use super::service_objects::{Collection, EndpointSlice, NamespaceObjects, Namespaces, Service};
+use super::service_objects::{EndpointSlice, NamespaceObjects, Namespaces, Service};
 use crate::develop::remedy::Remedy;
 
 const LOG_TARGET: &str = "node::agent::kubernetes::watch";
@@ -36,11 +38,14 @@ const PAGE_OBJECTS: usize = 500;
 /// The most objects of one kind in one namespace.
 const OBJECTS_MAX: usize = 50_000;
 
+/// Without the right to watch, the most objects that are listed in a second, on average.
+const POLLED_PER_SECOND: usize = 10;
+
 /// A kind of object that the agent watches.
 pub(super) trait Watched: DeserializeOwned + Default + PartialEq {
     const GROUP: &str;
     const RESOURCE: &str;
-    /// The pause before the objects are listed again.
+    /// The pause before the next watch.
     const RETRY: Backoff;
     /// The kind in the log.
     const PLURAL: &str;
@@ -50,15 +55,33 @@ pub(super) trait Watched: DeserializeOwned + Default + PartialEq {
     fn name(&self) -> &str;
 }
 
+/// The objects of one kind in one namespace.
+#[derive(Clone, Default)]
+pub(super) struct Collection<T> {
+    pub(super) by_name: SortedMap<String, Arc<T>>,
+    /// `None` during the first attempt to list them. It stays `Ok` after the first success.
+    pub(super) listed: Option<Result<(), String>>,
+    /// Set while changes do not arrive.
+    pub(super) gap: Option<WatchGap>,
+}
+
+#[derive(Clone, PartialEq)]
+pub(super) enum WatchGap {
+    /// The agent can list the objects, but not watch them.
+    Polling,
+    /// It may not list them, for this reason.
+    Denied(String),
+    Failed(String),
+}
+
 /// The place of a copy.
 pub(super) trait Store<T>: Sync {
     /// `change` returns whether it has changed anything.
     fn edit(&self, change: impl FnOnce(&mut Collection<T>) -> bool);
-}
 
-impl<T: Send + Sync> Store<T> for watch::Sender<Collection<T>> {
-    fn edit(&self, change: impl FnOnce(&mut Collection<T>) -> bool) {
-        self.send_if_modified(change);
+    /// Returns the part of an object that is kept.
+    fn reduce(&self, object: T) -> T {
+        object
     }
 }
 
@@ -126,6 +149,12 @@ struct Event<T> {
     object: T,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Versioned {
+    metadata: PageMetadata,
+}
+
 enum WatchEvent<T> {
     Changed(T),
     Deleted(T),
@@ -147,96 +176,117 @@ struct StatusDetails {
     retry_after_seconds: Option<u64>,
 }
 
-/// Lists and watches in turn. `query` ends in `?` or `&`. Never completes.
+/// Lists the objects, and then resumes each watch where the last one has ended. `query` ends in `?` or `&`. Never completes.
 pub(super) async fn follow<T: Watched>(client: Client<'_>, query: &str, all: &impl Store<T>) {
     let (namespace, kind) = (client.namespace, T::PLURAL);
     let (mut backoff, mut last_error) = (T::RETRY, None);
+    // Empty while a list is needed.
+    let mut version = String::new();
     loop {
-        let mut started = None;
-        let on_watching = || {
+        let (mut started, mut listed) = (None, None);
+        let result = async {
+            if version.is_empty() {
+                let (reached, count) = list(client, query, all).await?;
+                (version, listed) = (reached, Some(count));
+            }
+            let events = start_watch::<T>(client, query, &mut version).await?;
             started = Some(Instant::now());
+            all.edit(|known| known.gap.take().is_some());
             if last_error.take().is_some() {
                 tracing::info!(target: LOG_TARGET, %namespace, "watching Kubernetes {kind} again");
             }
-        };
-        let result = list_and_watch(client, query, all, on_watching).await;
+            let applying = apply_events(client, all, events, &mut version);
+            timeout(WATCH_DURATION + TIMEOUT, applying).await?
+        }
+        .await;
         if started.is_some_and(|started| started.elapsed() >= STABLE_AFTER) {
             backoff.reset();
         }
-        if let Err(error) = result {
-            let error = if matches!(error, KubernetesError::Forbidden(_)) {
-                format!("{error}, {}", T::WITHOUT_RIGHT)
+        let mut pause = backoff.next_delay();
+        if let Err(cause) = result {
+            let is_forbidden = matches!(cause, KubernetesError::Forbidden(_));
+            let error = if is_forbidden {
+                format!("{cause}, {}", T::WITHOUT_RIGHT)
             } else {
-                error.to_string()
+                cause.to_string()
             };
+            let gap = Some(if let (Some(count), None) = (listed, started) {
+                if is_forbidden {
+                    pause = backoff
+                        .delay(u32::MAX)
+                        .max(Duration::from_secs((count / POLLED_PER_SECOND) as u64));
+                }
+                WatchGap::Polling
+            } else if is_forbidden || matches!(cause, KubernetesError::NotFound(_)) {
+                WatchGap::Denied(cause.to_string())
+            } else {
+                WatchGap::Failed(error.clone())
+            });
             all.edit(|known| {
-                let is_first = known.listed != Some(Ok(()));
-                if is_first {
+                if known.listed != Some(Ok(())) {
                     known.listed = Some(Err(error.clone()));
                 }
-                is_first
+                std::mem::replace(&mut known.gap, gap) != known.gap
             });
             if last_error.as_ref() != Some(&error) {
                 tracing::warn!(target: LOG_TARGET, %namespace, error, "cannot watch Kubernetes {kind}; keeping the known ones, and retrying");
             }
             last_error = Some(error);
         }
-        sleep(backoff.next_delay()).await;
+        sleep(pause).await;
     }
 }
 
-/// Returns when the server ends the watch.
-async fn list_and_watch<T: Watched>(
+/// Replaces the copy, and returns its resource version and its size.
+async fn list<T: Watched>(
     client: Client<'_>,
     query: &str,
     all: &impl Store<T>,
-    on_watching: impl FnOnce(),
-) -> Result<(), KubernetesError> {
-    let (objects, version) = list::<T>(client, T::GROUP, T::RESOURCE, query).await?;
-    let named = objects.into_iter().map(|it| (it.name().to_owned(), it));
-    let by_name = SortedMap::from_iter(named);
-    all.edit(|known| {
-        let listed = Some(Ok(()));
-        *known = Collection { by_name, listed };
-        true
-    });
-    let query = format!(
-        "{query}watch=true&resourceVersion={}&timeoutSeconds={}",
-        encode(&version),
-        WATCH_DURATION.as_secs()
-    );
-    let (response, _connection) =
-        timeout(TIMEOUT, client.open(T::GROUP, T::RESOURCE, &query)).await??;
-    on_watching();
-    let applying = apply_events::<T>(client, all, response.into_body());
-    timeout(WATCH_DURATION + TIMEOUT, applying).await?
-}
-
-/// Returns all objects of a kind, and their resource version. `query` ends in `?` or `&`.
-pub(super) async fn list<T: DeserializeOwned + Default>(
-    client: Client<'_>,
-    group: &str,
-    resource: &str,
-    query: &str,
-) -> Result<(Vec<T>, String), KubernetesError> {
-    let (mut all, mut next) = (Vec::new(), String::new());
+) -> Result<(String, usize), KubernetesError> {
+    let (mut objects, mut next) = (Vec::new(), String::new());
     for _ in 0..OBJECTS_MAX / PAGE_OBJECTS {
         let query = format!("{query}limit={PAGE_OBJECTS}{next}");
-        let reading = client.query::<Page<T>>(group, resource, &query);
-        let Page { metadata, items } = timeout(TIMEOUT, reading).await??;
-        all.extend(items.into_iter().flatten());
+        let Page::<T> { metadata, items } = client.query(T::GROUP, T::RESOURCE, &query).await?;
+        let items = items.into_iter().flatten();
+        objects.extend(items.map(|it| (it.name().to_owned(), Arc::new(all.reduce(it)))));
         if metadata.r#continue.is_empty() {
-            return Ok((all, metadata.resource_version));
+            let count = objects.len();
+            all.edit(|known| {
+                (known.by_name, known.listed) = (SortedMap::from_iter(objects), Some(Ok(())));
+                true
+            });
+            return Ok((metadata.resource_version, count));
         }
         next = format!("&continue={}", encode(&metadata.r#continue));
     }
-    Err(too_many(client, resource))
+    Err(too_many(client, T::RESOURCE))
 }
 
+/// Clears `version` if the server refuses the watch.
+async fn start_watch<T: Watched>(
+    client: Client<'_>,
+    query: &str,
+    version: &mut String,
+) -> Result<Incoming, KubernetesError> {
+    let query = format!(
+        "{query}watch=true&allowWatchBookmarks=true&resourceVersion={}&timeoutSeconds={}",
+        encode(version),
+        WATCH_DURATION.as_secs()
+    );
+    let request = client.request(T::GROUP, T::RESOURCE, &query);
+    let response = timeout(TIMEOUT, client.send(request, Bytes::new())).await??;
+    client
+        .check(response.status(), T::RESOURCE)
+        .inspect_err(|_| version.clear())?;
+    Ok(response.into_body())
+}
+
+/// Returns when the server ends the watch. Advances `version`, and clears it if the watch cannot resume.
 async fn apply_events<T: Watched>(
     client: Client<'_>,
     all: &impl Store<T>,
     body: Incoming,
+    version: &mut String,
 ) -> Result<(), KubernetesError> {
     let mut events = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     let mut count = 0;
@@ -245,8 +295,11 @@ async fn apply_events<T: Watched>(
         if limited.read_until(b'\n', &mut line).await? == 0 {
             return Ok(());
         }
-        match parse_event::<T>(&line)? {
+        version.clear();
+        let (event, reached) = parse_event::<T>(&line)?;
+        match event {
             WatchEvent::Changed(object) => all.edit(|known| {
+                let object = Arc::new(all.reduce(object));
                 let has_changed = known.by_name.get(object.name()) != Some(&object);
                 known.by_name.insert(object.name().to_owned(), object);
                 count = known.by_name.len();
@@ -258,21 +311,24 @@ async fn apply_events<T: Watched>(
             WatchEvent::Error(status) => return end_of_watch(client, &status),
             WatchEvent::Other => {}
         }
+        *version = reached;
     }
+    version.clear();
     Err(too_many(client, T::RESOURCE))
 }
 
-/// Reads the type first, because it decides the kind of the object.
+/// Returns an event and its resource version. Reads the type first, because it decides the kind of the object.
 fn parse_event<T: DeserializeOwned + Default>(
     line: &[u8],
-) -> Result<WatchEvent<T>, KubernetesError> {
-    let event = parse::<Event<IgnoredAny>>(line)?;
-    Ok(match event.r#type.as_str() {
+) -> Result<(WatchEvent<T>, String), KubernetesError> {
+    let head = parse::<Event<Versioned>>(line)?;
+    let event = match head.r#type.as_str() {
         "ADDED" | "MODIFIED" => WatchEvent::Changed(parse::<Event<T>>(line)?.object),
         "DELETED" => WatchEvent::Deleted(parse::<Event<T>>(line)?.object),
         "ERROR" => WatchEvent::Error(parse::<Event<Status>>(line)?.object),
         _ => WatchEvent::Other,
-    })
+    };
+    Ok((event, head.object.metadata.resource_version))
 }
 
 fn end_of_watch(client: Client<'_>, status: &Status) -> Result<(), KubernetesError> {
@@ -308,7 +364,7 @@ mod tests {
         let line = br#"{"type":"ERROR","object":{"metadata":{},"status":"Failure","code":410}}"#;
         assert!(matches!(
             parse_event::<Object>(line),
-            Ok(WatchEvent::Error(Status { code: 410, .. }))
+            Ok((WatchEvent::Error(Status { code: 410, .. }), _))
         ));
     }
 }

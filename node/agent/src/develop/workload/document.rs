@@ -7,8 +7,8 @@ use certs::decode_text;
 use mesh_core::api::kube::SERVICE_ACCOUNT;
 use mesh_core::api::workload::paths::PathResolver;
 use mesh_core::api::workload::{
-    VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService, WorkloadVolume,
-    is_variable_name, is_variable_value,
+    CURRENT_VALUES, VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService,
+    WorkloadVolume, is_variable_name, is_variable_value,
 };
 use mesh_core::config::input::{describe, read_open};
 use mesh_core::config::{
@@ -53,6 +53,7 @@ pub(super) fn read(
         values.insert(name.clone(), Some(value.clone()));
     }
     let mut withheld = discovered.pod.withheld_objects.clone();
+    withheld.extend(discovered.outdated.map(|why| (CURRENT_VALUES.into(), why)));
     for (name, variable) in discovered.pod.variables.clone() {
         match variable {
             _ if values.contains_key(&name) => {}
@@ -94,8 +95,17 @@ pub(super) fn read(
             .into_iter()
             .collect(),
         sidecar_ports: workload.sidecar_ports.clone(),
+        pod_ports: workload.pod_ports.clone(),
+        pod_ports_setting: discovered
+            .pod
+            .local_host
+            .is_some()
+            .then(|| Remedy::PodPorts.name_in(workload)),
         ..Workload::default()
     };
+    document
+        .pod_ports
+        .retain(|port| !discovered.pod.own_ports.contains(port));
     super::resolve::add_settings(
         &mut document,
         agent,
@@ -336,6 +346,7 @@ fn services(
             address_port: service.address_port(),
             address: service.address_port().map(|_| service.address.to_string()),
             same_host_as: None,
+            alias: None,
             prefers_dns: false,
             is_udp: protocol == IpProtocol::Udp,
         });

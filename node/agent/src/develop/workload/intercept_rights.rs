@@ -9,8 +9,8 @@ use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
 use super::intercept_api::{bad_request, forbidden};
 use super::{Developer, RequestError};
-use crate::develop::kubernetes::has_listed_services;
 use crate::develop::kubernetes::taps::{TapRefusal, TapTarget};
+use crate::develop::kubernetes::{has_listed_services, port_choices};
 use crate::develop::remedy::{Installer, Remedy, in_own_table};
 
 /// The port in `CONNECT` for a service that has none.
@@ -122,11 +122,21 @@ impl Developer {
     fn unknown_service(&self, name: &ServiceName) -> RequestError {
         let agent = &self.agent.name;
         let has_tap = self.agent.config().sessions.kubernetes.tap_image.is_some();
-        let is_found = self
-            .agent
-            .services()
+        let kubernetes = &self.agent.kubernetes;
+        let is_found = kubernetes
+            .services
+            .now()
             .iter()
-            .any(|found| found.name == *name);
+            .any(|it| it.named(name).is_some());
+        if let Some(remedy) = port_choices(&kubernetes.services.now(), name)
+            && !is_found
+            && kubernetes.taps.get(name).is_none()
+        {
+            return RequestError(
+                StatusCode::NOT_FOUND,
+                format!("{name} has no default port: {remedy}"),
+            );
+        }
         let message = match (is_found, has_tap) {
             (true, false) => {
                 let remedy = match Installer::of_agent() {
@@ -143,6 +153,12 @@ impl Developer {
             // The sessions of a restarted agent return before it has read the Services.
             (false, true) if !has_listed_services(&self.agent.kubernetes) => {
                 let why = "it has not listed the Services of all its namespaces yet";
+                return self.tap_error(name, TapRefusal::Unknown(why.into()));
+            }
+            // Its sessions keep trying, and so keep its pods followed.
+            (false, true) if kubernetes.taps.get(name).is_some() => {
+                kubernetes.taps.follow(name);
+                let why = "its Service or its port was removed; the intercept continues when that returns";
                 return self.tap_error(name, TapRefusal::Unknown(why.into()));
             }
             (false, true) => format!(
@@ -164,7 +180,7 @@ impl Developer {
             table
                 .name
                 .name()
-                .is_some_and(|workload| is_of_rule(&workload.name))
+                .is_some_and(|workload| workload.service_name().is_ok_and(|name| is_of_rule(&name)))
         });
         // This also finds `*`.
         let workload = name
@@ -183,7 +199,10 @@ impl Developer {
         let services = self.agent.services();
         let exposed = self.agent.intercepts.exposed_names();
         let earlier = exposed.iter().take_while(|other| *other != name).count();
-        let message = if services.iter().any(|service| service.name == *name) {
+        let discovered = self.agent.kubernetes.services.now();
+        let message = if services.iter().any(|service| service.name == *name)
+            || discovered.iter().any(|it| it.named(name).is_some())
+        {
             format!("{agent} already has a service \"{name}\": rename it or the workload")
         } else if services.len() + earlier >= SERVICES_MAX {
             format!("{agent} already has {SERVICES_MAX} services: split them over several agents")

@@ -181,7 +181,7 @@ pub(super) async fn open(
     }
     let key = MountKey {
         user: developer.user.clone(),
-        workload,
+        workload: developer.resolved(workload),
         volume,
         query: query?.0,
     };

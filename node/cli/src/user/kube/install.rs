@@ -2,14 +2,15 @@
 
 mod tap;
 
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use certs::{Credentials, Kind, format_utc};
 use clap::Args;
 use data_encoding::BASE64;
 use mesh_core::api::tap::is_image;
-use mesh_core::config::KindName;
 use mesh_core::config::join::JoinFile;
+use mesh_core::config::{KindName, NameOrAny};
 use mesh_io::clock::WallClock;
 use mesh_proto::allow::AllowRule;
 use mesh_proto::grant::PrincipalPattern;
@@ -57,6 +58,12 @@ pub(super) struct InstallArgs {
     /// Also offer the workloads of this kind, such as Rollout; may be repeated.
     #[arg(long, value_name = "KIND", requires = "develop", value_delimiter = ',')]
     extra_kinds: Vec<KindName>,
+    /// Let sessions select this container of a pod with --container, or each with '*'; may be repeated.
+    #[arg(long, value_name = "NAME", requires = "develop", value_delimiter = ',')]
+    other_containers: Vec<NameOrAny<NodeName>>,
+    /// Lead this port of localhost in sessions to the workload's pod, as for a database sidecar; may be repeated.
+    #[arg(long, value_name = "PORT", requires = "develop", value_delimiter = ',')]
+    pod_ports: Vec<NonZeroU16>,
     #[command(flatten)]
     taps: TapArgs,
     /// A further destination that the agent may dial, as in agent.allow; may be repeated.
@@ -194,9 +201,15 @@ impl InstallArgs {
         if !self.develop.is_empty() {
             config["kubernetes"]["namespaces"] = texts(&self.develop).into();
             config["workload"] = json!([{ "name": "*", "who": texts(&self.who), "secrets_for": texts(&self.secrets_for) }]);
-            // An older image rejects this key.
-            if !self.extra_kinds.is_empty() {
-                config["workload"][0]["extra_kinds"] = texts(&self.extra_kinds).into();
+            for (key, list) in [
+                ("extra_kinds", json!(texts(&self.extra_kinds))),
+                ("other_containers", json!(texts(&self.other_containers))),
+                ("pod_ports", json!(self.pod_ports)),
+            ] {
+                // An older image rejects these keys.
+                if list != json!([]) {
+                    config["workload"][0][key] = list;
+                }
             }
             self.taps.configure(&mut config, &self.image);
         }
@@ -249,11 +262,14 @@ impl InstallArgs {
             ),
             rule("batch", &["jobs", "cronjobs"], &["get"], None),
             rule("", &["replicationcontrollers"], &["get"], None),
-            rule("", &["pods"], &["get", "list"], None),
+            rule("", &["pods"], &["get", "list", "watch"], None),
             rule("", &["configmaps"], &["get"], None),
         ];
         if !self.secrets_for.is_empty() {
             rules.push(rule("", &["secrets"], &["get"], None));
+        }
+        if !self.pod_ports.is_empty() {
+            rules.push(rule("", &["pods/portforward"], &["get", "create"], None));
         }
         // In the same Role, so that an installation without --tap removes them.
         rules.extend(self.taps.rules());
@@ -325,6 +341,9 @@ impl InstallArgs {
         }
         if !self.develop.is_empty() {
             notes.push("every user whom the proxies let dial this agent can reach the Services of --develop; grants restrict that".into());
+        }
+        if !self.pod_ports.is_empty() {
+            notes.push("all users of --who can use the sidecars of --pod-ports, which often need no password, also without --secrets-for".into());
         }
         notes.extend(self.taps.notes(&self.image));
         notes

@@ -12,7 +12,7 @@ use mesh_session::export::{Export, ExportFile, Format, inexact_warning};
 
 use super::SessionOptions;
 use super::messages::Messages;
-use super::target::{MeshClient, WorkloadRef};
+use super::target::{ContainerOption, MeshClient, WorkloadRef};
 use crate::terminal::output;
 
 #[derive(Debug, Args)]
@@ -22,6 +22,8 @@ pub(super) struct EnvArgs {
     workload: WorkloadRef,
     /// Write to this file. A running session updates it, and removes it at its end.
     file: Option<PathBuf>,
+    #[command(flatten)]
+    pod: ContainerOption,
     /// The notation; by default sh, and json with --json.
     #[arg(long)]
     format: Option<Format>,
@@ -44,9 +46,10 @@ pub(super) async fn run(args: &EnvArgs, options: &SessionOptions) -> Result<()> 
             ..VariableFilter::default()
         },
     };
-    let (session, workload) = match args.workload.running(options).await? {
+    let wanted = args.workload.with(&args.pod);
+    let (session, workload) = match wanted.running(options).await? {
         Some((directory, state)) => (Some(directory), state.workload),
-        None => (None, fetch(&args.workload, options, &messages).await?),
+        None => (None, fetch(&wanted, options, &messages).await?),
     };
     let environment = export.environment(&workload);
     messages.withheld(&environment.withheld, workload.withheld_secrets.as_deref());

@@ -75,7 +75,7 @@ pub(super) fn main(args: &ExecArgs, options: &SessionOptions) -> Result<(), CliE
         return exit(block_on(run(args, options)));
     };
     let background = Background::detach(exec_pid).map_err(into_cli_error)?;
-    block_on(background.run(&args.workload, &args.start, options))
+    block_on(background.run(&args.workload.with(&args.start.pod), &args.start, options))
 }
 
 /// Returns the exit code of the command.
@@ -114,7 +114,8 @@ async fn enter(
 ) -> Result<(PathBuf, SessionSignals)> {
     for _ in 0..JOINS_MAX {
         let starting = lock_starts()?;
-        let Some((directory, state)) = args.workload.running(options).await? else {
+        let Some((directory, state)) = args.workload.with(&args.start.pod).running(options).await?
+        else {
             manage::wait_for_ending().await?;
             let mut signals = SessionSignals::new()?;
             let (process, hold) = background::spawn(starting)?;

@@ -19,7 +19,7 @@ use super::file::SessionFile;
 use super::intercept::InterceptOptions;
 use super::messages::Messages;
 use super::summary::Summaries;
-use super::target::{MeshClient, WorkloadRef};
+use super::target::{ContainerOption, MeshClient, WorkloadRef};
 use crate::terminal::error::CliError;
 use crate::user::forward::output::Output;
 use crate::user::kube::login::check_access;
@@ -46,6 +46,8 @@ pub(super) struct StartVerbArgs {
 /// The options of `start` and `exec`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct StartArgs {
+    #[command(flatten)]
+    pub(super) pod: ContainerOption,
     /// In a container: keep this port free for your program. Services with the same port get no name.
     #[arg(long, value_name = "PORT", value_delimiter = ',')]
     reserve_port: Vec<u16>,
@@ -64,12 +66,14 @@ pub(super) struct StartArgs {
 impl StartArgs {
     pub(super) fn add_defaults(&mut self, defaults: Self) {
         let Self {
+            pod,
             reserve_port,
             write,
             kube_api,
             intercepts,
             routes,
         } = defaults;
+        self.pod.container = self.pod.container.take().or(pod.container);
         self.routes.remote.extend(routes.remote);
         self.routes.local.extend(routes.local);
         self.reserve_port.extend(reserve_port);
@@ -96,7 +100,13 @@ pub(super) async fn run(mut args: StartVerbArgs, mut options: SessionOptions) ->
         .is_none()
         .then(|| SessionFile::apply(&mut args, &mut options))
         .transpose()?;
-    let (workload, options) = (&args.workload.context("no workload is named")?, &options);
+    let (workload, options) = (
+        &args
+            .workload
+            .context("no workload is named")?
+            .with(&args.start.pod),
+        &options,
+    );
     // This changes the user, so it precedes all use of the user's state and of the network.
     let host_names = if args.names {
         Some(HostNames::start().await?)

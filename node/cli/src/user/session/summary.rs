@@ -1,6 +1,6 @@
 //! The summary of a session. After the first one, a terminal gets only the parts that are new.
 
-use mesh_core::api::workload::{Workload, is_variable_name};
+use mesh_core::api::workload::{CURRENT_VALUES, POD_SETTINGS, Workload, is_variable_name};
 use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 use mesh_proto::wire::clean_message;
 use mesh_session::control::{SessionInfo, SessionState};
@@ -128,11 +128,14 @@ fn remarks(info: &SessionInfo) -> Vec<String> {
 }
 
 /// Returns a line for the secrets, without which programs usually fail, and one for the rest. Variables come first in each.
+/// Warnings about the whole workload follow.
 pub(super) fn withheld_lines(
     withheld: &SortedMap<String, String>,
     secrets: Option<&[String]>,
 ) -> Vec<String> {
-    let mut entries = Vec::from_iter(withheld);
+    let (warnings, mut entries): (Vec<_>, Vec<_>) = withheld
+        .iter()
+        .partition(|(name, _)| [CURRENT_VALUES, POD_SETTINGS].contains(&name.as_str()));
     entries.order_by_key(|(name, _)| !is_variable_name(name));
     let secrets = secrets.map(SortedSet::from_iter);
     let (secrets, others): (Vec<_>, Vec<_>) = entries.into_iter().partition(|(name, reason)| {
@@ -155,6 +158,11 @@ pub(super) fn withheld_lines(
         .iter()
         .filter(|it| !it.is_empty())
         .map(line)
+        .chain(
+            warnings
+                .iter()
+                .map(|(_, why)| format!("warning: {}", clean_message(why))),
+        )
         .collect()
 }
 

@@ -40,6 +40,13 @@ pub(super) struct WorkloadRef {
     pub(super) name: WorkloadName,
 }
 
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct ContainerOption {
+    /// Use this container of the workload's pod, if the operator permits it. WORKLOAD:NAME means the same.
+    #[arg(long, value_name = "NAME")]
+    pub(super) container: Option<NodeName>,
+}
+
 impl FromStr for WorkloadRef {
     type Err = String;
 
@@ -58,6 +65,12 @@ impl FromStr for WorkloadRef {
 }
 
 impl WorkloadRef {
+    pub(super) fn with(&self, option: &ContainerOption) -> Self {
+        let mut workload = self.clone();
+        workload.name.container = option.container.clone().or(workload.name.container);
+        workload
+    }
+
     /// Returns the running session of this workload, and its directory. If the options or a login select an identity,
     /// the session must have it.
     pub(super) async fn running(
@@ -220,7 +233,7 @@ impl MeshClient {
             .take(SUGGESTIONS_MAX);
         let offers = agents.map(async |agent| {
             let workloads = self.api(agent.parse().ok()?).list().await.ok()?;
-            (name.namespace.is_none() && workloads.contains(&name.name))
+            (name.namespace.is_none() && workloads.iter().any(|it| it.as_str() == name.name))
                 .then(|| format!("{agent}/{name}"))
         });
         let mut choices: Vec<_> = join_all(offers).await.into_iter().flatten().collect();

@@ -53,6 +53,9 @@ settings! {
             KindName::setting().list().at_most(64, "name the workloads in tables of their own").example(r#"["Rollout"]"#).live(),
         /// The container of the Kubernetes object, if it has several.
         container: Option<NodeName> = None => name("a container name").optional().example(r#""app""#).live(),
+        /// The containers that users may select with `--container`; `*` is each.
+        other_containers: Vec<NameOrAny<NodeName>> = Vec::new() =>
+            name("a container name").list().at_most(256, "write \"*\"").example(r#"["worker"]"#).live(),
         /// Variables, which override those of all other sources.
         ///
         /// `config show` prints them, so they are not for secrets.
@@ -85,6 +88,11 @@ settings! {
         /// `agent.allow` or a `[[service]]` must cover each of them.
         sidecar_ports: Vec<u16> = Vec::new() =>
             integer(1..=65535).list().at_most(256, "declare the others as services").example("[6379]").live(),
+        /// The TCP ports of localhost that lead to the localhost of the workload's pod in sessions.
+        ///
+        /// All users in `who` can connect to them. The agent needs the rights `get` and `create` on `pods/portforward`.
+        pod_ports: Vec<u16> = Vec::new() =>
+            integer(1..=65535).list().at_most(256, "give the others a Service").example("[6432]").live(),
         /// The services whose flagged requests may go to a developer.
         ///
         /// `*` is each `[[service]]`. With `kubernetes.tap`, it is also each Service, for the pods of this workload.

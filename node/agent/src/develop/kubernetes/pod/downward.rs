@@ -67,7 +67,7 @@ fn resource(view: PodView<'_>, selector: &ResourceSelector) -> Result<String, St
     let (spec, path) = (&view.pod.spec, &selector.resource);
     let mut all = spec.containers.iter().chain(&spec.init_containers);
     let resources = match selector.container_name.as_str() {
-        "" => &view.in_pod.resources,
+        "" => &view.container.resources,
         name => {
             let container = all.find(|container| container.name == name);
             &container

@@ -10,7 +10,7 @@ use mesh_proto::sorted::{Sort as _, SortedMap};
 use super::objects::{Volume, VolumeMount};
 use super::sources::{Source, Sources, TOKEN_WITHHELD};
 use super::variables::{Variable, Variables, expand};
-use super::{ONLY_IN_POD, PodContents, PodView, downward, volumes};
+use super::{PodContents, PodView, downward, volumes};
 use crate::develop::kubernetes::server::SERVICE_ACCOUNT;
 
 /// The most bytes of all files of a container.
@@ -67,19 +67,6 @@ pub(super) fn add(contents: &mut PodContents, view: PodView<'_>, sources: &Sourc
             Err(why) => drop(contents.withheld_paths.insert(top, why)),
         }
     }
-    let is_added = |mount: &&VolumeMount| {
-        let mut own = view.container.volume_mounts.iter();
-        own.all(|own| own.mount_path != mount.mount_path)
-    };
-    for mount in view.in_pod.volume_mounts.iter().filter(is_added) {
-        let is_token = Path::new(&mount.mount_path) == Path::new(SERVICE_ACCOUNT);
-        let why = if is_token {
-            TOKEN_WITHHELD
-        } else {
-            ONLY_IN_POD
-        };
-        (contents.withheld_paths).insert(absolute(&mount.mount_path), why.into());
-    }
     for device in &view.container.volume_devices {
         let why = "is a block device, which sessions do not get".into();
         (contents.withheld_paths).insert(absolute(&device.device_path), why);
@@ -89,7 +76,7 @@ pub(super) fn add(contents: &mut PodContents, view: PodView<'_>, sources: &Sourc
 /// Names each `emptyDir` that another container may fill. Call it last, because a withheld object counts as a possible
 /// source of variables.
 pub(super) fn withhold_shared_content(contents: &mut PodContents, view: PodView<'_>) {
-    let spec = &view.template.spec;
+    let spec = &view.pod.spec;
     for mount in &view.container.volume_mounts {
         let path = absolute(&mount.mount_path);
         let writes = |other: &VolumeMount| other.name == mount.name && !other.read_only;
@@ -130,9 +117,9 @@ fn volume<'a>(view: PodView<'a>, mount: &VolumeMount) -> Result<&'a Volume, Stri
     if Path::new(&mount.mount_path) == Path::new(SERVICE_ACCOUNT) {
         return Err(TOKEN_WITHHELD.into());
     }
-    let mut all = view.template.spec.volumes.iter();
+    let mut all = view.pod.spec.volumes.iter();
     let volume = all.find(|volume| volume.name == mount.name);
-    let volume = volume.ok_or("the template does not define its volume")?;
+    let volume = volume.ok_or("the pod does not define its volume")?;
     match volume.other.keys().next() {
         None => Ok(volume),
         Some(kind) if kind == EMPTY_DIR => Ok(volume),

@@ -1,19 +1,22 @@
 //! Finds the object that a workload names, and its running pods.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use mesh_core::config::{KindName, WorkloadKind};
-use mesh_proto::name::{NodeName, ServiceName};
+use mesh_proto::name::NodeName;
 use mesh_proto::sorted::{Sort as _, SortedMap};
 use serde_json::json;
+use tokio::time::Instant;
 
-use super::objects::{
-    AnnotatedMetadata, Controller, ControllerSpec, LabelSelector, Pod, PodList, Volume,
-};
+use super::objects::{AnnotatedMetadata, Controller, ControllerSpec, LabelSelector, Pod, Volume};
 use super::owned::{self, Search, ambiguous};
-use crate::develop::kubernetes::client::{Client, KubernetesError, encode};
+use crate::develop::kubernetes::client::{Client, KubernetesError};
 use crate::develop::kubernetes::fields::{api_of, resource};
 use crate::develop::kubernetes::lineage::{Lineage, Tables};
 use crate::develop::kubernetes::owners::custom_owner;
+use crate::develop::kubernetes::pod_cache::{self, PodQuery, label_terms};
 use crate::develop::kubernetes::server;
 use crate::develop::remedy::{Installer, in_own_table};
 
@@ -21,13 +24,17 @@ use crate::develop::remedy::{Installer, in_own_table};
 pub(in crate::develop::kubernetes) const MESH_LABEL: (&str, &str) =
     ("app.kubernetes.io/name", "mesh");
 
-/// The most pods among which the agent looks for a ready one.
+/// The most pods among which the agent looks for one that serves a volume.
 const PODS_MAX: usize = 64;
+
+/// How long open sessions reuse the object of a workload that has a ready pod, and of any other.
+const READY_AGE_MAX: Duration = Duration::from_secs(60);
+const AGE_MAX: Duration = Duration::from_secs(15);
 
 /// A workload in one namespace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::develop::kubernetes) struct Selection {
-    pub(in crate::develop::kubernetes) name: ServiceName,
+    pub(in crate::develop::kubernetes) name: String,
     pub(in crate::develop::kubernetes) kind: Option<KindName>,
     pub(in crate::develop::kubernetes) container: Option<NodeName>,
     /// Whether its table is `*`.
@@ -37,28 +44,39 @@ pub(in crate::develop::kubernetes) struct Selection {
 }
 
 pub(super) struct Found {
-    pub(super) template: Pod,
-    pub(super) pod: Result<Pod, NoPod>,
-    /// Also those that are not ready, in the order of [`running_pods`].
-    pub(super) running: Vec<Pod>,
+    /// The source of the session: a pod, or else the template.
+    pub(super) pod: Pod,
+    /// Set if that is the template.
+    pub(super) no_pod: Option<NoPod>,
+    /// Also those that are not ready, in the order of [`Object::pods`].
+    pub(super) running: Vec<Arc<Pod>>,
+}
+
+/// The result of a search for the object of a workload.
+pub(in crate::develop::kubernetes) struct Located {
+    pub(super) object: Option<Object>,
+    pub(super) withheld: Withheld,
+    at: Instant,
 }
 
 /// Why the agent has no pod of a workload.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoPod {
-    #[error("no pod is ready")]
-    NotReady,
+    #[error("no pod is running")]
+    NotRunning,
     /// The API server has refused to list the pods, for this reason.
     #[error("{0}")]
     Unlisted(String),
 }
 
 /// An object of any of the kinds.
-struct Object {
+pub(super) struct Object {
     kind: WorkloadKind,
     metadata: AnnotatedMetadata,
     selector: Option<LabelSelector>,
-    template: Pod,
+    pub(super) template: Pod,
+    /// Those of a StatefulSet's first pod, so that sessions always get the same data.
+    claims: Vec<Volume>,
 }
 
 impl From<Pod> for Object {
@@ -68,6 +86,7 @@ impl From<Pod> for Object {
             metadata: pod.metadata.clone(),
             selector: None,
             template: pod,
+            claims: Vec::new(),
         }
     }
 }
@@ -82,11 +101,45 @@ enum BuiltIn {
     Absent(String, bool),
 }
 
-/// Returns the workload if it exists.
-pub(super) async fn workload(
+/// Returns `previous` if it is still useful, or else searches again.
+pub(super) async fn locate(
     client: Client<'_>,
     selection: &Selection,
-) -> Result<(Option<(Found, Lineage)>, Withheld), KubernetesError> {
+    previous: Option<Arc<Located>>,
+) -> Result<Arc<Located>, KubernetesError> {
+    let afresh = previous.is_none();
+    if let Some(previous) = previous {
+        let mut age_max = AGE_MAX;
+        if let Some(object) = &previous.object
+            && let Ok(pods) = object.pods(client, false).await?
+            && pods
+                .iter()
+                .any(|pod| pod.status.conditions.is_true("Ready"))
+        {
+            // The watch of a pod has all its changes, and the search for it may list the whole namespace.
+            age_max = if object.kind == WorkloadKind::Pod {
+                Duration::MAX
+            } else {
+                READY_AGE_MAX
+            };
+        }
+        if previous.at.elapsed() < age_max {
+            return Ok(previous);
+        }
+    }
+    let (object, withheld) = search(client, selection, afresh).await?;
+    Ok(Arc::new(Located {
+        object,
+        withheld,
+        at: Instant::now(),
+    }))
+}
+
+async fn search(
+    client: Client<'_>,
+    selection: &Selection,
+    afresh: bool,
+) -> Result<(Option<Object>, Withheld), KubernetesError> {
     let name = selection.name.as_str();
     let wanted = selection.kind.as_ref().map(KindName::as_str);
     let first_kind = wanted.map_or(Some(WorkloadKind::Deployment), WorkloadKind::named);
@@ -94,19 +147,7 @@ pub(super) async fn workload(
     let mut may_be_custom = true;
     if let Some(kind) = first_kind {
         match built_in(client, selection, kind).await? {
-            BuiltIn::Found(object, withheld) => {
-                let owners = &object.metadata.owner_references;
-                let custom = match owners.first() {
-                    Some(owner) => custom_owner(client, owner).await?,
-                    None => None,
-                };
-                let lineage = Lineage::new(object.kind, name, owners, custom);
-                check_name(client, &lineage, selection)?;
-                return Ok((
-                    Some((open(client, name, *object).await?, lineage)),
-                    withheld,
-                ));
-            }
+            BuiltIn::Found(object, withheld) => return Ok((Some(*object), withheld)),
             BuiltIn::Absent(why, is_name_free) => {
                 reasons.push(why);
                 may_be_custom = is_name_free;
@@ -114,11 +155,10 @@ pub(super) async fn workload(
         }
     }
     if may_be_custom {
-        match owned::search(client, selection).await {
-            Ok(Search::Found(pod, lineage, note)) => {
-                let found = open(client, name, Object::from(*pod)).await?;
+        match owned::search(client, selection, afresh).await {
+            Ok(Search::Found(pod, note)) => {
                 let withheld = note.map(|note| ("other pods".into(), note));
-                return Ok((Some((found, lineage)), Withheld::from_iter(withheld)));
+                return Ok((Some(Object::from(*pod)), Withheld::from_iter(withheld)));
             }
             Ok(Search::Absent(why)) => reasons.push(why),
             Err(error @ (KubernetesError::Forbidden(_) | KubernetesError::NotFound(_))) => {
@@ -228,93 +268,151 @@ async fn get(
     if kind == WorkloadKind::Pod {
         return client.get::<Pod>(api, &resource).await.map(Object::from);
     }
-    let Controller { metadata, mut spec } = client.get(api, &resource).await?;
-    add_claims(&mut spec, name);
-    let job = spec.job_template;
+    let Controller { mut metadata, spec } = client.get(api, &resource).await?;
+    name.clone_into(&mut metadata.name);
     Ok(Object {
         kind,
         metadata,
+        claims: claims(&spec, name),
         selector: spec.selector,
-        template: job.map_or(spec.template, |job| job.spec.template),
+        template: spec
+            .job_template
+            .map_or(spec.template, |job| job.spec.template),
     })
 }
 
-/// Adds the claims of a StatefulSet's first pod to its template, so that sessions always get the same data.
-fn add_claims(spec: &mut ControllerSpec, name: &str) {
-    for claim in &spec.volume_claim_templates {
-        let (volumes, own) = (&mut spec.template.spec.volumes, &claim.metadata.name);
+fn claims(spec: &ControllerSpec, name: &str) -> Vec<Volume> {
+    let claims = spec.volume_claim_templates.iter().map(|claim| {
+        let own = &claim.metadata.name;
         let source = json!({ "claimName": format!("{own}-{name}-{}", spec.ordinals.start) });
-        volumes.retain(|volume| volume.name != *own);
-        volumes.push(Volume {
+        Volume {
             name: own.clone(),
             other: [("persistentVolumeClaim".into(), source)].into(),
             ..Volume::default()
-        });
-    }
+        }
+    });
+    claims.collect()
 }
 
-/// Checks that the object is not a part of the mesh, and adds its pod.
-async fn open(client: Client<'_>, name: &str, object: Object) -> Result<Found, KubernetesError> {
-    let (label, value) = MESH_LABEL;
-    let labels = &object.template.metadata.labels;
-    if labels.get(label).is_some_and(|found| found == value) {
-        return Err(KubernetesError::Refused(format!(
-            "{name} is a part of the mesh, by its label {label}: name a workload of an application"
-        )));
-    }
-    let (pod, mut running) = if object.kind == WorkloadKind::Pod {
-        let pod = object.template.clone();
-        let is_running = pod.status.phase == "Running";
-        (Ok(pod.clone()), Vec::from_iter(is_running.then_some(pod)))
-    } else {
-        match running_pods(client, &object, name).await? {
-            Ok(pods) => {
-                let ready = pods.iter().find(|pod| is_ready(pod)).cloned();
-                (ready.ok_or(NoPod::NotReady), pods)
+impl Object {
+    /// Chooses the source of a session, and checks that the config offers it.
+    pub(super) async fn open(
+        &self,
+        client: Client<'_>,
+        selection: &Selection,
+        afresh: bool,
+    ) -> Result<(Found, Lineage), KubernetesError> {
+        let (mut running, no_pod) = match self.pods(client, afresh).await? {
+            Ok(pods) => (pods, NoPod::NotRunning),
+            Err(why) => (Vec::new(), NoPod::Unlisted(why)),
+        };
+        let is_pod = self.kind == WorkloadKind::Pod;
+        if is_pod && running.is_empty() {
+            running.push(Arc::new(self.template.clone()));
+        }
+        let (mut ranked, mut best) = (Vec::from_iter(&running), None);
+        ranked.order_by_key(|pod| pod.rank());
+        for pod in ranked.into_iter().take(PODS_MAX) {
+            if is_pod || may_be_source(client, selection, pod).await? {
+                best = Some(pod);
+                break;
             }
-            Err(why) => (Err(NoPod::Unlisted(why)), Vec::new()),
         }
-    };
-    running.retain(|pod| pod.metadata.deletion_timestamp.is_none());
-    Ok(Found {
-        template: object.template,
-        pod,
-        running,
-    })
+        let no_pod = best.is_none().then_some(no_pod);
+        let mut pod = best.map_or(&self.template, |pod| &**pod).clone();
+        // The first volume with a name applies.
+        pod.spec.volumes.splice(..0, self.claims.clone());
+        let metadata = if is_pod {
+            &pod.metadata
+        } else {
+            &self.metadata
+        };
+        let owners = &metadata.owner_references;
+        let custom = match owners.first() {
+            Some(owner) => custom_owner(client, owner).await?,
+            None => None,
+        };
+        let lineage = Lineage::new(self.kind, &metadata.name, owners, custom);
+        check_name(client, &lineage, selection)?;
+        let (label, value) = MESH_LABEL;
+        if pod
+            .metadata
+            .labels
+            .get(label)
+            .is_some_and(|found| found == value)
+        {
+            return Err(KubernetesError::Refused(format!(
+                "{} is a part of the mesh, by its label {label}: name a workload of an application",
+                selection.name
+            )));
+        }
+        running.retain(|pod| pod.status.phase == "Running" && !pod.is_ending());
+        running.truncate(PODS_MAX);
+        Ok((
+            Found {
+                pod,
+                no_pod,
+                running,
+            },
+            lineage,
+        ))
+    }
+
+    /// Returns the pods that are not ending. The oldest is first, and stays the same while the workload scales. Those
+    /// of a StatefulSet are in the order of their numbers.
+    async fn pods(
+        &self,
+        client: Client<'_>,
+        afresh: bool,
+    ) -> Result<Result<Vec<Arc<Pod>>, String>, KubernetesError> {
+        let (kind, name) = (self.kind, &self.metadata.name);
+        // During a rollout, older pods may lack labels of the template.
+        let mut terms = match &self.selector {
+            Some(selector) => selector_terms(selector),
+            None => label_terms(&self.template.metadata.labels),
+        };
+        // Its template may have no labels.
+        terms.extend((kind == WorkloadKind::CronJob).then(|| "job-name".to_owned()));
+        let query = if kind == WorkloadKind::Pod {
+            PodQuery::Name(name.clone())
+        } else {
+            PodQuery::Labels(terms)
+        };
+        let listed = pod_cache::pods(client, query, afresh).await?;
+        Ok(listed.map(|mut pods| {
+            pods.retain(|pod| !pod.is_ending() && belongs_to(pod, kind, name));
+            if kind == WorkloadKind::StatefulSet {
+                pods.order_by_key(|pod| (pod.metadata.name.len(), pod.metadata.name.clone()));
+            } else {
+                pods.order_by_key(|pod| pod.metadata.creation_timestamp.clone());
+            }
+            pods
+        }))
+    }
 }
 
-/// Returns the oldest pod first, which stays the same while the workload scales. Those of a StatefulSet are in the order
-/// of their numbers.
-async fn running_pods(
+/// The pods of a Rollout look like those of a Deployment with its name, but may have other Secrets.
+async fn may_be_source(
     client: Client<'_>,
-    object: &Object,
-    name: &str,
-) -> Result<Result<Vec<Pod>, String>, KubernetesError> {
-    // During a rollout, older pods may lack labels of the template.
-    let mut selector = match &object.selector {
-        Some(selector) => selector_terms(selector),
-        None => label_terms(&object.template.metadata.labels),
+    selection: &Selection,
+    pod: &Pod,
+) -> Result<bool, KubernetesError> {
+    let (name, owners) = (&pod.metadata.name, &pod.metadata.owner_references);
+    let Some(owner) = owners.first() else {
+        return Ok(true);
     };
-    // Its template may have no labels.
-    selector.extend((object.kind == WorkloadKind::CronJob).then(|| "job-name".to_owned()));
-    let query = format!(
-        "?labelSelector={}&fieldSelector=status.phase%3DRunning&limit={PODS_MAX}",
-        encode(&selector.join(","))
-    );
-    let list: PodList = match client.query("api/v1", "pods", &query).await {
-        Err(error @ (KubernetesError::Forbidden(_) | KubernetesError::NotFound(_))) => {
-            return Ok(Err(error.to_string()));
-        }
-        other => other?,
-    };
-    let mut pods = list.items;
-    pods.retain(|pod| belongs_to(pod, object.kind, name));
-    if object.kind == WorkloadKind::StatefulSet {
-        pods.order_by_key(|pod| (pod.metadata.name.len(), pod.metadata.name.clone()));
-    } else {
-        pods.order_by_key(|pod| pod.metadata.creation_timestamp.clone());
-    }
-    Ok(Ok(pods))
+    let custom = custom_owner(client, owner)
+        .await?
+        .filter(|it| it.is_nearest);
+    Ok(custom.is_none_or(|custom| {
+        custom.name == selection.name
+            && check_name(
+                client,
+                &Lineage::new(WorkloadKind::Pod, name, owners, Some(custom)),
+                selection,
+            )
+            .is_ok()
+    }))
 }
 
 /// Returns the parts of a `labelSelector`.
@@ -334,17 +432,11 @@ pub(super) fn selector_terms(selector: &LabelSelector) -> Vec<String> {
     terms
 }
 
-fn label_terms(labels: &SortedMap<String, String>) -> Vec<String> {
-    let terms = labels.iter().map(|(key, value)| format!("{key}={value}"));
-    terms.collect()
-}
-
-fn is_ready(pod: &Pod) -> bool {
-    pod.metadata.deletion_timestamp.is_none() && pod.status.conditions.is_true("Ready")
-}
-
 /// Labels do not decide this, because the pods of other workloads may have the same.
 fn belongs_to(pod: &Pod, kind: WorkloadKind, name: &str) -> bool {
+    if kind == WorkloadKind::Pod {
+        return pod.metadata.name == name;
+    }
     let owner = pod.metadata.owner_references.controller();
     owner.is_some_and(|owner| owner.belongs_to(kind, name))
 }

@@ -1,16 +1,17 @@
 //! Finds a workload of a kind that is not built into Kubernetes, by the pods that it owns.
 
+use std::sync::Arc;
+
 use mesh_core::config::WorkloadKind;
 use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
-use serde::Deserialize;
 
 use super::find::{Selection, check_name};
 use super::objects::Pod;
 use crate::develop::kubernetes::client::{Client, KubernetesError};
-use crate::develop::kubernetes::fields::{Conditions, Metadata, Owner, resource};
+use crate::develop::kubernetes::fields::{Owner, resource};
 use crate::develop::kubernetes::lineage::{CustomOwner, Lineage};
 use crate::develop::kubernetes::owners::custom_owners;
-use crate::develop::kubernetes::watch::list;
+use crate::develop::kubernetes::pod_cache::{self, PodQuery};
 use crate::develop::remedy::{in_config, in_own_table};
 
 /// The most owners of pods that are followed, among those that mention the workload's name, and again among the others.
@@ -19,35 +20,24 @@ const OWNERS_MAX: usize = 64;
 /// The result of a search among the running pods.
 pub(super) enum Search {
     /// With a note if the workload also has pods of other templates.
-    Found(Box<Pod>, Lineage, Option<String>),
+    Found(Box<Pod>, Option<String>),
     /// With a message that names the pods that were searched.
     Absent(String),
 }
 
-/// What the search keeps of each pod of the namespace.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ListedPod {
-    metadata: Metadata,
-    status: Status,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Status {
-    conditions: Conditions,
-}
-
 /// The pods of each first owner.
-type Groups<'a> = Vec<(&'a Owner, Vec<&'a ListedPod>)>;
+type Groups<'a> = Vec<(&'a Owner, Vec<&'a Pod>)>;
 
 pub(super) async fn search(
     client: Client<'_>,
     selection: &Selection,
+    afresh: bool,
 ) -> Result<Search, KubernetesError> {
     let name = selection.name.as_str();
-    let query = "?fieldSelector=status.phase%3DRunning&";
-    let (pods, _) = list::<ListedPod>(client, "api/v1", "pods", query).await?;
+    let pods = match pod_cache::pods(client, PodQuery::Outlines, afresh).await? {
+        Ok(pods) => pods,
+        Err(why) => return Ok(Search::Absent(format!("for other kinds, {why}"))),
+    };
     let mut place = format!("in the namespace {}", client.namespace);
     let mut failure = None;
     for mut groups in candidates(&pods, name) {
@@ -69,9 +59,9 @@ pub(super) async fn search(
                 Err(error) => failure = Some(error),
             }
         }
-        if let Some((pod, lineage, note)) = choose(client, selection, members)? {
+        if let Some((pod, note)) = choose(client, selection, members)? {
             return match client.get("api/v1", &resource("Pod", &pod)).await {
-                Ok(pod) => Ok(Search::Found(pod, lineage, note)),
+                Ok(pod) => Ok(Search::Found(pod, note)),
                 // A running session keeps its variables until the next search.
                 Err(error @ KubernetesError::NotFound(_)) => {
                     Err(KubernetesError::Unavailable(error.into()))
@@ -90,13 +80,13 @@ pub(super) async fn search(
 }
 
 /// Returns the pods whose owner or labels mention `name`, as most operators arrange, and then the others.
-fn candidates<'a>(pods: &'a [ListedPod], name: &str) -> [Groups<'a>; 2] {
+fn candidates<'a>(pods: &'a [Arc<Pod>], name: &str) -> [Groups<'a>; 2] {
     let mut groups = SortedMap::<_, Vec<_>>::new();
     for pod in pods {
         if let Some(owner) = pod.metadata.owner_references.first()
             && (owner.name == name || owner.built_in_api().is_some())
         {
-            groups.entry(owner).or_default().push(pod);
+            groups.entry(owner).or_default().push(&**pod);
         }
     }
     let mut groups = Vec::from_iter(groups);
@@ -120,17 +110,11 @@ fn is_selected(custom: &CustomOwner, selection: &Selection) -> bool {
 fn choose(
     client: Client<'_>,
     selection: &Selection,
-    mut members: Vec<(&ListedPod, CustomOwner)>,
-) -> Result<Option<(String, Lineage, Option<String>)>, KubernetesError> {
-    members.order_by_key(|(ListedPod { metadata, status }, _)| {
-        (
-            metadata.deletion_timestamp.is_some(),
-            !status.conditions.is_true("Ready"),
-            metadata.creation_timestamp.clone(),
-        )
-    });
+    mut members: Vec<(&Pod, CustomOwner)>,
+) -> Result<Option<(String, Option<String>)>, KubernetesError> {
+    members.order_by_key(|(pod, _)| (pod.rank(), pod.metadata.creation_timestamp.clone()));
     let (mut offered, mut kinds, mut refusal) = (Vec::new(), SortedSet::new(), None);
-    for (ListedPod { metadata, .. }, custom) in members {
+    for (Pod { metadata, .. }, custom) in members {
         let (name, kind) = (&metadata.name, custom.kind().to_owned());
         let owners = &metadata.owner_references;
         let lineage = Lineage::new(WorkloadKind::Pod, name, owners, Some(custom));
@@ -158,7 +142,7 @@ fn choose(
         let table = in_config("a [[workload]]");
         format!("the session has the variables of {pod}, and not those of the {kind} {name}: name that one in {table}")
     });
-    Ok(Some(((*pod).clone(), lineage.clone(), note)))
+    Ok(Some(((*pod).clone(), note)))
 }
 
 pub(super) fn ambiguous<'a>(

@@ -7,7 +7,7 @@ use super::*;
 fn variables_match_the_pod_or_its_template() {
     let field = |path: &str| json!({"fieldRef": {"fieldPath": path}});
     let resource = |path: &str, divisor: &str| json!({"resourceFieldRef": {"resource": path, "divisor": divisor}});
-    let no_pod = "withheld: exists only in a pod, and no pod is ready; workload.env can set it";
+    let no_pod = "withheld: exists only in a pod, and no pod is running; workload.env can set it";
     let no_limit = "withheld: is the capacity of a node, because the container has no limits.ephemeral-storage; workload.env can set it";
     for (from, in_pod, in_template) in [
         (field("metadata.name"), "web-0", no_pod),
@@ -147,23 +147,6 @@ fn null_is_an_empty_list_map_or_value() {
 }
 
 #[test]
-fn the_template_wins_over_a_pod_from_before_a_rollout() {
-    let pod = |value: &str| {
-        let containers = json!([{"env": [{"name": "V", "value": value}, {"name": value}]}]);
-        serde_json::from_value(json!({"spec": {"containers": containers}})).unwrap()
-    };
-    let found = Found {
-        template: pod("new"),
-        pod: Ok(pod("old")),
-        running: Vec::new(),
-    };
-    let view = PodView::new(&found, "shop", &found.template.spec.containers[0]);
-    let found = build(view, &Sources([].into()), Variables::new()).unwrap();
-    assert_eq!(variable(&found, "V"), "new");
-    assert_eq!(variable(&found, "old"), format!("withheld: {ONLY_IN_POD}"));
-}
-
-#[test]
 fn volumes_become_files_or_are_named() {
     let name = json!({"path": "name", "fieldRef": {"fieldPath": "metadata.name"}});
     let labels = json!({"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}});
@@ -270,8 +253,8 @@ fn contents(spec: &Value, is_running: bool) -> PodContents {
     }))
     .unwrap();
     let found = Found {
-        pod: (is_running.then(|| pod.clone())).ok_or(NoPod::NotReady),
-        template: pod,
+        pod,
+        no_pod: (!is_running).then_some(NoPod::NotRunning),
         running: Vec::new(),
     };
     let data = |object, is_secret| {
@@ -315,7 +298,7 @@ fn contents(spec: &Value, is_running: bool) -> PodContents {
             address.parse().unwrap(),
         );
     }
-    let view = PodView::new(&found, "shop", &found.template.spec.containers[0]);
+    let view = PodView::new(&found, "shop", &found.pod.spec.containers[0]);
     build(view, &sources, links).unwrap()
 }
 

@@ -1,11 +1,11 @@
 //! Computes the variables of a container, by the rules of the kubelet.
 
 use mesh_core::api::workload::{VALUE_BYTES_MAX, VARIABLES_BYTES_MAX};
-use mesh_proto::sorted::{SortedMap, SortedSet};
+use mesh_proto::sorted::SortedMap;
 
-use super::objects::{DataReference, EnvVar, EnvVarSource};
+use super::objects::{DataReference, EnvVarSource};
 use super::sources::{Source, Sources};
-use super::{ONLY_IN_POD, PodContents, PodView, downward, links};
+use super::{PodContents, PodView, downward, links};
 use crate::develop::kubernetes::client::KubernetesError;
 
 /// The value of a variable. It has no `Debug`, because it may be a secret.
@@ -76,13 +76,6 @@ pub(super) fn add(
         }
         if let Some(value) = value {
             set(&mut contents.variables, variable.name.clone(), value)?;
-        }
-    }
-    let own = SortedSet::from_iter(view.container.env.iter().map(|variable| &variable.name));
-    for EnvVar { name, .. } in &view.in_pod.env {
-        if !own.contains(name) && !contents.variables.contains_key(name) {
-            let value = Variable::Unknown(ONLY_IN_POD.into());
-            set(&mut contents.variables, name.clone(), value)?;
         }
     }
     Ok(())

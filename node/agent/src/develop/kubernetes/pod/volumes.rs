@@ -16,7 +16,7 @@ use super::find::NoPod;
 use super::objects::{Container, Pod, VolumeMount};
 use super::sources::Sources;
 use super::variables::{self, Variables};
-use super::{PodContents, PodView, container_named};
+use super::{PodContents, PodView};
 
 /// The user in place of an unknown one that must not be root.
 const UNPRIVILEGED_USER: u32 = 65534;
@@ -65,7 +65,7 @@ struct DataVolume<'a> {
 
 /// Returns whether [`add`] is responsible for a mount.
 pub(super) fn is_data(view: PodView<'_>, mount: &VolumeMount) -> bool {
-    DataVolume::of(view.template, mount).is_some()
+    DataVolume::of(view.pod, mount).is_some()
 }
 
 /// Adds a mount of a data volume, or the reason why it is withheld.
@@ -88,22 +88,22 @@ fn build(
     mount: &VolumeMount,
 ) -> Result<PodVolume, String> {
     let path = absolute(&mount.mount_path);
-    let data = DataVolume::of(view.template, mount).filter(|_| is_file_path(&path));
+    let data = DataVolume::of(view.pod, mount).filter(|_| is_file_path(&path));
     let data = data.ok_or("is not a valid path for a volume")?;
-    if uses_host(view.template) {
+    if uses_host(view.pod) {
         return Err("the agent adds no container to a pod with hostNetwork or hostPID: mount the volume at the agent, and add it to workload.volumes".into());
     }
     let running = view.running.iter().find_map(|pod| {
-        let container = container_named(pod, &view.container.name)?;
+        let container = pod.container(&view.container.name)?;
         let mut mounts = container.volume_mounts.iter();
         let is_same = mounts.any(|own| own.name == mount.name)
             && DataVolume::of(pod, mount)?.storage("") == data.storage("");
-        (is_same && !uses_host(pod)).then_some((pod, container))
+        (is_same && !uses_host(pod)).then_some((&**pod, container))
     });
-    let (pod, container) = running.unwrap_or((view.template, view.container));
-    let serving = running.map_or(view, |(pod, in_pod)| PodView {
+    let (pod, container) = running.unwrap_or((view.pod, view.container));
+    let serving = running.map_or(view, |(pod, container)| PodView {
         pod,
-        in_pod,
+        container,
         no_pod: None,
         ..view
     });

@@ -2,9 +2,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::develop::kubernetes::service_objects::{
-    Collection, ContainerPorts, NamespaceObjects, PodPorts,
-};
+use crate::develop::kubernetes::objects::Pod;
+use crate::develop::kubernetes::service_objects::{ContainerPorts, NamespaceObjects};
+use crate::develop::kubernetes::watch::Collection;
 
 const ALL: &str = "*.svc.cluster.local:*";
 
@@ -25,11 +25,12 @@ fn collection<T: DeserializeOwned>(list: &Value) -> Collection<T> {
     let items = list["items"].as_array().into_iter().flatten();
     let entry = |item: &Value| {
         let name = item["metadata"]["name"].as_str().unwrap();
-        (name.to_owned(), T::deserialize(item).unwrap())
+        (name.to_owned(), T::deserialize(item).unwrap().into())
     };
     Collection {
         by_name: items.map(entry).collect(),
         listed: Some(Ok(())),
+        gap: None,
     }
 }
 
@@ -40,7 +41,7 @@ fn selected(
 ) -> (Vec<DiscoveredService>, SortedMap<String, String>) {
     let (mut all, mut namespaces) = (Namespaces::new(), Vec::<NodeName>::new());
     for (name, answers) in answers {
-        let pod = serde_json::from_value::<PodPorts>(answers["pods/db-0"].clone());
+        let pod = serde_json::from_value::<Pod>(answers["pods/db-0"].clone());
         let ports = pod.map(|pod| ContainerPorts {
             pod: "db-0".into(),
             ports: pod.into_ports(),
@@ -181,6 +182,38 @@ fn udp_ports_need_their_own_rule_and_rename_no_tcp_port() {
     // A UDP service of the config has the alias `dns`.
     let (services, _) = selected(&answers, ALL, "udp:resolver,dns");
     assert_eq!(summary(&services), "dns:53");
+}
+
+#[test]
+fn a_name_leads_to_one_port_or_to_none() {
+    for (ports, annotation, allowed, name, expected) in [
+        ("http:80", None, "*", "web-80", "80"),
+        ("metrics:90", None, "*", "web", "90"),
+        ("http-metrics:90 http:80", None, "*", "web", "80"),
+        ("metrics:90 http:80", None, "90", "web", ""),
+        ("admin:90 http:80", None, "*", "web", ""),
+        ("admin:90 http:80", None, "90", "web", ""),
+        ("admin:90 http:80", Some("http"), "*", "web", "80"),
+        ("metrics:90 http:80", Some("90"), "*", "web", "90"),
+        ("admin:90", Some("http"), "*", "web", ""),
+        // Another Service has this name.
+        ("http:81", None, "*", "web-81", "80"),
+        ("http:81", None, "81", "web-81", ""),
+    ] {
+        let port = |text: &str| {
+            let (name, number) = text.split_once(':').unwrap();
+            json!({"name": name, "protocol": "TCP", "port": number.parse::<u16>().unwrap()})
+        };
+        let mut answers = plain(&["web", "web-81"]);
+        let web = &mut answers["services"]["items"][0];
+        web["spec"]["ports"] = ports.split(' ').map(port).collect();
+        web["metadata"]["annotations"] = json!({"mesh/default-port": annotation});
+        let (services, _) = selected(&[("shop", answers)], &format!("10.96.0.9:{allowed}"), "");
+        let name = name.parse().unwrap();
+        let named = services.iter().filter(|it| it.named(&name).is_some());
+        let found = String::from_iter(named.map(|it| it.in_sessions.port.to_string()));
+        assert_eq!(found, expected, "{name} of {ports}");
+    }
 }
 
 #[test]

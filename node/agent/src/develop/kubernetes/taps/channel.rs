@@ -26,7 +26,7 @@ use super::pod::FALLBACK;
 use crate::develop::DevelopContext;
 use crate::develop::intercepts::ConnectError;
 use crate::develop::intercepts::split::Session as _;
-use crate::develop::kubernetes::client::{Client, KubernetesError, TIMEOUT};
+use crate::develop::kubernetes::client::{Client, HANDSHAKE_TIMEOUT, KubernetesError};
 use crate::develop::kubernetes::ephemeral::{self, Wanted};
 use crate::develop::kubernetes::exec::Exec;
 use crate::develop::remedy::{Installer, Remedy};
@@ -202,7 +202,7 @@ impl PodChannel {
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .handshake::<_, Bytes>(socket);
-        let mut connection = timeout(TIMEOUT, handshake)
+        let mut connection = timeout(HANDSHAKE_TIMEOUT, handshake)
             .await?
             .map_err(io::Error::other)?;
         let mut heartbeat = pin!(channel::heartbeat(connection.ping_pong()));

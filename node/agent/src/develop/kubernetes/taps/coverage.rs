@@ -7,11 +7,12 @@ use mesh_proto::intercept::InterceptRule;
 use tokio::time::{Instant, timeout_at};
 
 use super::channel::TapState;
-use super::pod::{FALLBACK, Pod, Rights, UNKNOWN_OWNER};
+use super::pod::{FALLBACK, Rights, UNKNOWN_OWNER};
 use super::service::{PODS_MAX, TapStates};
 use super::{TapTarget, TappedService};
 use crate::develop::DevelopContext;
 use crate::develop::intercepts::Intercept;
+use crate::develop::kubernetes::objects::Pod;
 
 /// The longest wait for the list of pods, and then for their taps. Sessions wait 10 s for both.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,23 +1,17 @@
 //! A pod behind an intercepted Service: who may intercept it, and the plan for its tap.
 
-use std::time::Duration;
-
 use mesh_core::config::{SessionsConfig, WorkloadKind};
 use mesh_proto::actor::Actor;
-use mesh_proto::backoff::Backoff;
 use mesh_proto::intercept::InterceptRule;
 use mesh_proto::sorted::{Sort as _, SortedMap};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::TapTarget;
-use crate::develop::kubernetes::fields::{
-    Address, Conditions, Metadata, Owner, Port, PortReference,
-};
+use crate::develop::kubernetes::fields::{Owner, PortReference};
 use crate::develop::kubernetes::lineage::{CustomOwner, Lineage, Tables, depends_on_owners};
+use crate::develop::kubernetes::objects::{Container, Pod, Resources};
 use crate::develop::kubernetes::pod::{MESH_LABEL, nano_units};
-use crate::develop::kubernetes::watch::Watched;
 use crate::develop::remedy::{Remedy, in_config, in_own_table};
 use crate::develop::tap::plan::{Plan, Probes};
 
@@ -36,59 +30,6 @@ const MESH_SIDECARS: [&str; 5] = [
 ];
 const AMBIENT_ANNOTATION: &str = "ambient.istio.io/redirection";
 
-#[derive(Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub(super) struct Pod {
-    pub(super) metadata: Metadata<SortedMap<String, IgnoredAny>>,
-    spec: Spec,
-    status: PodStatus,
-}
-
-#[derive(Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Spec {
-    host_network: bool,
-    #[serde(rename = "hostPID")]
-    host_pid: bool,
-    resources: Value,
-    containers: Vec<Container>,
-    init_containers: Vec<Container>,
-}
-
-#[derive(Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Container {
-    name: String,
-    ports: Vec<Port>,
-    resources: Value,
-    liveness_probe: Value,
-    readiness_probe: Value,
-    startup_probe: Value,
-}
-
-#[derive(Default, PartialEq, Deserialize)]
-#[serde(default)]
-struct PodStatus {
-    phase: String,
-    conditions: Conditions,
-    #[serde(rename = "hostIP")]
-    host_ip: String,
-    #[serde(rename = "hostIPs")]
-    host_ips: Vec<Address>,
-}
-
-impl Watched for Pod {
-    const GROUP: &str = "api/v1";
-    const RESOURCE: &str = "pods";
-    const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
-    const PLURAL: &str = "pods";
-    const WITHOUT_RIGHT: &str = "with the verbs list and watch";
-
-    fn name(&self) -> &str {
-        &self.metadata.name
-    }
-}
-
 impl Pod {
     /// Whether its containers are starting or running. A tap that starts with them misses the fewest requests.
     pub(super) fn has_started(&self) -> bool {
@@ -104,10 +45,6 @@ impl Pod {
     /// Whether the Service sends it new connections now.
     pub(super) fn is_endpoint(&self, target: &TapTarget) -> bool {
         self.is_serving() && (target.uses_unready_pods || self.status.conditions.is_true("Ready"))
-    }
-
-    pub(super) fn is_ending(&self) -> bool {
-        self.metadata.deletion_timestamp.is_some()
     }
 
     pub(super) fn owner(&self) -> Option<&Owner> {
@@ -249,7 +186,7 @@ impl Pod {
 
     /// In bytes. Without a limit of its own, a pod has one only if all its containers do.
     fn memory_limit(&self) -> Option<u64> {
-        let limit = |resources: &Value| nano_units(resources["limits"]["memory"].as_str()?);
+        let limit = |resources: &Resources| nano_units(resources.limits.get("memory")?);
         let containers = self
             .spec
             .containers
@@ -257,13 +194,6 @@ impl Pod {
             .map(|container| limit(&container.resources));
         let nano_bytes = limit(&self.spec.resources).or(containers.sum())?;
         u64::try_from(nano_bytes / 1_000_000_000).ok()
-    }
-
-    fn containers(&self) -> impl Iterator<Item = &Container> {
-        self.spec
-            .containers
-            .iter()
-            .chain(&self.spec.init_containers)
     }
 }
 

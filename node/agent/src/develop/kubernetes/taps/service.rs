@@ -7,19 +7,21 @@ use mesh_core::api::workload::ReverseQuery;
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::ServiceName;
 use mesh_proto::sorted::{SortedMap, SortedSet};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::TapTarget;
 use super::channel::{Assignment, PodChannel, TapState};
-use super::pod::{CustomOwners, Pod, Rights};
+use super::pod::{CustomOwners, Rights};
 use crate::develop::DevelopContext;
-use crate::develop::kubernetes::client::{Client, encode};
+use crate::develop::kubernetes::client::Client;
 use crate::develop::kubernetes::fields::Owner;
+use crate::develop::kubernetes::objects::Pod;
 use crate::develop::kubernetes::owners::{CACHE_AGE_MAX, custom_owners};
-use crate::develop::kubernetes::service_objects::Collection;
-use crate::develop::kubernetes::watch::Watched as _;
-use crate::develop::kubernetes::{server, watch as objects};
+use crate::develop::kubernetes::pod_cache::{self, PodQuery, label_terms};
+use crate::develop::kubernetes::server;
+use crate::develop::kubernetes::watch::{Collection, Watched as _};
 
 /// The most pods of a Service that get a tap. Each has a connection to the API server.
 pub(super) const PODS_MAX: usize = 256;
@@ -31,6 +33,8 @@ pub(crate) struct TappedService {
     pub(super) pods: watch::Sender<Collection<Pod>>,
     /// `None` until the first attempt to follow the owners of the listed pods has ended.
     pub(super) owners: watch::Sender<Option<Arc<CustomOwners>>>,
+    /// That of the last [`TapTarget`].
+    pub(super) other_name: Mutex<Option<ServiceName>>,
     /// The ids of the intercepts that close earlier connections.
     closing: watch::Sender<SortedSet<u64>>,
 }
@@ -76,22 +80,30 @@ impl TappedService {
                 changed.await;
                 continue;
             };
+            self.other_name.lock().clone_from(&target.other_name);
             let client = Client {
                 kubernetes: &agent.kubernetes,
                 namespace: &target.namespace,
             };
-            let labels = target
-                .selector
-                .iter()
-                .map(|(label, value)| format!("{label}={value}"));
-            let query = format!(
-                "?labelSelector={}&",
-                encode(&Vec::from_iter(labels).join(","))
-            );
+            let query = PodQuery::Labels(label_terms(&target.selector));
+            let mut cached = pod_cache::subscribe(client, query, true);
+            cached.mark_changed();
+            let copy_pods = async {
+                while cached.changed().await.is_ok() {
+                    let pods = cached.borrow_and_update();
+                    match pods.listed {
+                        Some(Ok(())) => drop(self.pods.send_replace(pods.clone())),
+                        _ => self
+                            .pods
+                            .send_modify(|old| old.listed.clone_from(&pods.listed)),
+                    }
+                }
+                std::future::pending::<()>().await;
+            };
             tokio::select! {
                 biased;
                 () = changed => {}
-                () = Box::pin(objects::follow::<Pod>(client, &query, &self.pods)) => {}
+                () = copy_pods => {}
                 never = Box::pin(self.follow_owners(&agent, client)) => match never {},
                 never = self.assign_pods(&agent, target, &mut channels) => match never {},
             }
@@ -207,7 +219,7 @@ fn assignments(
     let (mut intercepts, target) = (agent.intercepts.all(), rights.target);
     intercepts.retain(|intercept| !intercept.rule.expose && intercept.rule.service == target.name);
     let started = pods.by_name.values().filter(|pod| pod.has_started());
-    let assign = |pod: &Pod| {
+    let assign = |pod: &Arc<Pod>| {
         let mut plan = pod.plan(target).ok()?;
         let permitted = intercepts
             .iter()
@@ -237,7 +249,9 @@ fn assignments(
 fn first_owners(pods: &Collection<Pod>) -> Option<Vec<Owner>> {
     pods.listed.as_ref()?.as_ref().ok()?;
     let started = pods.by_name.values().filter(|pod| pod.has_started());
-    let all = started.chain(pods.by_name.values()).filter_map(Pod::owner);
+    let all = started
+        .chain(pods.by_name.values())
+        .filter_map(|pod| pod.owner());
     let mut seen = SortedSet::new();
     let distinct = all.filter(|owner| seen.insert(*owner));
     Some(distinct.take(PODS_MAX).cloned().collect())

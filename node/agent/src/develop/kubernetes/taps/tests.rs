@@ -4,8 +4,9 @@ use mesh_proto::intercept::InterceptRule;
 use serde_json::{Value, json};
 
 use super::coverage::{AtPod, summarize};
-use super::pod::{Pod, Rights, UNKNOWN_OWNER};
+use super::pod::{Rights, UNKNOWN_OWNER};
 use super::*;
+use crate::develop::kubernetes::objects::Pod;
 
 const CONFIG: &str = r#"
 [agent]
@@ -35,6 +36,7 @@ intercept = ["db"]
 fn target(namespace: &str, port: Value) -> TapTarget {
     TapTarget {
         name: "web-80".parse().unwrap(),
+        other_name: None,
         namespace: namespace.parse().unwrap(),
         service: "web".into(),
         selector: SortedMap::new(),

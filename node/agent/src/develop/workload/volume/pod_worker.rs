@@ -101,7 +101,7 @@ impl PodWorker {
         pinned: Option<String>,
     ) -> Result<Self, RequestError> {
         let agent = &developer.agent;
-        let (table, discovered) = developer.discover(&key.workload.to_string()).await?;
+        let (table, discovered) = developer.discover(&key.workload.to_string(), false).await?;
         let offered = offer::pod_volumes(&agent.config().sessions, &table, &discovered.pod).volumes;
         let volume = offered.into_iter().find(|it| it.name == key.volume);
         let (volume, namespace) =

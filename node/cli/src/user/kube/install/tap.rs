@@ -62,7 +62,6 @@ impl TapArgs {
             return Vec::new();
         }
         vec![
-            rule("", &["pods"], &["watch"], None),
             rule("", &["pods/ephemeralcontainers"], &["patch"], None),
             // A WebSocket begins with GET, for which later versions of Kubernetes also require `create`.
             rule("", &["pods/exec"], &["get", "create"], None),

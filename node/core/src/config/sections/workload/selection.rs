@@ -140,7 +140,7 @@ impl SessionsConfig {
     #[doc(hidden)]
     pub fn workload(&self, name: &WorkloadName) -> Option<&WorkloadConfig> {
         let namespaces = &self.kubernetes.namespaces;
-        let name = name.without_default(namespaces);
+        let name = name.of_table(namespaces);
         let is_listed = |namespace| namespaces.contains(namespace);
         if !name.namespace.as_ref().is_none_or(is_listed) {
             return None;
@@ -158,7 +158,8 @@ impl SessionsConfig {
             self.workloads.iter().any(|other| {
                 let mut listed = other.intercept.iter().filter_map(NameOrAny::name);
                 other.name.name().is_some_and(|workload| {
-                    workload.name == *service || listed.any(|name| name == service)
+                    workload.service_name().as_ref() == Ok(service)
+                        || listed.any(|name| name == service)
                 })
             })
         };
@@ -183,13 +184,16 @@ pub(super) fn check_names(
                 "\"*\" selects objects in Kubernetes",
                 "set kubernetes.namespace, or write a name",
             ),
+            Some(NameOrAny::Name(name)) if name.container.is_some() => {
+                check.error(&key, "names a container", "set workload.container instead");
+            }
             Some(NameOrAny::Name(name)) => match &name.namespace {
                 Some(namespace) if !namespaces.contains(namespace) => check.error(
                     &key,
                     format!("the agent does not read the namespace {namespace}"),
-                    "add it to kubernetes.namespaces, or write a name without a dot",
+                    "add it to kubernetes.namespaces, or append the namespace to a name that has a dot",
                 ),
-                _ => *name = name.without_default(namespaces),
+                _ => *name = name.of_table(namespaces),
             },
             Some(NameOrAny::Any) | None => {}
         }
@@ -204,6 +208,17 @@ pub(super) fn check_names(
         }
         for (key, is_set) in [
             ("kind", has_kind),
+            (
+                "other_containers",
+                workload
+                    .other_containers
+                    .as_ref()
+                    .is_some_and(|it| !it.is_empty()),
+            ),
+            (
+                "pod_ports",
+                workload.pod_ports.as_ref().is_some_and(|it| !it.is_empty()),
+            ),
             ("container", matches!(workload.container, Some(Some(_)))),
         ] {
             if is_set && namespaces.is_empty() {

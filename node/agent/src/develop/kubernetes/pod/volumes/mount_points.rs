@@ -37,7 +37,6 @@ pub(super) fn find(
         let own = PodView {
             pod,
             container,
-            in_pod: container,
             no_pod: None,
             ..view
         };

@@ -175,11 +175,15 @@ fn contents(template: &Value, running: &[Value]) -> PodContents {
     };
     let ready = (running.iter().enumerate()).find(|(_, spec)| spec["isReady"] == true);
     let found = Found {
-        template: pod((0, template)),
-        pod: ready.map(pod).ok_or(NoPod::NotReady),
-        running: running.iter().enumerate().map(pod).collect(),
+        pod: pod(ready.unwrap_or((0, template))),
+        no_pod: ready.is_none().then_some(NoPod::NotRunning),
+        running: running
+            .iter()
+            .enumerate()
+            .map(|it| pod(it).into())
+            .collect(),
     };
-    let view = PodView::new(&found, "shop", &found.template.spec.containers[0]);
+    let view = PodView::new(&found, "shop", &found.pod.spec.containers[0]);
     super::super::build(view, &Sources([].into()), Variables::new()).unwrap()
 }
 

@@ -3,19 +3,19 @@
 use mesh_proto::sorted::SortedMap;
 use serde::Deserialize;
 
-use crate::develop::kubernetes::fields::{Address, Conditions, Metadata};
+use super::fields::{Address, Conditions, Metadata, Port};
 
 pub(super) type AnnotatedMetadata = Metadata<SortedMap<String, String>>;
 
 /// An object that creates pods, or the template of a Job.
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Controller {
     pub(super) metadata: AnnotatedMetadata,
     pub(super) spec: ControllerSpec,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct ControllerSpec {
     pub(super) template: Pod,
@@ -28,14 +28,14 @@ pub(super) struct ControllerSpec {
     pub(super) ordinals: Ordinals,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct LabelSelector {
     pub(super) match_labels: SortedMap<String, String>,
     pub(super) match_expressions: Vec<LabelRequirement>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(super) struct LabelRequirement {
     pub(super) key: String,
@@ -43,26 +43,20 @@ pub(super) struct LabelRequirement {
     pub(super) values: Vec<String>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct ClaimTemplate {
     pub(super) metadata: AnnotatedMetadata,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Ordinals {
     pub(super) start: u32,
 }
 
-#[derive(Clone, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct PodList {
-    pub(super) items: Vec<Pod>,
-}
-
 /// A pod, or the template of one.
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Pod {
     pub(super) metadata: AnnotatedMetadata,
@@ -70,7 +64,36 @@ pub(super) struct Pod {
     pub(super) status: PodStatus,
 }
 
-#[derive(Clone, Default, Deserialize)]
+impl Pod {
+    pub(super) fn is_ending(&self) -> bool {
+        self.metadata.deletion_timestamp.is_some()
+    }
+
+    /// The pod with the least rank is the source of a session.
+    pub(super) fn rank(&self) -> [bool; 3] {
+        let is_ready = self.status.conditions.is_true("Ready");
+        [self.is_ending(), !is_ready, self.status.phase == "Pending"]
+    }
+
+    /// A sidecar may be an init container.
+    pub(super) fn containers(&self) -> impl Iterator<Item = &Container> {
+        self.spec
+            .containers
+            .iter()
+            .chain(&self.spec.init_containers)
+    }
+
+    pub(super) fn container(&self, name: &str) -> Option<&Container> {
+        self.containers().find(|container| container.name == name)
+    }
+
+    pub(super) fn into_ports(self) -> Vec<Port> {
+        let containers = self.spec.containers.into_iter();
+        containers.flat_map(|container| container.ports).collect()
+    }
+}
+
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct PodSpec {
     pub(super) containers: Vec<Container>,
@@ -86,17 +109,18 @@ pub(super) struct PodSpec {
     pub(super) host_network: bool,
     #[serde(rename = "hostPID")]
     pub(super) host_pid: bool,
+    pub(super) resources: Resources,
     pub(super) security_context: SecurityContext,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(super) struct HostAlias {
     pub(super) ip: String,
     pub(super) hostnames: Vec<String>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(super) struct DnsConfig {
     pub(super) nameservers: Vec<String>,
@@ -104,7 +128,7 @@ pub(super) struct DnsConfig {
 }
 
 /// Of a pod or a container.
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct SecurityContext {
     pub(super) run_as_user: Option<u32>,
@@ -112,7 +136,7 @@ pub(super) struct SecurityContext {
     pub(super) run_as_non_root: Option<bool>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct PodStatus {
     pub(super) phase: String,
@@ -126,7 +150,7 @@ pub(super) struct PodStatus {
     pub(super) host_ips: Vec<Address>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct ContainerStatus {
     pub(super) name: String,
@@ -134,20 +158,20 @@ pub(super) struct ContainerStatus {
 }
 
 /// Only some container runtimes report it.
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct ContainerUser {
     pub(super) linux: Option<LinuxUser>,
 }
 
-#[derive(Clone, Copy, Default, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(super) struct LinuxUser {
     pub(super) uid: u32,
     pub(super) gid: u32,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Container {
     pub(super) name: String,
@@ -156,17 +180,21 @@ pub(super) struct Container {
     pub(super) resources: Resources,
     pub(super) volume_mounts: Vec<VolumeMount>,
     pub(super) volume_devices: Vec<VolumeDevice>,
+    pub(super) ports: Vec<Port>,
+    pub(super) liveness_probe: serde_json::Value,
+    pub(super) readiness_probe: serde_json::Value,
+    pub(super) startup_probe: serde_json::Value,
     pub(super) security_context: SecurityContext,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Resources {
     pub(super) limits: SortedMap<String, String>,
     pub(super) requests: SortedMap<String, String>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct EnvVar {
     pub(super) name: String,
@@ -174,7 +202,7 @@ pub(super) struct EnvVar {
     pub(super) value_from: Option<EnvVarSource>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct EnvVarSource {
     pub(super) config_map_key_ref: Option<DataReference>,
@@ -183,7 +211,7 @@ pub(super) struct EnvVarSource {
     pub(super) downward: DownwardValue,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct EnvFromSource {
     pub(super) prefix: String,
@@ -192,7 +220,7 @@ pub(super) struct EnvFromSource {
 }
 
 /// Names a ConfigMap or a Secret; in `env` also one of its keys, and in a volume its files.
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct DataReference {
     #[serde(alias = "secretName")]
@@ -203,20 +231,20 @@ pub(super) struct DataReference {
     pub(super) default_mode: Option<u32>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct DownwardValue {
     pub(super) field_ref: Option<FieldSelector>,
     pub(super) resource_field_ref: Option<ResourceSelector>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct FieldSelector {
     pub(super) field_path: String,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct ResourceSelector {
     pub(super) container_name: String,
@@ -224,7 +252,7 @@ pub(super) struct ResourceSelector {
     pub(super) divisor: String,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct VolumeMount {
     pub(super) name: String,
@@ -234,14 +262,14 @@ pub(super) struct VolumeMount {
     pub(super) read_only: bool,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct VolumeDevice {
     pub(super) device_path: String,
 }
 
 /// A volume, or one source of a projected volume.
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Volume {
     pub(super) name: String,
@@ -255,14 +283,14 @@ pub(super) struct Volume {
     pub(super) other: SortedMap<String, serde_json::Value>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct DownwardVolume {
     pub(super) items: Vec<FileItem>,
     pub(super) default_mode: Option<u32>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct ProjectedVolume {
     pub(super) sources: Vec<Volume>,
@@ -270,7 +298,7 @@ pub(super) struct ProjectedVolume {
 }
 
 /// A file with the value of a key, or of the downward API.
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct FileItem {
     pub(super) path: String,
@@ -281,7 +309,7 @@ pub(super) struct FileItem {
 }
 
 /// A ConfigMap or a Secret.
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct DataObject {
     pub(super) r#type: String,

@@ -1,0 +1,101 @@
+//! A session has the settings of the running pod, which the agent watches.
+
+use std::fs;
+
+use mesh_harness::Result;
+use mesh_harness::binary::Process;
+use serde_json::{Value, json};
+
+use super::super::support::{DEV, Office, ROOT};
+
+#[test]
+fn injected_secrets_and_other_containers_need_their_rights() -> Result {
+    let (mut office, _server) = start()?;
+    let env = |office: &Office, user: &str, options: &str| -> Result<Value> {
+        let script = format!(
+            "MESH_IDENTITY=/shared/{user}.pem mesh session env a1/web --format json {options}"
+        );
+        let all: Value = serde_json::from_str(&office.laptop.sh(DEV, &script)?)?;
+        Ok(json!([all["ZONE"], all["PASSWORD"]]))
+    };
+    assert_eq!(env(&office, "alice", "")?, json!(["east", "opensesame"]));
+    assert_eq!(env(&office, "bob", "")?, json!(["east", null]));
+    let script = "mesh session env a1/web --container proxy";
+    office
+        .laptop
+        .exits(DEV, script, 1, "needs workload.other_containers")?;
+    office.reconfigure("secrets_for", "other_containers = ['proxy']\nsecrets_for")?;
+    assert_eq!(
+        env(&office, "bob", "--container proxy")?,
+        json!(["sidecar", null])
+    );
+    Ok(())
+}
+
+#[test]
+fn watches_resume_without_a_list() -> Result {
+    let (office, _server) = start()?;
+    let has = |zone: &str| {
+        office.laptop.sh(
+            DEV,
+            &format!("eventually 'mesh session env a1/web | grep {zone}'"),
+        )
+    };
+    let _session = office.session(DEV)?;
+    has("east")?;
+    let event = json!({"type": "MODIFIED", "object": pod("west")});
+    let script = "cd /shared; eventually \"grep 'watch pods' requests\"; : >requests
+        eventually \"echo >>epoch; grep 'watch pods' requests && grep 'watch services' requests\"";
+    office.remote.sh(ROOT, script)?;
+    office
+        .remote
+        .sh(ROOT, &format!("echo '{event}' >>/shared/events"))?;
+    has("west")?;
+    let requests = office.remote.sh(ROOT, "cat /shared/requests")?;
+    assert!(
+        !requests.contains("list pods") && !requests.contains("list services"),
+        "{requests}"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_new_session_has_the_current_pod_without_the_right_to_watch() -> Result {
+    let (mut office, _server) = start()?;
+    office
+        .remote
+        .sh(ROOT, "sed -i s/watch/get/g /shared/role.json")?;
+    office
+        .laptop
+        .sh(DEV, "mesh session env a1/web | grep east")?;
+    office.agent.wait_for_log("cannot watch Kubernetes pods")?;
+    office
+        .remote
+        .sh(ROOT, "sed -i s/east/west/ /shared/objects.json")?;
+    office
+        .laptop
+        .sh(DEV, "mesh session env a1/web | grep west")
+        .map(drop)
+}
+
+/// A pod of `web`, to which admission has added a sidecar, a variable and a Secret.
+fn pod(zone: &str) -> Value {
+    let container = |name: &str, zone: &str| json!({"name": name, "env": [{"name": "ZONE", "value": zone}], "envFrom": [{"secretRef": {"name": "web"}}]});
+    let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5d8f", "controller": true});
+    json!({
+        "metadata": {"name": "web-5d8f-a", "resourceVersion": "0", "ownerReferences": [owner]},
+        "spec": {"containers": [container("proxy", "sidecar"), container("web", zone)]},
+        "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
+    })
+}
+
+/// The pod is on the second page of the list.
+fn start() -> Result<(Office, Process)> {
+    let (office, server) = super::start()?;
+    let path = office.shared.dir().join("objects.json");
+    let mut objects: Value = serde_json::from_slice(&fs::read(&path)?)?;
+    let others = ["a", "b", "c", "d"].map(|name| json!({"metadata": {"name": name}}));
+    objects["pods"] = json!({"items": Vec::from_iter(others.into_iter().chain([pod("east")]))});
+    fs::write(path, objects.to_string())?;
+    Ok((office, server))
+}
