@@ -25,7 +25,7 @@ struct RateKey {
     burst: NonZeroU32,
 }
 
-/// The recent clients, and the generation before them. A full table refuses nobody, and keeps the busiest clients.
+/// The recent clients, and the generation before them. A full table refuses no client, and keeps the busiest clients.
 #[derive(Debug, Default)]
 pub(crate) struct ClientRates(Mutex<[BTreeMap<RateKey, Limiter>; 2]>);
 

@@ -1,6 +1,6 @@
 //! Keeps one address from taking a `sites` ingress.
 //!
-//! An address may use everything while nobody else needs it. When another visitor finds no room, an address that
+//! An address may use everything while no other needs it. When another visitor finds no room, an address that
 //! holds over half loses a connection. That applies at three limits, because any of them can be reached first:
 //! `connections_max`, a site's share of it, and a site's share of the streams to its agent.
 
@@ -70,7 +70,7 @@ impl Visitors {
 }
 
 impl Ingress {
-    /// Whether `client` could have a connection of another address. `None` stands for a new address.
+    /// Whether `client` could have a connection of another address. `None` means a new address.
     pub(super) fn can_make_room(&self, client: Option<IpAddr>) -> bool {
         let max = self.connections_max();
         self.settings().config.kind_keys.make_room
@@ -175,7 +175,7 @@ impl Place {
     }
 
     /// Waits until the connection may be read. One that could displace another stays extra until a site has admitted its
-    /// visitor, so that health checks, scanners, nodes and CAs cost nobody a connection.
+    /// visitor, so that health checks, scanners, nodes and CAs displace no connection.
     pub(super) async fn arrive(&self) -> Result<(), IngressFull> {
         let ingress = &self.permit.ingress;
         let may_read = || self.is_from_proxy() || ingress.can_make_room(self.peer);
@@ -231,7 +231,7 @@ impl Place {
             .is_some_and(|peer| proxies.iter().any(|it| it.contains(&peer)))
     }
 
-    /// A connection that counts for nobody is never displaced.
+    /// A connection that counts for no address is never displaced.
     fn count_for(&self, client: Option<IpAddr>) {
         let (ingress, source) = (&self.permit.ingress, client.map(source_of));
         let mut position = self.position.lock();
