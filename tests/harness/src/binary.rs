@@ -125,22 +125,32 @@ pub fn must(dir: &Path, args: &[&str]) -> Result<String> {
 /// # Errors
 /// If no port is free.
 pub fn free_port() -> Result<SocketAddr> {
+    Ok((Ipv4Addr::LOCALHOST, free_range(1)?).into())
+}
+
+/// Like [`free_port`], but returns the first of `count` consecutive ports.
+///
+/// # Errors
+/// If no such range is free.
+pub fn free_range(count: u16) -> Result<u16> {
     // A bound name in the abstract namespace reserves a port. Like ports, these names are unique in a network
     // namespace, and the kernel releases them when the process exits.
     static RESERVED: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
+    let mut range = Vec::new();
     // These ports are below those that the kernel assigns to clients (net.ipv4.ip_local_port_range), so that no
     // connection uses them first, and above those of the demo and those that browsers refuse, which end with 10080.
     for port in 10_081..32_000 {
         let name = format!("mesh-tests/port/{port}");
-        let Ok(reserved) =
-            UnixListener::bind_addr(&unix::net::SocketAddr::from_abstract_name(name)?)
-        else {
-            continue;
-        };
+        let name = unix::net::SocketAddr::from_abstract_name(name)?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        if TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok() {
-            RESERVED.lock().push(reserved);
-            return Ok(address);
+        let is_free = || TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok();
+        match UnixListener::bind_addr(&name) {
+            Ok(reserved) if is_free() => range.push(reserved),
+            Ok(_) | Err(_) => range.clear(),
+        }
+        if range.len() == usize::from(count) {
+            RESERVED.lock().append(&mut range);
+            return Ok(port + 1 - count);
         }
     }
     bail!("no port is free")

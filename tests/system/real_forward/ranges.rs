@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use mesh_harness::binary::{self, free_port};
+use mesh_harness::binary::{self, free_port, free_range};
 use mesh_harness::probe::PATIENCE;
 use mesh_harness::services::{Service, echoes};
 use mesh_harness::{Result, programs};
@@ -11,7 +11,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::support::{Forwarding, certificates, count, free_range};
+use super::support::{Forwarding, certificates, count};
 
 fn local(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()

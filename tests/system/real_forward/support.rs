@@ -10,7 +10,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use certs::Kind;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, probe};
 use serde_json::Value;
@@ -209,19 +209,6 @@ fn start_proxy(fleet: &mut Fleet, index: usize, setup: &Setup) -> Result {
         .start()?;
     fleet.proxies[index].process = Some(process);
     Ok(())
-}
-
-/// Returns the first of `count` consecutive free ports.
-pub(super) fn free_range(count: u16) -> Result<u16> {
-    let (mut first, mut found) = (free_port()?.port(), 1);
-    while found < count {
-        let port = free_port()?.port();
-        if port != first + found {
-            (first, found) = (port, 0);
-        }
-        found += 1;
-    }
-    Ok(first)
 }
 
 pub(super) fn count(events: &[Value], name: &str) -> usize {

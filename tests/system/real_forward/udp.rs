@@ -7,6 +7,7 @@ use anyhow::{Context as _, ensure};
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use mesh_harness::binary::free_port;
+use mesh_harness::binary::free_range;
 use mesh_harness::programs::{self, Daemon};
 use mesh_harness::services::pattern;
 use mesh_harness::{Result, probe};
@@ -14,7 +15,7 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::support::{Forward, Forwarding, Setup, free_range};
+use super::support::{Forward, Forwarding, Setup};
 
 const ANY_PORT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
 
