@@ -20,6 +20,7 @@ use quinn_proto::{DatagramEvent, EcnCodepoint, EndpointEvent, TransportError};
 
 use super::connection::{ConnectionInner, State};
 use super::endpoint::{EndpointGuard, EndpointInner};
+use super::pacer::TimerDelays;
 use super::transmit::{Sent, respond, send, send_probe};
 use super::{PATH_ENDED, PATH_REPLACED};
 use crate::congestion;
@@ -73,6 +74,7 @@ pub(super) struct Driver {
     /// Connections by the time at which their timers must be checked.
     deadlines: BTreeMap<(Instant, usize), Arc<ConnectionInner>>,
     timer: Option<(Instant, Pin<Box<dyn AsyncTimer>>)>,
+    timer_delays: TimerDelays,
     /// Connections to serve. The last one is next.
     turn: Vec<Arc<ConnectionInner>>,
     /// Connections with packets that did not fit into the kernel's send buffer, and the poller that reports space in
@@ -89,6 +91,7 @@ impl Driver {
             handles,
             deadlines: BTreeMap::new(),
             timer: None,
+            timer_delays: TimerDelays::default(),
             turn: Vec::new(),
             blocked: Vec::new(),
             writable,
@@ -176,6 +179,7 @@ impl Driver {
         if state.proto.is_closed() {
             congestion::lift_window(state.proto.congestion_state(), true);
         }
+        state.pacer.timer_delay = self.timer_delays.usual();
         // Connections must wait behind those that are already blocked.
         let sent = if self.blocked.is_empty() {
             send(&mut state, &*self.shared.socket, now, packets)
@@ -286,6 +290,10 @@ impl Driver {
             };
             let now = self.shared.runtime.now();
             if due <= now {
+                // One stall makes the deadlines of many connections late, but only one of them has set the timer.
+                if self.timer.as_ref().is_some_and(|(set, _)| *set == due) {
+                    self.timer_delays.record(now - due);
+                }
                 if let Some((_, connection)) = self.deadlines.pop_first() {
                     connection.lock().scheduled = None;
                     connection.wake_driver();

@@ -5,7 +5,11 @@
 //!
 //! Nor does it make up for a late turn: it keeps the data of 2 ms at most. A thread that often waits for a CPU could then
 //! never exceed its present rate. [`Arrears`] are the bytes that pass it after such a wait.
+//!
+//! Windows' timers fire up to 15.6 ms late, so a short reply would wait for one. [`TimerDelays`] detects such timers, and
+//! both pacers then pass the data of that time at once.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use quinn_proto::Connection;
@@ -22,12 +26,42 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(25);
 /// A turn is late if a timer has been due for longer than this.
 const LATE_MIN: Duration = Duration::from_millis(2);
 
+/// tokio and the kernel each round a timer up to a millisecond. Delays above this range come from a busy CPU.
+const COARSE: Range<Duration> = Duration::from_millis(3)..Duration::from_millis(20);
+
 /// The windows that quinn-proto's pacer passes in a round trip.
 const WINDOWS_PER_RTT: f64 = 1.25;
 
 /// Shorter packets cause no wait, because most are acknowledgements for the other direction. Only the window limits
 /// those with data.
 const PACED_BYTES_MIN: usize = 400;
+
+/// The delays of the last timers of an endpoint.
+#[derive(Debug, Default)]
+pub(super) struct TimerDelays {
+    last: [Duration; 9],
+    usual: Duration,
+}
+
+impl TimerDelays {
+    pub(super) fn record(&mut self, delay: Duration) {
+        self.last.rotate_right(1);
+        self.last[0] = delay;
+        let mut sorted = self.last;
+        sorted.sort_unstable();
+        let median = sorted[sorted.len() / 2];
+        self.usual = if COARSE.contains(&median) {
+            median
+        } else {
+            Duration::ZERO
+        };
+    }
+
+    /// Returns the delay to expect of the next timer, or zero if most timers are exact.
+    pub(super) const fn usual(&self) -> Duration {
+        self.usual
+    }
+}
 
 /// Decides how many packets may leave. Rates are in bytes per second, and `None` is no limit.
 #[derive(Debug)]
@@ -37,6 +71,8 @@ pub(super) struct Pacer {
     /// Whether quinn-proto may have further packets. A turn that comes late then makes up for the lost time.
     has_backlog: bool,
     is_waiting: bool,
+    /// See [`TimerDelays::usual`].
+    pub(super) timer_delay: Duration,
 }
 
 impl Pacer {
@@ -45,6 +81,7 @@ impl Pacer {
             next: now,
             has_backlog: false,
             is_waiting: false,
+            timer_delay: Duration::ZERO,
         }
     }
 
@@ -61,7 +98,7 @@ impl Pacer {
         let credit_max = if self.has_backlog {
             CATCH_UP_MAX
         } else {
-            BURST_TIME
+            BURST_TIME + self.timer_delay
         };
         let credit = (now - self.next).min(credit_max);
         self.next = now - credit;
@@ -161,6 +198,27 @@ mod tests {
         turn(&mut pacer, now, RATE);
         pacer.sent(0, RATE);
         assert_eq!(turn(&mut pacer, now + 1_000 * MS, RATE), 11);
+    }
+
+    #[test]
+    fn only_timers_that_are_mostly_late_permit_a_longer_burst() {
+        for (millis, burst) in [
+            ([2; 9], 11),
+            ([1, 1, 500, 1, 40, 40, 1, 1, 9], 11),
+            ([14, 3, 8, 0, 15, 11, 6, 9, 2], 91),
+            ([500; 9], 11),
+        ] {
+            let ((mut pacer, now), mut delays) = (pacer(), TimerDelays::default());
+            for delay in millis {
+                delays.record(delay * MS);
+            }
+            pacer.timer_delay = delays.usual();
+            assert_eq!(
+                turn(&mut pacer, now + 1_000 * MS, RATE),
+                burst,
+                "{millis:?}"
+            );
+        }
     }
 
     #[test]

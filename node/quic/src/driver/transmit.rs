@@ -62,6 +62,7 @@ pub(super) fn send(
     let timers = state.proto.poll_timeout().into_iter();
     let due = timers.chain(state.pacer.due()).min().unwrap_or(now);
     let delay = now.saturating_duration_since(due);
+    let delay = delay.max(state.pacer.timer_delay);
     state.arrears.begin_turn(delay, &state.proto);
     let mut sent = 0;
     while sent < BYTES_PER_TURN {
