@@ -3,6 +3,7 @@
 //! No socket is inherited by a program that this process starts: the standard library, socket2 and tokio create them so.
 
 mod flow;
+mod names;
 mod overlap;
 mod quic;
 #[cfg(linux)]
@@ -20,6 +21,8 @@ use std::path::Path;
 use socket2::{Domain, Protocol, Socket, Type};
 
 pub use self::flow::{Datagram, FlowSocket};
+pub(crate) use self::names::is_multicast_name;
+pub use self::names::lookup_host;
 pub use self::quic::{QuicSocket, can_steer, route_mtu, share_port, steer};
 pub use self::system::{UnixListener, UnixStream};
 pub use self::tcp::TcpStream;

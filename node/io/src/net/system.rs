@@ -63,7 +63,7 @@ impl Network for SystemNetwork {
     ) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move {
             let mut addresses: Vec<SocketAddr> = Vec::new();
-            for mut address in tokio::net::lookup_host((host, port)).await? {
+            for mut address in mesh_os::net::lookup_host(host, port).await? {
                 address.set_ip(address.ip().to_canonical());
                 // On some systems, the resolver returns an address once for each socket type.
                 if !addresses.contains(&address) {

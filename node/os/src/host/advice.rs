@@ -50,7 +50,13 @@ const LINUX: Advice = Advice {
     udp_socket_command: |port| format!("ss -ulpn 'sport = {port}'"),
     route_command: |ip| format!("ip route get {ip}"),
     large_ping_command: "ping -M do -s 1400",
-    resolver: |host| format!("`getent ahosts {host}` and /etc/resolv.conf"),
+    resolver: |host| {
+        if crate::net::is_multicast_name(host) {
+            format!("`getent ahosts {host}`, which needs avahi-daemon and libnss-mdns,")
+        } else {
+            format!("`getent ahosts {host}` and /etc/resolv.conf")
+        }
+    },
     clocks: "check `timedatectl` on both hosts: each needs a time service",
     raise_files: "write LimitNOFILE=65536 into the [Service] section of its systemd unit, or run `ulimit -n 65536` before it starts",
     file_settings: "LimitNOFILE or `ulimit -n`",

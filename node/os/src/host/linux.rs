@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::io::Read as _;
 use std::ops::RangeInclusive;
+use std::path::Path;
 
 use procfs::net::TcpState;
 use procfs::process::{self, FDTarget};
@@ -70,15 +71,20 @@ pub(super) fn process_scope() -> Option<ProcessScope> {
 
 /// Returns the machine's id, its name, and the addresses of its network cards, in which copies of a disk image differ.
 pub(super) fn fingerprint() -> Option<Vec<u8>> {
-    let interfaces = fs::read_dir("/sys/class/net").ok()?.flatten();
+    fingerprint_below(Path::new("/"))
+}
+
+fn fingerprint_below(root: &Path) -> Option<Vec<u8>> {
+    let interfaces = fs::read_dir(root.join("sys/class/net")).ok()?.flatten();
     let mut addresses: Vec<_> = interfaces
         .map(|interface| interface.path())
         .filter(|path| path.join("device").exists())
         .filter_map(|path| fs::read(path.join("address")).ok())
         .collect();
     addresses.sort();
-    let name = fs::read("/proc/sys/kernel/hostname").ok()?;
-    let machine = fs::read("/etc/machine-id").ok()?;
+    let name = fs::read(root.join("proc/sys/kernel/hostname")).ok()?;
+    // OpenWrt and Alpine have none.
+    let machine = fs::read(root.join("etc/machine-id")).unwrap_or_default();
     (!addresses.is_empty()).then(|| [machine, name, addresses.concat()].concat())
 }
 
@@ -136,4 +142,25 @@ fn processes_of_sockets() -> HashMap<u64, (i32, String)> {
         }
     }
     by_inode
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fingerprint_needs_a_network_card_but_no_machine_id() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, text, expected) in [
+            ("proc/sys/kernel/hostname", "nas ", None),
+            ("sys/class/net/eth0/address", "mac", None),
+            ("sys/class/net/eth0/device", "", Some("nas mac")),
+            ("etc/machine-id", "id ", Some("id nas mac")),
+        ] {
+            let path = root.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+            assert_eq!(fingerprint_below(root.path()), expected.map(Vec::from));
+        }
+    }
 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io;
 
 use nix::errno::Errno;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
@@ -20,9 +20,16 @@ pub(super) fn name() -> Option<OsString> {
     nix::unistd::gethostname().ok()
 }
 
+#[allow(
+    clippy::useless_conversion,
+    reason = "`rlim_t` has 32 bits with some C libraries"
+)]
 pub(super) fn file_limits() -> io::Result<FileLimits> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    Ok(FileLimits { soft, hard })
+    Ok(FileLimits {
+        soft: soft.into(),
+        hard: hard.into(),
+    })
 }
 
 pub(super) fn raise_file_limit(wanted: u64) -> u64 {
@@ -30,7 +37,7 @@ pub(super) fn raise_file_limit(wanted: u64) -> u64 {
         return u64::MAX;
     };
     let raised = soft.max(wanted).min(hard);
-    setrlimit(Resource::RLIMIT_NOFILE, raised, hard).map_or(soft, |()| raised)
+    setrlimit(Resource::RLIMIT_NOFILE, raised as rlim_t, hard as rlim_t).map_or(soft, |()| raised)
 }
 
 pub(super) fn is_running(pid: u32) -> bool {
