@@ -1,9 +1,10 @@
 //! The supervisor of this process: systemd, or the service manager of Windows.
 //!
 //! [`Notifier`] reports to both. A service of Windows must also be started through [`run`], and [`manager`] installs one.
-//! [`files`] gives files to the account of a unit.
+//! [`files`] gives files to the account of a unit. [`init`] starts agents with OpenRC and launchd.
 
 pub mod files;
+pub mod init;
 pub mod manager;
 #[cfg_attr(unix, path = "service/unix.rs")]
 #[cfg_attr(windows, path = "service/windows.rs")]

@@ -84,7 +84,7 @@ enum Verb {
 #[derive(Debug, Args)]
 struct HostArgs {
     /// Write the files to this directory, and start nothing. The default is ./mesh-setup if this command cannot start a
-    /// service, which needs root and systemd, or an administrator on Windows.
+    /// service, which needs root and systemd. For an agent, OpenRC, launchd or an administrator on Windows also suffices.
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Check the arguments and print the files, but change nothing.

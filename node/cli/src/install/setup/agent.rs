@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use certs::Kind;
 use clap::Args;
 use mesh_core::config::ConfigFiles;
-use mesh_os::service::{self, manager};
+use mesh_os::service;
 use mesh_os::shell::Shell;
 use mesh_proto::name::NodeName;
 use mesh_proto::target::IpProtocol;
@@ -26,6 +26,15 @@ use crate::terminal::program;
 
 const KEEP_HINT: &str =
     "; to upgrade the program alone, write --keep-config instead of --allow and --service";
+
+const NO_SERVICE: &str = if service::is_available() {
+    "No service was installed. For one that starts at boot, open PowerShell with \"Run as administrator\", repeat this \
+     command there, and delete the directory mesh-setup.\n"
+} else {
+    "This agent does not start at boot: have a supervisor or a boot script run the start command above. With systemd, OpenRC \
+     or launchd, you can get a service instead. Install the program with install.sh, stop this agent, and repeat this \
+     command as root, with the newest join file in mesh-setup/state.\n"
+};
 
 #[derive(Debug, Args)]
 pub(super) struct AgentArgs {
@@ -58,12 +67,13 @@ pub(super) fn run(args: &AgentArgs) -> Result<(), CliError> {
         &credentials.identity().name,
         credentials.enrolment().is_some(),
     );
-    let host = Host::for_agent(args.host.dir.as_deref(), name)?;
     if args.keep_config {
+        let host = Host::of_installed_agent(args.host.dir.as_deref(), Some(name))?;
         return execute(plan_for_existing(&host, name)?, &host, &args.host);
     }
+    let host = Host::for_agent(args.host.dir.as_deref(), name)?;
     let allow = allow_rules(&args.allow);
-    let next = next_steps(args, name, enrols);
+    let next = next_steps(args, &host, name, enrols);
     set_up_on(&host, &args.host, |host| {
         let mut plan = plan_with_identity(host, &credentials, &join, args.host.replace);
         let enrolled = host.state_dir(name).join(format!("enrolled-{name}.join"));
@@ -132,11 +142,10 @@ pub(super) fn name_in_use(plan: &Plan) -> Option<Finding> {
     ))
 }
 
-fn next_steps(args: &AgentArgs, name: &NodeName, enrols: bool) -> String {
+fn next_steps(args: &AgentArgs, host: &Host, name: &NodeName, enrols: bool) -> String {
     let mut text = String::new();
-    if service::is_available() && args.host.dir.is_none() && !manager::may_install() {
-        text += "No service was installed. For one that starts at boot, open PowerShell with \"Run as administrator\", \
-                 repeat this command there, and delete the directory mesh-setup.\n";
+    if args.host.dir.is_none() && !host.starts_at_boot() {
+        text += NO_SERVICE;
     }
     let agent = if enrols {
         text += &format!(

@@ -2,8 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use mesh_core::config::{AdminListen, ConfigFiles, Warning};
+use tokio::time::{Instant, sleep};
 
 use super::copies::Copies;
 use super::followers::{self, Propagation};
@@ -20,10 +22,15 @@ use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::print::print;
 
+/// The time for a node to open its admin listener.
+const START_MAX: Duration = Duration::from_secs(15);
+
 pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<(), CliError> {
     let changes = plan.changes(args.replace)?;
     followers::check_obstacles(&plan, &changes, args.replace)?;
-    plan.check_ports(&|| own_admin_port(&plan))?;
+    // A new job would not replace an agent that was started by hand.
+    let is_new_job = host.init().is_some() && !plan.config.exists();
+    plan.check_ports(&|| own_admin_port(&plan).filter(|_| !is_new_job))?;
     check_own_address(&plan, &changes, args.dry_run)?;
     if let Some(finding) = agent::name_in_use(&plan) {
         if !args.dry_run {
@@ -81,6 +88,8 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     } else if !plan.units.is_empty() && host.uses_systemd() && started.is_ok() {
         let found = node.or_else(|| find_node(&plan.config).filter(Result::is_ok));
         node = found.map(|node| node.map(Running::just_started));
+    } else if plan.admin_address.is_some() && host.init().is_some() && started.is_ok() {
+        node = wait_for_node(&plan.config);
     }
     // The checks also explain why a unit did not start.
     let mut findings = examine_host(&plan, &changes)?;
@@ -143,6 +152,26 @@ fn preview(mut plan: Plan, host: &Host) -> String {
 pub(super) fn find_node(config: &Path) -> Option<Result<Running, Finding>> {
     let loaded = load(&sources(config), &ConfigFiles::Disk).ok()?;
     block_on(async { Ok(Running::of(loaded.settings.0.common()).await) }).ok()
+}
+
+/// OpenRC and launchd report a start before the node runs, and even if it exits at once.
+fn wait_for_node(config: &Path) -> Option<Result<Running, Finding>> {
+    let until = Instant::now() + START_MAX;
+    loop {
+        match find_node(config)? {
+            Err(_) if Instant::now() < until => block_on(async {
+                sleep(verify::POLL_INTERVAL).await;
+                Ok(())
+            })
+            .ok()?,
+            Err(finding) => {
+                let remedy = "read its mesh.log below /var/lib/mesh; without one, check that the account of the service may \
+                              run this program and read the config";
+                return Some(Err(Finding::error("check", finding.found, remedy)));
+            }
+            Ok(node) => return Some(Ok(node)),
+        }
+    }
 }
 
 /// Returns the planned admin port if the node already answers there.

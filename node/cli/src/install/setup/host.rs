@@ -8,9 +8,11 @@ use mesh_core::config::setup_layout::{
 };
 use mesh_io::message::shell_word;
 pub(super) use mesh_os::service::files::Ownership;
+use mesh_os::service::init::Init;
 use mesh_os::service::{files, manager};
 use mesh_proto::name::NodeName;
 
+use super::node::configs;
 use crate::daemon::service::Service;
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::program;
@@ -34,11 +36,19 @@ pub(super) struct Unit {
     pub(super) command: String,
 }
 
+impl Unit {
+    fn node(&self) -> &str {
+        self.name.trim_start_matches("mesh@")
+    }
+}
+
 /// What starts the nodes of a host.
 enum Starter {
     /// The user, with the printed commands.
     User,
     Systemd,
+    /// OpenRC or launchd, which start only agents.
+    Init(Init),
     Service(Service),
 }
 
@@ -66,9 +76,24 @@ impl Host {
             }
             return Ok(Self::in_directory(&dir));
         }
-        let node = private_to("mesh")?;
+        let host = Self::installed(Starter::Systemd, private_to("mesh")?)?;
         Ok(Self {
-            starter: Starter::Systemd,
+            signer_owner: private_to("mesh-signer")?,
+            ..host
+        })
+    }
+
+    fn with_init(dir: Option<&Path>) -> Option<Result<Self, CliError>> {
+        let init = Init::detect().filter(|_| dir.is_none())?;
+        Some(Self::installed(
+            Starter::Init(init),
+            files::private_to(init.account())?,
+        ))
+    }
+
+    fn installed(starter: Starter, node: Ownership) -> Result<Self, CliError> {
+        Ok(Self {
+            starter,
             config_dir: "/etc/mesh".into(),
             state_root: STATE_ROOT.into(),
             signer_dir: SIGNER_DIR.into(),
@@ -79,14 +104,14 @@ impl Host {
                 ..node
             },
             state_owner: node,
-            signer_owner: private_to("mesh-signer")?,
+            signer_owner: Ownership::PRIVATE,
         })
     }
 
-    /// Like [`Self::detect`], but an administrator of Windows gets the places of a service.
+    /// Like [`Self::detect`], but also for OpenRC, launchd and the services of Windows.
     pub(super) fn for_agent(dir: Option<&Path>, name: &NodeName) -> Result<Self, CliError> {
         if dir.is_some() || !manager::may_install() {
-            return Self::detect(dir);
+            return Self::with_init(dir).unwrap_or_else(|| Self::detect(dir));
         }
         let service = Service::of(name)?;
         service.check_places()?;
@@ -103,7 +128,13 @@ impl Host {
         name: Option<&NodeName>,
     ) -> Result<Self, CliError> {
         if dir.is_some() || !manager::may_install() {
-            return Self::detect(dir);
+            // An agent that was set up without a job stays in its directory.
+            let has_agent = |host: &Self| match name {
+                Some(name) => host.config(name).exists(),
+                None => !configs(host, "agent").is_empty(),
+            };
+            let host = Self::with_init(dir).transpose()?.filter(has_agent);
+            return host.map_or_else(|| Self::detect(dir), Ok);
         }
         match (name, &Service::installed()?[..]) {
             (Some(name), _) | (None, [name]) => Self::for_agent(dir, name),
@@ -131,10 +162,21 @@ impl Host {
         matches!(self.starter, Starter::Systemd)
     }
 
+    pub(super) fn starts_at_boot(&self) -> bool {
+        !matches!(self.starter, Starter::User)
+    }
+
+    pub(super) fn init(&self) -> Option<Init> {
+        match self.starter {
+            Starter::Init(init) => Some(init),
+            Starter::User | Starter::Systemd | Starter::Service(_) => None,
+        }
+    }
+
     pub(super) fn service(&self) -> Option<&Service> {
         match &self.starter {
             Starter::Service(service) => Some(service),
-            Starter::User | Starter::Systemd => None,
+            Starter::User | Starter::Systemd | Starter::Init(_) => None,
         }
     }
 
@@ -223,6 +265,10 @@ impl Host {
         let line = match &self.starter {
             _ if units.is_empty() => return String::new(),
             Starter::Service(service) => return service.describe(),
+            Starter::Init(init) => {
+                let commands = units.iter().flat_map(|it| init.commands(it.node(), true));
+                return commands.map(|it| format!("start: {it}\n")).collect();
+            }
             Starter::Systemd => |it: &Unit| format!("start: systemctl enable --now {}\n", it.name),
             Starter::User => |it: &Unit| format!("start: {}\n", it.command),
         };
@@ -241,6 +287,17 @@ impl Host {
             _ if units.is_empty() => Ok(String::new()),
             Starter::Service(service) => service.start(is_current),
             Starter::Systemd => units.iter().map(start).collect(),
+            Starter::Init(init) => {
+                let start = |node| match init.start(node, is_current) {
+                    Ok(()) => Ok(format!(
+                        "the service mesh.{node} is enabled, and starts at boot\n"
+                    )),
+                    Err(error) => Err(failed(format!(
+                        "{error}\ncorrect the cause and repeat this command"
+                    ))),
+                };
+                units.iter().map(Unit::node).map(start).collect()
+            }
             Starter::User => Ok(self.start_commands(units)),
         }
     }

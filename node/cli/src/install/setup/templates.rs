@@ -128,6 +128,21 @@ fn is_same_proxy(new: &str, old: &str) -> bool {
 pub(super) fn add_unit(plan: &mut Plan, host: &Host, name: &NodeName) {
     plan.config = host.config(name);
     plan.dirs.push((host.state_dir(name), host.state_owner));
+    if let Some(init) = host.init() {
+        plan.dirs.push((host.config_dir.clone(), host.config_owner));
+        let (path, mode, text) = init.file(name.as_str());
+        if !path.exists() {
+            plan.file(
+                path,
+                &text,
+                Content::Opaque,
+                Ownership {
+                    mode,
+                    ..Ownership::PUBLIC
+                },
+            );
+        }
+    }
     // A signer on this host connects to the node, so it starts later.
     plan.units.insert(0, host.unit(name));
     plan.starts_node = true;

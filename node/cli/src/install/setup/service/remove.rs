@@ -23,7 +23,8 @@ pub(in crate::install::setup) fn run(args: &RemoveArgs) -> Result<(), CliError> 
     if !service::is_available() {
         return Err(usage(
             "`mesh setup remove` removes a service of Windows: on this system, stop the node, as with \
-             `systemctl disable --now mesh@NAME`, and delete its config and its state directory; to remove a site, \
+             `systemctl disable --now mesh@NAME` or its counterpart for OpenRC or launchd, and \
+             delete its config and its state directory; to remove a site, \
              a port or a user, add --remove to the command that has made it",
         ));
     }
