@@ -1,17 +1,19 @@
 //! The crypto provider of the mesh.
 //!
-//! It is aws-lc-rs, except for AES-GCM on some processors. Most of the cost of a tunnel's encryption is AES-GCM on
-//! packets of 1,400 bytes, and the fastest implementation depends on the processor. With AVX-512, aws-lc-rs takes
-//! two thirds of the time of ring. With VAES but without AVX-512 (AMD Zen 3, Intel's desktop processors), ring takes
-//! half the time of aws-lc-rs, which has no optimized code for these.
+//! It is aws-lc-rs. With the feature `ring`, some processors get ring's AES-GCM.
+//!
+//! Most of the cost of a tunnel's encryption is AES-GCM on packets of 1,400 bytes, and the fastest implementation depends
+//! on the processor. With AVX-512, aws-lc-rs takes two thirds of the time of ring. With VAES but without AVX-512 (AMD Zen 3,
+//! Intel's desktop processors), ring takes half the time of aws-lc-rs, which has no optimized code for these.
 
 use std::sync::Arc;
 
 use rustls::CipherSuite;
-use rustls::crypto::{CryptoProvider, aws_lc_rs, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
 /// The implementation of AES-GCM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(target_arch = "x86_64"), allow(dead_code))]
 enum Aes {
     /// The processor has no AES instructions (Raspberry Pi 4, for example), so ChaCha20 is faster.
     Slow,
@@ -27,7 +29,10 @@ pub fn provider() -> Arc<CryptoProvider> {
 
 fn provider_with(aes: Aes) -> CryptoProvider {
     let mut provider = aws_lc_rs::default_provider();
+    #[cfg(feature = "ring")]
     if aes == Aes::Ring {
+        use rustls::crypto::ring;
+
         let faster = [
             ring::cipher_suite::TLS13_AES_128_GCM_SHA256,
             ring::cipher_suite::TLS13_AES_256_GCM_SHA384,

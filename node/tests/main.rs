@@ -7,6 +7,7 @@ mod config;
 mod documents;
 mod examples;
 mod layout;
+mod library;
 mod profiles;
 mod released;
 #[allow(deprecated, reason = "checks the released fields of `Loaded`")]

@@ -12,6 +12,7 @@ impl Agent {
     ///
     /// # Errors
     /// Returns a [`StartError`] if the agent cannot start.
+    #[doc(hidden)]
     pub async fn start(config: AgentConfig) -> Result<Self, StartError> {
         Self::start_with(config, AgentParts::new()).await
     }
@@ -20,6 +21,7 @@ impl Agent {
     ///
     /// # Errors
     /// Returns a [`StartError`] if the agent cannot start.
+    #[doc(hidden)]
     pub async fn start_with(config: AgentConfig, parts: AgentParts) -> Result<Self, StartError> {
         let extensions = Extensions::for_start(&config.common, &[]);
         Self::start_extended(config, extensions, parts).await
@@ -31,6 +33,7 @@ impl Agent {
     /// Returns a [`StartError`] if the agent cannot start.
     #[deprecated(note = "use `from_settings`")]
     #[expect(clippy::unused_async, reason = "the signature is released")]
+    #[doc(hidden)]
     pub async fn start_extended(
         config: AgentConfig,
         extensions: Extensions,

@@ -41,5 +41,6 @@ pub use self::identity::signer::sso::{CheckedProvider, check_provider as check_s
 pub use self::pool::dialer::{self, DialRefused, Dialer, DialerError};
 pub use self::pool::{foreign, tunnel};
 pub use self::report::Observer;
+pub use self::serve::embedded::{Caller, ListenError, Listener, ServiceStream};
 pub use self::serve::share;
 pub use self::start::{Agent, AgentParts, StartError};

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `context.rs` | what the streams share, and what the agent announces to its proxies |
 //! | `targets.rs`, `split.rs` | connects to a target; or to the sessions that intercept it |
+//! | `embedded.rs` | the services of an application that embeds the agent |
 //! | `access.rs` | the access log |
 //! | `revocation.rs` | checks open streams and flows again after each reload |
 //! | `resume/` | streams that outlast their path, and requests to resume them |
@@ -12,6 +13,7 @@
 
 mod access;
 mod context;
+pub(crate) mod embedded;
 pub(crate) mod health;
 mod resume;
 mod revocation;
@@ -49,7 +51,7 @@ use self::access::AccessEntry;
 pub(crate) use self::context::ServeContext;
 use self::resume::NewStream;
 use self::revocation::{flow_revoked, stream_revoked};
-use self::targets::{TargetConnection, connect_flow, connect_target, is_exposed};
+use self::targets::{Reached, TargetConnection, connect_flow, connect_target, is_exposed};
 use crate::develop::{kubernetes, workload};
 use crate::identity::signer::sso::{self, SsoConnection};
 use crate::identity::signer::{self, Signer};
@@ -123,6 +125,7 @@ async fn stream(
         Ok(destination) => destination,
         Err(refused) => return refuse(&mut send, &mut recv, refused).await,
     };
+    let peer = destination.peer();
     let destination = match destination.into_resumable(&context, dial) {
         Ok((target, offer)) => {
             access.meter = None;
@@ -130,6 +133,7 @@ async fn stream(
                 dial: served.clone(),
                 offer,
                 target,
+                peer,
                 started: access.started,
                 work,
             };
@@ -149,8 +153,7 @@ async fn stream(
     }
     let recv = TunnelRecv::new(recv, meter, &context.pool.budget);
     match destination {
-        Destination::Socket(socket) => {
-            let peer = socket.peer_addr();
+        Destination::Socket(socket) | Destination::Embedded(socket) => {
             tokio::select! {
                 biased;
                 () = stream_revoked(&context, dial, &peer) => access.note_revoked(),
@@ -161,7 +164,6 @@ async fn stream(
         }
         // The others are boxed, so that plain streams do not pay for their state.
         Destination::Split(target) => {
-            let peer = target.socket.peer_addr();
             tokio::select! {
                 biased;
                 () = stream_revoked(&context, dial, &peer) => access.note_revoked(),
@@ -276,6 +278,7 @@ async fn forward_split(target: TargetConnection, stream: TunnelStream) {
 /// What a dial has reached.
 enum Destination<'a> {
     Socket(Box<dyn Socket>),
+    Embedded(Box<dyn Socket>),
     /// A target that developer sessions may intercept, or whose requests a share rewrites.
     Split(TargetConnection),
     Flow(Box<TargetEnd>),
@@ -286,6 +289,19 @@ enum Destination<'a> {
 }
 
 impl Destination<'_> {
+    fn peer(&self) -> Reached {
+        match self {
+            Self::Socket(socket) => Reached::Target(socket.peer_addr()),
+            Self::Split(target) => Reached::Target(target.socket.peer_addr()),
+            Self::Embedded(_) => Reached::Embedded,
+            Self::Flow(_)
+            | Self::Signer(_)
+            | Self::Sso(_)
+            | Self::Kubernetes
+            | Self::Workloads(_) => Reached::Target(None),
+        }
+    }
+
     /// Returns the connection and the terms if the stream is to be resumable. The agent's own services end with their path.
     fn into_resumable(
         self,
@@ -293,7 +309,9 @@ impl Destination<'_> {
         dial: &Dial,
     ) -> Result<(TargetConnection, ResumeOffer), Self> {
         match (self, resume::accept_offer(context, dial)) {
-            (Self::Socket(socket), Some(offer)) => Ok((socket.into(), offer)),
+            (Self::Socket(socket) | Self::Embedded(socket), Some(offer)) => {
+                Ok((socket.into(), offer))
+            }
             (Self::Split(target), Some(offer)) => Ok((target, offer)),
             (other, _) => Err(other),
         }
@@ -418,6 +436,9 @@ async fn connect<'a>(
                 "the agent serves too many developer sessions; try again later",
             )
         });
+    }
+    if let Some(socket) = context.embedded.connect(dial)? {
+        return Ok(Destination::Embedded(socket));
     }
     // A probe checks the original, unless there is none.
     if !context.config().sessions.workloads.is_empty()

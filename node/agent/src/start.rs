@@ -29,6 +29,7 @@ use crate::pool::dialer::Dialer;
 use crate::pool::leave::Leave;
 use crate::pool::{self, PoolParts};
 use crate::report::Observer;
+use crate::serve::embedded::{ListenError, Listener};
 use crate::serve::health;
 use crate::serve::service_listener::ServiceListeners;
 use crate::serve::share::ShareOptions;
@@ -229,6 +230,15 @@ impl Agent {
     /// Returns an error if `agent` is not a valid name.
     pub fn dialer(&self, agent: &str) -> Result<Dialer, InvalidName> {
         Ok(Dialer::new(self.context.pool.clone(), agent.parse()?))
+    }
+
+    /// Offers the target `service:NAME`, which this process serves without a port. Grants, deny lists and authorizers
+    /// apply as to any other service. It needs no rule in `agent.allow`.
+    ///
+    /// # Errors
+    /// Returns an error if `name` is invalid or in use, or if the agent has too many services.
+    pub fn listen(&self, name: &str) -> Result<Listener, ListenError> {
+        Listener::open(&self.context.serve, name.parse()?)
     }
 
     /// Leaves in order: notifies the proxies, waits for streams until `drain_deadline`, and cuts the others.

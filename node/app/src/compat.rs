@@ -16,6 +16,7 @@ use crate::{Bound, BuildError, Parts, ReloadError, Role, start};
 ///
 /// # Errors
 /// Returns a [`BuildError`] if the node cannot start.
+#[doc(hidden)]
 pub async fn build(config: NodeConfig) -> Result<Bound, BuildError> {
     build_with(config, Parts::current()).await
 }
@@ -24,6 +25,7 @@ pub async fn build(config: NodeConfig) -> Result<Bound, BuildError> {
 ///
 /// # Errors
 /// Returns a [`BuildError`] if the node cannot start.
+#[doc(hidden)]
 pub async fn build_with(config: NodeConfig, parts: Parts) -> Result<Bound, BuildError> {
     start(config.into(), parts).await
 }
@@ -33,6 +35,7 @@ pub async fn build_with(config: NodeConfig, parts: Parts) -> Result<Bound, Build
 /// # Errors
 /// Returns a [`BuildError`] if the node cannot start.
 #[deprecated(note = "use `app::start`")]
+#[doc(hidden)]
 pub async fn build_extended(
     config: NodeConfig,
     extensions: Extensions,

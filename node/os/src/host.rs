@@ -22,7 +22,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The allocator of the program. glibc's uses 6 % more CPU for a connection, and musl's twice as much for bulk transfers.
-#[cfg(linux)]
+#[cfg(all(linux, feature = "allocator"))]
 pub use mimalloc::MiMalloc as Allocator;
 use prometheus::core::Collector;
 use rustls::RootCertStore;

@@ -18,6 +18,7 @@ impl Proxy {
     ///
     /// # Errors
     /// [`StartError`].
+    #[doc(hidden)]
     pub async fn start(config: ProxyConfig) -> Result<Self, StartError> {
         Self::start_with(config, ProxyParts::new()).await
     }
@@ -26,6 +27,7 @@ impl Proxy {
     ///
     /// # Errors
     /// [`StartError`].
+    #[doc(hidden)]
     pub async fn start_with(config: ProxyConfig, parts: ProxyParts) -> Result<Self, StartError> {
         let extensions = Extensions::for_start(&config.common, &config.ingresses);
         Self::from_spec(extensions.merge_proxy(config), parts, false).await
@@ -36,6 +38,7 @@ impl Proxy {
     /// # Errors
     /// [`StartError`].
     #[deprecated(note = "use `from_settings`")]
+    #[doc(hidden)]
     pub async fn start_extended(
         config: ProxyConfig,
         extensions: Extensions,

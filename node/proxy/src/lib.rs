@@ -201,6 +201,16 @@ impl Proxy {
         Ok(Dialer::new(self.router.clone(), agent.parse()?, deadline))
     }
 
+    /// Waits until `agent` is connected to this proxy or to one of its peers. For an agent of another cluster, it waits
+    /// only for that cluster. It has no time limit, and is cancel-safe.
+    ///
+    /// # Errors
+    /// When `agent` is not a valid agent name.
+    pub async fn wait_for(&self, agent: &str) -> Result<(), InvalidName> {
+        self.router.wait_for(&agent.parse()?).await;
+        Ok(())
+    }
+
     /// The tunnels to other clusters that this proxy maintains.
     #[must_use]
     pub fn tunnels(&self) -> Arc<Tunnels> {

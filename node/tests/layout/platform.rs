@@ -5,7 +5,7 @@ use std::path::Path;
 use super::sources;
 
 /// The roots of the crates, relative to `node`. `mesh-session` is built only for Linux.
-const CRATES: [&str; 10] = [
+const CRATES: [&str; 11] = [
     "../certs/src",
     "../mesh-proto/src",
     "src",
@@ -14,6 +14,7 @@ const CRATES: [&str; 10] = [
     "cli/src",
     "core/src",
     "io/src",
+    "library/src",
     "proxy/src",
     "quic/src",
 ];

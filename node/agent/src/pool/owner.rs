@@ -71,6 +71,7 @@ pub(crate) struct OwnerChanges {
     pub(crate) intercepts: Watcher,
     pub(crate) outdated_files: Watcher,
     pub(crate) services: Watcher,
+    pub(crate) listeners: Watcher,
     pub(crate) health: Watcher,
 }
 
@@ -83,6 +84,7 @@ impl OwnerChanges {
             () = self.intercepts.changed() => true,
             () = self.outdated_files.changed() => false,
             () = self.services.changed() => true,
+            () = self.listeners.changed() => true,
             () = self.health.changed() => true,
         }
     }

@@ -10,6 +10,7 @@ use mesh_proto::name::ServiceName;
 use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::wire::{Members, Protocol, SERVICES_MAX, Service};
 
+use super::embedded::EmbeddedServices;
 use super::health::HealthChecks;
 use super::resume::ResumableStreams;
 use super::share::{ShareOptions, ShareState};
@@ -23,6 +24,7 @@ use crate::pool::{IncomingStream, OwnerChanges, PoolContext, PoolOwner};
 pub(crate) struct ServeContext {
     pub(crate) health: Arc<HealthChecks>,
     pub(crate) resumable: ResumableStreams,
+    pub(super) embedded: EmbeddedServices,
     pub(super) share: ShareState,
     pub(super) attempts: AttemptLimits,
     pub(super) identity: Arc<IdentityContext>,
@@ -41,6 +43,7 @@ impl ServeContext {
             health: Arc::new(HealthChecks::new(&pool, identity.service_errors.clone())),
             resumable: ResumableStreams::new(pool.cut.clone()),
             share: ShareState::new(share),
+            embedded: EmbeddedServices::default(),
             attempts: AttemptLimits::default(),
             identity,
             develop,
@@ -73,9 +76,10 @@ impl PoolOwner for ServeContext {
             .filter_map(|it| Some((&it.config.name, it.alias.as_ref()?)))
             .collect();
         let mut seen = SortedSet::new();
-        services
-            .iter()
-            .map(|service| (service.name.clone(), service.protocol))
+        let embedded = self.embedded.names().into_iter();
+        embedded
+            .map(|name| (name, Protocol::Tcp))
+            .chain(services.iter().map(|it| (it.name.clone(), it.protocol)))
             .chain(exposed.into_iter().map(|name| (name, Protocol::Http)))
             .chain(defaults.map(|service| (service.name, service.protocol)))
             .filter(|(name, _)| seen.insert(name.clone()))
@@ -105,6 +109,7 @@ impl PoolOwner for ServeContext {
             intercepts: self.develop.intercepts.changes(),
             outdated_files: self.identity.outdated_files.changes(),
             services: self.develop.kubernetes.services.changes(),
+            listeners: self.embedded.changes.watch(),
             health: self.health.failing.changes(),
         })
     }

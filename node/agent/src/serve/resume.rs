@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 pub(super) use self::table::ResumableStreams;
 use self::table::{NewPath, StreamEntry};
-use super::targets::{TargetConnection, check_connected, timed_out};
+use super::targets::{Reached, TargetConnection, check_connected, timed_out};
 use super::{DEADLINE_MAX, ServeContext, ServedDial, access, authorize};
 use crate::pool::connections::ProxyConnectionHandle;
 
@@ -33,6 +33,7 @@ pub(super) struct NewStream {
     pub(super) dial: Arc<ServedDial>,
     pub(super) offer: ResumeOffer,
     pub(super) target: TargetConnection,
+    pub(super) peer: Reached,
     pub(super) started: Instant,
     /// Makes a leaving agent wait for the stream.
     pub(super) work: Option<Work>,

@@ -8,13 +8,13 @@ use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::Dial;
 
 use super::ServeContext;
-use super::targets::{DialSettings, is_exposed};
+use super::targets::{DialSettings, Reached, is_exposed};
 
 /// Completes when `agent.end_revoked` ends the stream of `dial`, which has reached `peer`.
 pub(super) fn stream_revoked(
     context: &ServeContext,
     dial: &Dial,
-    peer: &Option<SocketAddr>,
+    peer: &Reached,
 ) -> impl Future<Output = ()> {
     context.pool.config.first_error(move || {
         let config = context.config();
@@ -22,7 +22,10 @@ pub(super) fn stream_revoked(
             return Ok(());
         }
         denied::check_principal(&config, &dial.principal)
-            .and_then(|()| check_target(context, &dial.target, *peer))
+            .and_then(|()| match peer {
+                Reached::Target(peer) => check_target(context, &dial.target, *peer),
+                Reached::Embedded => Ok(()),
+            })
             .map_err(|why| revocation::log(&dial.principal, dial.trace, &why))
     })
 }

@@ -33,6 +33,15 @@ impl From<Box<dyn Socket>> for TargetConnection {
     }
 }
 
+/// What an open connection has reached.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Reached {
+    /// A target, with its network address if it has one.
+    Target(Option<SocketAddr>),
+    /// A listener in this process, which needs no rule in `agent.allow`.
+    Embedded,
+}
+
 /// Connects to a target, within `deadline` from `started`.
 pub(super) async fn connect_target(
     context: &ServeContext,
@@ -73,8 +82,11 @@ pub(super) async fn connect_flow(
 pub(super) async fn check_connected(
     context: &ServeContext,
     target: &Target,
-    peer: Option<SocketAddr>,
+    peer: Reached,
 ) -> Result<(), Refused> {
+    let Reached::Target(peer) = peer else {
+        return Ok(());
+    };
     if is_exposed(context, target) {
         return Ok(());
     }

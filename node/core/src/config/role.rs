@@ -6,7 +6,8 @@ use std::str::FromStr;
 use super::errors::quoted;
 
 /// The role of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum Role {
     /// Accepts agents and users.
     Proxy,

@@ -7,6 +7,7 @@ use mesh_core::link::renewal;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
+use mesh_proto::silence::LOOK_INTERVAL;
 use mesh_proto::target::Target;
 
 use super::stream::Stream;
@@ -85,5 +86,21 @@ impl Dialer {
         }
         let dialled = self.router.dial(&request, DialScope::Mesh, None).await;
         dialled.map_err(FailedDial::into_public)
+    }
+}
+
+impl Router {
+    /// Polls, because each event of the directory would wake the waiters of all agents.
+    pub(crate) async fn wait_for(&self, agent: &AgentRef) {
+        let has_hop = |name| {
+            let hops = self.hops(&name, DialScope::Mesh);
+            hops.iter().any(|hop| !hop.is_silent(&name))
+        };
+        while !self
+            .resolve(agent)
+            .is_some_and(|it| it.name().is_none_or(has_hop))
+        {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
     }
 }

@@ -45,7 +45,6 @@ pub(super) fn spawn(
         timeout_ms: new.offer.timeout_ms,
     };
     let client: Weak<dyn StreamClient> = Arc::<_>::downgrade(&new.dial) as _;
-    let peer = new.target.socket.peer_addr();
     let tasks = context.resumable.tasks.clone();
     // Boxed, because the state of an async block would contain it twice.
     let mut stream = Box::new(ServedStream {
@@ -55,7 +54,7 @@ pub(super) fn spawn(
             (tunnel, opened(ResumeAnswer::Ticket(ticket))),
             KeptBytes::new(&context.pool.budget, Some(client)),
         ),
-        entry: context.resumable.insert(ticket.id, new.dial, peer),
+        entry: context.resumable.insert(ticket.id, new.dial, new.peer),
         timeout: Duration::from_millis(ticket.timeout_ms),
         first_proxy: connection.proxy.clone(),
         connection: Some(connection),

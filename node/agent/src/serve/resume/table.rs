@@ -1,6 +1,5 @@
 //! The resumable streams of an agent by their ids, and the number of detached ones of each principal.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::LOG_TARGET;
 use crate::pool::connections::ProxyConnectionHandle;
 use crate::serve::ServedDial;
+use crate::serve::targets::Reached;
 
 /// The least time between two warnings about the limit of detached streams.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -54,7 +54,7 @@ impl ResumableStreams {
         &self,
         id: ResumeId,
         dial: Arc<ServedDial>,
-        peer: Option<SocketAddr>,
+        peer: Reached,
     ) -> Arc<StreamEntry> {
         let entry = Arc::new(StreamEntry {
             id,
@@ -146,7 +146,7 @@ pub(super) struct StreamEntry {
     id: ResumeId,
     pub(super) dial: Arc<ServedDial>,
     /// The address of the target.
-    pub(super) peer: Option<SocketAddr>,
+    pub(super) peer: Reached,
     next: Mutex<NextPath>,
     arrived: Notify,
     refusals: Notify,

@@ -17,7 +17,8 @@ pub struct TrafficQuery {
 }
 
 /// What traffic is added up by.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "snake_case")]
 pub enum TrafficGroup {
     /// The agent that serves the target.
@@ -25,10 +26,10 @@ pub enum TrafficGroup {
     /// The site, as in the config.
     Site,
     /// The listener at which the client arrived.
-    #[value(alias = "port")]
+    #[cfg_attr(feature = "clap", value(alias = "port"))]
     Ingress,
     /// The principal: a user, token, agent or cluster, or the ingress for anonymous clients.
-    #[value(alias = "principal")]
+    #[cfg_attr(feature = "clap", value(alias = "principal"))]
     User,
 }
 

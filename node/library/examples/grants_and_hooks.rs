@@ -4,14 +4,14 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::{Authority, Credentials, Kind, Request, Validity};
-use mesh_proto::grant::{Grant, Permission};
-use mesh_proto::refusal::Reason;
-use node::agent::DialerError as AgentDialerError;
-use node::app::{self, Parts};
-use node::config::{AgentConfig, ProxyConfig, Settings, WebSocketListen};
-use node::hooks::{Connected, DialInfo, Hooks};
-use node::proxy::DialerError;
+use mesh_tunnel::agent::DialerError as AgentDialerError;
+use mesh_tunnel::app::{self, Parts};
+use mesh_tunnel::certs::{Authority, Credentials, Kind, Request, Validity};
+use mesh_tunnel::config::{AgentConfig, ProxyConfig, Settings, WebSocketListen};
+use mesh_tunnel::hooks::{Connected, DialInfo, Hooks};
+use mesh_tunnel::proto::grant::{Grant, Permission};
+use mesh_tunnel::proto::refusal::Reason;
+use mesh_tunnel::proxy::DialerError;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 

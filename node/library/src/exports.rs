@@ -1,4 +1,4 @@
-//! The stable items of the crates below `node`. They are listed by name, because those crates also have items that
+//! The stable items of the internal crates. They are listed by name, because those crates also have items that
 //! are public only for each other.
 
 #![allow(deprecated, reason = "the paths are released")]
@@ -26,7 +26,10 @@ pub mod admin_api {
 
 /// The agent: dials out to proxies, and connects to the targets that they request.
 pub mod agent {
-    pub use mesh_agent::{Agent, AgentParts, DialRefused, Dialer, DialerError, StartError};
+    pub use mesh_agent::{
+        Agent, AgentParts, Caller, DialRefused, Dialer, DialerError, ListenError, Listener,
+        ServiceStream, StartError,
+    };
 
     /// Dials from this agent to targets of other agents, through one of its proxies.
     pub mod dialer {
@@ -44,17 +47,6 @@ pub mod app {
     pub use mesh_app::{
         Bound, BuildError, EnrolError, Parts, ReloadError, Runtimes, build, build_extended,
         build_with, enrol, start,
-    };
-}
-
-#[doc(hidden)]
-pub mod cli {
-    #[deprecated(since = "0.2.0", note = "renamed to `status`")]
-    pub use mesh_cli::status as inspect;
-    pub use mesh_cli::{
-        Cli, CliError, agents, as_typed, certs, client, completions, config, debug, demo, doctor,
-        drain, explain, forward, log, manual, parse, parse_with_version, print_error, run,
-        services, status, streams, tunnel,
     };
 }
 
@@ -104,11 +96,6 @@ pub mod config {
             DURATION_MAX, UnitError, format_duration, format_size, parse_duration, parse_size,
         };
     }
-}
-
-#[doc(hidden)]
-pub mod forward {
-    pub use mesh_io::forward::{ForwardError, socket, sockets, stream, tunnels};
 }
 
 /// Hooks for applications that embed a node.

@@ -4,8 +4,8 @@
 
 use std::error::Error;
 
-use node::app::{self, Parts};
-use node::config::{self, Sources};
+use mesh_tunnel::app::{self, Parts};
+use mesh_tunnel::config::{self, Sources};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main(flavor = "current_thread")]

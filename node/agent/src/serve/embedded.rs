@@ -1,0 +1,187 @@
+//! Services that an embedding application serves in the agent's own process.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use axum::extract::connect_info::Connected;
+use axum::serve::IncomingStream;
+use mesh_io::changes::Changes;
+use mesh_io::net::{Socket, delegate, pipe};
+use mesh_proto::name::{InvalidName, ServiceName};
+use mesh_proto::principal::Principal;
+use mesh_proto::refusal::Reason;
+use mesh_proto::sorted::SortedMap;
+use mesh_proto::target::Target;
+use mesh_proto::wire::{Dial, Refused, SERVICES_MAX};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::targets::is_exposed;
+use super::{ServeContext, is_own_service};
+use crate::identity::signer::sso;
+
+/// The connections that may wait for [`Listener::accept`].
+const BACKLOG: usize = 1024;
+
+type Accepted = (ServiceStream, Caller);
+
+/// Accepts the connections to one service, as for `axum::serve`. Dropping it withdraws the service.
+#[derive(Debug)]
+pub struct Listener {
+    queue: mpsc::Receiver<Accepted>,
+    changes: Changes,
+    agent_ended: CancellationToken,
+    agent: Caller,
+}
+
+/// The client of a connection. With axum, extract it as `ConnectInfo<Caller>`.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Caller {
+    /// The user, agent, ingress or cluster that has dialled.
+    pub principal: Principal,
+}
+
+/// An accepted connection. It is reset if dropped before `shutdown`, so that a partial reply never looks complete.
+#[derive(Debug)]
+pub struct ServiceStream {
+    socket: Box<dyn Socket>,
+}
+
+/// An error of [`Agent::listen`](crate::Agent::listen).
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ListenError {
+    /// The name is not valid for a service.
+    #[error(transparent)]
+    Name(#[from] InvalidName),
+    /// Another listener or service has the name.
+    #[error("this agent already has a service `{0}`: choose another name")]
+    InUse(ServiceName),
+    /// The agent cannot announce a further service.
+    #[error(
+        "an agent has at most {SERVICES_MAX} services: drop a listener, or start another agent"
+    )]
+    TooMany,
+}
+
+impl Listener {
+    pub(crate) fn open(context: &ServeContext, name: ServiceName) -> Result<Self, ListenError> {
+        let (target, others) = (Target::Service(name.clone()), context.develop.services());
+        let is_taken = is_own_service(context, &target)
+            || is_exposed(context, &target)
+            || sso::find(&context.identity, &target).is_some()
+            || others.iter().any(|other| other.name == name);
+        let mut queues = context.embedded.queues.lock();
+        queues.retain(|_, queue| !queue.is_closed());
+        if is_taken || queues.contains_key(&name) {
+            return Err(ListenError::InUse(name));
+        }
+        if queues.len() + others.len() >= SERVICES_MAX {
+            return Err(ListenError::TooMany);
+        }
+        let (sender, queue) = mpsc::channel(BACKLOG);
+        queues.insert(name, sender);
+        context.embedded.changes.notify();
+        Ok(Self {
+            queue,
+            changes: context.embedded.changes.clone(),
+            agent_ended: context.pool.cut.clone(),
+            agent: Caller {
+                principal: Principal::Agent(context.pool.name.clone()),
+            },
+        })
+    }
+
+    /// Waits for the next connection. Returns `None` when the agent has ended. Cancel-safe.
+    pub async fn accept(&mut self) -> Option<(ServiceStream, Caller)> {
+        let next = self.agent_ended.run_until_cancelled(self.queue.recv());
+        next.await?
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.queue.close();
+        self.changes.notify();
+    }
+}
+
+/// axum's listeners cannot end, so stop the server with `with_graceful_shutdown`.
+impl axum::serve::Listener for Listener {
+    type Io = ServiceStream;
+    type Addr = Caller;
+
+    async fn accept(&mut self) -> (ServiceStream, Caller) {
+        match Self::accept(self).await {
+            Some(accepted) => accepted,
+            None => std::future::pending().await,
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<Caller> {
+        Ok(self.agent.clone())
+    }
+}
+
+impl Connected<IncomingStream<'_, Listener>> for Caller {
+    fn connect_info(stream: IncomingStream<'_, Listener>) -> Self {
+        stream.remote_addr().clone()
+    }
+}
+
+impl AsyncRead for ServiceStream {
+    delegate!(socket: poll_read);
+}
+
+impl AsyncWrite for ServiceStream {
+    delegate!(socket: writes, poll_flush);
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket.set_reset_on_close(false);
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}
+
+/// The listeners of an agent.
+#[derive(Debug, Default)]
+pub(super) struct EmbeddedServices {
+    queues: Mutex<SortedMap<ServiceName, mpsc::Sender<Accepted>>>,
+    pub(super) changes: Changes,
+}
+
+impl EmbeddedServices {
+    pub(super) fn names(&self) -> Vec<ServiceName> {
+        let queues = self.queues.lock();
+        let open = queues.iter().filter(|(_, queue)| !queue.is_closed());
+        open.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns `None` if the target has no listener.
+    pub(super) fn connect(&self, dial: &Dial) -> Result<Option<Box<dyn Socket>>, Refused> {
+        let Target::Service(name) = &dial.target else {
+            return Ok(None);
+        };
+        let queues = self.queues.lock();
+        let Some(queue) = queues.get(name).filter(|queue| !queue.is_closed()) else {
+            return Ok(None);
+        };
+        let (near, socket) = pipe::pair();
+        near.set_reset_on_close(true);
+        socket.set_reset_on_close(true);
+        let principal = dial.principal.clone();
+        if queue
+            .try_send((ServiceStream { socket }, Caller { principal }))
+            .is_err()
+        {
+            let why = format!(
+                "the application does not accept the connections to `{name}` in time; try again later"
+            );
+            return Err(Refused::new(Reason::Overloaded, &why));
+        }
+        Ok(Some(near))
+    }
+}
