@@ -1,10 +1,10 @@
 # From the root of the repository: docker build --tag mesh --file deploy/docker/Dockerfile .
 
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.95.0-slim-bookworm AS build
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates musl-tools protobuf-compiler libprotobuf-dev
 # Use this image's toolchain; rust-toolchain.toml would make rustup download another one.
-ENV RUSTUP_TOOLCHAIN=1.95
+ENV RUSTUP_TOOLCHAIN=1.95.0
 WORKDIR /src
 COPY . .
 # The commit that `mesh --version` shows; the context has no .git.

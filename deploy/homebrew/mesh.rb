@@ -24,7 +24,8 @@ class Mesh < Formula
 
   def caveats
     <<~TEXT
-      The service runs the agent that #{etc}/mesh/agent.toml configures.
+      To start an agent at boot, run `sudo mesh setup agent`. The one of `brew services`, which
+      #{etc}/mesh/agent.toml configures, cannot reach the local network since macOS 15.
       #{opt_prefix}/share/doc/mesh/docs/start/install.md has an example.
     TEXT
   end

@@ -7,7 +7,7 @@ pub(crate) mod kubernetes;
 pub(crate) mod manual;
 mod notify;
 mod renewal;
-mod sources;
+pub(crate) mod sources;
 pub(crate) mod systemd;
 pub(crate) mod upgrade;
 mod volume;

@@ -42,7 +42,15 @@ fn release_without_a_rust_target_fails_and_leaves_no_files() -> Result {
     let (bin, target) = (dir.path().join("bin"), dir.path().join("target"));
     fs::create_dir(&bin)?;
     // A toolchain without targets. The other programs only have to exist.
-    for program in ["rustc", "rustup", "cargo", "jq", "musl-gcc", "qemu-aarch64"] {
+    for program in [
+        "rustc",
+        "rustup",
+        "cargo",
+        "jq",
+        "musl-gcc",
+        "qemu-aarch64",
+        "rpmbuild",
+    ] {
         manual::program(&bin.join(program), "#!/bin/sh\nexit 1\n")?;
     }
     fs::create_dir_all(target.join("dist"))?;

@@ -1,6 +1,7 @@
 //! The crates as `cargo package` writes them.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
@@ -8,10 +9,8 @@ use mesh_harness::programs::{self, must_finish};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-/// Each package contains all files that its sources include.
-#[test]
-fn packages_contain_included_files() -> Result {
-    let dir = tempfile::tempdir()?;
+/// Packages the crates below `dir`, and returns the name and the unpacked directory of each.
+pub(crate) fn unpacked_crates(dir: &Path) -> Result<Vec<(String, PathBuf)>> {
     must_finish(
         programs::cargo()
             .current_dir(ROOT)
@@ -30,20 +29,31 @@ fn packages_contain_included_files() -> Result {
             // Otherwise cargo asks the registry, for each crate, which dependencies were yanked.
             .arg("--offline")
             .args(["--no-verify", "--allow-dirty", "--quiet", "--target-dir"])
-            .arg(dir.path()),
+            .arg(dir),
     )?;
+    let unpack = |name: String| {
+        let stem = format!("{name}-{}", env!("CARGO_PKG_VERSION"));
+        let mut tar = programs::command("tar")?;
+        // With the fixed times of a package, cargo would reuse the build of earlier sources.
+        must_finish(tar.current_dir(dir).args([
+            "--touch",
+            "-xf",
+            &format!("package/{stem}.crate"),
+        ]))?;
+        Ok((name, dir.join(stem)))
+    };
+    programs::product_crates()?
+        .into_iter()
+        .map(unpack)
+        .collect()
+}
+
+/// Each package contains all files that its sources include.
+#[test]
+fn packages_contain_included_files() -> Result {
+    let dir = tempfile::tempdir()?;
     let mut included = 0;
-    for name in programs::product_crates()? {
-        let package = dir
-            .path()
-            .join(format!("package/{name}-{}", env!("CARGO_PKG_VERSION")));
-        must_finish(
-            programs::command("tar")?
-                .arg("-xf")
-                .arg(package.with_file_name(format!("{name}-{}.crate", env!("CARGO_PKG_VERSION"))))
-                .arg("-C")
-                .arg(dir.path().join("package")),
-        )?;
+    for (_, package) in unpacked_crates(dir.path())? {
         let mut remaining = vec![package.join("src")];
         while let Some(path) = remaining.pop() {
             if path.is_dir() {

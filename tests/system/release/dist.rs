@@ -23,10 +23,14 @@ pub(crate) fn package() -> Result<PathBuf> {
 
 /// A directory with the contents of the archive for this CPU.
 pub(crate) fn unpack_archive() -> Result<TempDir> {
+    unpack_archive_for(std::env::consts::ARCH)
+}
+
+pub(crate) fn unpack_archive_for(cpu: &str) -> Result<TempDir> {
     let dir = tempfile::Builder::new().prefix("mesh-archive-").tempdir()?;
     run(command("tar")?
         .args(["--extract", "--strip-components=1", "--file"])
-        .arg(file(&format!("-linux-{}.tar.gz", std::env::consts::ARCH))?)
+        .arg(file(&format!("-linux-{cpu}.tar.gz"))?)
         .current_dir(dir.path()))?
     .must()?;
     Ok(dir)

@@ -8,14 +8,16 @@ use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::binary::{Process, free_port};
 use mesh_harness::programs::{command, must_finish, run};
+use mesh_harness::services::echoes;
 
 use crate::release::containers::{USER, contained};
 use crate::release::dist;
+use crate::release::relay::Relay;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy");
 
-#[cfg_attr(feature = "release", test)]
-fn the_published_chart_names_an_image_that_runs() -> Result {
+#[cfg_attr(feature = "release", tokio::test)]
+async fn the_published_chart_names_an_image_that_runs() -> Result {
     let (dir, address) = (tempfile::tempdir()?, free_port()?);
     let config = format!(
         "{{ version: 0.1, http: {{ addr: '{address}' }}, storage: {{ filesystem: {{ rootdirectory: store }} }} }}"
@@ -50,7 +52,14 @@ fn the_published_chart_names_an_image_that_runs() -> Result {
     }
     let args = ["/usr/bin/mesh", "demo", "--check"].map(str::to_owned);
     run(&mut contained(&root, &[].into(), &args)?)?.must()?;
-    Ok(())
+
+    let mut relay = Relay::start().await?;
+    relay
+        .variables
+        .insert("MESH__AGENT__STATE_DIR".into(), "/var/lib/mesh".into());
+    let _agent = Process::spawn(contained(&root, &relay.variables, &args[..1])?)?;
+    relay.proxy.wait_for_log("agent connected")?;
+    echoes(relay.port, b"with variables alone").await
 }
 
 #[test]

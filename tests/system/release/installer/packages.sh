@@ -1,0 +1,31 @@
+#!/bin/sh
+for _ in 1 2; do
+    curl -fsS "$MESH_RELEASE_URL/install.sh" | sh
+done
+dpkg-query --search /usr/lib/mesh/node
+dpkg --purge mesh
+userdel mesh
+
+# Makes this a host of RPM, whose database has the programs that are already here.
+rm /usr/bin/apt-get
+printf '%s\n' 'Name: rpm' 'Version: 1' 'Release: 1' 'Summary: Base' 'License: MIT' \
+    'Provides: /bin/sh, /usr/bin/cmp, /usr/bin/systemd-sysusers, system-release' %description %files >base.spec
+rpmbuild -bb --quiet --define '_topdir /tmp/base' base.spec
+rpm --install base/RPMS/*/*.rpm
+for _ in 1 2; do
+    curl -fsS "$MESH_RELEASE_URL/install.sh" | sh
+done
+rpm --verify mesh
+mesh setup cluster 127.0.0.1 --cluster example.com
+process=$(systemctl show -P MainPID mesh@proxy-1)
+
+# This runs the scripts of an upgrade.
+rpm --reinstall release/*."$(uname -m)".rpm
+[ "$(systemctl show -P MainPID mesh@proxy-1)" = "$process" ]
+tar -xzf release/*-linux-"$(uname -m)".tar.gz
+cmp mesh-*/mesh /usr/bin/mesh
+fails 'the package mesh is installed' mesh-*/deploy/install mesh-*/mesh
+rpm --erase mesh
+fails inactive systemctl is-active mesh@proxy-1
+[ ! -e /usr/lib/mesh ]
+[ -f /etc/mesh/proxy-1.toml ]
