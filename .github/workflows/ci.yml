@@ -4,13 +4,19 @@ on:
   push:
     branches: [main]
   pull_request:
-  # New advisories and new compilers arrive without a commit.
+  # New advisories arrive without a commit.
   schedule:
     - cron: "17 4 * * 1"
   workflow_dispatch:
+  # For publish.yml, whose event is a push.
+  workflow_call:
 
 permissions:
   contents: read
+
+env:
+  # Overrides rust-toolchain.toml, because each newer compiler has new warnings.
+  RUSTUP_TOOLCHAIN: 1.95.0
 
 concurrency:
   group: ci-${{ github.event_name }}-${{ github.ref }}
@@ -20,7 +26,7 @@ jobs:
   checks:
     if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
         with:
@@ -36,13 +42,14 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && sudo apt-get install -y protobuf-compiler libprotobuf-dev
       - run: cargo doc --locked --workspace --all-features --no-deps --document-private-items
         env:
           RUSTDOCFLAGS: -Dwarnings
       - run: cargo check --locked --package node --no-default-features
+      - run: cargo check --locked --package mesh-tunnel
 
   dependencies:
     runs-on: ubuntu-24.04
@@ -52,6 +59,8 @@ jobs:
         with:
           persist-credentials: false
       - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          rust-version: 1.95.0
 
   # The following jobs replace `checks` each week. Together they run what `MESH_TEST_DEPTH=full .ci/run` does, except for the
   # lints of scripts and workflows, whose results change only with a commit.
@@ -63,7 +72,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
         with:
           components: rustfmt, clippy
       - run: sudo apt-get update && sudo apt-get install -y protobuf-compiler libprotobuf-dev

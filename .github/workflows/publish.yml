@@ -7,6 +7,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # Overrides rust-toolchain.toml, because each newer compiler has new warnings.
+  RUSTUP_TOOLCHAIN: 1.95.0
+
 jobs:
   # Finds a wrong tag before the builds, which take hours.
   version:
@@ -17,6 +21,10 @@ jobs:
         with:
           persist-credentials: false
       - run: deploy/notes "$GITHUB_REF_NAME"
+
+  checks:
+    needs: version
+    uses: ./.github/workflows/ci.yml
 
   packages:
     needs: version
@@ -37,12 +45,12 @@ jobs:
           persist-credentials: false
       - uses: actions/configure-pages@v5
         id: pages
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
       - uses: taiki-e/install-action@v2
         with:
           tool: mdbook@0.5.2
       - run: sudo apt-get update && sudo apt-get install -y protobuf-compiler libprotobuf-dev
-      - run: cargo doc --locked --no-deps --lib -p node -p certs -p mesh-proto --features node/etcd
+      - run: cargo doc --locked --no-deps --lib -p mesh-tunnel -p node -p certs -p mesh-proto --features node/etcd
       - run: deploy/manual/build --api target/doc --ref "$GITHUB_REF_NAME" --base "$BASE_PATH"
         env:
           BASE_PATH: ${{ steps.pages.outputs.base_path }}
@@ -54,7 +62,9 @@ jobs:
 
   # Only the following jobs may write, and they compile and test nothing.
   publish:
-    needs: packages
+    needs: [checks, packages]
+    # `packages` also fails with its jobs for Windows or macOS. The artifact `dist` exists only if that for Linux has passed.
+    if: ${{ !cancelled() && needs.checks.result == 'success' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -70,6 +80,14 @@ jobs:
         with:
           name: dist
           path: target/dist
+      # Unlike a name, a pattern may match nothing.
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: tested-windows
+          merge-multiple: true
+          path: target/dist
+      - run: find . -name '*.zip' -printf '%P\0' | xargs --null --no-run-if-empty sha256sum >>SHA256SUMS
+        working-directory: target/dist
       # The runner's image has buildah, helm and gh. A second run must not replace the image of a complete release.
       - run: test "$(gh release view "$GITHUB_REF_NAME" --json isDraft --jq .isDraft)" != false
       - run: sudo buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
@@ -88,6 +106,7 @@ jobs:
 
   site:
     needs: [manual, publish]
+    if: ${{ !cancelled() && needs.manual.result == 'success' && needs.publish.result == 'success' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

@@ -22,6 +22,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # Overrides rust-toolchain.toml, because each newer compiler has new warnings.
+  RUSTUP_TOOLCHAIN: 1.95.0
+
 concurrency:
   group: release-checks-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
@@ -43,7 +47,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
       - run: cargo build --locked --release --package node --bin mesh --target "$CPU-apple-darwin"
       - run: mkdir -p "programs/$CPU" && cp "target/$CPU-apple-darwin/release/mesh" "programs/$CPU"
       - name: Check that it needs only libraries of macOS
@@ -51,6 +55,8 @@ jobs:
           otool -L "programs/$CPU/mesh" | tee libraries.txt
           test -z "$(tail -n +2 libraries.txt | grep -Ev '^[[:space:]]+/(usr/lib|System/Library)/')"
       - run: '"programs/$CPU/mesh" demo --check'
+      # deploy/release would refuse a program without this text, and then build nothing for Linux.
+      - run: LC_ALL=C grep -qaF "$("programs/$CPU/mesh" --version | cut -d ' ' -f 2) (${GITHUB_SHA:0:12}" "programs/$CPU/mesh"
       - uses: actions/upload-artifact@v4
         with:
           name: macos-${{ matrix.cpu }}
@@ -60,13 +66,17 @@ jobs:
 
   release:
     needs: macos
+    # A Mac that has failed withholds only its own files.
+    if: ${{ !cancelled() }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     env:
+      # Published programs have the standard library of rustup.
+      MESH_BUILD_STD: ""
       # The maintainer of the Debian packages.
       DEBFULLNAME: ${{ vars.DEBFULLNAME }}
       DEBEMAIL: ${{ vars.DEBEMAIL }}
-      # The Homebrew formula downloads from the releases of this repository.
+      # install.sh and the Homebrew formula download from the releases of this repository.
       MESH_REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
     steps:
       - uses: actions/checkout@v5
@@ -82,11 +92,11 @@ jobs:
         with:
           pattern: macos-*
           merge-multiple: true
-          path: /tmp/macos
+          path: programs
       - uses: ./.github/actions/as-root
         with:
           run: tests/release/run
-          arguments: --macos /tmp/macos
+          arguments: --arch x86_64 --arch aarch64 --arch arm ${{ hashFiles('programs/*/mesh') && '--macos programs' || '' }}
       - uses: actions/upload-artifact@v4
         with:
           name: dist
@@ -94,9 +104,27 @@ jobs:
           if-no-files-found: error
           retention-days: 7
 
+  windows-archive:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - run: sudo apt-get update && sudo apt-get install -y gcc-mingw-w64-x86-64 nasm zip
+      - run: deploy/release --windows
+      - uses: actions/upload-artifact@v4
+        with:
+          name: built-windows
+          path: target/dist
+          if-no-files-found: error
+          retention-days: 7
+
   # What Wine cannot show. The proxy is the release's static binary, in WSL 2.
   windows:
-    needs: release
+    needs: [release, windows-archive]
+    if: ${{ !cancelled() && needs.release.result == 'success' && needs.windows-archive.result == 'success' }}
     runs-on: windows-2025
     timeout-minutes: 30
     steps:
@@ -107,6 +135,11 @@ jobs:
         with:
           name: dist
           path: target/dist
+      # Its checksums replace those for Linux.
+      - uses: actions/download-artifact@v4
+        with:
+          name: built-windows
+          path: target/dist
       - uses: Vampire/setup-wsl@v7
         with:
           distribution: Debian-13
@@ -114,3 +147,9 @@ jobs:
           additional-packages: openssh-server
       - run: tests/windows/runner.ps1 -Dist target/dist
         shell: pwsh
+      - uses: actions/upload-artifact@v4
+        with:
+          name: tested-windows
+          path: target/dist/*.zip
+          if-no-files-found: error
+          retention-days: 7

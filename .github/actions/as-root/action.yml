@@ -12,7 +12,7 @@ inputs:
 runs:
   using: composite
   steps:
-    - uses: dtolnay/rust-toolchain@stable
+    - uses: dtolnay/rust-toolchain@1.95.0
       with:
         components: rustfmt, clippy
     - uses: taiki-e/install-action@v2
