@@ -9,7 +9,7 @@ use mesh_proto::sorted::{SortedMap, SortedSet};
 
 pub use self::rules::AccessRules;
 
-/// Lines with tabs between their fields: `had` and an entrance, or `rule`, a subject and the fields of a [`Rule`].
+/// Lines with tabs between their fields: `had` and an entrance, or `rule`, a subject and the fields of a `Rule`.
 /// It is empty if the proxy takes no part in the comparison.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct AccessSummary(pub String);
