@@ -108,7 +108,7 @@ pub(super) struct Bbr {
     /// The window, and what it would be without a drain.
     window: u64,
     full_window: f64,
-    /// Bytes per second. Without it, only quinn paces.
+    /// Bytes per second. Without it, the window determines the pace.
     pace: Option<f64>,
     path: PathModel,
     /// The ACK frame that quinn is reporting, packet by packet.
@@ -119,6 +119,8 @@ pub(super) struct Bbr {
     /// Since when all packets have been late, and their bytes.
     late: Option<(Instant, u64)>,
     search: Option<Search>,
+    /// The rounds since the last one of a search.
+    settled_rounds: u8,
     /// The rounds since the last probe began, and since the last congestion.
     cycle_rounds: u8,
     calm_rounds: u8,
@@ -167,6 +169,7 @@ impl Bbr {
             is_busy: false,
             late: None,
             search: Some(Search::default()),
+            settled_rounds: 0,
             cycle_rounds: 0,
             calm_rounds: CALM_ROUNDS,
             ceiling: Ceiling::new(now),
@@ -283,6 +286,10 @@ impl Bbr {
         // A drain lowers the rate on purpose, so its rounds show little.
         let has_drained = self.path.has_drained_since(round.began);
         self.is_busy = !round.is_app_limited;
+        self.settled_rounds = match self.search {
+            Some(_) => 0,
+            None => self.settled_rounds.saturating_add(1),
+        };
         if self.is_busy && !has_drained {
             self.path.add_rate(rate);
             if self.late.is_none() {
@@ -353,9 +360,12 @@ impl Bbr {
             self.path.set_rate((gain * rate).max(least));
             (self.excess_loss, self.had_heavy_loss, self.search) = (0.0, true, None);
         }
+        // A search overflows a queue by itself, and its last losses show in the round after it.
+        let is_settled = self.settled_rounds > 1;
         // In a queue that is deeper than the surplus, the window already leaves room.
         let window = self.steady_window();
-        if has_overflowed && self.path.bytes_in(round.quickest) < LOW_CEILING * window {
+        if is_settled && has_overflowed && self.path.bytes_in(round.quickest) < LOW_CEILING * window
+        {
             self.ceiling.lower(now, window.min(self.full_window));
         } else {
             let is_random = lost > 0.0 && !is_heavy && !self.path.has_queue(round.quickest);

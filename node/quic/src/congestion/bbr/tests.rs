@@ -183,3 +183,19 @@ fn a_burst_of_losses_in_a_short_response_keeps_the_rate() {
     }
     assert_eq!(capacity(&bbr), CAPACITY);
 }
+
+#[test]
+fn the_overflow_of_a_search_sets_no_ceiling() {
+    let (mut bbr, mut now) = settled();
+    for round in 0..7 {
+        if round == 4 {
+            bbr.search = Some(Search::default());
+            bbr.on_congestion_event(now, now, false, CAPACITY / 2 * MTU);
+        }
+        send(&mut bbr, &mut now, CAPACITY * 120 / 100, false);
+    }
+    assert!(
+        bbr.search.is_none() && bbr.ceiling.bytes().is_infinite(),
+        "{bbr:?}"
+    );
+}
