@@ -3,11 +3,13 @@
 //! - If packets are large, the window holds at least a few of them.
 //! - The window is limited to what the path can carry and a small surplus. More data would wait in the peer's socket
 //!   buffer and delay everything behind it.
+//! - A probe of the MTU takes no room from data. On loopback, it is larger than the first window.
 //! - The close of a connection and probes of a silent peer are sent immediately, even if the window is full.
 
 mod bbr;
 mod quality;
 mod rate;
+mod window;
 
 use std::any::Any;
 use std::sync::Arc;
@@ -21,6 +23,7 @@ use quinn_proto::RttEstimator;
 use self::bbr::Bbr;
 use self::quality::QualityMeter;
 use self::rate::DeliveryRate;
+pub(super) use self::window::SendWindow;
 
 /// Minimum window in packets, for packets larger than those of Ethernet. RFC 9002, section 7.2 recommends two, but
 /// assumes that ten packets fit into the initial window. quinn sends a packet only if another one would fit after it,
@@ -94,42 +97,6 @@ pub(super) fn set_yielding(controller: &dyn Controller, small_writes: u8) {
     }
 }
 
-/// Returns the bytes per second at which the driver must send, if the controller has such a limit.
-pub(super) fn pacing_rate(controller: &dyn Controller) -> Option<f64> {
-    let bits_per_second = controller.metrics().pacing_rate?;
-    Some(bits_per_second as f64 / 8.0)
-}
-
-/// Returns the bytes that certainly fit into the window. With [`Unlimited`], they are unknown, and it returns 0.
-pub(super) fn window_room(controller: &dyn Controller) -> u64 {
-    signals(controller).map_or(0, |signals| {
-        let in_flight = signals.in_flight.load(Ordering::Relaxed);
-        controller.window().saturating_sub(in_flight)
-    })
-}
-
-/// Shows why `poll_transmit` returned no packet. quinn-proto asks for the window only if it has something to send.
-pub(super) struct Demand(Option<Arc<Signals>>);
-
-impl Demand {
-    pub(super) fn of(controller: &dyn Controller) -> Self {
-        Self(signals(controller))
-    }
-
-    /// Call this before `poll_transmit`.
-    pub(super) fn clear(&self) {
-        if let Some(signals) = &self.0 {
-            signals.was_asked.store(false, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns whether the window or pacing has held a packet back. [`Unlimited`] never does.
-    pub(super) fn exists(&self) -> bool {
-        let signals = self.0.as_ref();
-        signals.is_some_and(|signals| signals.was_asked.load(Ordering::Relaxed))
-    }
-}
-
 /// Returns how many ACK frames have acknowledged new packets, or `None` for [`Unlimited`].
 pub(super) fn acknowledgements(controller: &dyn Controller) -> Option<u64> {
     signals(controller).map(|signals| signals.acknowledgements.load(Ordering::Relaxed))
@@ -174,7 +141,10 @@ struct Signals {
     acknowledgements: AtomicU64,
     /// The bytes in flight at the last ACK frame, and all that were sent since.
     in_flight: AtomicU64,
-    /// See [`Demand`].
+    /// The size of a probe of the MTU that is in flight, and the number of the packet before it.
+    probe_bytes: AtomicU64,
+    before_probe: AtomicU64,
+    /// Whether the controller was asked for its window.
     was_asked: AtomicBool,
 }
 
@@ -290,6 +260,11 @@ impl Governor {
 impl Controller for Governor {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         self.signals.in_flight.fetch_add(bytes, Ordering::Relaxed);
+        if self.signals.probe_bytes.load(Ordering::Relaxed) == 0 {
+            self.signals
+                .before_probe
+                .store(last_packet_number, Ordering::Relaxed);
+        }
         self.inner.on_sent(now, bytes, last_packet_number);
     }
 
@@ -322,6 +297,9 @@ impl Controller for Governor {
             .acknowledgements
             .fetch_add(1, Ordering::Relaxed);
         self.signals.in_flight.store(in_flight, Ordering::Relaxed);
+        if largest_packet_num_acked > Some(self.signals.before_probe.load(Ordering::Relaxed)) {
+            self.signals.probe_bytes.store(0, Ordering::Relaxed);
+        }
         self.quality.end_acks(now, in_flight, app_limited);
         self.inner
             .on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
@@ -354,7 +332,8 @@ impl Controller for Governor {
         } else {
             0
         };
-        self.inner.window().min(self.window_max()).max(least)
+        let probe = self.signals.probe_bytes.load(Ordering::Relaxed);
+        self.inner.window().min(self.window_max()).max(least) + probe
     }
 
     fn metrics(&self) -> ControllerMetrics {

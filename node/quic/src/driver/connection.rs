@@ -25,13 +25,14 @@ pub(crate) use self::handle::WeakConnection;
 use super::flows::Flows;
 use super::lanes::Lanes;
 use super::order::Sequencer;
-use super::pacer::{Arrears, Pacer};
+use super::pacer::Pacer;
 use super::queue::{Queue, Queued};
 use super::room::{BlockedWriter, SendRoom};
 use super::schedule::SendSchedule;
 use super::silence::{Silence, carries_traffic};
 use super::tail::{Tail, reason};
 use super::transmit::Unsent;
+use crate::congestion::SendWindow;
 use crate::session::PacketNumbers;
 
 /// A value for each stream.
@@ -90,7 +91,7 @@ pub(super) struct State {
     pub(super) pacer: Pacer,
     numbers: Arc<PacketNumbers>,
     pub(super) order: Sequencer<ConnectionEvent>,
-    pub(super) arrears: Arrears,
+    pub(super) window: SendWindow,
     /// When the last packet arrived.
     pub(super) last_received: Instant,
     pub(super) silence: Silence,
@@ -137,7 +138,7 @@ impl ConnectionInner {
                 pacer: Pacer::new(runtime.now()),
                 numbers,
                 order: Sequencer::new(),
-                arrears: Arrears::default(),
+                window: SendWindow::default(),
                 last_received: runtime.now(),
                 silence,
                 scheduled: None,

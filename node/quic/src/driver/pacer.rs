@@ -1,21 +1,18 @@
 //! Spreads the packets of a connection over time, at the rate of its congestion controller.
 //!
-//! quinn-proto derives its own pace from the window, and sends ten packets or more at once. That overflows short queues.
-//! It also sends no acknowledgement while the window holds data back, so a full window slows the other direction down.
-//!
-//! Nor does it make up for a late turn: it keeps the data of 2 ms at most. A thread that often waits for a CPU could then
-//! never exceed its present rate. [`Arrears`] are the bytes that pass it after such a wait.
+//! This replaces the pacer of quinn-proto, which [`SendWindow`](crate::congestion::SendWindow) turns off. That one
+//! ignores the controller's rate, and always sends ten packets or more at once, which overflows short queues. Nor does it
+//! make up for a late turn, so a thread that often waits for a CPU could never exceed its present rate.
 //!
 //! Windows' timers fire up to 15.6 ms late, so a short reply would wait for one. [`TimerDelays`] detects such timers, and
-//! both pacers then pass the data of that time at once.
+//! the data of that time then leaves at once.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use quinn_proto::Connection;
 
-use super::schedule::FAST_RTT_MAX;
-use crate::congestion::{PACING_WAIT_MAX, window_room};
+use crate::congestion::PACING_WAIT_MAX;
 
 /// After a pause, the data of this time may leave at once. Timers have a resolution of a millisecond.
 const BURST_TIME: Duration = Duration::from_millis(1);
@@ -23,14 +20,13 @@ const BURST_TIME: Duration = Duration::from_millis(1);
 /// A late turn makes up for at most this time.
 const CATCH_UP_MAX: Duration = Duration::from_millis(25);
 
-/// A turn is late if a timer has been due for longer than this.
-const LATE_MIN: Duration = Duration::from_millis(2);
-
 /// tokio and the kernel each round a timer up to a millisecond. Delays above this range come from a busy CPU.
 const COARSE: Range<Duration> = Duration::from_millis(3)..Duration::from_millis(20);
 
-/// The windows that quinn-proto's pacer passes in a round trip.
+/// While the controller has no rate, so many windows leave in a round trip, and so many packets may follow one at once
+/// (RFC 9002, section 7.7).
 const WINDOWS_PER_RTT: f64 = 1.25;
+const WINDOW_BURST_PACKETS: f64 = 9.0;
 
 /// Shorter packets cause no wait, because most are acknowledgements for the other direction. Only the window limits
 /// those with data.
@@ -63,97 +59,92 @@ impl TimerDelays {
     }
 }
 
-/// Decides how many packets may leave. Rates are in bytes per second, and `None` is no limit.
+/// How fast a connection may send.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pace {
+    bytes_per_second: f64,
+    /// The bytes that may follow the first packet after a pause.
+    burst_bytes: f64,
+    mtu: f64,
+}
+
+impl Pace {
+    /// `timer_delay` is [`TimerDelays::usual`].
+    pub(super) fn of(proto: &Connection, timer_delay: Duration) -> Self {
+        let (controller, mtu) = (proto.congestion_state(), f64::from(proto.current_mtu()));
+        if let Some(bits_per_second) = controller.metrics().pacing_rate {
+            return Self::new(bits_per_second as f64 / 8.0, mtu, timer_delay);
+        }
+        let rtt = proto.rtt().max(Duration::from_micros(1));
+        let rate = WINDOWS_PER_RTT * controller.window() as f64 / rtt.as_secs_f64();
+        let mut pace = Self::new(rate, mtu, timer_delay);
+        // The window limits this sender, so it must not lose room that a batch of acknowledgements has freed.
+        pace.burst_bytes =
+            (pace.burst_bytes + rate * BURST_TIME.as_secs_f64()).max(WINDOW_BURST_PACKETS * mtu);
+        pace
+    }
+
+    fn new(bytes_per_second: f64, mtu: f64, timer_delay: Duration) -> Self {
+        Self {
+            bytes_per_second: bytes_per_second.max(mtu / PACING_WAIT_MAX.as_secs_f64()),
+            burst_bytes: bytes_per_second * (BURST_TIME + timer_delay).as_secs_f64(),
+            mtu,
+        }
+    }
+}
+
+/// Decides how many packets may leave.
 #[derive(Debug)]
 pub(super) struct Pacer {
-    /// When the next packet may leave.
-    next: Instant,
+    /// The bytes that were due at `counted_at`. A packet may leave unless they are negative.
+    credit: f64,
+    counted_at: Instant,
     /// Whether quinn-proto may have further packets. A turn that comes late then makes up for the lost time.
     has_backlog: bool,
-    is_waiting: bool,
-    /// See [`TimerDelays::usual`].
-    pub(super) timer_delay: Duration,
+    due: Option<Instant>,
 }
 
 impl Pacer {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
-            next: now,
+            credit: f64::INFINITY,
+            counted_at: now,
             has_backlog: false,
-            is_waiting: false,
-            timer_delay: Duration::ZERO,
+            due: None,
         }
     }
 
-    /// Returns how many packets of `mtu` bytes may leave now.
-    pub(super) fn packets(&mut self, now: Instant, rate: Option<f64>, mtu: u16) -> usize {
-        self.is_waiting = rate.is_some() && now < self.next;
-        let Some(rate) = rate else {
-            self.next = now;
-            return usize::MAX;
-        };
-        if self.is_waiting {
-            return 0;
-        }
+    /// Returns how many packets may leave now.
+    pub(super) fn packets(&mut self, now: Instant, pace: Pace) -> usize {
+        let bytes_in = |time: Duration| pace.bytes_per_second * time.as_secs_f64();
         let credit_max = if self.has_backlog {
-            CATCH_UP_MAX
+            pace.burst_bytes.max(bytes_in(CATCH_UP_MAX))
         } else {
-            BURST_TIME + self.timer_delay
+            pace.burst_bytes
         };
-        let credit = (now - self.next).min(credit_max);
-        self.next = now - credit;
-        (1.0 + rate * credit.as_secs_f64() / f64::from(mtu)) as usize
+        let earned = bytes_in(now.saturating_duration_since(self.counted_at));
+        self.credit = (self.credit + earned).min(credit_max).max(-pace.mtu);
+        self.counted_at = now;
+        // Whole bytes, so that no error of rounding remains at the time that is due.
+        let packets = (1.0 + self.credit.round() / pace.mtu) as usize;
+        self.due = (packets == 0).then(|| {
+            let nanos = (-1e9 * self.credit / pace.bytes_per_second).ceil();
+            now + Duration::from_nanos(nanos as u64)
+        });
+        packets
     }
 
     /// Records what quinn-proto has sent of them: 0 bytes if it has no data, or its window is full.
-    pub(super) fn sent(&mut self, bytes: usize, rate: Option<f64>) {
+    pub(super) fn sent(&mut self, bytes: usize) {
         self.has_backlog = bytes > 0;
-        if let Some(rate) = rate.filter(|_| bytes >= PACED_BYTES_MIN) {
-            self.next +=
-                Duration::from_secs_f64((bytes as f64 / rate).min(PACING_WAIT_MAX.as_secs_f64()));
+        if bytes >= PACED_BYTES_MIN {
+            self.credit -= bytes as f64;
         }
     }
 
     /// Returns when the connection must continue, if it waits.
-    pub(super) fn due(&self) -> Option<Instant> {
-        self.is_waiting.then_some(self.next)
-    }
-}
-
-/// The bytes that quinn-proto's pacer would have passed while the thread did not run.
-#[derive(Debug, Default)]
-pub(super) struct Arrears {
-    bytes: u64,
-}
-
-impl Arrears {
-    /// Begins a turn that comes `delay` after its timer.
-    pub(super) fn begin_turn(&mut self, delay: Duration, proto: &Connection) {
-        // On a short path, the data of 2 ms is much of the window.
-        if delay > LATE_MIN && proto.min_rtt() > FAST_RTT_MAX {
-            let rtt = proto.rtt().max(delay);
-            let windows = WINDOWS_PER_RTT * delay.min(CATCH_UP_MAX).div_duration_f64(rtt);
-            self.bytes = (windows * proto.congestion_state().window() as f64) as u64;
-        }
-        if self.bytes > 0 {
-            self.bytes = self.bytes.min(window_room(proto.congestion_state()));
-        }
-    }
-
-    /// Takes a batch of up to `packets` from the arrears, and returns its size. It fits into the window.
-    pub(super) fn take(&mut self, packets: usize, mtu: u16) -> Option<usize> {
-        let mtu = u64::from(mtu).max(1);
-        let packets = (self.bytes / mtu).min(packets as u64);
-        self.bytes -= packets * mtu;
-        if packets == 0 {
-            self.clear();
-        }
-        (packets > 0).then_some(packets as usize)
-    }
-
-    /// Ends the arrears, because the sender has caught up.
-    pub(super) const fn clear(&mut self) {
-        self.bytes = 0;
+    pub(super) const fn due(&self) -> Option<Instant> {
+        self.due
     }
 }
 
@@ -162,10 +153,14 @@ mod tests {
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
-    const MTU: u16 = 1_000;
+    const MTU: f64 = 1_000.0;
 
     /// Ten packets in a millisecond.
-    const RATE: Option<f64> = Some(1e7);
+    const RATE: f64 = 1e7;
+
+    fn pace(rate: f64) -> Pace {
+        Pace::new(rate, MTU, Duration::ZERO)
+    }
 
     fn pacer() -> (Pacer, Instant) {
         let now = tokio::time::Instant::now().into_std();
@@ -173,10 +168,10 @@ mod tests {
     }
 
     /// Sends all packets that may leave, and returns their number.
-    fn turn(pacer: &mut Pacer, now: Instant, rate: Option<f64>) -> usize {
+    fn turn(pacer: &mut Pacer, now: Instant, pace: Pace) -> usize {
         let mut sent = 0;
-        while let packets @ 1.. = pacer.packets(now, rate, MTU) {
-            pacer.sent(packets * usize::from(MTU), rate);
+        while let packets @ 1.. = pacer.packets(now, pace) {
+            pacer.sent(packets * MTU as usize);
             sent += packets;
         }
         sent
@@ -187,17 +182,17 @@ mod tests {
         for millis in [1, 2, 20] {
             let (mut pacer, start) = pacer();
             let times = (0..=100).step_by(millis).map(|millis| start + millis * MS);
-            let sent: usize = times.map(|now| turn(&mut pacer, now, RATE)).sum();
-            assert_eq!(sent, 1_001, "every {millis} ms");
+            let sent: usize = times.map(|now| turn(&mut pacer, now, pace(RATE))).sum();
+            assert_eq!(sent, 11 + 1_000, "every {millis} ms");
         }
     }
 
     #[test]
     fn a_pause_permits_only_a_short_burst() {
         let (mut pacer, now) = pacer();
-        turn(&mut pacer, now, RATE);
-        pacer.sent(0, RATE);
-        assert_eq!(turn(&mut pacer, now + 1_000 * MS, RATE), 11);
+        turn(&mut pacer, now, pace(RATE));
+        pacer.sent(0);
+        assert_eq!(turn(&mut pacer, now + 1_000 * MS, pace(RATE)), 11);
     }
 
     #[test]
@@ -212,9 +207,9 @@ mod tests {
             for delay in millis {
                 delays.record(delay * MS);
             }
-            pacer.timer_delay = delays.usual();
+            let pace = Pace::new(RATE, MTU, delays.usual());
             assert_eq!(
-                turn(&mut pacer, now + 1_000 * MS, RATE),
+                turn(&mut pacer, now + 1_000 * MS, pace),
                 burst,
                 "{millis:?}"
             );
@@ -222,18 +217,19 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_is_bounded_and_ends_with_the_limit() {
+    fn the_wait_is_bounded_and_follows_the_rate() {
         let (mut pacer, now) = pacer();
-        assert_eq!(turn(&mut pacer, now, Some(0.0)), 1);
+        assert_eq!(turn(&mut pacer, now, pace(0.0)), 1);
         assert_eq!(pacer.due(), Some(now + PACING_WAIT_MAX));
-        assert_eq!(pacer.packets(now, None, MTU), usize::MAX);
+        assert_eq!(pacer.packets(now + MS, pace(RATE)), 10);
         assert_eq!(pacer.due(), None);
     }
 
     #[test]
     fn acknowledgements_cause_no_wait() {
         let (mut pacer, now) = pacer();
-        pacer.sent(50, Some(100.0));
-        assert_eq!(pacer.packets(now, Some(100.0), MTU), 1);
+        pacer.packets(now, pace(100.0));
+        pacer.sent(50);
+        assert_eq!(pacer.packets(now, pace(100.0)), 1);
     }
 }

@@ -1,12 +1,14 @@
 //! Two endpoints on loopback with real sockets, some of which simulate a full send buffer. The tests of the whole
 //! mesh cover the compatibility with quinn's own endpoints, which their hostile clients use.
 
+mod batches;
 mod flows;
 mod gaps;
 mod lanes;
 mod late;
 mod path;
 mod paused;
+mod probes;
 mod room;
 mod tail;
 

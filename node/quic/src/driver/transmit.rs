@@ -1,14 +1,15 @@
 //! Sends the packets of a connection in batches.
 
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quinn::{AsyncUdpSocket, udp};
 use quinn_proto::Transmit;
 
 use super::connection::State;
 use super::drive::LOG_TARGET;
-use crate::congestion;
+use super::pacer::Pace;
+use crate::congestion::{self, SendWindow};
 
 /// Maximum bytes in one send call: the size of a UDP datagram, less some space for IP options.
 const DATAGRAM_BYTES_MAX: usize = 65_000;
@@ -39,6 +40,7 @@ pub(super) fn send(
     state: &mut State,
     socket: &dyn AsyncUdpSocket,
     now: Instant,
+    timer_delay: Duration,
     packets: &mut Vec<u8>,
 ) -> Sent {
     if state.schedule.is_collecting(now) && !state.proto.is_closed() {
@@ -55,21 +57,15 @@ pub(super) fn send(
     }
     let lanes = state.lanes.as_ref();
     let has_requests = lanes.is_some_and(|lanes| lanes.outgoing.has_requests());
-    let demand = (has_requests || state.flows.is_some())
-        .then(|| congestion::Demand::of(state.proto.congestion_state()));
-    let rate = congestion::pacing_rate(state.proto.congestion_state());
-    let rate = rate.filter(|_| !state.proto.is_closed());
-    let timers = state.proto.poll_timeout().into_iter();
-    let due = timers.chain(state.pacer.due()).min().unwrap_or(now);
-    let delay = now.saturating_duration_since(due);
-    let delay = delay.max(state.pacer.timer_delay);
-    state.arrears.begin_turn(delay, &state.proto);
+    let wants_idle_path = has_requests || state.flows.is_some();
+    let (pace, mtu) = (
+        Pace::of(&state.proto, timer_delay),
+        state.proto.current_mtu(),
+    );
     let mut sent = 0;
     while sent < BYTES_PER_TURN {
-        let mtu = state.proto.current_mtu();
-        let paced = state.pacer.packets(now, rate, mtu);
-        if paced == 0 {
-            state.arrears.clear();
+        let paced = state.pacer.packets(now, pace);
+        if paced == 0 && !state.proto.is_closed() {
             return Sent::All;
         }
         let segments = (DATAGRAM_BYTES_MAX / usize::from(mtu).max(1))
@@ -80,13 +76,10 @@ pub(super) fn send(
         if let Some(flows) = &mut state.flows {
             flows.feed(&mut state.proto);
         }
-        if let Some(demand) = &demand {
-            demand.clear();
-        }
-        let Some(transmit) = poll_transmit(state, now, segments.max(1), packets) else {
-            state.arrears.clear();
-            state.pacer.sent(0, rate);
-            let is_idle = demand.is_some_and(|demand| !demand.exists());
+        let State { window, proto, .. } = state;
+        let Some(transmit) = window.poll_transmit(proto, now, segments.max(1), packets) else {
+            state.pacer.sent(0);
+            let is_idle = wants_idle_path && !state.window.was_asked();
             return if is_idle && use_idle_path(state, now) {
                 Sent::More
             } else {
@@ -96,7 +89,9 @@ pub(super) fn send(
         if let Some(flows) = &mut state.flows {
             flows.sent(transmit.size);
         }
-        state.pacer.sent(transmit.size, rate);
+        if !SendWindow::is_probe(&transmit, mtu) {
+            state.pacer.sent(transmit.size);
+        }
         state.schedule.sent(transmit.size as u64);
         if !try_send(socket, &transmit, packets) {
             state.unsent = Some(Unsent {
@@ -111,22 +106,6 @@ pub(super) fn send(
         }
     }
     Sent::More
-}
-
-/// Fills `packets` with a batch. Arrears pass quinn-proto's pacer, which a lifted window turns off.
-fn poll_transmit(
-    state: &mut State,
-    now: Instant,
-    segments: usize,
-    packets: &mut Vec<u8>,
-) -> Option<Transmit> {
-    let Some(segments) = state.arrears.take(segments, state.proto.current_mtu()) else {
-        return state.proto.poll_transmit(now, segments, packets);
-    };
-    congestion::lift_window(state.proto.congestion_state(), true);
-    let transmit = state.proto.poll_transmit(now, segments, packets);
-    congestion::lift_window(state.proto.congestion_state(), false);
-    transmit
 }
 
 /// Returns whether the connection has more to send, now that quinn-proto has nothing.

@@ -108,9 +108,22 @@ impl AsyncUdpSocket for Socket {
         Poll::Ready(Ok(1))
     }
 
+    fn may_fragment(&self) -> bool {
+        false
+    }
+
     fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok((Ipv4Addr::LOCALHOST, self.ports.0).into())
     }
+}
+
+/// Returns the sockets of the proxy and of the agent.
+pub(super) fn sockets(up: &Arc<Wire>, down: &Arc<Wire>) -> [Arc<dyn AsyncUdpSocket>; 2] {
+    let socket = |ports, out: &Arc<Wire>, back: &Arc<Wire>| -> Arc<dyn AsyncUdpSocket> {
+        let (out, back) = (out.clone(), back.clone());
+        Arc::new(Socket { ports, out, back })
+    };
+    [socket((1, 2), up, down), socket((2, 1), down, up)]
 }
 
 /// An agent and a proxy with a round trip of [`RTT`], and by default the smallest MTU.
@@ -148,16 +161,11 @@ impl Path {
     pub(super) async fn with_limits(limits: Limits, windows: u64) -> Self {
         let window_bytes = limits.stream_window_bytes;
         let (down, up) = (Arc::<Wire>::default(), Arc::<Wire>::default());
-        let socket = |ports, out: &Arc<Wire>, back: &Arc<Wire>| -> Arc<dyn AsyncUdpSocket> {
-            let (out, back) = (out.clone(), back.clone());
-            Arc::new(Socket { ports, out, back })
-        };
         let limits = Limits {
             idle_timeout: Duration::from_secs(600),
             ..limits
         };
-        let sockets = [socket((1, 2), &up, &down), socket((2, 1), &down, &up)];
-        let pair = pair_over(sockets, limits).await;
+        let pair = pair_over(sockets(&up, &down), limits).await;
         sleep(2 * RTT).await;
         let budget = || {
             let cut = IntCounter::new("cut", "Streams.").expect("a name");

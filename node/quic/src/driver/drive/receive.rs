@@ -1,0 +1,169 @@
+//! Reads the socket of an endpoint, and passes the packets to their connections.
+
+use std::io::{self, IoSliceMut};
+use std::net::IpAddr;
+use std::sync::MutexGuard;
+use std::task::{Context, Poll};
+
+use bytes::BytesMut;
+use quinn::udp::RecvMeta;
+use quinn_proto::{DatagramEvent, EcnCodepoint};
+
+use super::{Driver, after_packets};
+use crate::driver::PATH_REPLACED;
+use crate::driver::connection::{ConnectionInner, State};
+use crate::driver::transmit::respond;
+use crate::session::Head;
+
+/// Messages received in one call. The kernel may join many packets of one connection into a message (UDP GRO). With
+/// more messages, writes to the sockets behind the streams would be larger, but other connections would wait longer
+/// for their turn, and each stream would keep more memory, because it keeps space for the most packets that ever
+/// waited in it.
+const MESSAGES: usize = 3;
+
+/// Buffer size for each message, in bytes. Joined packets never exceed the size of a UDP datagram.
+const MESSAGE_BYTES: usize = 64 << 10;
+
+/// Packets of a message are copied together, in pieces of up to this many bytes. A piece stays in memory until its
+/// last packet is read. If the packets belong to many streams, of which one is not read, that stream holds up to five
+/// times its unread data; with one piece for the whole message, it would be forty times as much.
+const PIECE_BYTES: usize = 8 << 10;
+
+/// A turn continues to read until it has so many bytes, or has made so many calls. Many network devices join no packets.
+/// With one call, every three packets would then cost an acknowledgement, and a write for each of their streams.
+const TURN_BYTES: usize = 48 << 10;
+const TURN_CALLS: usize = 16;
+
+impl Driver {
+    /// Receives packets, and wakes the tasks that wait for them. Returns whether there were any, in which case
+    /// another turn follows.
+    pub(super) fn receive(&self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> io::Result<bool> {
+        let (mut calls, mut bytes) = (0, 0);
+        while calls < TURN_CALLS
+            && bytes < TURN_BYTES
+            && let Poll::Ready(more) = self.poll_messages(cx, buffer)?
+        {
+            calls += 1;
+            bytes += more;
+        }
+        if calls > 0 {
+            // There may be more packets, so this task must be woken in any case.
+            cx.waker().wake_by_ref();
+        }
+        Ok(calls > 0)
+    }
+
+    /// Handles the messages of one call, and returns their bytes.
+    fn poll_messages(&self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<io::Result<usize>> {
+        let socket = &*self.shared.socket;
+        if buffer.is_empty() {
+            // The allocator returns zeroed pages, so that unused parts of the buffer use no memory.
+            *buffer = vec![0; MESSAGES * MESSAGE_BYTES];
+        }
+        let mut metas = [RecvMeta::default(); MESSAGES];
+        let mut slices: [IoSliceMut<'_>; MESSAGES] = {
+            let mut messages = buffer.chunks_mut(MESSAGE_BYTES);
+            std::array::from_fn(|_| IoSliceMut::new(messages.next().unwrap_or_default()))
+        };
+        let received = match socket.poll_recv(cx, &mut slices, &mut metas) {
+            Poll::Pending => return Poll::Pending,
+            Poll::Ready(Ok(received)) => received,
+            // Caused by an ICMP message, which anyone can forge.
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset => 0,
+            Poll::Ready(Err(error)) if error.kind() == PATH_REPLACED => {
+                self.shared.ping_all();
+                0
+            }
+            Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+        };
+        let now = self.shared.runtime.now();
+        let mut endpoint = self.shared.lock();
+        let endpoint = &mut *endpoint;
+        // The connection of the last packet, which is probably that of the next one too.
+        let mut current: Option<(usize, &ConnectionInner, MutexGuard<'_, State>)> = None;
+        let mut answer = Vec::new();
+        let messages = metas.iter().zip(&slices).take(received);
+        for (meta, piece) in messages.flat_map(|(meta, slice)| pieces(meta, slice)) {
+            let mut piece = BytesMut::from(piece);
+            while !piece.is_empty() {
+                let packet = piece.split_to(meta.stride.clamp(1, piece.len()));
+                let head = Head::of(&packet);
+                let ecn = meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8));
+                let event =
+                    endpoint
+                        .proto
+                        .handle(now, meta.addr, meta.dst_ip, ecn, packet, &mut answer);
+                match event {
+                    None => {}
+                    Some(DatagramEvent::ConnectionEvent(handle, event)) => {
+                        if current
+                            .as_ref()
+                            .is_none_or(|(index, ..)| *index != handle.0)
+                        {
+                            finish_events(current.take());
+                            current = endpoint.connections.get(handle).map(|connection| {
+                                connection.wake_driver();
+                                (handle.0, &**connection, connection.lock())
+                            });
+                        }
+                        if let Some((.., state)) = &mut current {
+                            state.receive(now, head, event);
+                        }
+                    }
+                    Some(DatagramEvent::NewConnection(incoming)) => {
+                        if endpoint.closed.is_some() {
+                            let transmit = endpoint.proto.refuse(incoming, &mut answer);
+                            respond(socket, &transmit, &answer);
+                        } else {
+                            endpoint.incoming.push_back(incoming);
+                            self.shared.incoming.notify_waiters();
+                        }
+                    }
+                    Some(DatagramEvent::Response(transmit)) => {
+                        respond(socket, &transmit, &answer);
+                    }
+                }
+                answer.clear();
+            }
+        }
+        finish_events(current);
+        Poll::Ready(Ok(metas.iter().take(received).map(|meta| meta.len).sum()))
+    }
+}
+
+/// Splits a message into pieces of whole packets. Returns no pieces if the message cannot be answered.
+fn pieces<'a>(
+    meta: &'a RecvMeta,
+    message: &'a [u8],
+) -> impl Iterator<Item = (&'a RecvMeta, &'a [u8])> {
+    let bytes = if is_answerable(meta) { meta.len } else { 0 };
+    let packet = meta.stride.max(1);
+    let piece = packet * (PIECE_BYTES / packet).max(1);
+    message[..bytes]
+        .chunks(piece)
+        .map(move |piece| (meta, piece))
+}
+
+/// Returns whether both addresses are unicast. For other addresses, the kernel returns the same error as for
+/// unsupported batches, and quinn-udp would then send packets one by one: an unauthenticated client could slow down
+/// all connections with one packet.
+fn is_answerable(meta: &RecvMeta) -> bool {
+    let is_host = |address: IpAddr| match address.to_canonical() {
+        IpAddr::V4(ip) => !(ip.is_unspecified() || ip.is_broadcast() || ip.is_multicast()),
+        IpAddr::V6(ip) => !(ip.is_unspecified() || ip.is_multicast()),
+    };
+    // Only hosts on the same link can receive packets from such an address.
+    let is_of_link =
+        |address: IpAddr| matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    meta.addr.port() != 0
+        && is_host(meta.addr.ip())
+        && meta
+            .dst_ip
+            .is_none_or(|own| is_host(own) && (!is_of_link(own) || is_of_link(meta.addr.ip())))
+}
+
+fn finish_events(served: Option<(usize, &ConnectionInner, MutexGuard<'_, State>)>) {
+    if let Some((_, connection, mut state)) = served {
+        after_packets(connection, &mut state);
+    }
+}
