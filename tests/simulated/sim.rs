@@ -12,6 +12,7 @@ mod traffic;
 pub(crate) mod users;
 mod users_certificates;
 mod users_detours;
+mod users_first_dial;
 mod users_isolated;
 mod users_leaving;
 mod users_near;

@@ -123,7 +123,25 @@ const APPLICATION: u16 = 6;
 /// The tag of a dial whose stream may be closed to make room for other visitors.
 const BACKEND: u16 = 9;
 
+/// The tag of a user's dial that has not waited for the answer on the control stream. Its value is empty.
+const HEAD_START: u16 = 10;
+
 impl Dial {
+    /// Marks the dial of a user who does not know yet whether the proxy is about to leave.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_head_start(mut self) -> Self {
+        ext::set(&mut self.ext, HEAD_START, &[]);
+        self
+    }
+
+    /// See [`Self::with_head_start`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_head_start(&self) -> bool {
+        ext::get(&self.ext, HEAD_START).is_some()
+    }
+
     /// Adds the certificate, in DER, that a machine had before it enrols again.
     #[must_use]
     pub fn with_previous_certificate(mut self, certificate: &[u8]) -> Self {

@@ -11,6 +11,7 @@
 //! | `connection.rs` | an accepted connection |
 //! | `dialer.rs` | the handle with which the application opens streams |
 //! | `dial.rs` | a stream to a target, with retries on other connections |
+//! | `head_start.rs` | the first dial, which does not wait until the proxy has accepted the user |
 //! | `detour.rs`, `spares.rs` | dials through other proxies if this one has no path to the agent; the connections for that |
 //! | `resume.rs`, `resume/` | streams that continue on another path, and the reports of their pauses |
 //! | `administer.rs` | a stream to the proxy's admin API |
@@ -32,6 +33,7 @@ mod dial;
 mod dialer;
 mod event;
 pub mod forward;
+mod head_start;
 mod login_end;
 mod near;
 mod notice;
@@ -220,6 +222,7 @@ struct ClientContext {
     budget: Arc<StallBudget>,
     resume_timeout: Mutex<Duration>,
     pauses: Pauses,
+    head_start: head_start::HeadStart,
     detours: detour::Detours,
     spares: spares::Spares,
     has_reached_limit: AtomicBool,
@@ -338,6 +341,7 @@ impl UserClient {
             metrics,
             resume_timeout: Mutex::new(ORIGIN_TIMEOUT),
             pauses: Pauses::default(),
+            head_start: head_start::HeadStart::default(),
             detours: detour::Detours::default(),
             spares: spares::Spares::default(),
             has_reached_limit: AtomicBool::new(false),

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use certs::{Credentials, Kind};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
 use mesh_io::net::race::{Address as _, Race};
 use mesh_proto::close::CloseCode;
@@ -29,7 +29,7 @@ use crate::link::quic::{CloseReason, frames, identity, transport};
 const INCOMING_STREAMS_MAX: u32 = 1;
 
 /// A connection with its control stream.
-pub(super) type Accepted = (UserConnection, FrameStream);
+pub(super) type Accepted = (Arc<UserConnection>, FrameStream);
 
 /// The proxies that a round accepts.
 #[derive(Debug, Clone, Copy)]
@@ -168,7 +168,7 @@ pub(super) async fn attempt(
             });
         }
     };
-    let established = establish(context, &connector, &dialled, &credentials);
+    let established = establish(context, &connector, &dialled, &credentials, acceptable);
     let error = match timeout_at(until, established).await {
         Ok(Ok((new, _))) if !acceptable.includes(&new) => {
             let why = if matches!(acceptable, Acceptable::AsNearAs(_)) && !new.is_isolated() {
@@ -178,10 +178,9 @@ pub(super) async fn attempt(
             };
             ConnectError::Refused(why.into())
         }
-        Ok(Ok((mut new, control))) => {
-            new.is_selected_as_near =
-                matches!(acceptable, Acceptable::Probed | Acceptable::AsNearAs(_));
-            return Ok((new, control));
+        Ok(Ok(accepted)) => {
+            context.head_start.give_way().await;
+            return Ok(accepted);
         }
         Ok(Err(error)) => error,
         Err(_) => connector.timed_out(),
@@ -206,11 +205,26 @@ async fn establish(
     connector: &Connector<'_>,
     dialled: &Dialled,
     credentials: &Arc<Credentials>,
+    acceptable: Acceptable<'_>,
 ) -> Result<Accepted, ConnectError> {
     let connection = &dialled.connection;
+    let proxy = identity::identity(connection).map_err(ConnectError::protocol)?;
+    // The certificate verifier has already checked this; a second check costs nothing.
+    if proxy.kind != Kind::Proxy {
+        return Err(ConnectError::Protocol(format!("it is {proxy}")));
+    }
+    let new = Arc::new(UserConnection::new(
+        dialled.clone(),
+        connector.remote.clone(),
+        proxy.name,
+        credentials.clone(),
+        matches!(acceptable, Acceptable::Probed | Acceptable::AsNearAs(_)),
+    ));
     let open = Open::Control(OpenControl::default());
     let open = frames::encode(&open).map_err(ConnectError::protocol)?;
-    let answered = FrameStream::request(connection, &open).await;
+    // The control stream must be the first one, so it is opened before the offer.
+    let offer = async { context.head_start.offer(&new) };
+    let (answered, _has_dial) = join(FrameStream::request(connection, &open), offer).await;
     let (mut control, answer) = answered.map_err(|error| match connection.close_reason() {
         Some(reason) => connector.classify(reason),
         None => ConnectError::protocol(error),
@@ -223,19 +237,8 @@ async fn establish(
             return Err(ConnectError::Refused(format!("{reason}: {message}")));
         }
     }
-    let proxy = identity::identity(connection).map_err(ConnectError::protocol)?;
-    // The certificate verifier has already checked this; a second check costs nothing.
-    if proxy.kind != Kind::Proxy {
-        return Err(ConnectError::Protocol(format!("it is {proxy}")));
-    }
     transport::admit(connection, &context.config.quic, INCOMING_STREAMS_MAX);
     control.reader.skip_without_limit();
-    let connection = UserConnection::new(
-        dialled.clone(),
-        connector.remote.clone(),
-        proxy.name,
-        credentials.clone(),
-        &answer,
-    );
-    Ok((connection, control))
+    new.mark_accepted(&answer);
+    Ok((new, control))
 }

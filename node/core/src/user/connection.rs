@@ -1,7 +1,7 @@
 //! A user's connection to a proxy.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use certs::Credentials;
@@ -37,14 +37,15 @@ impl ProxyReach {
     }
 }
 
-/// A connection that the proxy has accepted. It has its own endpoint.
+/// A connection whose handshake is complete. It has its own endpoint.
 #[derive(Debug)]
 pub(super) struct UserConnection {
     pub(super) quic: TrackedConnection,
     pub(super) proxy: NodeName,
     pub(super) remote: SocketAddr,
     /// The proxy announces on the control stream that it is about to leave. Older proxies only refuse dials.
-    announces_leaving: bool,
+    /// It is set when the proxy has accepted the user.
+    announces_leaving: OnceLock<bool>,
     pub(super) dialled: Dialled,
     pub(super) candidate: Remote,
     /// It was selected for its round trip, so that a replacement must not be far.
@@ -64,26 +65,37 @@ impl UserConnection {
         candidate: Remote,
         proxy: NodeName,
         credentials: Arc<Credentials>,
-        answer: &Answer,
+        is_selected_as_near: bool,
     ) -> Self {
-        let reach = match answer {
-            Answer::Opened(opened) if opened.is_by_isolated_proxy() => ProxyReach::Isolated,
-            Answer::Opened(_) | Answer::Refused(_) => ProxyReach::Connected,
-        };
         Self {
             remote: dialled.connection.remote_address(),
             quic: TrackedConnection::new(dialled.connection.clone()),
             proxy,
-            announces_leaving: matches!(answer, Answer::Opened(_)),
+            announces_leaving: OnceLock::new(),
             credentials,
-            reach: watch::Sender::new(reach),
+            reach: watch::Sender::new(ProxyReach::Connected),
             dialled,
             candidate,
-            is_selected_as_near: false,
+            is_selected_as_near,
             leave: watch::Sender::new(None),
             answered_at: Mutex::new(Instant::now()),
             unable_to_resume: watch::Sender::default(),
         }
+    }
+
+    /// Records the answer on the control stream.
+    pub(super) fn mark_accepted(&self, answer: &Answer) {
+        let _ = self
+            .announces_leaving
+            .set(matches!(answer, Answer::Opened(_)));
+        self.set_isolated(
+            matches!(answer, Answer::Opened(opened) if opened.is_by_isolated_proxy()),
+        );
+        self.mark_answered();
+    }
+
+    pub(super) fn is_accepted(&self) -> bool {
+        self.announces_leaving.get().is_some()
     }
 
     /// Records that the proxy has answered.
@@ -100,7 +112,7 @@ impl UserConnection {
         self.mark_answered();
         // If the agent is about to leave, another proxy cannot help.
         let proxy_leaves = refused.reason == Reason::Draining
-            && (refused.is_by_leaving_proxy() || !self.announces_leaving);
+            && (refused.is_by_leaving_proxy() || self.announces_leaving.get() == Some(&false));
         if proxy_leaves {
             self.leave(MoveReason::Draining);
         }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::connection::{ProxyReach, UserConnection};
-use super::{ClientContext, ClientState, GaveUp, detour};
+use super::{ClientContext, ClientState, GaveUp, detour, head_start};
 use crate::link::dial::{DialFailure, EarlyBytes, PendingDial, Resumption};
 use crate::link::quic::TunnelStream;
 
@@ -25,7 +25,7 @@ const ATTEMPTS_MAX: usize = 4;
 const REPLACEMENT_WAIT: Duration = Duration::from_secs(3);
 
 /// How long after the deadline the client still waits, because the proxy's refusal at the deadline contains the cause.
-const DEADLINE_GRACE: Duration = Duration::from_secs(1);
+pub(super) const DEADLINE_GRACE: Duration = Duration::from_secs(1);
 
 /// The longest that the offer of a resumable stream waits for the first bytes of its socket. It waits a quarter of the
 /// round trip that they can save, and not at all below the resolution of timers.
@@ -156,15 +156,31 @@ pub(super) async fn dial(
     // Limits all waits for a connection together.
     let wait_until = Instant::now() + config.wait_max;
     for _ in 0..ATTEMPTS_MAX {
-        let (connection, in_use) = tokio::select! {
-            biased;
-            acquired = acquire_for_request(context, &tried) => acquired?,
-            () = tokio::time::sleep_until(wait_until) => break,
-            error = early.fill() => return Err(DialError::Local(error)),
+        let (connection, result) = if early.is_absent()
+            && !config.takes_leaving
+            && let Some(offered) = context.head_start.want()
+            && let Some(dialled) = Box::pin(head_start::dial(
+                context,
+                offered,
+                (request, purpose),
+                wait_until,
+            ))
+            .await
+        {
+            dialled
+        } else {
+            let (connection, in_use) = tokio::select! {
+                biased;
+                acquired = acquire_for_request(context, &tried) => acquired?,
+                () = tokio::time::sleep_until(wait_until) => break,
+                error = early.fill() => return Err(DialError::Local(error)),
+            };
+            let terms = (purpose, config.dial_deadline);
+            let result = attempt(context, (&connection, in_use), request, terms, early).await;
+            (connection, result)
         };
         tried = Arc::downgrade(&connection);
-        let terms = (purpose, config.dial_deadline);
-        let failure = match attempt(context, (&connection, in_use), request, terms, early).await {
+        let failure = match result {
             Ok(dialled) => return Ok(dialled),
             Err(failure) => failure,
         };
@@ -294,6 +310,12 @@ pub(super) async fn attempt(
     if let Purpose::EnrolAgain(previous) = purpose {
         dial = dial.with_previous_certificate(previous);
     }
+    let mut until = Instant::now() + deadline + DEADLINE_GRACE;
+    if !connection.is_accepted() {
+        // The proxy's deadline begins only when it has accepted the user.
+        until += context.config.quic.handshake_timeout;
+        dial = dial.with_head_start();
+    }
     let silence = async {
         let left_isolated_proxy = async {
             connection.wait_for_reach(ProxyReach::is_isolated).await;
@@ -305,7 +327,6 @@ pub(super) async fn attempt(
             () = left_isolated_proxy => {}
         }
     };
-    let until = Instant::now() + deadline + DEADLINE_GRACE;
     let tunnel = pending
         .request(dial, until, silence, &context.budget)
         .await?;

@@ -3,8 +3,8 @@
 //! A probe is an ordinary connection, which is closed as soon as the proxy has accepted it. Proxies of all versions
 //! log it only at the level `debug`, and their answer shows whether they drain or are isolated.
 
-use std::sync::Weak;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use certs::Kind;
@@ -244,7 +244,10 @@ impl<'a> Search<'a> {
                     new.close(false).await;
                     return Err(Miss::Lasting);
                 }
-                new.candidate = remote.clone();
+                // Only the first connection of a client is shared so early.
+                if let Some(new) = Arc::get_mut(&mut new) {
+                    new.candidate = remote.clone();
+                }
                 Ok((new, control))
             }
             Ok(Err(failure)) if failure.kind == ConnectErrorKind::Untrusted => Err(Miss::Lasting),

@@ -96,7 +96,7 @@ impl Reconnector {
                 None => (self.connect().await, None),
             };
             let (connection, mut control) = match accepted {
-                Ok((connection, control)) => (Arc::new(connection), control),
+                Ok(accepted) => accepted,
                 Err(gave_up) => return gave_up,
             };
             let _transport = context

@@ -127,7 +127,6 @@ async fn round(context: &Arc<ClientContext>, current: &UserConnection, tasks: &m
         let Ok(Ok((new, control))) = result else {
             continue;
         };
-        let new = Arc::new(new);
         if new.proxy == current.proxy || spares.get(&new.proxy).is_some() {
             tasks.spawn(async move { new.close(false).await });
         } else {

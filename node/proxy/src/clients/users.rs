@@ -7,14 +7,16 @@ use certs::format_utc;
 use mesh_core::api::kube;
 use mesh_core::link::connections::ConnectionMap;
 use mesh_core::link::quic::transport::StreamLimit;
-use mesh_core::link::quic::{Connection, RecvStream, SendStream, frames, identity};
+use mesh_core::link::quic::{
+    Connection, ConnectionError, RecvStream, SendStream, frames, identity,
+};
 use mesh_core::observe::metrics::{NodeMetrics, Packets};
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::Tasks;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
-use mesh_proto::wire::{Isolation, Open, Opened, UserFrame};
+use mesh_proto::wire::{Isolation, Open, Opened, Refused, UserFrame};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -24,6 +26,8 @@ use crate::context::settings::ProxySettings;
 use crate::router::{DialScope, InboundStream, Router};
 
 const LOG_TARGET: &str = "node::proxy::users";
+
+const LEAVING: &str = "this proxy is about to leave: connect to another one";
 
 /// Serves the connections of users.
 #[derive(Debug)]
@@ -109,23 +113,25 @@ impl UserServer {
         trusted::enforce_denial(&self.settings, &connection);
         loop {
             tokio::select! {
-                biased;
-                stream = connection.accept_bi() => match stream {
-                    Ok((send, recv)) => {
-                        packets.count(&self.node_metrics, &connection);
-                        tasks.spawn_until(&self.lifecycle.cut, self.clone().serve_stream(user.clone(), send, recv));
-                        limit.in_use(&connection, tasks.len());
-                    }
-                    Err(error) => {
-                        tracing::debug!(target: LOG_TARGET, user = %user.name, %error, "user disconnected");
-                        break;
-                    }
-                },
-                () = tasks.reap() => {}
-                () = config_changes.changed() => {
-                    trusted::enforce_denial(&self.settings, &connection);
-                }
-            }
+                            biased;
+                            stream = connection.accept_bi() => match stream {
+            // A denial has closed the connection while this request waited.
+            Ok(_) if connection.close_reason() == Some(ConnectionError::LocallyClosed) => {}
+                                Ok((send, recv)) => {
+                                    packets.count(&self.node_metrics, &connection);
+                                    tasks.spawn_until(&self.lifecycle.cut, self.clone().serve_stream(user.clone(), send, recv));
+                                    limit.in_use(&connection, tasks.len());
+                                }
+                                Err(error) => {
+                                    tracing::debug!(target: LOG_TARGET, user = %user.name, %error, "user disconnected");
+                                    break;
+                                }
+                            },
+                            () = tasks.reap() => {}
+                            () = config_changes.changed() => {
+                                trusted::enforce_denial(&self.settings, &connection);
+                            }
+                        }
         }
         packets.count(&self.node_metrics, &connection);
         drop(listed);
@@ -151,6 +157,14 @@ impl UserServer {
             return Box::pin(inbound.refuse_dial(dial, principal, &message)).await;
         }
         match open {
+            // The user repeats it at another proxy, so the target would get two connections.
+            Open::Dial(dial)
+                if dial.has_head_start()
+                    && self.lifecycle.sends_users_away(self.lifecycle.phase()) =>
+            {
+                let refused = Refused::new(Reason::Draining, LEAVING);
+                inbound.refuse_with(refused.by_leaving_proxy()).await;
+            }
             // The certificate decides the principal and its groups; those in the frame are ignored.
             Open::Dial(dial) => {
                 let end = user.not_after.filter(|_| kube::is_target(&dial.target));
@@ -201,8 +215,7 @@ impl UserServer {
         }
         let is_leaving = |phase: Phase| self.lifecycle.sends_users_away(phase);
         if is_leaving(self.lifecycle.phase()) {
-            let message = "this proxy is about to leave: connect to another one";
-            return inbound.refuse(Reason::Draining, message).await;
+            return inbound.refuse(Reason::Draining, LEAVING).await;
         }
         let mut isolation = self.is_isolated.clone();
         let mut opened = Opened::default();

@@ -117,8 +117,12 @@ impl InboundStream<'_> {
     }
 
     /// Refuses the request with a reason.
-    pub(crate) async fn refuse(mut self, reason: Reason, message: &str) {
-        let refused = Refused::new(reason, message);
+    pub(crate) fn refuse(self, reason: Reason, message: &str) -> impl Future<Output = ()> {
+        self.refuse_with(Refused::new(reason, message))
+    }
+
+    /// Like [`Self::refuse`], with this answer.
+    pub(crate) async fn refuse_with(mut self, refused: Refused) {
         if let Ok(answer) = self.router.env.hooks.encode(&Answer::Refused(refused))
             && self.send.write_all(&answer).await.is_ok()
         {

@@ -44,6 +44,11 @@ impl<'a> EarlyBytes<'a> {
         self
     }
 
+    /// Returns whether there are no bytes, and none can follow.
+    pub(crate) fn is_absent(&self) -> bool {
+        self.socket.is_none() && self.buffer.is_empty()
+    }
+
     pub fn header(&self) -> &[u8] {
         &self.buffer[..self.header_bytes]
     }
