@@ -21,6 +21,7 @@ mod running;
 mod shards;
 mod sites;
 mod tcp;
+mod tickets;
 mod tls;
 mod tls_context;
 mod udp;

@@ -14,7 +14,7 @@ use mesh_harness::pki::Pki;
 use mesh_harness::processes::CLUSTER;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe, web};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, HandshakeKind, RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -65,6 +65,11 @@ async fn handshake(
     socket: TcpStream,
     as_alice: bool,
 ) -> Result<TlsStream<TcpStream>> {
+    let name = "shop.example.localhost".try_into()?;
+    Ok(connector(mesh, as_alice)?.connect(name, socket).await?)
+}
+
+fn connector(mesh: &Websites, as_alice: bool) -> Result<TlsConnector> {
     let certificate = |file| CertificateDer::from_pem_file(mesh.dir().join(file));
     let mut roots = RootCertStore::empty();
     roots.add(certificate("web.pem")?)?;
@@ -77,10 +82,7 @@ async fn handshake(
     } else {
         builder.with_no_client_auth()
     };
-    let name = "shop.example.localhost".try_into()?;
-    Ok(TlsConnector::from(Arc::new(config))
-        .connect(name, socket)
-        .await?)
+    Ok(Arc::new(config).into())
 }
 
 /// One HTTP connection, whose requests reach `target` through an `http` ingress and through the site `localhost`.
@@ -257,6 +259,41 @@ async fn the_authorities_of_targets_are_reloaded() -> Result {
     for (authorities, status) in [(issued.cert.pem(), 204), (unrelated, 502)] {
         reload(&mut mesh, "clients.pem", &authorities)?;
         assert_eq!(client.status(None).await?, status);
+    }
+    Ok(())
+}
+
+/// Makes a request, which also receives the tickets, and returns whether the handshake was a resumed one.
+async fn resumes(mesh: &Websites, client: &TlsConnector) -> Result<bool> {
+    let socket = TcpStream::connect(mesh.secure).await?;
+    socket.set_nodelay(true)?;
+    let mut stream = client
+        .connect("shop.example.localhost".try_into()?, socket)
+        .await?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
+    stream.read_u8().await?;
+    Ok(stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_visitor_resumes_tls_until_a_certificate_is_required() -> Result {
+    let config =
+        |mesh: &Websites, auth: &str| ingress("http", mesh.secure, &format!("{TLS}\n{auth}"));
+    let mut mesh = start(|mesh| config(mesh, ""))?;
+    let (visitor, alice) = (connector(&mesh, false)?, connector(&mesh, true)?);
+    assert!(!resumes(&mesh, &visitor).await? && !resumes(&mesh, &alice).await?);
+    // More than the sessions that rustls keeps in memory.
+    for _ in 0..300 {
+        assert!(!resumes(&mesh, &connector(&mesh, false)?).await?);
+    }
+    assert!(resumes(&mesh, &visitor).await?);
+    let [token, certificate] = [TOKEN_AUTH, CLIENT_CA].map(|auth| config(&mesh, auth));
+    reload(&mut mesh, INGRESS_FILE, &token)?;
+    assert!(resumes(&mesh, &visitor).await?);
+    reload(&mut mesh, INGRESS_FILE, &certificate)?;
+    assert!(resumes(&mesh, &visitor).await.is_err());
+    for _ in 0..2 {
+        assert!(!resumes(&mesh, &alice).await?);
     }
     Ok(())
 }

@@ -297,10 +297,17 @@ impl ConfigEntry<'_> {
         start: impl FnOnce(P, Arc<Ingress>) -> Result<Action, IngressError>,
     ) -> Result<PreparedIngress, IngressError> {
         let address = self.config.listen;
+        let previous = self.running.map(|running| running.settings.now());
+        // A resumed handshake would not show a new certificate.
+        let previous = previous.filter(|it| {
+            let old = it.config.certificates.iter().map(|it| &it.tls);
+            old.eq(self.config.certificates.iter().map(|it| &it.tls))
+        });
+        let previous = previous.as_ref().and_then(|it| it.tls.as_ref());
         let tls = self
             .server_tls
             .filter(|_| self.config.has_tls())
-            .map(|shared| tls::Acceptor::new(self.config, alpn, shared, self.context))
+            .map(|shared| tls::Acceptor::new(self.config, alpn, shared, self.context, previous))
             .transpose();
         let mut sites = self.sites.iter().take_while(|_| self.config.serves_sites());
         let settings = IngressSettings {

@@ -15,6 +15,7 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 
 use super::IngressContext;
 use super::certificates::CertificateResolver;
+use super::tickets::Tickets;
 use super::tls_context::ServerContext;
 use crate::context::settings::ProxySettings;
 use crate::context::web_tls::HANDSHAKE_TIMEOUT;
@@ -60,6 +61,8 @@ pub(super) struct Acceptor {
     settings: Arc<ProxySettings>,
     certificates: ServerCertificates,
     alpn: &'static [&'static [u8]],
+    /// No other ingress knows their keys.
+    tickets: Arc<Tickets>,
     /// Requests no client certificate. Created on first use, because it reserves memory for sessions.
     anonymous: OnceLock<Arc<ServerConfig>>,
 }
@@ -72,6 +75,8 @@ enum ServerCertificates {
 }
 
 impl Acceptor {
+    /// Accepts the tickets of the ingress's `previous` acceptor.
+    ///
     /// # Errors
     /// If a certificate or a key cannot be used.
     pub(super) fn new(
@@ -79,6 +84,7 @@ impl Acceptor {
         alpn: &'static [&'static [u8]],
         context: &Arc<ServerContext>,
         proxy: &IngressContext,
+        previous: Option<&Self>,
     ) -> Result<Self, String> {
         let certificates = if config.has_proxy_certificate {
             ServerCertificates::Own(proxy.settings.config.clone())
@@ -88,11 +94,16 @@ impl Acceptor {
                 .map_err(|error| format!("the certificate and the key cannot be used: {error}"))?;
             ServerCertificates::Configured(Arc::new(resolver))
         };
+        let tickets = match previous {
+            Some(previous) => previous.tickets.clone(),
+            None => Arc::new(Tickets::new(context.time.clone())?),
+        };
         Ok(Self {
             context: context.clone(),
             settings: proxy.settings.clone(),
             certificates,
             alpn,
+            tickets,
             anonymous: OnceLock::new(),
         })
     }
@@ -223,6 +234,8 @@ impl Acceptor {
             // A resumed session would use the cached certificate without verifying it again.
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.send_tls13_tickets = 0;
+        } else {
+            server.ticketer = self.tickets.clone();
         }
         Arc::new(server)
     }
