@@ -2,7 +2,8 @@
 
 FROM rust:1.95.0-slim-bookworm AS build
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates musl-tools protobuf-compiler libprotobuf-dev
+    && apt-get install --yes --no-install-recommends ca-certificates musl-tools protobuf-compiler libprotobuf-dev \
+    && if [ "$(uname -m)" = x86_64 ]; then apt-get install --yes --no-install-recommends libllvmlibc-19-dev; fi
 # Use this image's toolchain; rust-toolchain.toml would make rustup download another one.
 ENV RUSTUP_TOOLCHAIN=1.95.0
 WORKDIR /src
