@@ -57,7 +57,7 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_name = "NAME")]
     subject: Vec<String>,
     /// Also measures another tunnel, given by its binary: rathole=PATH, frp=PATH/frps or frp-quic=PATH/frps; or another
-    /// build of `node`: node=PATH, or node-LABEL=PATH for each of several.
+    /// build of `node`: node=PATH, or node-LABEL=PATH for each of several. For `https`, haproxy=PATH adds HAProxy 3.
     #[arg(long, value_name = "NAME=PATH")]
     peer: Vec<Peer>,
     /// The number of idle agents at one proxy. The default is 1,000, or 100 with --quick.
@@ -144,7 +144,7 @@ impl CompareArgs {
     /// The selected ones of `node` with packets of 1500 bytes, and of the peers.
     fn tunnels(&self) -> Vec<Box<dyn Subject>> {
         let mut subjects: Vec<Box<dyn Subject>> = vec![Box::new(Node::mtu_1500(&self.set))];
-        subjects.extend(self.peer.iter().map(|peer| peer.subject(&self.set)));
+        subjects.extend(self.peer.iter().filter_map(|peer| peer.subject(&self.set)));
         subjects.retain(|subject| self.wants_subject(subject.name()));
         subjects
     }
@@ -199,7 +199,7 @@ async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report>
         Box::new(Node::new(&args.set)),
         Box::new(Node::websocket(&args.set)),
     ];
-    subjects.extend(args.peer.iter().map(|peer| peer.subject(&args.set)));
+    subjects.extend(args.peer.iter().filter_map(|peer| peer.subject(&args.set)));
     subjects.retain(|subject| args.wants_subject(subject.name()));
     let mut bench = Bench {
         report: Report::new(machine, &baseline, args.quick, &args.set),

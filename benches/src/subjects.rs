@@ -6,6 +6,7 @@ pub(crate) mod agents;
 pub(crate) mod forward;
 pub(crate) mod fronts;
 pub(crate) mod frp;
+pub(crate) mod haproxy;
 pub(crate) mod nginx;
 pub(crate) mod node;
 pub(crate) mod rathole;

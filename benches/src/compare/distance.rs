@@ -29,6 +29,9 @@ pub(crate) const CASES: [Case; 7] = [
     },
 ];
 
+/// Several transfers begin this long after a single one was cut, so that the tunnel already knows the link.
+const PAUSE: Duration = Duration::from_millis(1500);
+
 /// The number of connections for small requests.
 const CONNECTIONS: u32 = 8;
 
@@ -136,6 +139,12 @@ impl Bench {
         };
         let requests = Requests::open(running.entry(), schedule).await?;
         let counters = self.service.counters();
+        if case.streams > 1 {
+            let single = Bulk::start(running.entry(), case.direction, 1, counters).await?;
+            tokio::time::sleep(self.times.distance_warm_up).await;
+            drop(single);
+            tokio::time::sleep(PAUSE).await;
+        }
         let mut bulk = Bulk::start(running.entry(), case.direction, case.streams, counters).await?;
         let pids = running.pids();
         // A loss during the warm-up lowers the rate for seconds.

@@ -17,6 +17,7 @@ impl Bench {
         let mut fronts = vec![Front::Node(Node::mtu_1500(&args.set))];
         for peer in &args.peer {
             fronts.extend(peer.node(&args.set).map(Front::Node));
+            fronts.extend(peer.haproxy().map(Front::Haproxy));
             fronts.extend(peer.rathole().map(Front::NginxRathole));
         }
         fronts.push(Front::TwoNginx);

@@ -22,6 +22,7 @@ enum Kind {
     Rathole,
     Frp,
     FrpQuic,
+    Haproxy,
     /// Another build, with its name in the tables.
     Node(String),
 }
@@ -35,9 +36,12 @@ impl FromStr for Peer {
             "rathole" => Kind::Rathole,
             "frp" => Kind::Frp,
             "frp-quic" => Kind::FrpQuic,
+            "haproxy" => Kind::Haproxy,
             "node" => Kind::Node("other node, MTU 1500".into()),
             _ if name.starts_with("node-") => Kind::Node(name.into()),
-            _ => bail!("{name:?} is unknown: use rathole, frp, frp-quic, node or node-LABEL"),
+            _ => bail!(
+                "{name:?} is unknown: use rathole, frp, frp-quic, haproxy, node or node-LABEL"
+            ),
         };
         // The processes run in other directories.
         let binary = std::path::absolute(path)?;
@@ -51,7 +55,7 @@ impl Peer {
     pub(crate) fn node(&self, settings: &[String]) -> Option<Node> {
         match &self.kind {
             Kind::Node(name) => Some(Node::other(name, self.binary.clone(), settings)),
-            Kind::Rathole | Kind::Frp | Kind::FrpQuic => None,
+            Kind::Rathole | Kind::Frp | Kind::FrpQuic | Kind::Haproxy => None,
         }
     }
 
@@ -61,10 +65,16 @@ impl Peer {
         matches!(self.kind, Kind::Rathole).then_some(Rathole { binary })
     }
 
-    /// Creates the subject. `settings` apply only to `node`.
-    pub(crate) fn subject(&self, settings: &[String]) -> Box<dyn Subject> {
+    /// The binary, if this is HAProxy.
+    pub(crate) fn haproxy(&self) -> Option<PathBuf> {
+        matches!(self.kind, Kind::Haproxy).then(|| self.binary.clone())
+    }
+
+    /// Creates the subject, if this forwards TCP. `settings` apply only to `node`.
+    pub(crate) fn subject(&self, settings: &[String]) -> Option<Box<dyn Subject>> {
         let binary = self.binary.clone();
-        match &self.kind {
+        Some(match &self.kind {
+            Kind::Haproxy => return None,
             Kind::Rathole => Box::new(Rathole { binary }),
             Kind::Frp => Box::new(Frp {
                 binary,
@@ -72,7 +82,7 @@ impl Peer {
             }),
             Kind::FrpQuic => Box::new(Frp { binary, quic: true }),
             Kind::Node(name) => Box::new(Node::other(name, binary, settings)),
-        }
+        })
     }
 }
 
@@ -84,7 +94,7 @@ mod tests {
     fn builds_with_labels_have_their_own_names() {
         let name = |name: &str| {
             let peer: Peer = format!("{name}=/bin/sh").parse()?;
-            anyhow::Ok(peer.subject(&[]).name().to_owned())
+            anyhow::Ok(peer.subject(&[]).unwrap().name().to_owned())
         };
         assert_eq!(name("node").unwrap(), "other node, MTU 1500");
         assert_eq!(name("node-0.3.0").unwrap(), "node-0.3.0");

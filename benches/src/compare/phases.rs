@@ -217,9 +217,9 @@ impl Bench {
                 idle(Node::new(&args.set)),
                 idle(Node::websocket(&args.set)),
             ];
-            subjects.extend(args.peer.iter().map(|peer| {
+            subjects.extend(args.peer.iter().filter_map(|peer| {
                 let node = peer.node(&args.set);
-                node.map_or_else(|| peer.subject(&args.set), idle)
+                node.map(idle).or_else(|| peer.subject(&args.set))
             }));
             subjects.retain(|subject| args.wants_subject(subject.name()));
             for subject in subjects {
@@ -299,8 +299,7 @@ impl Bench {
                 WEBSOCKET.into(),
                 "cubic",
             ));
-            for peer in &args.peer {
-                let subject = peer.subject(&args.set);
+            for subject in args.peer.iter().filter_map(|peer| peer.subject(&args.set)) {
                 let name = subject.name().to_owned();
                 subjects.push((subject, name, "cubic"));
             }

@@ -1,4 +1,4 @@
-//! The chart of `congestion` and `compare`: `node` beside the kernel's TCP, rathole and nginx.
+//! The chart of `congestion` and `compare`: `node` beside the kernel's TCP, rathole, HAProxy and nginx.
 
 use std::path::{Path, PathBuf};
 
@@ -14,6 +14,7 @@ use crate::congestion::load::{Load, link_mbit_per_s};
 use crate::congestion::{KERNEL_BBR, KERNEL_CUBIC, NODE};
 use crate::loads::https;
 use crate::subjects::fronts::{NGINX_RATHOLE, TWO_NGINX};
+use crate::subjects::haproxy::HAPROXY;
 use crate::subjects::node::NODE_1500;
 use crate::subjects::rathole::RATHOLE;
 
@@ -66,6 +67,11 @@ const FRONTS: &[Series] = &[
         subject: NGINX_RATHOLE,
         label: "nginx in front of rathole",
         colour: "#e69f00",
+    },
+    Series {
+        subject: HAPROXY,
+        label: "HAProxy",
+        colour: "#009e73",
     },
     Series {
         subject: TWO_NGINX,
@@ -268,7 +274,7 @@ fn draw(saved: &Saved) -> anyhow::Result<Document> {
         .set("font-size", 13)
         .set("fill", INK)
         .add(Title::new(
-            "mesh beside kernel TCP, rathole and nginx; longer bars are better for rates, shorter ones for times",
+            "mesh beside kernel TCP, rathole, HAProxy and nginx; longer bars are better for rates, shorter ones for times",
         ))
         .add(rectangle(0.0, 0.0, WIDTH, height, BACKGROUND).set("rx", 8))
         .add(canvas.group))
@@ -364,6 +370,7 @@ mod tests {
         );
         report.add(0, NODE_1500, "h1-64", &[("per_s", 2_000.0)]);
         report.add(0, TWO_NGINX, "h1-64", &[("per_s", 10_000.0)]);
+        report.add(0, HAPROXY, "h1-64", &[("per_s", 1_000.0)]);
         report.abort(NGINX_RATHOLE, "h1-64", anyhow::anyhow!("502"));
         let chart = draw(&Saved::parse(&report.json().unwrap()).unwrap())
             .unwrap()

@@ -8,6 +8,7 @@ use super::{Report, median};
 use crate::compare::{distance, interactive, udp};
 use crate::loads::https;
 use crate::subjects::fronts::{NGINX_RATHOLE, TWO_NGINX};
+use crate::subjects::haproxy::HAPROXY;
 use crate::subjects::rathole::RATHOLE;
 
 /// A column of a table: one metric of one load.
@@ -358,7 +359,7 @@ fn distance_tables() -> impl Iterator<Item = (String, Vec<Column>)> {
     })
 }
 
-fn https_tables() -> [(String, Vec<Column>); 5] {
+fn https_tables() -> [(String, Vec<Column>); 6] {
     let table = |title: &str, metric, reference| {
         let columns = https::CASES.iter().map(|case| {
             let column = column(case.name, case.name, metric, 0, false);
@@ -379,6 +380,11 @@ fn https_tables() -> [(String, Vec<Column>); 5] {
             "requests per second; ratio to two nginx",
             "per_s",
             Some(TWO_NGINX),
+        ),
+        table(
+            "requests per second; ratio to HAProxy",
+            "per_s",
+            Some(HAPROXY),
         ),
         table("µs of CPU per request near the user", "near_us", None),
         table("µs of CPU per request near the service", "far_us", None),

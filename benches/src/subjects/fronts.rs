@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 use super::agents::Fleet;
 use super::node::Node;
 use super::rathole::Rathole;
-use super::{Place, START_PATIENCE, Subject as _, TRY_PATIENCE, Tunnel, nginx};
+use super::{Place, START_PATIENCE, Subject as _, TRY_PATIENCE, Tunnel, haproxy, nginx};
 use crate::loads::https::Case;
 use crate::loads::https::clients::Client;
 use crate::process::{CpuMeter, CpuUse, Process};
@@ -43,6 +43,8 @@ pub(crate) enum Front {
     NginxRathole(Rathole),
     /// Two nginx, with TLS between them.
     TwoNginx,
+    /// Two processes of this binary of HAProxy.
+    Haproxy(PathBuf),
 }
 
 impl Front {
@@ -51,6 +53,7 @@ impl Front {
             Self::Node(node) => node.name(),
             Self::NginxRathole(_) => NGINX_RATHOLE,
             Self::TwoNginx => TWO_NGINX,
+            Self::Haproxy(_) => haproxy::HAPROXY,
         }
     }
 }
@@ -73,7 +76,7 @@ pub(crate) struct RunningFront {
 
 impl RunningFront {
     /// Starts a front for the case, and waits until it forwards requests. Without a number of `threads`, `node` has
-    /// its default, and nginx a worker for each core.
+    /// its default, and the others have one for each core.
     pub(crate) async fn start(
         front: &Front,
         case: &Case,
@@ -89,20 +92,21 @@ impl RunningFront {
         )?;
         let place = Place::loopback(Fleet::free_port()?);
         let target = nginx::start(dir, "target", &nginx::target(place.target)).await?;
+        let workers = threads.unwrap_or(std::thread::available_parallelism()?.get());
         let (mut entry, mut near, far) = match front {
             Front::Node(node) => parts(start_node(node, case, threads, &place, dir)?),
             Front::NginxRathole(rathole) => parts(rathole.start(&place, dir)?),
+            Front::Haproxy(binary) => parts(haproxy::start(binary, place.target, workers, dir)?),
             Front::TwoNginx => {
                 let listen = Fleet::free_port()?;
                 let back = nginx::start(dir, "back", &nginx::back(listen, place.target)).await?;
                 (listen, Vec::new(), back)
             }
         };
-        if !matches!(front, Front::Node(_)) {
+        if matches!(front, Front::NginxRathole(_) | Front::TwoNginx) {
             let next = std::mem::replace(&mut entry, Fleet::free_port()?);
             let config = nginx::front(entry, case.sites, next, matches!(front, Front::TwoNginx));
-            let cores = std::thread::available_parallelism()?.get();
-            for worker in 0..threads.unwrap_or(cores) {
+            for worker in 0..workers {
                 near.push(nginx::start(dir, &format!("front-{worker}"), &config).await?);
             }
         }
