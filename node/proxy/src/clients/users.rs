@@ -113,25 +113,25 @@ impl UserServer {
         trusted::enforce_denial(&self.settings, &connection);
         loop {
             tokio::select! {
-                            biased;
-                            stream = connection.accept_bi() => match stream {
-            // A denial has closed the connection while this request waited.
-            Ok(_) if connection.close_reason() == Some(ConnectionError::LocallyClosed) => {}
-                                Ok((send, recv)) => {
-                                    packets.count(&self.node_metrics, &connection);
-                                    tasks.spawn_until(&self.lifecycle.cut, self.clone().serve_stream(user.clone(), send, recv));
-                                    limit.in_use(&connection, tasks.len());
-                                }
-                                Err(error) => {
-                                    tracing::debug!(target: LOG_TARGET, user = %user.name, %error, "user disconnected");
-                                    break;
-                                }
-                            },
-                            () = tasks.reap() => {}
-                            () = config_changes.changed() => {
-                                trusted::enforce_denial(&self.settings, &connection);
-                            }
-                        }
+                biased;
+                stream = connection.accept_bi() => match stream {
+                    // A denial has closed the connection while this request waited.
+                    Ok(_) if connection.close_reason() == Some(ConnectionError::LocallyClosed) => {}
+                    Ok((send, recv)) => {
+                        packets.count(&self.node_metrics, &connection);
+                        tasks.spawn_until(&self.lifecycle.cut, self.clone().serve_stream(user.clone(), send, recv));
+                        limit.in_use(&connection, tasks.len());
+                    }
+                    Err(error) => {
+                        tracing::debug!(target: LOG_TARGET, user = %user.name, %error, "user disconnected");
+                        break;
+                    }
+                },
+                () = tasks.reap() => {}
+                () = config_changes.changed() => {
+                    trusted::enforce_denial(&self.settings, &connection);
+                }
+            }
         }
         packets.count(&self.node_metrics, &connection);
         drop(listed);
