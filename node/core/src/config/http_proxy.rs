@@ -85,7 +85,7 @@ impl HttpProxy {
             .filter_map(|entry| excepted_hosts(entry, &uri))
             .collect();
         let matcher = Matcher::builder().https(&self.address).no(hosts.join(","));
-        matcher.build().intercept(&uri).is_some()
+        matcher.build_lossy().intercept(&uri).is_some()
     }
 
     /// Reads the HTTP proxy of an environment. The error is a warning about a variable that is ignored.

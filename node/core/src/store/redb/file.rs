@@ -151,9 +151,12 @@ fn lock(path: &Path, file: &File) -> Result<(), StoreError> {
 /// Opens the database for writing. From now on redb may change the file.
 fn open_database(path: &Path, file: &File) -> Result<Database, StoreError> {
     let file = file.try_clone().map_err(|error| unusable(path, &error))?;
-    Builder::new()
-        .set_cache_size(CACHE_BYTES)
-        .create_file(file)
+    redb::backends::FileBackend::new(file)
+        .and_then(|backend| {
+            Builder::new()
+                .set_cache_size(CACHE_BYTES)
+                .create_with_backend(backend)
+        })
         .map_err(|error| convert_open_error(path, error))
 }
 
