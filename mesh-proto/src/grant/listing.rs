@@ -1,6 +1,6 @@
 //! Lists what grants cover, with the comparisons that decide dials.
 
-use super::glob::{glob_matches, globs_overlap};
+use super::glob::{glob_matches, glob_matches_in_label, globs_overlap};
 use super::{DialScope, Grant, Permission, Policy};
 use crate::actor::UserAttributes;
 use crate::name::Cluster;
@@ -108,10 +108,12 @@ impl Grant {
             (OfferedAgents::Any, None) => vec![UNRESTRICTED.to_owned()],
             (OfferedAgents::Any, Some(_)) => globs.map(str::to_owned).collect(),
             (OfferedAgents::Matching(pattern), None) => vec![short_name(pattern, own).to_owned()],
-            (OfferedAgents::Matching(pattern), Some(_)) => globs
-                .filter(|glob| !glob.contains('.'))
-                .filter_map(|glob| glob_intersection(short_name(pattern, own), glob))
-                .collect(),
+            (OfferedAgents::Matching(pattern), Some(_)) => {
+                let pattern = own_label(pattern, own).unwrap_or(pattern);
+                globs
+                    .filter_map(|glob| glob_intersection(pattern, own_label(glob, own)?))
+                    .collect()
+            }
         }
     }
 
@@ -167,4 +169,53 @@ fn short_name<'a>(glob: &'a str, own: &Cluster) -> &'a str {
     parts
         .filter(|it| it.1 == own.as_str())
         .map_or(glob, |it| it.0)
+}
+
+/// Returns the first label of a pattern that covers agents of the cluster `own`. Its star can be in the cluster's name.
+fn own_label<'a>(glob: &'a str, own: &Cluster) -> Option<&'a str> {
+    match glob.split_once('.') {
+        Some((label, cluster)) => glob_matches_in_label(cluster, own.as_str()).then_some(label),
+        None => Some(glob),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::name::NodeName;
+
+    #[test]
+    fn a_pattern_lists_the_agents_that_a_dial_reaches() {
+        let own: Cluster = "example.com".parse().unwrap();
+        let agent: NodeName = "web-1".parse().unwrap();
+        for (granted, is_covered) in [
+            ("web-1", true),
+            ("web-1.example.com", true),
+            ("web-1.*.com", true),
+            ("web-1.example.*", true),
+            ("web-1.*.org", false),
+            ("web-1.*.example.com", false),
+            ("db.*.com", false),
+        ] {
+            let grant = Grant {
+                who: Vec::new(),
+                may: [Permission::Dial].into(),
+                agents: Some(vec![granted.parse().unwrap()]),
+                targets: None,
+            };
+            for offered in [
+                OfferedAgents::One(DialScope::Agent(&agent)),
+                OfferedAgents::Matching("web-*"),
+                OfferedAgents::Matching("web-*.example.com"),
+                OfferedAgents::Matching("web-1.*.com"),
+            ] {
+                let expected = Vec::from_iter(is_covered.then_some("web-1"));
+                assert_eq!(
+                    grant.agents_among(offered, &own),
+                    expected,
+                    "{granted} {offered:?}"
+                );
+            }
+        }
+    }
 }
