@@ -87,7 +87,7 @@ pub fn open(data: &[u8]) {
         }
         if let Open::Dial(dial) = open {
             black_box((dial.client(), dial.application(), dial.is_probe()));
-            black_box(dial.probe_by());
+            black_box((dial.probe_by(), dial.backend(), dial.has_head_start()));
             let attributes = dial.attributes();
             assert_eq!(
                 dial.clone().with_attributes(&attributes).attributes(),
@@ -101,13 +101,20 @@ pub fn open(data: &[u8]) {
 
 /// Answers to [`open`] frames.
 pub fn answer(data: &[u8]) {
-    frames::<AcmeReport>(data);
+    for report in frames::<AcmeReport>(data) {
+        black_box((report.http_answers().count(), report.failed_challenges()));
+    }
     for answer in frames::<Answer>(data) {
-        if let Answer::Opened(opened) = answer {
-            black_box((opened.flow(), opened.clock()));
-            black_box((opened.report(), opened.has_checked_path()));
-            black_box(opened.round_trips());
-            assert_answers_round_trip(&opened);
+        match answer {
+            Answer::Opened(opened) => {
+                black_box((opened.flow(), opened.clock()));
+                black_box((opened.report(), opened.has_checked_path()));
+                black_box((opened.round_trips(), opened.processes()));
+                assert_answers_round_trip(&opened);
+            }
+            Answer::Refused(refused) => {
+                assert_eq!(refused.diagnosis().to_string(), refused.message);
+            }
         }
     }
 }
@@ -147,6 +154,7 @@ pub fn peer(data: &[u8]) {
                     hello.deny_list(),
                     hello.deny_part(),
                     hello.access_part(),
+                    hello.snapshot_report(),
                     hello.config_digests(),
                     hello.accepts_sso(),
                 ));
@@ -157,6 +165,10 @@ pub fn peer(data: &[u8]) {
                 black_box((changed.silence(), changed.failing(), changed.deny_part()));
                 black_box((changed.round_trips().count(), changed.clones()));
                 black_box((changed.wants_round_trips(), changed.access_part()));
+                black_box((
+                    changed.snapshot_report(),
+                    changed.profile.has_given_notice(),
+                ));
             }
             PeerFrame::TakenForDead(dead) => {
                 black_box(dead.state());
