@@ -113,3 +113,20 @@ fn self_signed(params: &CertificateParams) -> Result<CertifiedKey> {
             .load_private_key(key.into())?,
     ))
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    acme_http_answer,
+    [
+        "/.well-known/acme-challenge/a-_9 a-_9.key",
+        "/.well-known/acme-challenge/a a.<p>"
+    ],
+    |text: &str| {
+        let (path, answer) = text.split_once(' ').unwrap_or((text, ""));
+        if http_token(path).is_some_and(|token| is_answer_to(answer, token)) {
+            assert!(answer.len() <= 2 * TOKEN_BYTES_MAX + 1);
+            assert!(answer.bytes().all(|byte| byte.is_ascii_graphic()));
+            assert!(!answer.contains(['<', '/', '%']));
+        }
+    }
+);
