@@ -79,3 +79,21 @@ impl ErrorResponse {
         self.with_cookie(cookie, "", 0)
     }
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    site_login_cookies,
+    ["a=b; __Host-mesh-browser=0123456789012345678901234567890123456789012; Domain=a.test"],
+    |field: &[u8]| {
+        let Ok(field) = HeaderValue::from_bytes(field) else {
+            return;
+        };
+        let mut headers = HeaderMap::new();
+        headers.insert(http::header::COOKIE, field);
+        // A login returns the secret in `Set-Cookie`, where it must add no attribute.
+        if let Some(secret) = Cookie::Browser.secret(&headers) {
+            assert!(!secret.contains(';'));
+            assert!(HeaderValue::from_str(secret).is_ok());
+        }
+    }
+);
