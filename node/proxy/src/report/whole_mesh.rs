@@ -178,7 +178,14 @@ pub(super) fn add_name(proxies: &mut Vec<String>, proxy: &str) {
 #[cfg(any(test, mesh_fuzz))]
 fuzz_target!(
     peer_query,
-    [r#""status""#, r#"{"agents":{"name":"a*","limit":5}}"#],
+    [
+        r#""status""#,
+        r#"{"agents":{"name":"a*","limit":5}}"#,
+        r#"{"access_list":{"query":{"who":"anyone"},"known":1}}"#,
+        r#"{"user":"bob"}"#,
+        r#"{"denial":"serial 8f"}"#,
+        r#"{"offline":"a1"}"#
+    ],
     |text: &str| {
         if let Ok(query) = serde_json::from_str::<Query>(text) {
             let written = serde_json::to_string(&query).unwrap_or_default();

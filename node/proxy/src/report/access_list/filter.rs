@@ -107,3 +107,30 @@ impl Who {
         Ok(Self::Actor(actor))
     }
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    access_filter,
+    [
+        "anyone",
+        "group:ops",
+        "token:ci-*",
+        "user:sso-bob,group:ops"
+    ],
+    |text: &str| {
+        let Ok(who) = Who::parse(text) else {
+            return;
+        };
+        let named = match &who {
+            Who::Actor(actor) => PrincipalPattern::exactly(&actor.principal),
+            Who::Pattern(pattern) => pattern.clone(),
+            Who::All => return,
+        };
+        let filter = AccessFilter {
+            who,
+            agent: None,
+            site: None,
+        };
+        assert!(filter.selects(&named), "{text:?}");
+    }
+);

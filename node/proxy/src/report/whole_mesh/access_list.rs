@@ -142,3 +142,24 @@ impl MergedAccess {
         }
     }
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    peer_access,
+    [
+        r#"{"is_truncated":false,"notes":[{"kind":"groups","text":""}],"rows":[[{"kind":"site","via":"a.test/",
+        "who":"anyone","agent":"a1","target":"service:web","needs":["sso"]},[{"kind":"default"}]]]}"#
+    ],
+    |json: &[u8]| {
+        let mut merged = MergedAccess::default();
+        for proxy in ["p3", "p2"] {
+            let Ok(part) = serde_json::from_slice::<AccessPart>(json) else {
+                return;
+            };
+            merged.add(proxy, part);
+        }
+        for row in merged.finish(Coverage::default()).rows {
+            assert!(row.only_at.is_empty() && row.not_at.is_empty());
+        }
+    }
+);
