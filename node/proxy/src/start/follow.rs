@@ -35,7 +35,7 @@ impl ProxyReload {
     /// Fetches and applies each new snapshot. Never completes.
     pub(super) async fn follow(self, links: Arc<PeerLinks>) {
         let (mut reloads, mut reports) = (self.settings.written.changes(), links.changes());
-        let (mut tried, mut attempts, mut retry_at) = (None, 0, Instant::now());
+        let (mut tried, mut backoff, mut retry_at) = (None, RETRY_BACKOFF, Instant::now());
         loop {
             let wanted = self.snapshots.wanted();
             if let Some((link, report)) = &wanted {
@@ -45,15 +45,13 @@ impl ProxyReload {
                     self.settings.written.version(),
                 ));
                 if attempt != tried || retry_at <= Instant::now() {
-                    attempts = if attempt == tried {
-                        u32::saturating_add(attempts, 1)
-                    } else {
-                        0
-                    };
+                    if attempt != tried {
+                        backoff.reset();
+                    }
                     if let Err(error) = Box::pin(self.take_snapshot(link)).await {
                         self.snapshots.record_fetch_error(error);
                     }
-                    (tried, retry_at) = (attempt, Instant::now() + RETRY_BACKOFF.delay(attempts));
+                    (tried, retry_at) = (attempt, Instant::now() + backoff.next_delay());
                     continue;
                 }
             }

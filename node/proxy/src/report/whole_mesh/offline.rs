@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
 use mesh_proto::sorted::SortedSet;
 
@@ -16,9 +17,7 @@ use crate::report::{Observer, View};
 /// The records in one answer. A shorter one is the last.
 const PAGE_RECORDS: usize = 1_000;
 
-/// The wait after a failure doubles from the first to the second.
-const RETRY_MIN: Duration = Duration::from_secs(2);
-const RETRY_MAX: Duration = Duration::from_secs(3600);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(3600));
 
 impl Observer {
     pub(super) fn offline_part(&self, after: Option<&NodeName>) -> Disconnects {
@@ -28,7 +27,7 @@ impl Observer {
     /// Never completes.
     pub(crate) async fn learn_offline_agents(self) {
         let (mut changes, mut copied) = (self.links.changes(), SortedSet::new());
-        let mut wait = RETRY_MIN;
+        let mut backoff = RETRY_BACKOFF;
         loop {
             copied.retain(|peer| self.mesh.state(peer).is_some());
             let mut has_failed = false;
@@ -44,10 +43,9 @@ impl Observer {
                 }
             }
             if has_failed {
-                let _ = tokio::time::timeout(wait, changes.changed()).await;
-                wait = RETRY_MAX.min(wait * 2);
+                let _ = tokio::time::timeout(backoff.next_delay(), changes.changed()).await;
             } else {
-                wait = RETRY_MIN;
+                backoff.reset();
                 changes.changed().await;
             }
         }
