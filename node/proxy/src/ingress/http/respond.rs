@@ -48,11 +48,7 @@ impl ErrorResponse {
         Self {
             status: refusal::status_of(reason),
             reason: Some(reason),
-            diagnosis: diagnosis.into(),
-            fields: Vec::new(),
-            secret: None,
-            bare_cause: None,
-            page: None,
+            ..Self::bad_request(diagnosis)
         }
     }
 
@@ -84,12 +80,7 @@ impl ErrorResponse {
         );
         Self {
             status: StatusCode::NOT_FOUND,
-            reason: None,
-            diagnosis: text.into(),
-            fields: Vec::new(),
-            secret: None,
-            bare_cause: None,
-            page: None,
+            ..Self::bad_request(text)
         }
     }
 
@@ -228,50 +219,40 @@ impl ErrorResponse {
     pub(super) fn unauthorized(error: AuthError) -> Self {
         Self {
             status: StatusCode::UNAUTHORIZED,
-            reason: Some(Reason::NotAllowed),
-            diagnosis: error.to_string().into(),
             fields: vec![(
                 WWW_AUTHENTICATE,
                 HeaderValue::from_static(error.challenge()),
             )],
-            secret: Some(error.secret()),
-            page: None,
             bare_cause: Some(error.cause()),
+            ..Self::new(Reason::NotAllowed, error.to_string()).caused_by(error)
         }
     }
 
     /// `CONNECT` is not supported, because an ingress is not a forward proxy.
     pub(super) fn connect(form: &str) -> Self {
+        let diagnosis = Diagnosis::new(
+            "this ingress does not accept CONNECT",
+            format!("request {form}"),
+        );
         Self {
             status: StatusCode::METHOD_NOT_ALLOWED,
-            reason: Some(Reason::Unsupported),
-            diagnosis: Diagnosis::new(
-                "this ingress does not accept CONNECT",
-                format!("request {form}"),
-            ),
             fields: vec![(
                 ALLOW,
                 HeaderValue::from_static("DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT"),
             )],
-            secret: None,
-            bare_cause: None,
-            page: None,
+            ..Self::new(Reason::Unsupported, diagnosis)
         }
     }
 
     /// The request's body has a transfer coding other than `chunked`.
     pub(super) fn unknown_coding() -> Self {
+        let diagnosis = Diagnosis::new(
+            "this ingress supports no transfer coding other than `chunked`",
+            "use `Content-Encoding` instead",
+        );
         Self {
             status: StatusCode::NOT_IMPLEMENTED,
-            reason: Some(Reason::Unsupported),
-            diagnosis: Diagnosis::new(
-                "this ingress supports no transfer coding other than `chunked`",
-                "use `Content-Encoding` instead",
-            ),
-            fields: Vec::new(),
-            secret: None,
-            bare_cause: None,
-            page: None,
+            ..Self::new(Reason::Unsupported, diagnosis)
         }
     }
 
