@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use certs::{Credentials, Kind, Renewal, RenewalError, Renewed, Validity, format_utc};
 use clap::Args;
-use mesh_core::config::join::JoinFile;
 use mesh_io::clock::WallClock;
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
@@ -87,7 +86,7 @@ fn add(
         ));
         return Ok(());
     }
-    let (file, old) = parse_join(path, &read(path)?).map_err(failed)?;
+    let (mut file, old) = parse_join(path, &read(path)?).map_err(failed)?;
     let (identity, clock) = (old.identity(), WallClock::system());
     let cannot = |why: String| {
         failed(format!(
@@ -111,7 +110,7 @@ fn add(
         return Ok(());
     }
     let new = renew(issuer, &old, clock.tls_time()).map_err(|error| cannot(error.to_string()))?;
-    let file = JoinFile::new(file.proxies, file.ca, new.cert_pem, new.key_pem);
+    (file.cert, file.key) = (new.cert_pem, new.key_pem);
     plan.file(
         path.to_owned(),
         &join_text(&file, identity)?,
@@ -134,4 +133,46 @@ fn renew(issuer: &Issuer, old: &Credentials, now: UnixTime) -> Result<Renewed, R
                 Validity::starting(now, days).map_err(|error| error.to_string())
             })?;
     renewal.accept(old, &signed.cert_pem, now)
+}
+
+#[cfg(test)]
+mod tests {
+    use certs::{Authority, BACKDATED_SECS, Request};
+    use mesh_core::config::Lifetimes;
+    use mesh_core::config::join::JoinFile;
+
+    use super::*;
+
+    #[test]
+    fn a_renewed_join_file_keeps_its_deny_entries() {
+        let year = Validity::days(365).unwrap();
+        let authority = Authority::create("example.com".parse().unwrap(), &year).unwrap();
+        let name: NodeName = "p2".parse().unwrap();
+        let end = year.not_before() + BACKDATED_SECS / 2;
+        let request = Request::new(
+            Kind::Proxy,
+            name.clone(),
+            Validity::between(0, end).unwrap(),
+        );
+        let expired = authority.issue(&request).unwrap();
+        let ca = authority.ca_pem().to_owned();
+        let mut file = JoinFile::new(Vec::new(), ca, expired.cert_pem, expired.key_pem);
+        file.denials.push("serial 4f".to_owned());
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("p2.join");
+        std::fs::write(&path, file.to_text("").unwrap()).unwrap();
+
+        let issuer = Issuer {
+            authority,
+            lifetimes: Lifetimes::default(),
+        };
+        let mut plan = Plan::default();
+        let unit = Host::in_directory(dir.path()).unit(&name);
+        add(&mut plan, &issuer, &path, Some(&name), unit).unwrap();
+        plan.changes(false).unwrap().write().unwrap();
+
+        let (renewed, credentials) = parse_join(&path, &read(&path).unwrap()).unwrap();
+        assert!(credentials.not_after() > end);
+        assert_eq!(renewed.denials, file.denials);
+    }
 }
