@@ -51,6 +51,19 @@ impl AdminClient {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    person_address,
+    ["user:a@a.test,group:ops", " é@a.test issued-before T"],
+    |text: &str| {
+        if let Some((address, rest)) = address_in(text) {
+            assert!(text.ends_with(&format!("{address}{rest}")));
+            assert_eq!(address.matches('@').count(), 1);
+            assert_eq!(address_in(address), Some((address, "")));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

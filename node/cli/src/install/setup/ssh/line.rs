@@ -168,6 +168,17 @@ fuzz_target!(
     }
 );
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    authorized_principals,
+    ["cert-authority,principals=\"group:a,group:b\",from=\"::1\""],
+    |text: &str| {
+        let named = ["group:a".to_owned()];
+        assert!(admits_others(text, &[]));
+        assert!(admits_others(text, &named) || text.contains("principals=\"group:a"));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;
