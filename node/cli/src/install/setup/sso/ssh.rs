@@ -8,8 +8,8 @@ use super::SsoArgs;
 use crate::install::certs::serve::SSO_FILE;
 use crate::install::certs::ssh_ca::SSH_CA_FILE;
 use crate::install::setup::host::Host;
-use crate::install::setup::node::find_config;
-use crate::install::setup::plan::{Content, Plan, read};
+use crate::install::setup::node::{find_config, values_in};
+use crate::install::setup::plan::{Content, Plan};
 use crate::terminal::error::{CliError, failed};
 
 pub(super) const KEY: &str = "ssh_ca_file";
@@ -18,7 +18,8 @@ pub(super) const KEY: &str = "ssh_ca_file";
 pub(super) fn prepare(plan: &mut Plan, args: &SsoArgs, host: &Host) -> Result<(), CliError> {
     let path = host.signer_dir.join(SSH_CA_FILE);
     let (exists, shown) = (may_exist(&path), path.display());
-    let is_enabled = read(&host.signer_dir.join(SSO_FILE)).is_ok_and(|text| has_key(&text));
+    let is_enabled =
+        values_in(&host.signer_dir.join(SSO_FILE)).is_ok_and(|old| !old["sso"][KEY].is_null());
     if (args.ssh || exists) && find_config(host, args.name.as_ref(), "proxy")?.is_some() {
         plan.notices.push(format!(
             "the key of the ssh CA, {shown}, is on the host of a proxy: an intruder on this public host gets a shell on \
@@ -53,10 +54,4 @@ pub(super) fn prepare(plan: &mut Plan, args: &SsoArgs, host: &Host) -> Result<()
         shell_word(&host.signer_dir)
     );
     Ok(())
-}
-
-fn has_key(config: &str) -> bool {
-    config
-        .lines()
-        .any(|line| line.trim_start().starts_with(KEY))
 }
