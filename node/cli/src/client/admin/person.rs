@@ -25,15 +25,14 @@ impl AdminClient {
         let query = PersonQuery {
             address: address.to_owned(),
         };
-        let why = match self.get(&with_query("/api/v1/person", &query)).await {
+        let path = with_query("/api/v1/person", &query);
+        let answer = self.get::<Person>(&path).await;
+        let why = match answer.map_err(|it| it.if_too_old("the proxy is too old for this request"))
+        {
             Ok(Person { name }) => {
                 remark(&format!("{address} is user:{name}\n"));
                 return Ok(name);
             }
-            Err(ClientError::Refused {
-                is_unknown_route: true,
-                ..
-            }) => "the proxy is too old for this request".to_owned(),
             Err(ClientError::Refused { reason, .. }) => reason,
             Err(error) => return Err(error.into()),
         };
