@@ -51,6 +51,10 @@ enum Delivery {
 }
 
 impl Delivery {
+    fn is_unreachable(&self) -> bool {
+        matches!(self, Self::Unreachable(_))
+    }
+
     fn failure(&self, node: &str) -> Option<String> {
         match self {
             Self::Denied(_) => None,
@@ -123,10 +127,8 @@ impl Denial {
             Some(Delivery::Denied(_)) => print("denied at the signer\n").map(|()| None)?,
             other => other.and_then(|it| it.failure("the signer")),
         };
-        let is_incomplete = !scope.absent.is_empty()
-            || results
-                .values()
-                .any(|it| matches!(it, Delivery::Unreachable(_)));
+        let is_incomplete =
+            !scope.absent.is_empty() || results.values().any(Delivery::is_unreachable);
         let followers = if is_incomplete && matches!(first, Delivery::Denied(_)) {
             followers(client, &scope.node).await
         } else {
@@ -228,9 +230,8 @@ async fn find_listed(
     followers: &[String],
     results: &mut SortedMap<String, Delivery>,
 ) {
-    let is_missing = |delivery: &Delivery| matches!(delivery, Delivery::Unreachable(_));
     let until = Instant::now() + FOLLOWERS_TIMEOUT;
-    while results.values().any(is_missing) {
+    while results.values().any(Delivery::is_unreachable) {
         for name in matches(client, entry, true)
             .await
             .unwrap_or_default()
@@ -249,7 +250,7 @@ async fn find_listed(
             || !followers
                 .iter()
                 .filter_map(|it| results.get(it))
-                .any(is_missing)
+                .any(Delivery::is_unreachable)
         {
             return;
         }
@@ -320,16 +321,17 @@ async fn send_through_balancer(
     entry: &str,
     results: &mut SortedMap<String, Delivery>,
 ) {
-    let is_missing = |delivery: &Delivery| matches!(delivery, Delivery::Unreachable(_));
     for address in &user.proxies {
         for _ in 0..BALANCER_ATTEMPTS_PER_PROXY * results.len() {
-            if !results.values().any(is_missing) {
+            if !results.values().any(Delivery::is_unreachable) {
                 return;
             }
             let client = connect(user, vec![address.clone()]);
             let scope = client.get::<DenyScope>(PATH).await;
             if let Ok(scope) = &scope
-                && results.get(&scope.node).is_none_or(is_missing)
+                && results
+                    .get(&scope.node)
+                    .is_none_or(Delivery::is_unreachable)
             {
                 results.insert(
                     scope.node.clone(),
