@@ -1,5 +1,5 @@
 //! The entries that `mesh certs deny` adds to a running node. They apply at once, whatever the disk does. The node
-//! keeps each in memory until it has loaded a list that includes it.
+//! keeps each in memory until it is saved, and a loaded list includes it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -86,9 +86,14 @@ struct PendingEntry {
 }
 
 impl Lists {
+    /// A loaded list alone is no evidence: a reload can read a line that a failing write then removes again.
     fn drop_loaded(&mut self) {
         self.pending
-            .retain(|entry, it| it.written.is_none() || !self.loaded.includes(entry));
+            .retain(|entry, it| it.written != Some(Ok(())) || !self.loaded.includes(entry));
+    }
+
+    fn is_saved(&self, entry: &DenyEntry) -> bool {
+        self.loaded.includes(entry) && !self.pending.contains_key(entry)
     }
 
     fn in_force(&self) -> Arc<DenyList> {
@@ -261,19 +266,26 @@ impl DenyAdditions {
                 Vec::from_iter(unsaved.map(|it| it.line.clone())),
             )
         };
-        let result = match path {
+        let attempt = match path {
             _ if lines.is_empty() => return Ok(()),
             Some(path) => {
                 let (file, lines, cluster) = (path.clone(), lines.clone(), self.cluster.clone());
-                let written = write_in_time(&path, move || file::save(&file, &lines, &cluster));
+                let written = write_in_time(&path, move || {
+                    let saved =
+                        file::save(&file, &lines, &cluster).map_err(|error| error.to_string());
+                    // After a failure, the file can have some of the lines, such as those that were added by hand.
+                    Ok((saved, file::read(&file, &cluster).unwrap_or_default()))
+                });
                 written.await.map_err(|error| error.to_string())
             }
             None => Err("tls.deny is no longer set".to_owned()),
         };
+        let (result, in_file) = attempt.unwrap_or_else(|why| (Err(why), DenyList::default()));
         let mut lists = self.lists.lock();
         for line in lines {
             if let Some(pending) = lists.pending.get_mut(&line.entry) {
-                pending.written = Some(result.clone());
+                let is_saved = in_file.includes(&line.entry);
+                pending.written = Some(if is_saved { Ok(()) } else { result.clone() });
             }
         }
         lists.drop_loaded();
@@ -285,14 +297,14 @@ impl DenyAdditions {
     pub fn is_stored(&self, text: &str) -> bool {
         DenyEntry::parse(text, &self.cluster).is_ok_and(|entry| {
             let lists = self.lists.lock();
-            lists.loaded.includes(&entry) || lists.inherited.includes(&entry)
+            lists.is_saved(&entry) || lists.inherited.includes(&entry)
         })
     }
 
     /// Like [`Self::is_stored`], for each entry of a list.
     pub fn are_stored(&self, list: &DenyList) -> bool {
-        let loaded = self.lists.lock().loaded.clone();
-        list.entries.iter().all(|entry| loaded.includes(entry))
+        let lists = self.lists.lock();
+        list.entries.iter().all(|entry| lists.is_saved(entry))
     }
 
     pub fn problem(&self) -> Option<Problem> {
@@ -368,5 +380,33 @@ mod tests {
         reload("", "serial 4f");
         reload("serial 4f", "serial 4f");
         reload("", "");
+    }
+
+    #[tokio::test]
+    async fn after_a_failed_write_only_the_file_shows_what_is_saved() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let too_full = format!("user:al\n{}", "#".repeat(1_000_000));
+        fs::write(&file, too_full).unwrap();
+        let cluster = "example.com".parse::<Cluster>().unwrap();
+        let list = |lines: &str| {
+            let entries = lines
+                .lines()
+                .map(|it| DenyEntry::parse(it, &cluster).unwrap());
+            Arc::new(DenyList {
+                file: Some(file.path().to_owned()),
+                entries: entries.collect(),
+            })
+        };
+        let additions = DenyAdditions::new(cluster.clone(), list(""));
+        additions.merge(&list("user:al\nuser:bo"), drop);
+        // This reload has read the second line before the write removed it again.
+        additions.apply(Some(list("user:al\nuser:bo")), drop);
+        additions.write_unsaved().await.unwrap_err();
+        assert!(additions.problem().unwrap().what.ends_with("bo"));
+        assert!(additions.is_stored("user:al") && !additions.is_stored("user:bo"));
+        assert!(!additions.are_stored(&list("user:bo")));
+        additions.apply(Some(list("")), |it| {
+            assert_eq!(it.entries, list("user:bo").entries);
+        });
     }
 }

@@ -34,19 +34,7 @@ pub(super) struct NewLine {
 
 /// Writes the lines that the file lacks. Blocks.
 pub(super) fn save(path: &Path, lines: &[NewLine], cluster: &Cluster) -> io::Result<()> {
-    let read = || {
-        let text = read_text(path, LINES_FILE_BYTES_MAX)
-            .map_err(|error| io::Error::other(format!("it {}", error.what)))?;
-        let entries = text
-            .lines()
-            .filter_map(|line| parse(line, cluster))
-            .collect();
-        io::Result::Ok(DenyList {
-            file: None,
-            entries,
-        })
-    };
-    let mut listed = read()?;
+    let mut listed = read(path, cluster)?;
     for NewLine {
         entry,
         text,
@@ -57,7 +45,7 @@ pub(super) fn save(path: &Path, lines: &[NewLine], cluster: &Cluster) -> io::Res
             let has_line = listed.includes(&DenyEntry::IssuedBefore(who.clone(), i64::MIN));
             if has_line && !listed.includes(entry) {
                 move_time(path, who, *time, cluster)?;
-                listed = read()?;
+                listed = read(path, cluster)?;
             }
             if listed.includes(entry) {
                 continue;
@@ -68,6 +56,20 @@ pub(super) fn save(path: &Path, lines: &[NewLine], cluster: &Cluster) -> io::Res
         }
     }
     Ok(())
+}
+
+/// Returns the valid entries of the file. Blocks.
+pub(super) fn read(path: &Path, cluster: &Cluster) -> io::Result<DenyList> {
+    let text = read_text(path, LINES_FILE_BYTES_MAX)
+        .map_err(|error| io::Error::other(format!("it {}", error.what)))?;
+    let entries = text
+        .lines()
+        .filter_map(|line| parse(line, cluster))
+        .collect();
+    Ok(DenyList {
+        file: None,
+        entries,
+    })
 }
 
 fn parse(line: &str, cluster: &Cluster) -> Option<DenyEntry> {
