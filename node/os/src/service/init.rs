@@ -1,5 +1,6 @@
 //! The jobs with which OpenRC and launchd start an agent at boot. `name` is that of a node, so it needs no quoting.
 
+use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -111,19 +112,46 @@ impl Init {
 /// A restart can end the ssh session of this process. The command must still start the agent, so it shares no signal
 /// and no pipe with this process.
 fn run(line: &str) -> io::Result<()> {
-    let (mut words, mut output) = (line.split(' '), tempfile::tempfile()?);
+    run_with_output(line, tempfile::tempfile().ok())
+}
+
+/// Without a file for the output, an error has only the exit status.
+fn run_with_output(line: &str, output: Option<File>) -> io::Result<()> {
+    let mut words = line.split(' ');
     let mut command = Command::new(words.next().unwrap_or_default());
     command.args(words).stdin(Stdio::null());
-    command
-        .stdout(output.try_clone()?)
-        .stderr(output.try_clone()?);
+    match &output {
+        Some(file) => command.stdout(file.try_clone()?).stderr(file.try_clone()?),
+        None => command.stdout(Stdio::null()).stderr(Stdio::null()),
+    };
     #[cfg(unix)]
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
-    if command.status()?.success() {
+    let status = command.status()?;
+    if status.success() {
         return Ok(());
     }
     let mut text = String::new();
-    output.rewind()?;
-    output.read_to_string(&mut text)?;
+    if let Some(mut file) = output {
+        file.rewind()?;
+        file.read_to_string(&mut text)?;
+    }
+    if text.is_empty() {
+        text = status.to_string();
+    }
     Err(io::Error::other(text.trim()))
+}
+
+#[cfg(unix)]
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_needs_no_temporary_file() {
+        run_with_output("true", None).unwrap();
+        let error = run_with_output("false", None).unwrap_err();
+        assert_eq!(error.to_string(), "exit status: 1");
+        let error = run("ls /absent-file").unwrap_err();
+        assert!(error.to_string().contains("/absent-file"), "{error}");
+    }
 }
