@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use axum::extract::{DefaultBodyLimit, State};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
@@ -87,7 +86,7 @@ impl Login<'_> {
         // RFC 8628 has no PKCE, but Keycloak requires it here too if the client must use it in the browser.
         if matches!(&answer, Err(error) if error.code == "invalid_request") {
             verifier = BASE64URL_NOPAD.encode(&agent.pool.random.bytes::<32>());
-            let challenge = BASE64URL_NOPAD.encode(digest(&SHA256, verifier.as_bytes()).as_ref());
+            let challenge = sso::web::digest_of(&verifier);
             fields.push(("code_challenge", &challenge));
             fields.push(("code_challenge_method", "S256"));
             answer = provider.post(DEVICE_ENDPOINT, client, &fields).await?;
