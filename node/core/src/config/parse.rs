@@ -283,3 +283,13 @@ fn describe(value: &DeValue<'_>) -> String {
         DeValue::Table(_) => "a table".to_owned(),
     }
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(comma_list, ["a:1, b:2,unix:/run/a,b"], |text: &str| {
+    let entries = split_list(text);
+    let compact = |text: &str| text.replace(char::is_whitespace, "");
+    assert_eq!(compact(&entries.join(",")), compact(text));
+    for entry in entries {
+        assert!(!entry.contains(',') || entry.contains("unix:/"));
+    }
+});

@@ -476,6 +476,8 @@ fuzz_target!(
         let tokens = presented(text).unwrap_or_default();
         if let Ok(table) = TokenTable::from_text(text) {
             assert_eq!(table.limited_to(text), table);
+            assert_eq!(remaining_tokens(text, text), text);
+            assert!(table.limited_to(&remaining_tokens(text, "")).is_empty());
             let is_accepted = |token: &&str| table.matches(token.as_bytes()).is_some();
             assert!(table.is_empty() || tokens.iter().any(is_accepted));
         }

@@ -205,6 +205,19 @@ impl SnapshotReport {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    snapshot_names,
+    ["sub/a.tokens", "./a//b/../c", "/etc/a"],
+    |text: &str| {
+        let name_of = |path: &str| name_in_copy(&Path::new(COPY_DIR).join(path));
+        if let Some(name) = name_of(text) {
+            assert!(name.split('/').all(|part| !matches!(part, "" | "." | "..")));
+            assert_eq!(name_of(&name).as_ref(), Some(&name));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -95,6 +95,15 @@ fn addresses_in(output: &str, port: u16) -> Vec<SocketAddr> {
     output.lines().filter_map(parse).collect()
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    getent_addresses,
+    ["fe80::7%2 STREAM nas.local\n10.0.0.7 DGRAM\n"],
+    |text: &str| {
+        assert!(addresses_in(text, 22).iter().all(|it| it.port() == 22));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -98,6 +98,20 @@ impl fmt::Display for WorkloadName {
     }
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    workload_name,
+    ["web.shop:proxy", "api-v1.2.data"],
+    |text: &str| {
+        if let Ok(name) = text.parse::<WorkloadName>() {
+            assert_eq!(name.to_string(), text);
+            // The name becomes a part of paths and selectors of the Kubernetes API.
+            assert!(!name.name.contains(['/', '?', '%', ',', '=']) && !name.name.contains(".."));
+            assert!(name.service_name().is_ok());
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;
