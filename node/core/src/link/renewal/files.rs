@@ -69,7 +69,7 @@ fn write(
             if !is_replaced(old.cert.as_bytes())? {
                 return Ok(false);
             }
-            certs::replace_file(path, join_text(old.proxies, old.ca, renewed)?.as_bytes())?;
+            certs::replace_file(path, join_text(old, renewed)?.as_bytes())?;
         }
         CredentialFiles::Separate { cert, key } => {
             if !is_replaced(&certs::read_pem(cert).map_err(io::Error::other)?)? {
@@ -81,29 +81,24 @@ fn write(
     Ok(true)
 }
 
-fn join_text(proxies: Vec<String>, ca: String, renewed: &Renewed) -> io::Result<String> {
+/// Returns the text of `file` with the renewed certificate and key.
+fn join_text(mut file: JoinFile, renewed: &Renewed) -> io::Result<String> {
     let comment = format!(
         "{} until {}.\nThis file contains a private key. Keep it readable only by its owner{}.",
         renewed.credentials.identity(),
         format_utc(renewed.credentials.not_after()),
         mesh_os::host::ADVICE.keep_private,
     );
-    let file = JoinFile::new(
-        proxies,
-        ca,
-        renewed.cert_pem.clone(),
-        renewed.key_pem.clone(),
-    );
+    file.cert.clone_from(&renewed.cert_pem);
+    file.key.clone_from(&renewed.key_pem);
     file.to_text(&comment).map_err(io::Error::other)
 }
 
 /// Returns the content of a state file.
 pub fn state_text(file: &StateFile, renewed: &Renewed) -> io::Result<String> {
-    join_text(
-        file.proxies.clone(),
-        renewed.credentials.authorities_pem(),
-        renewed,
-    )
+    let ca = renewed.credentials.authorities_pem();
+    let empty = JoinFile::new(file.proxies.clone(), ca, String::new(), String::new());
+    join_text(empty, renewed)
 }
 
 /// Creates the directory of a state file, and checks that it can be written.
@@ -163,4 +158,39 @@ fn lock_files(cert: &Path) -> io::Result<(Lock, Option<Lock>)> {
 
 fn lock(path: &Path) -> io::Result<Lock> {
     try_lock(path)?.ok_or_else(|| io::ErrorKind::WouldBlock.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use certs::{Authority, Credentials, Kind, Renewal, Request, Validity};
+    use mesh_io::clock::WallClock;
+
+    use super::*;
+
+    #[test]
+    fn a_renewal_keeps_the_deny_entries_of_a_join_file() {
+        let days = |count| Validity::days(count).unwrap();
+        let authority = Authority::create("example.com".parse().unwrap(), &days(365)).unwrap();
+        let ca = authority.ca_pem();
+        let request = Request::new(Kind::Proxy, "p2".parse().unwrap(), days(1));
+        let issued = authority.issue(&request).unwrap();
+        let (cert, key) = (issued.cert_pem, issued.key_pem);
+        let old = Credentials::from_pem(ca.as_bytes(), cert.as_bytes(), key.as_bytes()).unwrap();
+        let (renewal, now) = (Renewal::new(&old).unwrap(), WallClock::system().tls_time());
+        let signed = authority.renew(renewal.request(), now, &days(2), |_, _| Ok(()));
+        let new = renewal
+            .accept(&old, &signed.unwrap().cert_pem, now)
+            .unwrap();
+        let mut replaced = ReplacedCertificates::default();
+        replaced.insert(&old, &new.credentials);
+        let mut file = JoinFile::new(Vec::new(), ca.to_owned(), cert, key);
+        file.denials.push("serial 4f".to_owned());
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("p2.join");
+        fs::write(&path, file.to_text("").unwrap()).unwrap();
+
+        assert!(write(&CredentialFiles::Join(path.clone()), &new, &replaced).unwrap());
+        let saved = JoinFile::read(&path).unwrap();
+        assert_eq!((saved.cert, saved.denials), (new.cert_pem, file.denials));
+    }
 }
