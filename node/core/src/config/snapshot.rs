@@ -218,6 +218,21 @@ fuzz_target!(
     }
 );
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    saved_snapshot,
+    [
+        r#"{"source":"p1","deny":"user:bo","ahead":{},"copy":{"directory":"/s","configs":["a.toml"],
+        "texts":{"a.toml":""},"withheld":["k"],"dial_needs_grant":true,"read_needs_grant":false}}"#
+    ],
+    |json: &[u8]| {
+        if let Ok(snapshot) = SavedSnapshot::from_json(json) {
+            let written = serde_json::to_vec(&snapshot).unwrap_or_default();
+            assert_eq!(SavedSnapshot::from_json(&written).ok(), Some(snapshot));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;
