@@ -3,6 +3,7 @@
 mod company;
 mod enrolment;
 mod lifetimes;
+mod maintenance;
 mod restricted;
 
 use std::fs;

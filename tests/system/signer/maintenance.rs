@@ -1,0 +1,37 @@
+//! The identity of an agent while an operator works on its host.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+
+use certs::Kind;
+use mesh_harness::Result;
+
+use super::{DUE, RENEWED, Renewals};
+
+const CONNECTED: &str = "connected to a proxy";
+
+#[test]
+fn a_run_as_root_leaves_the_identity_to_the_service() -> Result {
+    const SERVICE: u32 = 2001;
+    let cluster = Renewals::new()?;
+    cluster.bundle_as("image.join", "enrol web")?;
+    let _nodes = (cluster.proxy()?, cluster.signer()?);
+    for (name, mode, owner) in [("private", 0o700, SERVICE), ("shared", 0o755, 0)] {
+        let state = cluster.path(name);
+        fs::create_dir(&state)?;
+        fs::set_permissions(&state, Permissions::from_mode(mode))?;
+        chown(&state, Some(SERVICE), None)?;
+        let line = format!("--join image.join --state-dir {name}");
+        let saved = state.join("enrolled-web.join");
+        cluster.start(&line, CONNECTED)?;
+        assert_eq!(saved.metadata()?.uid(), owner, "{name}");
+
+        cluster.bundle(Kind::Agent, &format!("web-{name}"), DUE)?;
+        fs::rename(cluster.path(&format!("web-{name}.join")), &saved)?;
+        chown(&saved, Some(SERVICE), None)?;
+        cluster.start(&line, RENEWED)?;
+        let renewed = saved.metadata()?;
+        assert_eq!((renewed.uid(), renewed.mode() & 0o777), (SERVICE, 0o600));
+    }
+    Ok(())
+}
