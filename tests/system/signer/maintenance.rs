@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 
 use certs::Kind;
 use mesh_harness::Result;
+use mesh_harness::binary::free_port;
 
 use super::{DUE, RENEWED, Renewals};
 
@@ -32,6 +33,29 @@ fn a_run_as_root_leaves_the_identity_to_the_service() -> Result {
         cluster.start(&line, RENEWED)?;
         let renewed = saved.metadata()?;
         assert_eq!((renewed.uid(), renewed.mode() & 0o777), (SERVICE, 0o600));
+    }
+    Ok(())
+}
+
+#[test]
+fn setup_warns_that_another_authority_replaces_the_enrolled_identity() -> Result {
+    let (cluster, other) = (Renewals::new()?, Renewals::new()?);
+    cluster.bundle_as("image.join", "enrol web")?;
+    let _proxy = cluster.proxy()?;
+    let setup = format!(
+        "setup agent image.join --dir host --allow 127.0.0.1:1-2 --replace --admin-port {} --metrics-port {}",
+        free_port()?.port(),
+        free_port()?.port()
+    );
+    cluster.must(&setup)?;
+    let saved = cluster.path("host/state/web/enrolled-web.join");
+    for (issuer, is_kept) in [(&cluster, true), (&other, false)] {
+        issuer.bundle(Kind::Agent, "web-1", DUE)?;
+        fs::copy(issuer.path("web-1.join"), &saved)?;
+        let output = cluster.must(&setup)?;
+        let found =
+            ["keeps its enrolled identity", "is from another CA"].map(|part| output.contains(part));
+        assert_eq!(found, [is_kept, !is_kept], "{output}");
     }
     Ok(())
 }

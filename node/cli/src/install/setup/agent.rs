@@ -14,7 +14,7 @@ use super::allow::{Entry, ServiceEntry, publishing_step};
 use super::execute::{execute, find_node};
 use super::host::Host;
 use super::joining::{plan_with_identity, read_join};
-use super::plan::Plan;
+use super::plan::{Plan, installed_credentials};
 use super::templates::{add_node, add_unit, quoted};
 use super::verify::Check;
 use super::{HostArgs, LoopbackPorts, load, set_up_on, sources};
@@ -77,7 +77,14 @@ pub(super) fn run(args: &AgentArgs) -> Result<(), CliError> {
     set_up_on(&host, &args.host, |host| {
         let mut plan = plan_with_identity(host, &credentials, &join, args.host.replace);
         let enrolled = host.state_dir(name).join(format!("enrolled-{name}.join"));
-        if enrols && args.host.replace && enrolled.exists() {
+        let saved = installed_credentials(&enrolled).filter(|_| enrols);
+        let is_trusted = saved.map(|it| it.with_authorities_of(&credentials).is_ok());
+        if is_trusted == Some(false) {
+            plan.notices.push(format!(
+                "the identity in {} is from another CA, so the agent replaces it and enrols under a new name",
+                enrolled.display()
+            ));
+        } else if enrols && args.host.replace && enrolled.exists() {
             plan.next += &format!(
                 "This host keeps its enrolled identity. If that is revoked, remove {} and restart the agent, which then \
                  enrols under a new name.\n",
