@@ -221,6 +221,22 @@ fn hosts_join_with_the_right_files() -> Result {
     expect(dir, &format!("{again} --replace"), 0, "replaced ")?;
     ensure!(fs::read_to_string(&installed)?.ends_with(&fs::read_to_string(dir.join("new.join"))?));
 
+    // A renewed agent moves here from another cluster.
+    expect(dir, "certs init --cluster old.test --dir old", 0, "wrote")?;
+    let line = format!("certs bundle agent agent-2 --dir old --proxy {address} --output old.join");
+    expect(dir, &line, 0, "wrote")?;
+    fs::copy(
+        dir.join("old.join"),
+        dir.join("twin/state/agent-2/agent-2.join"),
+    )?;
+    expect(dir, &twin, 1, "with --replace")?;
+    expect(
+        dir,
+        &format!("{twin} --replace"),
+        0,
+        ".agent-2.join.replaced",
+    )?;
+
     let proxy = format!(
         "setup proxy proxy.join --dir second --advertise {} {}",
         free_port()?,

@@ -275,13 +275,15 @@ impl PlannedFile {
         }
     }
 
-    /// A node writes its renewed join file without a checksum, which is no edit.
+    /// A node writes its renewed join file without a checksum, which is no edit. The node may be moving to another cluster.
     fn is_renewal(&self, existing: &str) -> bool {
-        let identity = |text: &str| Some(parse_join(&self.path, text).ok()?.1.identity().clone());
+        let node = |text: &str| {
+            let identity = parse_join(&self.path, text).ok()?.1.identity().clone();
+            Some((identity.kind, identity.name))
+        };
         matches!(self.content, Content::Join | Content::NewKey)
             && checksum::strip(existing) == existing
-            && identity(existing)
-                .is_some_and(|old| self.text.as_deref().and_then(identity) == Some(old))
+            && node(existing).is_some_and(|old| self.text.as_deref().and_then(node) == Some(old))
     }
 
     /// Returns what the file will contain in place of `old`.
