@@ -1,4 +1,4 @@
-//! The identity of an agent while an operator works on its host.
+//! The state of a node while an operator works on its host.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
@@ -9,11 +9,11 @@ use mesh_harness::binary::free_port;
 
 use super::{DUE, RENEWED, Renewals};
 
+const SERVICE: u32 = 2001;
 const CONNECTED: &str = "connected to a proxy";
 
 #[test]
 fn a_run_as_root_leaves_the_identity_to_the_service() -> Result {
-    const SERVICE: u32 = 2001;
     let cluster = Renewals::new()?;
     cluster.bundle_as("image.join", "enrol web")?;
     let _nodes = (cluster.proxy()?, cluster.signer()?);
@@ -33,6 +33,22 @@ fn a_run_as_root_leaves_the_identity_to_the_service() -> Result {
         cluster.start(&line, RENEWED)?;
         let renewed = saved.metadata()?;
         assert_eq!((renewed.uid(), renewed.mode() & 0o777), (SERVICE, 0o600));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_proxy_that_runs_as_root_leaves_its_state_to_the_service() -> Result {
+    let cluster = Renewals::new()?;
+    let state = cluster.path("kept");
+    fs::create_dir(&state)?;
+    fs::set_permissions(&state, Permissions::from_mode(0o700))?;
+    chown(&state, Some(SERVICE), None)?;
+    for _ in 0..2 {
+        let _proxy = cluster.proxy_with("[proxy]\nstate_dir = 'kept'")?;
+        for name in ["epoch", "lock", "quic.key"] {
+            assert_eq!(state.join(name).metadata()?.uid(), SERVICE, "{name}");
+        }
     }
     Ok(())
 }

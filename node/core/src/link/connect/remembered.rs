@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::atomic::{self, Durability, FileAccess};
 use mesh_io::disk;
 use mesh_proto::tunnel::DialAddress;
 use parking_lot::Mutex;
@@ -15,7 +14,7 @@ use tokio::sync::Notify;
 
 use super::{AddressUse, ConnectErrorKind, Remote};
 use crate::config::{AgentSpec, setup_layout};
-use crate::link::quic::state_dir::read_bounded;
+use crate::link::quic::state_dir::{read_bounded, write_private};
 
 const LOG_TARGET: &str = "node::agent::pool";
 
@@ -189,13 +188,7 @@ fn write(path: &Path, file: &AddressFile) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         mesh_os::fs::create_private_dir_all(directory)?;
     }
-    atomic::remove_unfinished(path);
-    atomic::write(
-        path,
-        &serde_json::to_vec(file)?,
-        FileAccess::Private,
-        Durability::Full,
-    )
+    write_private(path, &serde_json::to_vec(file)?)
 }
 
 #[cfg(test)]

@@ -4,12 +4,13 @@
 //! A proxy also starts if the directory cannot be written. Its epoch is then derived from the time, and agents take
 //! longer to notice its next restart.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File, Metadata, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use certs::FileKinds;
 use certs::atomic::{self, Durability, FileAccess};
+use mesh_os::fs::{is_elevated, is_own, other_readers};
 use rand::RngCore;
 
 use super::keys::EndpointKeys;
@@ -182,6 +183,11 @@ impl Locks {
         }
         if self.file.is_none() {
             let path = path.join(LOCK);
+            if let Some(owner) = state_owner(&path)
+                && let Ok(new) = mesh_os::fs::create_private(&path)
+            {
+                mesh_os::fs::copy_owner(&new, &owner);
+            }
             let file = mesh_os::fs::open_lock_file(&path).map_err(StateError::io(&path))?;
             match file.try_lock() {
                 Ok(()) => self.file = Some(file),
@@ -246,9 +252,34 @@ pub fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
     {
         return Err(StateError::io(path)(error));
     }
+    write_private(path, content).map_err(StateError::io(path))
+}
+
+/// Writes a file in the state directory of a proxy or an agent atomically.
+pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     atomic::remove_unfinished(path);
-    atomic::write(path, content, FileAccess::Private, Durability::Full)
-        .map_err(StateError::io(path))
+    let owner = state_owner(path);
+    let access = owner
+        .as_ref()
+        .map_or(FileAccess::Private, FileAccess::PrivateToOwnerOf);
+    atomic::write(path, content, access, Durability::Full)
+}
+
+/// Returns the metadata with the owner for a state file: that of the previous file, or else that of a private directory.
+/// A run as root would otherwise leave a file that the account of the service cannot read.
+fn state_owner(path: &Path) -> Option<Metadata> {
+    // A filter of system calls may end a service that tries to change an owner.
+    if !is_elevated() {
+        return None;
+    }
+    let previous = path.symlink_metadata().ok().filter(Metadata::is_file);
+    previous
+        .or_else(|| {
+            let directory = path.with_file_name(".");
+            let is_private = matches!(other_readers(&directory), Ok(None));
+            directory.metadata().ok().filter(|_| is_private)
+        })
+        .filter(|it| !is_own(it))
 }
 
 #[cfg(test)]

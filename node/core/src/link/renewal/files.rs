@@ -1,20 +1,20 @@
 //! Saves a renewed certificate to the files of the previous one.
 
-use std::fs::{self, Metadata};
+use std::fs;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use certs::atomic::{self, Durability, FileAccess};
+use certs::atomic;
 use certs::{Renewed, Subject, format_utc};
 use mesh_io::disk::write_in_time;
-use mesh_os::fs::{Lock, canonicalize, create_private_dir_all, other_readers, try_lock};
+use mesh_os::fs::{Lock, canonicalize, create_private_dir_all, try_lock};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use crate::config::join::JoinFile;
 use crate::config::{CredentialFiles, RENEWED_FILE_PREFIX, ReplacedCertificates, StateFile};
-use crate::link::quic::state_dir::is_state_dir;
+use crate::link::quic::state_dir::{is_state_dir, write_private};
 
 const LOCK_ATTEMPTS_MAX: u32 = 50;
 const LOCK_RETRY: Duration = Duration::from_millis(100);
@@ -117,16 +117,7 @@ fn remove_unfinished(path: &Path) {
 fn write_state(file: &StateFile, renewed: &Renewed) -> io::Result<()> {
     let text = state_text(file, renewed)?;
     prepare_state(file)?;
-    // A filter of system calls may forbid a service even a change to the same owner.
-    let owner = state_owner(&file.path).filter(|it| !mesh_os::fs::is_own(it));
-    atomic::write(
-        &file.path,
-        text.as_bytes(),
-        owner
-            .as_ref()
-            .map_or(FileAccess::Private, FileAccess::PrivateToOwnerOf),
-        Durability::Full,
-    )?;
+    write_private(&file.path, text.as_bytes())?;
     let directory = file.path.with_file_name(".");
     // Another agent may use the directory, too.
     let own = Subject::Identity(renewed.credentials.identity().clone());
@@ -147,17 +138,6 @@ fn write_state(file: &StateFile, renewed: &Renewed) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Returns the metadata with the owner for a state file: that of the previous file, or else that of a private directory.
-/// A run as root would otherwise leave a file that the account of the service cannot read.
-fn state_owner(path: &Path) -> Option<Metadata> {
-    let previous = path.symlink_metadata().ok().filter(Metadata::is_file);
-    previous.or_else(|| {
-        let directory = path.with_file_name(".");
-        let is_private = matches!(other_readers(&directory), Ok(None));
-        directory.metadata().ok().filter(|_| is_private)
-    })
 }
 
 /// Processes that share files renew at the same time. Without a lock, they could leave the key of one beside the
