@@ -122,8 +122,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh ssh --target service:ssh -t deploy@a1 top",
     ]),
     ("mesh ssh-config", &[
-        "mkdir -p ~/.ssh",
-        "mesh ssh-config >> ~/.ssh/config  # then: ssh a1.example.com",
+        "mesh ssh-config --append  # then: ssh a1.example.com",
         "mesh ssh-config 'db-*' web-1 --target service:ssh",
     ]),
     ("mesh forward", &[

@@ -49,8 +49,6 @@ const FEATURE_TEXTS: &[(Feature, &str, &str)] = &[
 /// Parts of the help for a POSIX shell, and their forms for PowerShell.
 #[rustfmt::skip]
 const POWERSHELL_TEXTS: &[(&str, &str)] = &[
-    ("\n  mkdir -p ~/.ssh", ""),
-    ("ssh-config >> ~/.ssh/config", "ssh-config --append"),
     ("completions bash > mesh.bash  # then: source mesh.bash", "completions powershell | Out-String | Invoke-Expression"),
     // In version 5.1, `curl` is another command, and a comma separates arguments.
     ("then: curl ", "then: curl.exe "),

@@ -6,7 +6,6 @@ use certs::Kind;
 use clap::Args;
 use mesh_core::config::ConfigFiles;
 use mesh_os::service;
-use mesh_os::shell::Shell;
 use mesh_proto::name::NodeName;
 use mesh_proto::target::IpProtocol;
 
@@ -166,14 +165,9 @@ fn next_steps(args: &AgentArgs, host: &Host, name: &NodeName, enrols: bool) -> S
         Some(service) => Entry::Service(service.clone()),
         None => Entry::Rule(String::new()),
     };
-    let append = if Shell::LOCAL.redirects_bytes() {
-        ">> ~/.ssh/config"
-    } else {
-        "--append"
-    };
     text + &publishing_step(agent, &first)
         + &format!(
-            "For ssh, run this on your own machine:\nnext: {} ssh-config {agent} {append}\n",
+            "For ssh, run this on your own machine:\nnext: {} ssh-config {agent} --append\n",
             program::name(),
         )
 }
