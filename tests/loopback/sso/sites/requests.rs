@@ -35,6 +35,7 @@ fn the_application_learns_the_person_and_no_secret() -> Result {
         clients_cannot_forge_the_identity,
         targets_and_logs_see_no_cookie_of_the_login,
         shared_caches_may_store_only_open_paths,
+        browsers_revalidate_protected_pages,
         programs_use_tokens,
         pages_of_other_origins_cannot_use_a_ticket,
         preflights_pass_only_where_they_are_open,
@@ -149,6 +150,15 @@ fn shared_caches_may_store_only_open_paths(company: &Company) -> Result {
                 .header("cache-control"),
             expected
         );
+    }
+    Ok(())
+}
+
+fn browsers_revalidate_protected_pages(company: &Company) -> Result {
+    let mut alice = company.logged_in("wiki")?;
+    for (path, expected) in [("/", "private, no-cache"), ("/public", "")] {
+        let reply = alice.send("GET", &company.url("wiki", path), &NAVIGATION)?;
+        assert_eq!(reply.expect(200).header("cache-control"), expected);
     }
     Ok(())
 }

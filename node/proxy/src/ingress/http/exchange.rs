@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderName, SET_COOKIE};
+use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderName, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
@@ -305,6 +305,7 @@ impl Server {
     ) -> Result<Response<ResponseBody>, ExchangeError> {
         self.admit_to_site(route, access).await?;
         let version = request.version();
+        let is_protected_page = route.visitor.is_some() && PageRequest::of(&request).is_some();
         let fetched = request.method().is_safe().then(|| route.path.as_str());
         let upgrade = hop_by_hop::wanted_upgrade(request.headers(), version);
         let user_upgrade = Some(hyper::upgrade::on(&mut request)).filter(|_| upgrade.is_some());
@@ -347,6 +348,11 @@ impl Server {
         // Unlike `Authorization`, a cookie does not stop a cache from serving the response to others.
         if route.visitor.is_some() {
             headers::set_private(response.headers_mut());
+        }
+        // A page from the browser's cache would outlast a logout, and begin no login after an expiry.
+        if is_protected_page {
+            let directive = HeaderValue::from_static("no-cache");
+            headers::append(response.headers_mut(), CACHE_CONTROL, directive);
         }
         Ok(response.map(|body| {
             if route.is_open_preflight {
