@@ -58,6 +58,11 @@ fn programs_get_the_certificate_and_keep_their_keys() -> Result {
 }
 
 #[test]
+fn ended_logins_leave_no_key_in_ssh_agent() -> Result {
+    run("added_keys")
+}
+
+#[test]
 fn setup_changes_one_line_with_the_rights_of_the_account() -> Result {
     run("files")
 }

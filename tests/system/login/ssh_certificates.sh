@@ -133,6 +133,20 @@ clients() {
     expect 2 'mesh login' mesh ssh deploy@a1
 }
 
+added_keys() {
+    admit_ops --account deploy=user:job-other
+    eval "$(ssh-agent -s -a /run/agent)"
+    keygen own
+    ssh-add own
+    for end in log_in_as_job 'mesh logout' 'mesh login alice.join'; do
+        log_in_as_job
+        mesh ssh -o AddKeysToAgent=yes deploy@a1 true
+        [[ $(ssh-add -L | wc -l) == 2 ]]
+        $end
+        [[ $(ssh-add -L) == "$(<own.pub)" ]]
+    done
+}
+
 files() {
     line=$(admit_ops --dry-run)
     [[ $line == "cert-authority,principals=\"group:ops\",from=\"127.0.0.1,::1\" $(<ca.pub) mesh-setup-ssh" ]]

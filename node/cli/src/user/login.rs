@@ -8,6 +8,7 @@
 //! | `site.rs` | the site that carries those requests, and the meaning of its errors |
 //! | `browser.rs`, `page.rs` | the login in a browser, and the page with its result |
 //! | `device.rs` | the login without a browser |
+//! | `ssh_agent.rs` | removes the key of an ended login from ssh-agent |
 //! | `trial.rs` | `--test` |
 
 mod address;
@@ -16,6 +17,7 @@ mod device;
 mod page;
 mod signer;
 mod site;
+mod ssh_agent;
 mod sso;
 mod trial;
 
@@ -176,7 +178,10 @@ pub(crate) fn logout(args: &LogoutArgs) -> Result<(), CliError> {
             CliError::Usage("no login is selected: name a cluster of `mesh login --list`".into())
         })?,
     };
-    block_on(async { logins.write().await?.remove(&login) })?;
+    block_on(async {
+        ssh_agent::remove_key(&login).await;
+        logins.write().await?.remove(&login)
+    })?;
     let mut text = format!("logged out of {}\n", login.cluster);
     if matches!(logins.current(), Ok(None)) && !logins.all()?.is_empty() {
         text.push_str("next: select another login with `mesh login --use CLUSTER`\n");
@@ -254,6 +259,9 @@ async fn store(path: &Path, args: &LoginArgs, logins: &Logins) -> Result<(), Cli
         )));
     }
 
+    if let Some(previous) = logins.of(&cluster) {
+        ssh_agent::remove_key(&previous).await;
+    }
     let writer = logins.write().await?;
     let login = writer.login(&cluster);
     if read_valid(&login).is_some_and(|(_, stored)| Some(stored.chain()) != known.as_deref()) {

@@ -14,7 +14,7 @@ use super::address::LoginAddress;
 use super::browser::BrowserLogin;
 use super::signer::Signer;
 use super::site::foreign;
-use super::{Admission, LoginArgs, connect, device, read_valid, report, trial};
+use super::{Admission, LoginArgs, connect, device, read_valid, report, ssh_agent, trial};
 use crate::client::identity::{self, Login, Logins, SsoOptions};
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::input::read_input;
@@ -157,6 +157,9 @@ impl<'a> SsoLogin<'a> {
             )));
         }
 
+        if let Some(previous) = self.logins.of(cluster) {
+            ssh_agent::remove_key(&previous).await;
+        }
         let writer = self.logins.write().await?;
         let login = writer.login(cluster);
         check_replaceable(&login)?;
