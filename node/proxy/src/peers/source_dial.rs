@@ -62,7 +62,8 @@ impl Peers {
     }
 
     /// Starts an attempt at the last addresses of the source. It may have moved, or advertise none, so another attempt
-    /// goes to the next address of `proxy.peers` that no known proxy has.
+    /// goes to the next address of `proxy.peers` that no known proxy has. A third goes to the next former peer that
+    /// gossip does not know, because `proxy.peers` often names only the source.
     fn dial_source(
         self: &Arc<Self>,
         endpoints: &Arc<DialEndpoints>,
@@ -102,6 +103,18 @@ impl Peers {
         });
         if let Some(at) = turn.checked_rem(others.len()) {
             attempt(&others[at..=at], AddressUse::Configured, None);
+        }
+        let (members, mut former) = (self.mesh.members(), known);
+        former.retain(|peer| {
+            peer.name != *source && members.iter().all(|it| it.profile.name != peer.name)
+        });
+        if let Some(at) = turn.checked_rem(former.len()) {
+            let peer = &former[at];
+            attempt(
+                &peer.addresses,
+                AddressUse::Advertised,
+                Some(peer.name.clone()),
+            );
         }
     }
 }

@@ -224,6 +224,32 @@ fn a_new_source_keeps_denials_that_its_file_has_not_taken() -> Result {
 }
 
 #[test]
+fn a_follower_rejoins_the_others_while_the_source_is_down() -> Result {
+    run(
+        "a_follower_rejoins_the_others_while_the_source_is_down",
+        async |world| {
+            let mut hosts = Hosts::start(world, 3).await?;
+
+            // As after `mesh setup proxy`, each follower has only the address of the source.
+            let second = format!(", \"{}\"", hosts.world.quic_addr(hosts.proxies[1]));
+            let config = fs::read_to_string(hosts.path(2, "node.toml"))?;
+            ensure!(config.contains(&second));
+            hosts
+                .change(2, "node.toml", &config.replace(&second, ""))
+                .await?;
+            for index in [0, 2] {
+                hosts.stop(index).await?;
+            }
+            hosts.restart(2).await?;
+            hosts.world.run_for(30 * SECOND).await;
+            ensure!(hosts.shared(2)?.peers.contains_key("proxy-2"));
+            assert_eq!(hosts.admitted(2).await?, "ann bob alice");
+            Ok(())
+        },
+    )
+}
+
+#[test]
 fn a_source_recovers_only_from_the_newest_copy() -> Result {
     run(
         "a_source_recovers_only_from_the_newest_copy",
