@@ -293,6 +293,18 @@ async fn a_follower_takes_over_and_the_former_source_follows_it() -> Result {
 }
 
 #[tokio::test]
+async fn a_saved_copy_does_not_hide_a_wrong_address_of_the_source() -> Result {
+    let (hosts, [first, mut second], _) = Hosts::running().await?;
+    first.signal("TERM")?;
+    second.wait_for_log("disconnected from a peer")?;
+    drop(first);
+    let line = format!("setup follow proxy-1 --proxy {} --dir second", free_port()?);
+    hosts
+        .run(&line, 0, "receives no changes from proxy-1")
+        .map(drop)
+}
+
+#[tokio::test]
 async fn a_restored_source_recovers_in_either_direction() -> Result {
     let (hosts, [mut first, _second], bob) = Hosts::running().await?;
     let recover = |line: &str, code, part| {

@@ -174,7 +174,9 @@ async fn wait_for_source(node: &Running, spec: &ProxySpec, source: &NodeName) ->
         saved(spec).is_some_and(|saved| saved.source.as_ref() == Some(source))
             && (it.closed.is_none() || it.error.is_some())
     };
-    match poll(node, source.as_str(), &has_answer).await.ok() {
+    let is_done =
+        |it: &SharedConfig| it.peers.get(source.as_str()) == Some(&true) && has_answer(it);
+    match poll(node, source.as_str(), &is_done).await.ok() {
         Some((
             SharedConfig {
                 error: Some(error), ..
@@ -186,6 +188,13 @@ async fn wait_for_source(node: &Running, spec: &ProxySpec, source: &NodeName) ->
             "correct that here or at the source; to add an option such as --share-acme-keys, also add --replace",
         ),
         Some((_, true)) => Finding::ok("source", format!("this proxy has the config of {source}")),
+        Some((state, false)) if has_answer(&state) => Finding::warning(
+            "source",
+            format!("this proxy receives no changes from {source}, and serves its last copy"),
+            format!(
+                "`mesh status` shows why; start {source}, or correct its address in proxy.peers"
+            ),
+        ),
         Some((_, false)) | None => Finding::error(
             "source",
             format!("this proxy has not saved the config of {source}"),
