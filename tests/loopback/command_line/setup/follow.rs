@@ -274,9 +274,16 @@ async fn a_follower_takes_over_and_the_former_source_follows_it() -> Result {
         .await?;
     ensure!(hosts.admits(&bob)?);
 
+    let site = "[[site]]\nname = 'b.localhost'\nagent = 'a1'\ntarget = 'service:b'\n";
+    fs::write(hosts.path("first/shared/b.toml"), site)?;
     let _first = hosts.start(FIRST)?;
     hosts.change("follow proxy-9", 2, "knows no address")?;
-    hosts.change("follow proxy-2", 0, "has the config of proxy-2")?;
+    hosts.change("follow proxy-2 --dry-run", 0, "replace those of this proxy")?;
+    let output = hosts.change("follow proxy-2", 0, "has the config of proxy-2")?;
+    ensure!(
+        output.contains("no longer serves b.localhost/:"),
+        "{output}"
+    );
     ensure!(
         !hosts.path("first/shared").exists()
             && hosts.path("first/shared.replaced-1/access.toml").exists()

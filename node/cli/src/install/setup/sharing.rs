@@ -7,8 +7,10 @@ use mesh_core::api::admin_api::SharedConfig;
 use mesh_core::config::snapshot::SavedSnapshot;
 use mesh_core::config::{ConfigFiles, ProxySpec, included_files, is_included_name};
 use mesh_core::link::history::ProxyHistory;
+use mesh_core::observe::problems::listed;
 use mesh_io::message::has_pem_key;
 use mesh_proto::name::NodeName;
+use mesh_proto::sorted::SortedSet;
 use toml_edit::Array;
 
 use super::execute::execute;
@@ -243,11 +245,36 @@ pub(super) fn follow(args: &FollowArgs) -> Result<(), CliError> {
     let is_used = staged.files.iter().any(|it| it.starts_with(&directory))
         || configs(&host, "proxy").len() > 1;
     plan.next += &format!("Make all later changes on the host of {source}.\n");
+    if spec.follow.is_none() {
+        plan.effects = format!(
+            "The shared sites, ports, grants and passwords of {source} replace those of this proxy.\n"
+        );
+    }
     execute(plan, &host, options)?;
+    if !options.dry_run
+        && let Some(lost) = lost_entrances(&spec, &main.path)
+    {
+        print(&format!(
+            "warning: this proxy no longer serves {lost}: add any that you still need on the host of {source}\n"
+        ))?;
+    }
     if options.dry_run || is_used || !directory.exists() {
         return Ok(());
     }
     set_aside(&directory)
+}
+
+/// Names the sites and ports of `before` that a follower lacks. Returns `None` until it has a copy.
+fn lost_entrances(before: &ProxySpec, config: &Path) -> Option<String> {
+    let after = proxy_spec(load(&sources(config), &ConfigFiles::Disk).ok()?.settings).ok()?;
+    let kept = after.sharing.files.is_some().then(|| entrances(&after))?;
+    listed(&Vec::from_iter(entrances(before).difference(&kept)))
+}
+
+fn entrances(spec: &ProxySpec) -> SortedSet<String> {
+    let sites = spec.sites.iter().map(|it| it.label.clone());
+    let ports = spec.ingresses.iter().map(|it| it.range().to_string());
+    sites.chain(ports).collect()
 }
 
 /// An unknown name is probably mistyped, and a proxy without a copy would then admit no one.
