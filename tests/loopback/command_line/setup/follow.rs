@@ -273,6 +273,8 @@ async fn a_follower_takes_over_and_the_former_source_follows_it() -> Result {
         .saves("second/state/proxy-2/denied.txt", "user/eve")
         .await?;
     ensure!(hosts.admits(&bob)?);
+    let line = "setup password app.localhost dave --dir second";
+    expect(hosts.dir.path(), line, 0, "still follows a former source")?;
 
     let site = "[[site]]\nname = 'b.localhost'\nagent = 'a1'\ntarget = 'service:b'\n";
     fs::write(hosts.path("first/shared/b.toml"), site)?;

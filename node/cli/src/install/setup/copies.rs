@@ -8,6 +8,7 @@ use mesh_core::link::history::ProxyHistory;
 use mesh_io::message::shell_word;
 
 use super::host::Host;
+use super::main_config::SharingRole;
 use super::plan::Changes;
 use super::templates::host_of;
 use super::verify::Running;
@@ -69,6 +70,10 @@ impl Copies {
             remote += &format!(" && rm -f {removed}");
         }
         if !others.is_empty() {
+            // A follower of a former source has no directory for the files.
+            if SharingRole::of(config) == Some(SharingRole::Source) {
+                copies.commands += "If a proxy below still follows a former source, point it to this one with `mesh setup follow` instead of copying.\n";
+            }
             copies.commands += "The other proxies need the same files:\n";
         }
         for other in others {
