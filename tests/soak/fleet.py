@@ -1,107 +1,17 @@
-"""Three proxies, three agents, a signer, the users' forwards, and the applications. The configs are those of 0.3.0."""
+"""The processes of three proxies, three agents, a signer, the users' forwards, and the applications."""
 
 import json
 import os
 import signal
-import subprocess
 import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import configs
 import network
+from configs import AGENTS, PERSON, PERSON_PORT, PROXIES, USERS
 from network import ADDRESSES
-from processes import ProcessGroup, eventually
-
-PROXIES = ["p1", "p2", "p3"]
-# Each with the number of its connections. Requests for db pass between proxies. web-2 uses WebSocket, so it connects to
-# all proxies: otherwise a descriptor would move from one to another.
-AGENTS = {"web-1": 2, "web-2": 3, "db": 1, "signer": 3}
-# Each with the local port of a `mesh forward` to db's echo service. alice also reaches ssh, at the next port.
-USERS = {"alice": 7001, "bob": 7011, "carol": 7021}
-TOKEN = "0f1e2d3c4b5a69788796a5b4"
-PATIENCE_S = 120
-
-BOBS_GRANT = """
-[[grant]]
-who = ["user:bob"]
-may = ["dial"]
-agents = ["db"]
-"""
-
-PROXY = """
-join = "{name}.join"
-tls.deny = "denied"
-quic.listen = "{address}:7443"
-proxy.state_dir = "disk/state"
-site = [
-  {{ name = "any.test", agent = "web-*", target = "service:web" }},
-  {{ name = "*.one.test", agent = "{{}}", target = "service:web" }},
-  {{ name = "fragile.test", agent = "web-1", target = "service:fragile" }},
-  {{ name = "private.test", agent = "web-*", target = "service:web", auth.tokens_file = "tokens" }},
-]
-ingress = [
-  {{ kind = "sites", listen = "{address}:80", open = true }},
-  {{ kind = "udp", listen = "{address}:7", open = true, agent = "db", target = "udp:service:datagrams" }},
-  {{ kind = "tcp", listen = "{address}:7", open = true, agent = "db", target = "service:legacy" }},
-]
-[[grant]]
-who = ["user:alice"]
-may = ["read", "dial", "admin"]
-[[grant]]
-who = ["user:carol"]
-may = ["dial"]
-"""
-
-WEB = """
-service = [
-  { name = "web", address = "127.0.0.1:8000", protocol = "http", check = "/small" },
-  { name = "fragile", address = "127.0.0.1:8001", protocol = "http" },
-]
-"""
-
-LEGACY_SERVICE = """  { name = "legacy", address = "127.0.0.1:7" },\n"""
-
-DB = f"""
-service = [
-  {{ name = "ssh", address = "127.0.0.1:22" }},
-  {{ name = "echo", address = "127.0.0.1:7" }},
-  {{ name = "datagrams", address = "127.0.0.1:7", protocol = "udp" }},
-{LEGACY_SERVICE}]
-"""
-
-NGINX = """
-daemon off; master_process off; user root; pid {name}.pid; events {{ worker_connections 2048; }}
-http {{
-  access_log off; client_body_temp_path {root}/../bodies;
-  server {{ listen 127.0.0.1:{port}; root {root}; dav_methods PUT; location = /host {{ return 200 {host}; }} }}
-}}
-"""
-
-
-def until(what, condition):
-    def check():
-        if not condition():
-            raise TimeoutError(f"waited {PATIENCE_S} s until {what() if callable(what) else what}")
-
-    eventually(check, PATIENCE_S, pause_seconds=0.5, retry_on=(TimeoutError,))
-
-
-def replace(path, text):
-    """Writes a file in one step."""
-    Path(f"{path}.next").write_text(text)
-    os.chmod(f"{path}.next", 0o600)
-    os.rename(f"{path}.next", path)
-
-
-def run(*command, **options):
-    finished = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False, **options)
-    if finished.returncode:
-        raise RuntimeError(f"{command} failed: {finished.stdout}{finished.stderr}")
-    return finished.stdout
-
-
-def spawn(host, log, *command):
-    return ProcessGroup([*network.on(host), *command], Path(f"{log}.log"), PATIENCE_S).child
+from programs import PATIENCE_S, replace, run, spawn, until
 
 
 def mount_disk(name):
@@ -118,7 +28,7 @@ class Fleet:
     def __init__(self, released):
         self.released = released
         # By the name of a node or user.
-        self.binaries = dict.fromkeys([*PROXIES, *AGENTS, *USERS], released)
+        self.binaries = dict.fromkeys([*PROXIES, *AGENTS, *USERS, PERSON], released)
         self.processes = {}
         # By host and name.
         self.applications = {}
@@ -132,25 +42,11 @@ class Fleet:
         run("faketime", "-f", "-2d", self.released, "certs", "init", "--cluster", "example.com")
         for name in self.binaries:
             os.mkdir(name)
+        for name in *PROXIES, *AGENTS, *USERS:
             self.issue(name, days=30)
-        for name in PROXIES:
-            replace(f"{name}/node.toml", PROXY.format(name=name, address=ADDRESSES[name]) + BOBS_GRANT)
-            replace(f"{name}/tokens", f"ci:{TOKEN}\n")
-        for name, count in AGENTS.items():
-            transport = "websocket" if name == "web-2" else "auto"
-            services = {"db": DB, "signer": 'tls.deny = "denied"\n'}.get(name, WEB)
-            common = f'join = "{name}.join"\nquic.transport = "{transport}"\nagent.connection_count = {count}\n'
-            replace(f"{name}/node.toml", f'{common}agent.drain_deadline = "15s"\n{services}')
-        for name in *PROXIES, "signer":
-            replace(f"{name}/denied", "")
-        os.mkdir("www")
-        for name, size in ("small", 1_000), ("large", 200_000):
-            Path("www", name).write_bytes(os.urandom(size))
-        for host in "web-1", "web-2":
-            for name, port in ("web", 8000), ("fragile", 8001):
-                replace(f"{host}/{name}.conf", NGINX.format(name=name, host=host, port=port, root=Path("www").resolve()))
-        os.mkdir("/run/sshd")
-        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "ssh-key")
+        configs.write_nodes()
+        configs.write_applications()
+        configs.write_https()
 
     def issue(self, name, days, age_s=0):
         """Replaces a join file with one that was issued `age_s` ago."""
@@ -160,7 +56,8 @@ class Fleet:
         replace(f"{name}/{name}.join", run("faketime", "-f", f"-{age_s}", *bundle))
 
     def start(self):
-        for name in self.binaries:
+        """The person has to log in first, and is not started."""
+        for name in *PROXIES, *AGENTS, *USERS:
             self.boot(name)
 
     def boot(self, name):
@@ -179,17 +76,21 @@ class Fleet:
         self.start_process(name)
 
     def start_process(self, name):
-        host, arguments = name, ["--config", f"{name}/node.toml"]
         if name in USERS:
             port = USERS[name]
             forwards = [f"{port}:db/service:echo", f"{port + 1}:db/service:ssh"]
             host, arguments = "laptop", ["forward", "--identity", f"{name}/{name}.join", *forwards]
+        elif name == PERSON:
+            host, arguments = "laptop", ["forward", f"{PERSON_PORT}:db/service:echo"]
         else:
             self.admin_ports[name] += 1
-            arguments += ["--set", f"admin.listen=127.0.0.1:{self.admin_ports[name]}"]
+            host, arguments = name, self.config_options(name)
         if name == "signer":
             arguments = ["certs", "serve", *arguments]
         self.processes[name] = spawn(host, f"{name}/mesh", self.binaries[name], *arguments)
+
+    def config_options(self, name):
+        return ["--config", f"{name}/node.toml", "--set", f"admin.listen=127.0.0.1:{self.admin_ports[name]}"]
 
     def switch(self, name, binary):
         """Replaces a process as the manual describes: an agent's successor starts first."""
@@ -221,10 +122,6 @@ class Fleet:
             yield
         finally:
             self.disks[name].send_signal(signal.SIGCONT)
-
-    def add_site(self, site):
-        for name in PROXIES:
-            self.rewrite(name, "node.toml", "site = [\n", f"site = [\n  {site},\n")
 
     def rewrite(self, name, file, old, new):
         """Changes a file of a node, and waits until the node has applied it."""

@@ -3,35 +3,20 @@
 import base64
 import hashlib
 import os
+import time
 from pathlib import Path
+from time import monotonic
 
-from fleet import PROXIES, run, spawn, until
+from configs import LOGIN_LIFETIME, PERSON
 from network import ADDRESSES
+from programs import run, spawn, until
 
 SSO = Path(__file__).parent.with_name("sso")
-# The local port of the person's forward to db's echo service.
-PORT = 7031
-LIFETIME = 'sso.lifetime = "12h"'
-
-SITE = '{ name = "*", path = "/.well-known/mesh", agent = "signer", target = "service:sso", open = true }'
-
-GRANTS = """[[grant]]
-who = ["ingress:*"]
-may = ["dial"]
-[[grant]]
-who = ["group:ops"]
-may = ["dial"]
-agents = ["db"]
-"""
-
-SIGNER = f"""sso.issuer = "https://id.example.com"
-sso.client_id = "mesh"
-sso.ca = "../provider.pem"
-sso.domain = "example.com"
-sso.proxies = {[f"{ADDRESSES[proxy]}:7443" for proxy in PROXIES]}
-sso.group = [{{ name = "ops", claims.groups = "platform-ops" }}]
-{LIFETIME}
-"""
+# Where the visitors of sites log in.
+LOGIN_URL = "https://login.test"
+# The life of the logins that end during the run, and the time for which the person then has none.
+LOGIN_S = 40
+LOGGED_OUT_S = 15
 
 
 def authority_digest():
@@ -40,29 +25,35 @@ def authority_digest():
 
 
 def start_provider():
-    Path("hosts").write_text(f"127.0.0.1 localhost\n{ADDRESSES['laptop']} id.example.com\n")
-    run("mount", "--bind", "hosts", "/etc/hosts")
-    key = ["-newkey", "rsa:2048", "-nodes", "-keyout", "provider.key"]
-    extensions = ["-addext", "subjectAltName=DNS:id.example.com", "-addext", "basicConstraints=CA:false"]
-    run("openssl", "req", "-x509", *key, *extensions, "-subj", "/CN=provider", "-out", "provider.pem")
     redirect = f"http://127.0.0.1:7446/mesh/{authority_digest()[:32]}"
-    spawn("laptop", "provider", "nodejs", SSO / "provider.mjs", "provider.pem", "provider.key", redirect)
+    provider = ["nodejs", SSO / "provider.mjs", "web.pem", "web.key", redirect]
+    spawn("laptop", "provider", "env", f"LOGIN_URL={LOGIN_URL}", *provider)
     until("the provider listens", lambda: run("ss", "--no-header", "--listening", "--tcp", "sport = 443"))
 
 
-def set_up(fleet):
-    """Adds single sign-on to a running fleet, logs in, and starts the person's forward."""
-    fleet.add_site(SITE)
-    for name in PROXIES:
-        fleet.rewrite(name, "node.toml", "[[grant]]\n", f"{GRANTS}[[grant]]\n")
-    config = Path("signer/node.toml")
-    config.write_text(config.read_text() + SIGNER)
-    fleet.switch("signer", fleet.binaries["signer"])
-    fleet.until_connected()
+def start_person(fleet):
     log_in(fleet, f"http://{ADDRESSES['p1']}", "--ca", f"sha256:{authority_digest()}")
-    fleet.processes["person"] = spawn("laptop", "person", fleet.binaries["alice"], "forward", f"{PORT}:db/service:echo")
+    fleet.start_process(PERSON)
 
 
 def log_in(fleet, *arguments):
     browser = {"BROWSER": str(SSO / "browser.py"), "PERSON": "bob", "HOME": os.getcwd()}
-    run(fleet.binaries["alice"], "login", *arguments, env=os.environ | browser)
+    run(fleet.binaries[PERSON], "login", *arguments, env=os.environ | browser)
+
+
+def expire(soak):
+    """The second login replaces the first in time, which no client may notice. Then it expires itself."""
+    short = f'sso.lifetime = "{LOGIN_S}s"'
+    soak.fleet.rewrite("signer", "node.toml", LOGIN_LIFETIME, short)
+    log_in(soak.fleet)
+    time.sleep(LOGIN_S / 2)
+    # Certificates count whole seconds.
+    earliest = monotonic() + LOGIN_S - 1
+    log_in(soak.fleet)
+    latest = monotonic() + LOGIN_S + 1
+    soak.fleet.rewrite("signer", "node.toml", short, LOGIN_LIFETIME)
+    time.sleep(max(0, earliest - monotonic()))
+    with soak.fault("a login expires", "the login") as fault:
+        time.sleep(max(0, latest + LOGGED_OUT_S - monotonic()))
+        fault.forbidden = latest, monotonic()
+        log_in(soak.fleet)

@@ -13,8 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-import login
-from fleet import AGENTS, PROXIES, TOKEN, USERS
+from configs import AGENTS, PERSON, PERSON_PORT, PROXIES, TOKEN, USERS
 from network import ADDRESSES
 
 # Much shorter than the faults, so that a client which waits for their end fails.
@@ -32,6 +31,10 @@ class Corrupted(Exception):
     """Bytes arrived that were not sent, or too few looked complete."""
 
 
+class Admitted(Exception):
+    """A client got in that never had the right."""
+
+
 class Attempt(NamedTuple):
     began: float
     ended: float
@@ -47,6 +50,8 @@ class Client:
     pause_s: float = 1
     # Whether it uses one resumable stream for all attempts.
     is_resumable: bool = False
+    # Whether an attempt succeeds by being refused.
+    expects_refusal: bool = False
     attempts: list[Attempt] = field(default_factory=list)
 
     def may_use(self, hosts):
@@ -59,7 +64,7 @@ class Client:
             began, error = time.monotonic(), None
             try:
                 self.attempt()
-            except (OSError, http.client.HTTPException, subprocess.TimeoutExpired, Corrupted) as raised:
+            except (OSError, http.client.HTTPException, subprocess.TimeoutExpired, Corrupted, Admitted) as raised:
                 error = raised
             self.attempts.append(Attempt(began, time.monotonic(), error))
             time.sleep(self.pause_s)
@@ -114,9 +119,10 @@ def echo(host, port):
         exchange(connection)
 
 
-def ssh_command():
-    sent = os.urandom(50_000)
-    finished = subprocess.run(SSH, input=sent, capture_output=True, timeout=TIMEOUT_S, check=False)
+def pipe(command, size):
+    """Runs a command that must return its input."""
+    sent = os.urandom(size)
+    finished = subprocess.run(command, input=sent, capture_output=True, timeout=TIMEOUT_S, check=False)
     if finished.returncode:
         raise OSError(finished.stderr.decode().strip())
     compare(finished.stdout, sent)
@@ -186,13 +192,10 @@ def clients():
             yield Client(f"{name} at {proxy}", {proxy, *needs}, attempt, pause_s)
     for user, port in USERS.items():
         yield Client(f"forward of {user}", {"db", user, f"the right of {user}"}, partial(echo, "127.0.0.1", port))
-    yield Client("ssh command", {"db", "alice"}, ssh_command, 5)
+    yield Client("ssh command", {"db", "alice"}, partial(pipe, SSH, 50_000), 5)
     for name, open_connection in ("ssh session", ssh_session), ("stream", partial(connect, "127.0.0.1", USERS["alice"])):
         yield Client(name, {"db", "the process of db", "alice"}, stream(open_connection), 0.3, is_resumable=True)
-
-
-def login_clients():
-    needs = {"db", "the login"}
-    yield Client("forward of the login", needs, partial(echo, "127.0.0.1", login.PORT))
-    attempt = stream(partial(connect, "127.0.0.1", login.PORT))
+    needs = {"db", PERSON, "the login"}
+    yield Client("forward of the login", needs, partial(echo, "127.0.0.1", PERSON_PORT))
+    attempt = stream(partial(connect, "127.0.0.1", PERSON_PORT))
     yield Client("stream of the login", {*needs, "the process of db"}, attempt, 0.3, is_resumable=True)

@@ -3,7 +3,7 @@
 import math
 from dataclasses import dataclass, field
 
-from traffic import Corrupted
+from traffic import Admitted, Corrupted
 
 # After a host or a path has failed, the nodes may send new requests towards it for this long, until they notice.
 DETECTION_S = 4
@@ -36,13 +36,16 @@ class Fault:
 
     def forbids(self, client, attempt):
         start, end = self.forbidden or (0, 0)
-        return start < attempt.began and attempt.ended < end and bool(self.victims & client.needs)
+        is_affected = bool(self.victims & client.needs) and not client.expects_refusal
+        return is_affected and start < attempt.began and attempt.ended < end
 
 
 def judge_attempt(client, attempt, faults):
     """Returns the fault that explains a failure, and a complaint. Each can be None."""
     if isinstance(attempt.error, Corrupted):
         return None, f"corrupted: {attempt.error}"
+    if isinstance(attempt.error, Admitted):
+        return None, f"was admitted: {attempt.error}"
     if not attempt.error:
         removed = [fault.name for fault in faults if fault.forbids(client, attempt)]
         return None, f"succeeded although {removed[0]}" if removed else None
