@@ -32,7 +32,7 @@ async fn a_site_redirects_every_request_to_one_host() -> Result {
         site("shop", web.addr, "open = true"),
         redirect(
             "www",
-            "response_headers = { X-Moved = 'yes', Cache-Control = 'max-age=60' }",
+            "response_headers = { X-Moved = 'yes', X-City = 'Köln', Cache-Control = 'max-age=60' }",
         ),
         redirect("office", "allow_from = ['192.0.2.0/24']"),
     ];

@@ -43,7 +43,7 @@ pub fn status(code: StatusCode, message: &str) -> String {
 pub fn warning(message: &str) -> Option<HeaderValue> {
     let text = message.replace(char::is_control, " ");
     let text = text.replace('\\', "\\\\").replace('"', "\\\"");
-    format!("299 - \"{text}\"").try_into().ok()
+    format!("299 - \"{text}\"").into_bytes().try_into().ok()
 }
 
 /// Returns a response with the refusal in both forms.

@@ -140,7 +140,7 @@ pub fn field(headers: &mut HeaderMap, name: HeaderName, map: &dyn Fn(&str) -> Op
     {
         for value in entry.iter_mut() {
             let mapped = std::str::from_utf8(value.as_bytes()).ok().and_then(map);
-            if let Some(mapped) = mapped.and_then(|mapped| mapped.try_into().ok()) {
+            if let Some(mapped) = mapped.and_then(|mapped| mapped.into_bytes().try_into().ok()) {
                 *value = mapped;
             }
         }
@@ -184,5 +184,15 @@ mod tests {
                 "{host} {url}"
             );
         }
+    }
+
+    #[test]
+    fn a_rewritten_value_may_have_utf8() {
+        let value = HeaderValue::from_bytes("/büro".as_bytes()).unwrap();
+        let mut headers = HeaderMap::from_iter([(http::header::LOCATION, value)]);
+        field(&mut headers, http::header::LOCATION, &|path| {
+            Some(format!("/app{path}"))
+        });
+        assert_eq!(headers["location"], "/app/büro");
     }
 }

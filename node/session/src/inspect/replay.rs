@@ -158,7 +158,7 @@ fn parse_headers(
         for value in values {
             let value = match originals.next() {
                 Some(original) if value == MASK => original.clone(),
-                _ => HeaderValue::from_str(value).with_context(|| {
+                _ => HeaderValue::from_bytes(value.as_bytes()).with_context(|| {
                     format!("headers: remove the control characters from {name}")
                 })?,
             };
@@ -166,4 +166,16 @@ fn parse_headers(
         }
     }
     Ok(headers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edited_value_may_have_utf8() {
+        let edited = SortedMap::from_iter([("x-city".to_owned(), vec!["Köln".to_owned()])]);
+        let headers = parse_headers(&edited, &HeaderMap::new()).unwrap();
+        assert_eq!(headers["x-city"], "Köln");
+    }
 }

@@ -308,7 +308,7 @@ mod tests {
             ("app", "editor://app/", None),
         ] {
             let (host, mut headers) = (server(host), HeaderMap::new());
-            headers.insert(LOCATION, HeaderValue::from_str(url).unwrap());
+            headers.insert(LOCATION, HeaderValue::from_bytes(url.as_bytes()).unwrap());
             HostMapping::new(&request, &host).to_client(&mut headers);
             assert_eq!(
                 headers[LOCATION].as_bytes(),

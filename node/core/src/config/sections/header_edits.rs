@@ -125,7 +125,7 @@ fn parse_edit(
     let name = parse_field_name(check, key, name)?;
     let edit = match (
         value.trim_ascii(),
-        HeaderValue::try_from(value.trim_ascii()),
+        HeaderValue::from_bytes(value.trim_ascii().as_bytes()),
     ) {
         ("", _) => HeaderEdit::Remove,
         (CLIENT, _) => HeaderEdit::SetClient,

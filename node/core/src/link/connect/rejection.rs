@@ -161,7 +161,7 @@ mod tests {
     fn head(status: u16, name: &HeaderName, values: &[&str]) -> response::Parts {
         let mut response = Response::builder().status(status);
         for value in values {
-            response = response.header(name, *value);
+            response = response.header(name, value.as_bytes());
         }
         response.body(()).unwrap().into_parts().0
     }

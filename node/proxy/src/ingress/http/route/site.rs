@@ -195,7 +195,7 @@ impl Lookup<'_> {
         if let Err(why) = site.check_client(self.client.address) {
             return ErrorResponse::not_admitted(self.client.address, why, "site");
         }
-        let Ok(location) = HeaderValue::try_from(location) else {
+        let Ok(location) = HeaderValue::try_from(location.into_bytes()) else {
             return ErrorResponse::bad_request("the URL is malformed");
         };
         let mut fields = HeaderMap::new();

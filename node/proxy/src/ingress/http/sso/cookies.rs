@@ -69,7 +69,7 @@ impl ErrorResponse {
         let field = format!(
             "{COOKIE_PREFIX}{name}{value}; Path=/; Max-Age={secs}; Secure; HttpOnly; SameSite=Lax"
         );
-        match HeaderValue::try_from(field) {
+        match HeaderValue::try_from(field.into_bytes()) {
             Ok(field) => self.with_field(SET_COOKIE, field),
             Err(_) => self,
         }

@@ -34,7 +34,7 @@ fn page(
 }
 
 pub(super) fn redirect(url: String) -> ErrorResponse {
-    let Ok(location) = HeaderValue::try_from(url) else {
+    let Ok(location) = HeaderValue::try_from(url.into_bytes()) else {
         return ErrorResponse::bad_request("the URL is malformed");
     };
     with_status(StatusCode::FOUND, "log in with a browser")

@@ -110,7 +110,7 @@ fuzz_target!(
                 Some(state.host.as_str())
             );
             assert!(!state.host.contains(['\\', '@', '?', '#', ':']));
-            assert!(http::HeaderValue::try_from(url).is_ok());
+            assert!(http::HeaderValue::from_bytes(url.as_bytes()).is_ok());
         }
     }
 );

@@ -114,7 +114,9 @@ impl Visitor {
             .filter(|(_, value)| !value.is_empty());
         Self {
             fields: fields
-                .filter_map(|(name, value)| Some((name, HeaderValue::try_from(value).ok()?)))
+                .filter_map(|(name, value)| {
+                    Some((name, HeaderValue::try_from(value.into_bytes()).ok()?))
+                })
                 .collect(),
             actor: Actor {
                 principal: Principal::User(name.clone()),
