@@ -325,13 +325,15 @@ impl Attempts<'_> {
         let (request, load) = (attempt.request, attempt.load);
         let used = attempt.started.elapsed().min(request.deadline);
         self.time_left = self.time_left.saturating_sub(used);
-        // A draining proxy refuses all dials itself.
-        let is_draining = self.router.lifecycle.phase() == Phase::Draining;
+        // A proxy that drains or admits no one refuses the dials itself.
+        let lifecycle = &self.router.lifecycle;
+        let is_about_proxy = lifecycle.phase() == Phase::Draining
+            || (error.reason == Reason::Draining && lifecycle.closure().is_some());
         // These can depend on the client's protocol or principal, and one client must not pause an agent for all.
         let is_about_client = error.reason == Reason::Unsupported
             || (error.reason == Reason::NotAllowed && !error.is_for_everyone)
             || (self.protocol == IpProtocol::Udp && error.reason == Reason::Overloaded);
-        if let Some(load) = load.filter(|_| !is_draining && !is_about_client)
+        if let Some(load) = load.filter(|_| !is_about_proxy && !is_about_client)
             && let Some(pause) = self
                 .router
                 .usage
@@ -346,7 +348,7 @@ impl Attempts<'_> {
         let may_lack_service =
             self.choice.standby.is_some() && matches!(self.target, Target::Service(_));
         let may_continue = request.has_alternatives
-            && !is_draining
+            && !is_about_proxy
             && (error.reason != Reason::BadTarget || may_lack_service);
         self.failure = Some((error, may_continue));
     }

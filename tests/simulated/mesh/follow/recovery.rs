@@ -7,7 +7,7 @@ use mesh_core::config::snapshot::SavedSnapshot;
 use mesh_harness::Result;
 use mesh_harness::sim::{Service, run};
 
-use super::hosts::{Hosts, SOURCE, obstruct, tokens};
+use super::hosts::{Hosts, SOURCE, WEB, obstruct, tokens};
 use crate::mesh::support::SECOND;
 
 /// Removes bob and denies alice, stops the source, and restores its earlier files.
@@ -77,6 +77,28 @@ fn a_restored_source_admits_no_one_until_it_has_the_newer_files() -> Result {
             hosts.all_admit("ann").await
         },
     )
+}
+
+#[test]
+fn a_closed_source_blames_no_agent() -> Result {
+    run("a_closed_source_blames_no_agent", async |world| {
+        let mut hosts = Hosts::start(world, 2).await?;
+        hosts
+            .world
+            .start_agents_with(1, &mut |_, plan| plan.allow(&["127.0.0.1:*".into()]))
+            .await?;
+        hosts
+            .change(0, "shared/web.toml", &WEB.replace("'a-1'", "'a-*'"))
+            .await?;
+
+        restore(&mut hosts).await?;
+        hosts.restart(0).await?;
+        hosts.world.run_for(60 * SECOND).await;
+        assert_eq!(hosts.status(0, 80, "ann").await?, 503);
+        let metrics = hosts.world.metrics(hosts.proxies[0])?;
+        assert_eq!(metrics.sum("mesh_ingress_failovers_total"), 0.0);
+        Ok(())
+    })
 }
 
 #[test]
