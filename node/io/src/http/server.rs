@@ -5,7 +5,6 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::TryFutureExt as _;
 use http::{Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
@@ -21,7 +20,6 @@ use super::error::HttpError;
 use super::executor::TrackedExecutor;
 use super::http2::Http2Server;
 use super::transparent::RelayBody;
-use super::upgrade::{RequestedUpgrade, close_if_declined};
 use crate::net::{BoxFuture, Socket};
 
 /// The maximum idle time of a user's connection between requests.
@@ -114,17 +112,9 @@ impl HttpServer {
         let state = io.state();
         if state.is_http1() {
             let io = TokioIo::new(io);
-            let shared = state.clone();
             let service = service_fn(move |request: Request<Incoming>| {
-                shared.request_dispatched();
-                let upgrade = RequestedUpgrade::of(&request, &shared);
-                service
-                    .call(request.map(ReceivedBody::Http1))
-                    .inspect_ok(move |response| {
-                        if let Some(upgrade) = upgrade {
-                            upgrade.answered(response.status());
-                        }
-                    })
+                state.request_dispatched();
+                service.call(request.map(ReceivedBody::Http1))
             });
             let mut connection = Box::pin(self.http1.serve_connection(io, service).with_upgrades());
             return Box::pin(async move {
@@ -135,7 +125,6 @@ impl HttpServer {
                         connection.as_mut().await?;
                     }
                 }
-                close_if_declined(&state).await;
                 Ok(())
             });
         }

@@ -1,40 +1,16 @@
 //! Takes the sockets back from hyper after a request for an upgrade.
 
 use std::io;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, Version};
 use http_body::Body;
 use hyper::upgrade::{OnUpgrade, Parts};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::connection::{ConnectionState, UserIo};
 use super::target_io::TargetIo;
-
-/// A `CONNECT`, or a request with `Upgrade`, that has no response yet.
-pub(super) struct RequestedUpgrade {
-    upgrade: OnUpgrade,
-    is_connect: bool,
-    state: Arc<ConnectionState>,
-}
-
-impl RequestedUpgrade {
-    pub(super) fn of<B>(request: &Request<B>, state: &Arc<ConnectionState>) -> Option<Self> {
-        Some(Self {
-            upgrade: request.extensions().get::<OnUpgrade>()?.clone(),
-            is_connect: request.method() == Method::CONNECT,
-            state: state.clone(),
-        })
-    }
-
-    /// A service must not await an upgrade that its response declines, because only one side can receive the socket.
-    pub(super) fn answered(self, status: StatusCode) {
-        let is_accepted = is_accepted(self.is_connect, status);
-        *self.state.declined_upgrade.lock() = (!is_accepted).then_some(self.upgrade);
-    }
-}
 
 /// Rejects an HTTP/1 `CONNECT` that announces a body, because hyper consumes the first bytes of its tunnel as that body.
 pub fn check_connect(request: &Request<impl Body>) -> Result<(), &'static str> {
@@ -52,19 +28,6 @@ pub fn check_connect(request: &Request<impl Body>) -> Result<(), &'static str> {
 /// Whether raw bytes follow a response with this status.
 pub(super) fn is_accepted(is_connect: bool, status: StatusCode) -> bool {
     status == StatusCode::SWITCHING_PROTOCOLS || (is_connect && status.is_success())
-}
-
-/// hyper ends a connection as an upgrade even if the response declined it. Without this shutdown, TLS would end without
-/// `close_notify`, and unread bytes would cause a reset.
-pub(super) async fn close_if_declined(state: &ConnectionState) {
-    let upgrade = state.declined_upgrade.lock().take();
-    if let Some(upgrade) = upgrade
-        && let Ok(socket) = upgrade.await
-        // hyper discards what it has not written yet. Dropping the socket then resets the connection.
-        && !state.is_answering()
-    {
-        let _ = TokioIo::new(socket).shutdown().await;
-    }
 }
 
 /// Returns the stream to a target, and the bytes that hyper has read beyond the head of the response.

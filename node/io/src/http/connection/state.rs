@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use hyper::upgrade::OnUpgrade;
-use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 /// The progress of requests and responses on a connection. For HTTP/2 only the number of requests
@@ -27,8 +25,6 @@ pub struct ConnectionState {
     pub(super) unflushed: AtomicBool,
     /// The connection was upgraded, and no longer carries HTTP.
     upgraded: AtomicBool,
-    /// Receives the socket at the end if the last upgrade that the user requested was declined.
-    pub(in crate::http) declined_upgrade: Mutex<Option<OnUpgrade>>,
     /// Cancelled when an HTTP/1 client closes its sending side during a request.
     pub(in crate::http) half_closed: CancellationToken,
     abandoned: AtomicBool,
@@ -51,7 +47,6 @@ impl ConnectionState {
             response_ended: AtomicBool::new(true),
             unflushed: AtomicBool::new(false),
             upgraded: AtomicBool::new(false),
-            declined_upgrade: Mutex::default(),
             half_closed: CancellationToken::new(),
             abandoned: AtomicBool::new(false),
             closed: AtomicBool::new(false),

@@ -103,12 +103,15 @@ async fn after_a_declined_upgrade_only_a_whole_response_ends_in_order() {
             if is_whole {
                 state.response_ended();
             }
-            std::future::ready(Ok::<_, h2::Error>(Response::new(String::new())))
+            let data = Ok(Frame::data(Bytes::from_static(b"text")));
+            let error = (!is_whole).then(|| Err(io::Error::other("the target has failed")));
+            let body = StreamBody::new(stream::iter([data].into_iter().chain(error)));
+            std::future::ready(Ok::<_, h2::Error>(Response::new(body)))
         });
         let request = b"GET / HTTP/1.1\r\nConnection: upgrade, close\r\nUpgrade: h2c\r\n\r\n";
         client.write_all(request).await.unwrap();
         let server = HttpServer::new(TrackedExecutor::new(CancellationToken::new()));
-        server.serve(io, service, pending()).await.unwrap();
+        assert_eq!(server.serve(io, service, pending()).await.is_ok(), is_whole);
         let read = client.read_to_end(&mut Vec::new()).await;
         assert_eq!(read.is_ok(), is_whole, "{read:?}");
     }
