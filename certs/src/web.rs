@@ -135,7 +135,7 @@ mod tests {
         let at = |seconds| time::OffsetDateTime::from_unix_timestamp(seconds).unwrap();
         params.not_before = at(START.cast_signed());
         params.not_after = at(END.cast_signed());
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         params.self_signed(&key).unwrap().der().clone()
     }
 

@@ -196,11 +196,12 @@ fn start_node(
 
 /// Writes a self-signed certificate for all sites, and returns a connector that trusts it.
 fn certificate(dir: &Path) -> anyhow::Result<TlsConnector> {
-    let issued = rcgen::generate_simple_self_signed(["*.site.test".to_owned()])?;
-    fs::write(dir.join("web.pem"), issued.cert.pem())?;
-    fs::write(dir.join("web.key"), issued.signing_key.serialize_pem())?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let cert = rcgen::CertificateParams::new(["*.site.test".to_owned()])?.self_signed(&key)?;
+    fs::write(dir.join("web.pem"), cert.pem())?;
+    fs::write(dir.join("web.key"), key.serialize_pem())?;
     let mut roots = RootCertStore::empty();
-    roots.add(issued.cert.der().clone())?;
+    roots.add(cert.der().clone())?;
     let config = ClientConfig::builder_with_provider(certs::provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)

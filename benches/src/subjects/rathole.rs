@@ -27,7 +27,7 @@ impl Subject for Rathole {
     }
 
     fn start(&self, place: &Place, dir: &Path) -> anyhow::Result<Tunnel> {
-        let authority = rcgen::KeyPair::generate()?;
+        let authority = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = rcgen::CertificateParams::new(Vec::new())?;
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         // By default, all certificates have the same name, and OpenSSL considers one with its issuer's name
@@ -36,7 +36,7 @@ impl Subject for Rathole {
         name.push(rcgen::DnType::CommonName, "rathole.test authority");
         let ca = params.self_signed(&authority)?;
         let issuer = rcgen::Issuer::new(params, authority);
-        let key = rcgen::KeyPair::generate()?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let cert =
             rcgen::CertificateParams::new([SERVER_NAME.to_owned()])?.signed_by(&key, &issuer)?;
         fs::write(dir.join("ca.pem"), ca.pem())?;

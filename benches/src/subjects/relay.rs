@@ -62,9 +62,11 @@ impl Subject for Relay {
             Self::Quic => ("quic-near", "quic-far"),
         };
         if !matches!(self, Self::Plain) {
-            let made = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
-            fs::write(dir.join(CERT), made.cert.pem())?;
-            fs::write(dir.join(KEY), made.signing_key.serialize_pem())?;
+            let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+            let cert =
+                rcgen::CertificateParams::new([SERVER_NAME.to_owned()])?.self_signed(&key)?;
+            fs::write(dir.join(CERT), cert.pem())?;
+            fs::write(dir.join(KEY), key.serialize_pem())?;
         }
         let this = std::env::current_exe()?;
         let mut near = place.near_command(&this);

@@ -295,7 +295,7 @@ fn mint(
             .push(SanType::DnsName((*name).try_into()?));
     }
     params.extended_key_usages = usages.to_vec();
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut chain = vec![params.signed_by(&key, issuer)?.der().clone()];
     chain.extend_from_slice(issuers);
     let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(anyhow::Error::msg)?;

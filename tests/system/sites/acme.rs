@@ -190,10 +190,9 @@ fn assert_trusted(mesh: &Websites, name: &str) {
         ],
     )
     .unwrap();
-    assert!(
-        output.contains("Pebble") && output.contains("Verification: OK"),
-        "{output}"
-    );
+    for expected in ["Pebble", "Verification: OK", "Server public key is 256 bit"] {
+        assert!(output.contains(expected), "{output}");
+    }
 }
 
 fn state_file(name: &str, file: &str) -> String {

@@ -106,7 +106,8 @@ async fn a_pinned_certificate_needs_its_private_key() -> Result {
         let mut mesh = Websites::new()?;
         let pin = certificate(&mesh, "box", P256)?;
         let chain = vec![CertificateDer::from_pem_file(mesh.dir().join("box.pem"))?];
-        let key = PrivateKeyDer::from_pem_file(mesh.dir().join("web.key"))?;
+        certificate(&mesh, "other", P256)?;
+        let key = PrivateKeyDer::from_pem_file(mesh.dir().join("other.key"))?;
         let key = certs::provider().key_provider.load_private_key(key)?;
         let config = ServerConfig::builder_with_provider(certs::provider())
             .with_protocol_versions(&[version])?

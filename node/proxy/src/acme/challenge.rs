@@ -103,7 +103,7 @@ pub(crate) fn placeholder() -> Result<CertifiedKey> {
 }
 
 fn self_signed(params: &CertificateParams) -> Result<CertifiedKey> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let chain = vec![params.self_signed(&key)?.der().clone()];
     let key = PrivatePkcs8KeyDer::from(key.serialize_der());
     Ok(CertifiedKey::new(

@@ -81,7 +81,10 @@ impl OrderAttempt {
         });
         let key = file.key.as_deref().or(file.prepared_key.as_deref());
         let key = key
-            .map_or_else(KeyPair::generate, KeyPair::from_pem)
+            .map_or_else(
+                || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
+                KeyPair::from_pem,
+            )
             // The parser's message could quote the key.
             .map_err(|_| AcmeFailure::refusal("the key of the order cannot be used"))?;
         file.prepared_key = file.key.is_none().then(|| key.serialize_pem());

@@ -199,7 +199,7 @@ pub(super) mod tests {
         params.serial_number = Some(vec![0x87, 0x65].into());
         params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![0xfb, 0xff]);
         params.use_authority_key_identifier_extension = true;
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let chain = params.self_signed(&key).unwrap().pem();
         json!({ "directory": directory, "key": key.serialize_pem(), "chain": chain })
     }

@@ -15,7 +15,10 @@ use super::ADDRESS;
 
 /// Returns an acceptor, and the certificate of its new authority as PEM. The authority's key is discarded.
 pub(super) fn generate(mut names: Vec<String>) -> Result<(TlsAcceptor, String)> {
-    let (authority_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+    let (authority_key, key) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    );
     let mut authority = CertificateParams::new(Vec::<String>::new())?;
     (authority.distinguished_name).push(DnType::CommonName, "mesh session");
     authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

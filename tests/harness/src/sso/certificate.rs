@@ -29,7 +29,10 @@ impl WebCertificate {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "web");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        let (ca_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+        let (ca_key, key) = (
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        );
         let ca_pem = params.self_signed(&ca_key)?.pem();
         let leaf = CertificateParams::new(names)?;
         Ok(Self {

@@ -148,7 +148,7 @@ fn write_pair(dir: &Path, name: &str, cert: &rcgen::Certificate, key: &KeyPair) 
 
 /// Creates a certificate authority, and a certificate for each name.
 fn mint(dir: &Path, authority: &str, names: &[&str]) -> Result {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new(Vec::new())?;
     params
         .distinguished_name
@@ -159,7 +159,7 @@ fn mint(dir: &Path, authority: &str, names: &[&str]) -> Result {
     write_pair(dir, authority, &cert, &key)?;
     let issuer = Issuer::new(params, key);
     for name in names {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let sans = vec!["127.0.0.1".to_owned(), "etcd.example.com".to_owned()];
         let mut params = CertificateParams::new(sans)?;
         params.distinguished_name.push(DnType::CommonName, *name);
