@@ -27,8 +27,8 @@ pub(super) struct ServeArgs {
     /// Without a CA in the default, that in /var/lib/mesh-signer is used. [default: certs]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// The validity of renewed certificates, in days; it never exceeds that of the authority. By default, lifetimes.toml
-    /// beside the CA has it for each kind; without that file, it is 30.
+    /// The validity of renewed certificates, in days; it never exceeds that of the authority. A lifetimes.toml
+    /// beside the CA replaces the default for each kind. [default: 30]
     #[arg(long)]
     days: Option<u32>,
     /// How long after its expiry an agent can still renew, as in 90d. It applies to the certificates that are issued

@@ -12,8 +12,8 @@ use crate::terminal::error::CliError;
 
 #[derive(Debug, Args)]
 pub(super) struct ValidityArgs {
-    /// The validity of the certificate, in days; it never exceeds that of the authority. By default, lifetimes.toml
-    /// beside the CA has it for each kind; without that file, it is 90.
+    /// The validity of the certificate, in days; it never exceeds that of the authority. A lifetimes.toml
+    /// beside the CA replaces the default for each kind. [default: 90]
     #[arg(long)]
     days: Option<u32>,
     /// A hard expiry: the certificate cannot be renewed beyond this date, and its open streams end then.
