@@ -83,7 +83,10 @@ impl ErrorResponse {
 #[cfg(any(test, mesh_fuzz))]
 fuzz_target!(
     site_login_cookies,
-    ["a=b; __Host-mesh-browser=0123456789012345678901234567890123456789012; Domain=a.test"],
+    [
+        "a=b; __Host-mesh-browser=0123456789012345678901234567890123456789012; Domain=a.test",
+        "__Host-mesh-browser=ü23456789012345678901234567890123456789012"
+    ],
     |field: &[u8]| {
         let Ok(field) = HeaderValue::from_bytes(field) else {
             return;
@@ -93,7 +96,7 @@ fuzz_target!(
         // A login returns the secret in `Set-Cookie`, where it must add no attribute.
         if let Some(secret) = Cookie::Browser.secret(&headers) {
             assert!(!secret.contains(';'));
-            assert!(HeaderValue::from_str(secret).is_ok());
+            assert!(HeaderValue::from_bytes(secret.as_bytes()).is_ok());
         }
     }
 );
