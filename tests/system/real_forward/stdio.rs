@@ -5,6 +5,7 @@
     reason = "waits for a process in real time"
 )]
 
+use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
 
@@ -125,18 +126,24 @@ async fn each_direction_closes_separately() -> Result {
         "{output:?}"
     );
 
-    // A connection reset by the target is an error, not an end.
-    let mut child = spawn(stdio(&mesh, &format!("a1/{address}"))?)?;
+    // A connection reset by the target is an error, not an end. It is printed before the output ends, when ssh exits.
+    let log = mesh.dir().join("stderr");
+    let mut child = stdio(&mesh, &format!("a1/{address}"))?
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(File::create(&log)?)
+        .spawn()?;
     let (mut target, _) = listener.accept().await?;
     let mut input = child.stdin.take().context("no input")?;
+    let mut output = child.stdout.take().context("no output")?;
     input.write_all(b"x")?;
     target.read_exact(&mut [0]).await?;
     target.set_zero_linger()?;
     drop(target);
-    let output = tokio::task::spawn_blocking(|| child.wait_with_output()).await??;
-    let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(1), "{output:?}");
-    ensure!(error.contains("broke"), "{error}");
+    output.read_to_end(&mut Vec::new())?;
+    let error = fs::read_to_string(log)?;
+    assert_eq!(child.wait()?.code(), Some(1), "{error}");
+    ensure!(error.contains("broke"), "no reason in {error:?}");
     mesh.no_streams(0).await
 }
 

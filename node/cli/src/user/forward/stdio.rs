@@ -91,7 +91,7 @@ async fn connect(
         stream.map_err(|error| CliError::Failed(format!("cannot reach {remote}: {error}")))?;
     let events = caller::PipeEvents::default();
     let ssh_exited = caller::follow_ssh(&events);
-    // Only now: ssh exits as soon as the output closes, which would be before the reason of a refusal is printed.
+    // Only now, because `ssh_error` needs the output for a refusal.
     let mut io = take_standard_io(events.clone())?;
     let mut forwarded = pin!(async {
         match stream {

@@ -122,6 +122,14 @@ impl ClosingFile {
     }
 }
 
+impl Drop for ClosingFile {
+    /// After a failure, the output stays open until the process exits. ssh exits as soon as it closes, which would be
+    /// before the reason is printed.
+    fn drop(&mut self) {
+        std::mem::forget(self.0.take().map(|(file, _)| file));
+    }
+}
+
 impl AsyncWrite for ClosingFile {
     fn poll_write(
         mut self: Pin<&mut Self>,
