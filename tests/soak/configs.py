@@ -87,7 +87,12 @@ NGINX = """
 daemon off; master_process off; user root; pid {name}.pid; events {{ worker_connections 2048; }}
 http {{
   access_log off; client_body_temp_path {root}/../bodies;
-  server {{ listen 127.0.0.1:{port}; root {root}; dav_methods PUT; location = /host {{ return 200 {host}; }} }}
+  server {{
+    listen 127.0.0.1:{port}; root {root}; dav_methods PUT;
+    location = /host {{ return 200 {host}; }}
+    # This filter removes Content-Length, so a client notices a cut only if the proxy passes it on.
+    location = /large {{ sub_filter "text that is not there" ""; sub_filter_types *; }}
+  }}
 }}
 """
 

@@ -132,7 +132,7 @@ def main():
     soak = Soak(Fleet(options.released))
     try:
         complaints = run(soak, current, options.minutes * 60)
-    except (OSError, RuntimeError):
+    except Exception:  # noqa: BLE001 - the attempts so far are judged after any failure
         complaints = [traceback.format_exc()]
     complaints += soak.judge_attempts()
     for complaint in complaints[:COMPLAINTS_MAX]:

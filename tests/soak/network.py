@@ -80,7 +80,7 @@ def dropping(source, destination):
 
 
 def start(seed):
-    """Creates the hosts, and returns the process that carries their packets. Call it before any thread starts."""
+    """Creates the hosts, and the process that carries their packets. Call it before any thread starts."""
     # faketime names its semaphores after process ids, which repeat in another namespace.
     for directory in "/run", "/dev/shm":
         subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=755", "soak", directory], check=True)
@@ -95,9 +95,7 @@ def start(seed):
         ip(host, "link set lo up")
         ip(host, f"address add {address}/24 dev tun-{host}")
         set_connected(host, True)
-    process = multiprocessing.get_context("fork").Process(target=carry, args=(devices, seed), daemon=True)
-    process.start()
-    return process
+    multiprocessing.get_context("fork").Process(target=carry, args=(devices, seed), daemon=True).start()
 
 
 def carry(devices, seed):
