@@ -324,7 +324,10 @@ async fn a_restored_source_recovers_in_either_direction() -> Result {
         )
     };
     recover("--from proxy-2", 0, "is not behind")?;
+    // cp fails if a temporary file of the proxy vanishes.
+    first.signal("STOP")?;
     hosts.copy("first", "backup")?;
+    first.signal("CONT")?;
     fs::rename(
         hosts.path("backup/shared/access.toml"),
         hosts.path("access.toml"),

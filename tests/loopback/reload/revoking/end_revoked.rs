@@ -6,7 +6,7 @@ use certs::{BACKDATED_SECS, Credentials, Kind, Validity};
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use mesh_harness::binary::free_port;
+use mesh_harness::binary::{free_port, free_range};
 use mesh_harness::pki::Pki;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe};
@@ -52,7 +52,7 @@ async fn the_key_applies_to_earlier_connections_and_to_a_replaced_token() -> Res
 async fn another_target_and_expiry_end_nothing() -> Result {
     let mut mesh = Mesh::start(|_| true).await?;
     let start = Validity::days(1)?.not_before();
-    let validity = Validity::between(start, start + BACKDATED_SECS + 8)?;
+    let validity = Validity::between(start, start + BACKDATED_SECS + 20)?;
     let bob = mesh.fleet.pki.issue_for(Kind::User, "bob", &validity)?;
     mesh.enter_as(&bob).await?;
     let way = mesh
@@ -155,8 +155,7 @@ async fn a_target_that_has_moved_to_a_name_still_needs_the_allow_list() -> Resul
 #[tokio::test]
 async fn a_port_keeps_its_connections_when_its_range_changes() -> Result {
     let mut mesh = Mesh::start(|_| false).await?;
-    // No other test uses this address, so the next port is free too.
-    let first = free_port()?.port();
+    let first = free_range(2)?;
     let listen = format!("127.0.44.2:{first}");
     let target = mesh.fleet.target.tcp.addr;
     let single = port(listen.parse()?, target);

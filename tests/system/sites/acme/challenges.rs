@@ -26,7 +26,7 @@ fn start_cdn(mesh: &Websites, servers: &[String]) -> Result<Daemon> {
 
 /// Adds tables to a proxy, and waits until they apply.
 fn add(fleet: &mut BalancedProxies, index: usize, tables: &str) -> Result {
-    const RELOADED: &str = "reloaded the config";
+    const RELOADED: &str = "reloaded the config: changed";
     let reloads = fleet.mesh.nodes[index].log().matches(RELOADED).count();
     let file = format!("p{index}.d/more.toml");
     let before = fs::read_to_string(fleet.mesh.dir().join(&file)).unwrap_or_default();
