@@ -92,16 +92,19 @@ fn an_agent_returns_while_dns_is_down() -> Result {
 
 #[test]
 fn a_dead_proxy_does_not_delay_an_agents_stop() -> Result {
-    run("a_dead_proxy_does_not_delay_a_stop", async |world| {
-        let proxies = world.start_proxies(2).await?;
-        let agent = start_agent(world, |_| ()).await?;
-        world.run_for(30 * SECOND).await;
-        ensure!(world.connections(agent) == 2);
+    run(
+        "a_dead_proxy_does_not_delay_an_agents_stop",
+        async |world| {
+            let proxies = world.start_proxies(2).await?;
+            let agent = start_agent(world, |_| ()).await?;
+            world.run_for(30 * SECOND).await;
+            ensure!(world.connections(agent) == 2);
 
-        world.kill(proxies[0]);
-        assert_eq!(timeout(4 * SECOND, world.stop(agent)).await??, 0);
-        Ok(())
-    })
+            world.kill(proxies[0]);
+            assert_eq!(timeout(4 * SECOND, world.stop(agent)).await??, 0);
+            Ok(())
+        },
+    )
 }
 
 #[test]

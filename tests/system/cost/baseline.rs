@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 
 /// If this variable is set, the measured numbers replace the baseline. With the value `release`, they also set the ceilings.
@@ -133,6 +133,7 @@ impl Baseline {
     /// Returns the file's text with the measured numbers. Comments, tolerances and other groups stay.
     fn accepting(&self, group: &str, measured: &Measured) -> Result<String> {
         let entries = self.entries(group)?;
+        ensure!(!measured.0.is_empty(), "nothing was measured");
         // Otherwise a new name would get a new ceiling.
         if let Some(what) = entries.keys().find(|what| !measured.0.contains_key(*what)) {
             ensure!(
@@ -174,9 +175,6 @@ impl Baseline {
         }
         if !found {
             write!(text, "\n{header}\n{lines}")?;
-        }
-        if toml::Table::from_iter(text.parse::<toml::Table>()?).is_empty() {
-            bail!("nothing was measured");
         }
         Ok(text)
     }

@@ -14,7 +14,7 @@ use crate::readme::first_real_use;
 pub(super) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 /// The build directory. Later runs reuse the crates of the registry.
-pub(super) const SHARED: &str = env!("CARGO_TARGET_TMPDIR");
+const SHARED: &str = env!("CARGO_TARGET_TMPDIR");
 
 /// Creates a git repository with one commit of the current files; returns its URL and a lock. The commit's hash depends only on
 /// the files, so that cargo reuses its checkout.
