@@ -7,7 +7,9 @@ mount -t tmpfs -o mode=755 tmpfs /run
 export HOME="/run/O'Neil at home" PATH="/run/bin:$PATH:/usr/sbin" XDG_CONFIG_HOME="/run/it's 100% mine"
 mkdir -p /run/{sshd,bin} "$HOME/.ssh"
 cp -a .config "$XDG_CONFIG_HOME"
-ln -s "${BINARY:?}" /run/bin/mesh
+# Other accounts may be unable to follow a link into the build directory.
+touch /run/bin/mesh
+mount --bind "${BINARY:?}" /run/bin/mesh
 install -d -o 4711 -g 4711 /run/deploy
 install -d -o 4712 -g 4712 /run/locked
 printf '%s\n' "root:x:0:0::$HOME:/bin/sh" sshd:x:99:99::/run/sshd:/bin/false deploy:x:4711:4711::/run/deploy:/bin/sh \
@@ -28,6 +30,12 @@ admit_ops() { setup ca.pub --account deploy=group:ops "$@"; }
 log_in_as_job() { mesh login "${SITE:?}" --ca "${PIN:?}" --token-file token; }
 refused() { expect 255 'Permission denied' "$@" true; }
 lacks() { [[ $(<output) != *"$1"* ]]; }
+
+# On macOS, only the account itself can do this.
+admit_as_deploy() {
+    install -m 644 ca.pub /run/ca.pub
+    setpriv --reuid 4711 --regid 4711 --clear-groups env -C /run mesh setup ssh ca.pub --account "deploy=$1"
+}
 
 # expect CODE TEXT COMMAND...
 expect() {
@@ -98,7 +106,7 @@ admission() {
 }
 
 clients() {
-    setup ca.pub --account deploy=user:job-other
+    admit_as_deploy user:job-other
     # These lines are from before the first certificate.
     mesh login alice.join
     mesh ssh-config --append
@@ -134,7 +142,7 @@ clients() {
 }
 
 added_keys() {
-    admit_ops --account deploy=user:job-other
+    admit_as_deploy group:ops,user:job-other
     eval "$(ssh-agent -s -a /run/agent)"
     keygen own
     ssh-add own
