@@ -84,17 +84,23 @@ async fn an_end_at_once_leaves_no_connection_at_the_target() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn output_lines_and_closed_pipe() -> Result {
     let echo = Service::echo().await?;
-    let mesh = Forwarding::start(1, &[echo.rule()])?;
+    let mut mesh = Forwarding::start(1, &[echo.rule()])?;
     let mut command = Command::new(path()?);
     command
         .args(["forward", &format!("0:a1/{}", echo.addr)])
         .env("MESH_PROXY", mesh.quic(0).to_string())
         .env("MESH_IDENTITY", "certs/alice.pem")
         .current_dir(mesh.dir());
+    // The first line appears only if the proxy is slow.
+    let connecting = format!("connecting to {}", mesh.quic(0));
+    mesh.proxy(0)?.signal("STOP")?;
     let mut forward = Process::spawn(command)?;
+    forward.wait_for_log(&connecting)?;
+    mesh.proxy(0)?.signal("CONT")?;
     forward.wait_for_log("ready: ")?;
     let log = forward.log();
     let mut lines = log.lines();
+    assert_eq!(lines.next(), Some(connecting.as_str()));
     let connected = format!("connected to proxy-1 at {}", mesh.quic(0));
     assert_eq!(lines.next(), Some(connected.as_str()));
     let ready = lines.next().unwrap();
