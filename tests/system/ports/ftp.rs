@@ -3,15 +3,16 @@
 use std::fs;
 
 use mesh_harness::Result;
+use mesh_harness::binary::free_range;
 use mesh_harness::curl::curled;
 use mesh_harness::programs::{self, Daemon};
 
-use super::support::{PortIngresses, free_ports, ingress, local, range};
+use super::support::{PortIngresses, ingress, local, range};
 
 #[tokio::test]
 async fn passive_ftp_works_through_a_range() -> Result {
     // The server names the numbers of its ports, so the proxy has the same ones on another address.
-    let control = free_ports(9)?;
+    let control = free_range(9)?;
     let (first, last) = (control + 1, control + 8);
     let server = format!("127.0.0.2:{control}");
     let mesh = PortIngresses::start(

@@ -2,15 +2,13 @@
 
 use std::any::Any;
 
-use mesh_harness::binary::{self, Process};
+use mesh_harness::binary::{self, Process, free_range};
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, probe};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UdpSocket};
 
-use super::support::{
-    PortIngresses, Targets, free_ports, ingress, local, passes, range, socket_at,
-};
+use super::support::{PortIngresses, Targets, ingress, local, passes, range, socket_at};
 
 const KINDS: [&str; 2] = ["tcp", "udp"];
 const RELOADED: &str = "reloaded the config: changed";
@@ -37,7 +35,7 @@ async fn closed(kind: &str, port: u16) -> Result {
 
 #[tokio::test]
 async fn tcp_and_udp_share_ranges_and_have_their_own_principals() -> Result {
-    let (targets, port) = (Targets::bind(3).await?, free_ports(6)?);
+    let (targets, port) = (Targets::bind(3).await?, free_range(6)?);
     let (mapped, merged) = (range(port, 3), range(port + 3, 3));
     let by_name = format!("localhost:{}-{}", targets.first, targets.first + 2);
     let config = ingress("tcp", &mapped, &by_name)
@@ -68,7 +66,7 @@ async fn tcp_and_udp_share_ranges_and_have_their_own_principals() -> Result {
 
 #[tokio::test]
 async fn a_proxy_header_does_not_choose_the_target() -> Result {
-    let (targets, port) = (Targets::bind(2).await?, free_ports(2)?);
+    let (targets, port) = (Targets::bind(2).await?, free_range(2)?);
     let config = ingress("tcp", &range(port, 2), &range(targets.first, 2));
     let _mesh = PortIngresses::start(&(config + "accept_proxy = '127.0.0.1'")).await?;
     let mut client = TcpStream::connect(local(port + 1)).await?;
@@ -79,7 +77,7 @@ async fn a_proxy_header_does_not_choose_the_target() -> Result {
 
 #[tokio::test]
 async fn the_ports_of_a_range_share_one_limit() -> Result {
-    let (targets, port) = (Targets::bind(2).await?, free_ports(2)?);
+    let (targets, port) = (Targets::bind(2).await?, free_range(2)?);
     let limited =
         |kind| ingress(kind, &range(port, 2), &range(targets.first, 2)) + "connections_max = 1\n";
     let mesh = PortIngresses::start(&KINDS.map(limited).concat()).await?;
@@ -110,7 +108,7 @@ async fn the_ports_of_a_range_share_one_limit() -> Result {
 
 #[test]
 fn a_port_in_use_fails_the_start_and_the_doctor() -> Result {
-    let (fleet, port) = (Fleet::new(1, 0)?, free_ports(3)?);
+    let (fleet, port) = (Fleet::new(1, 0)?, free_range(3)?);
     let taken = local(port + 1);
     for kind in KINDS {
         let node = fleet
@@ -142,7 +140,7 @@ fn a_port_in_use_fails_the_start_and_the_doctor() -> Result {
 
 #[tokio::test]
 async fn a_port_in_use_fails_the_whole_reload() -> Result {
-    let (targets, port) = (Targets::bind(1).await?, free_ports(4)?);
+    let (targets, port) = (Targets::bind(1).await?, free_range(4)?);
     let target = local(targets.first).to_string();
     let mut mesh = PortIngresses::start(&both(&range(port, 2), &target)).await?;
     let last = port + 3;
@@ -164,7 +162,7 @@ async fn a_port_in_use_fails_the_whole_reload() -> Result {
 
 #[tokio::test]
 async fn a_changed_range_keeps_its_remaining_ports_open() -> Result {
-    let (targets, port) = (Targets::bind(5).await?, free_ports(5)?);
+    let (targets, port) = (Targets::bind(5).await?, free_range(5)?);
     let section = |(start, count): (u16, u16)| {
         both(&range(port + start, count), &range(targets.first, count))
     };
@@ -204,7 +202,7 @@ async fn a_changed_range_keeps_its_remaining_ports_open() -> Result {
 
 #[tokio::test]
 async fn a_reload_moves_flows_and_frees_a_removed_port() -> Result {
-    let (targets, port) = (Targets::bind(2).await?, free_ports(1)?);
+    let (targets, port) = (Targets::bind(2).await?, free_range(1)?);
     let listen = local(port).to_string();
     let to = |index| ingress("udp", &listen, &local(targets.first + index).to_string());
     let mut mesh = PortIngresses::start(&to(0)).await?;
@@ -228,7 +226,7 @@ async fn a_reload_moves_flows_and_frees_a_removed_port() -> Result {
 
 #[tokio::test]
 async fn packets_from_outside_allow_from_are_counted_and_reach_no_target() -> Result {
-    let (targets, port) = (Targets::bind(1).await?, free_ports(1)?);
+    let (targets, port) = (Targets::bind(1).await?, free_range(1)?);
     let config = ingress(
         "udp",
         &local(port).to_string(),

@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process, free_range};
 use mesh_harness::curl::curled;
 use mesh_harness::probe::{self, PATIENCE};
 use mesh_harness::processes::{Fleet, NodeBuilder};
@@ -11,20 +11,6 @@ use mesh_harness::{Result, programs};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
-
-/// Returns the first of `count` consecutive free ports.
-pub(super) fn free_ports(count: u16) -> Result<u16> {
-    let (mut first, mut found) = (0, 0);
-    while found < count {
-        let port = free_port()?.port();
-        (first, found) = if port == first + found {
-            (first, found + 1)
-        } else {
-            (port, 1)
-        };
-    }
-    Ok(first)
-}
 
 pub(super) fn local(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
@@ -117,7 +103,7 @@ pub(super) struct Targets {
 
 impl Targets {
     pub(super) async fn bind(count: u16) -> Result<Self> {
-        let (first, mut sockets) = (free_ports(count)?, Vec::new());
+        let (first, mut sockets) = (free_range(count)?, Vec::new());
         for address in (first..first + count).map(local) {
             sockets.push((
                 TcpListener::bind(address).await?,
