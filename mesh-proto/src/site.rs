@@ -1,6 +1,6 @@
 //! The table of sites: finds the entry for a host name and a path.
 
-use crate::sorted::SortedMap;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The sites of one name, by path.
 type Paths<T> = SortedMap<String, T>;
@@ -15,6 +15,8 @@ pub struct SiteTable<T> {
     exact: SortedMap<String, Paths<T>>,
     /// By the text after the star, which is empty for `*`.
     wildcards: SortedMap<String, Paths<T>>,
+    /// The [`stem`] of each exact name.
+    stems: SortedSet<String>,
 }
 
 /// The name that matches a host best.
@@ -33,6 +35,7 @@ impl<T> Default for SiteTable<T> {
         Self {
             exact: SortedMap::new(),
             wildcards: SortedMap::new(),
+            stems: SortedSet::new(),
         }
     }
 }
@@ -42,7 +45,10 @@ impl<T> SiteTable<T> {
     pub fn insert(&mut self, name: &str, path: &str, site: T) -> Option<T> {
         let paths = match name.strip_prefix('*') {
             Some(suffix) => self.wildcards.entry(suffix.to_owned()),
-            None => self.exact.entry(name.to_owned()),
+            None => {
+                self.stems.insert(stem(name));
+                self.exact.entry(name.to_owned())
+            }
         };
         paths.or_default().insert(path.to_owned(), site)
     }
@@ -71,6 +77,13 @@ impl<T> SiteTable<T> {
             })
     }
 
+    /// Whether an exact name in the domain of `host` begins with the same word, as `web.test` and `web-80.test` do.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_similar_name(&self, host: &str) -> bool {
+        self.stems.contains(&stem(host))
+    }
+
     /// All sites, those with exact names first.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.exact
@@ -86,6 +99,13 @@ impl<T> SiteTable<T> {
             .chain(self.wildcards.values_mut())
             .flat_map(Paths::values_mut)
     }
+}
+
+/// Shortens the first label of `host` to its first word.
+fn stem(host: &str) -> String {
+    let (label, domain) = host.split_once('.').unwrap_or((host, ""));
+    let word = label.split_once('-').map_or(label, |(word, _)| word);
+    format!("{word}.{domain}")
 }
 
 impl<'a, T> NameMatch<'a, T> {
@@ -130,6 +150,23 @@ mod tests {
             assert_eq!((found.covered, found.is_catch_all), (covered, name == "*"));
         }
         assert_eq!(table.iter().count(), 4);
+    }
+
+    #[test]
+    fn similar_names_share_their_first_word_and_domain() {
+        let mut table = SiteTable::default();
+        for name in ["*.test", "web.test", "db-80--data.test"] {
+            table.insert(name, "/", ());
+        }
+        for (host, is_similar) in [
+            ("web-80.test", true),
+            ("db--data.test", true),
+            ("webmail-80.test", false),
+            ("web-80.other.test", false),
+            ("web", false),
+        ] {
+            assert_eq!(table.has_similar_name(host), is_similar, "{host}");
+        }
     }
 
     #[test]

@@ -126,7 +126,23 @@ const BACKEND: u16 = 9;
 /// The tag of a user's dial that has not waited for the answer on the control stream. Its value is empty.
 const HEAD_START: u16 = 10;
 
+/// The tag of a dial whose target must not be the alias of a service. Its value is empty.
+const NO_ALIAS: u16 = 11;
+
 impl Dial {
+    /// Makes the agent refuse the dial if its target is the alias of a service.
+    #[doc(hidden)]
+    pub fn forbid_alias(&mut self) {
+        ext::set(&mut self.ext, NO_ALIAS, &[]);
+    }
+
+    /// See [`Self::forbid_alias`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn forbids_alias(&self) -> bool {
+        ext::get(&self.ext, NO_ALIAS).is_some()
+    }
+
     /// Marks the dial of a user who does not know yet whether the proxy is about to leave.
     #[doc(hidden)]
     #[must_use]

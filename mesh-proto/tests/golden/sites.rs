@@ -342,6 +342,10 @@ fn client_of_a_dial() {
         (dial.application(), of_site.application()),
         (None, Some(0x0102))
     );
+    let mut of_wildcard = dial.clone();
+    of_wildcard.forbid_alias();
+    assert_eq!(of_wildcard.ext, [(11, vec![])]);
+    assert!(of_wildcard.forbids_alias() && !dial.forbids_alias());
     let mut v6 = vec![0; 16];
     v6[15] = 1;
     for (address, bytes) in [("192.0.2.7", vec![192, 0, 2, 7]), ("::1", v6)] {

@@ -387,6 +387,9 @@ async fn authorize(
             .map_err(|why| Refused::new(Reason::NotAllowed, &why))?;
     }
     context.share.check(&dial.target)?;
+    if dial.forbids_alias() {
+        targets::refuse_alias(context, &dial.target)?;
+    }
     let info = || DialInfo {
         agent: dial.agent.clone(),
         target: dial.target.clone(),

@@ -3,6 +3,7 @@
 mod names;
 mod pods;
 mod running;
+mod sites;
 mod tap;
 mod udp;
 
@@ -20,6 +21,8 @@ const ROLE: &str = include_str!("../../../deploy/kubernetes/develop/role.yaml");
 const AGENT: &str = r#"
 [agent]
 proxies = ["10.99.0.1:7441"]
+connection_count = 1
+rebalance = false
 allow = ["127.0.0.1:*", "headless.shop.svc.cluster.local:*"]
 
 [kubernetes]

@@ -99,6 +99,22 @@ pub(super) fn is_exposed(context: &ServeContext, target: &Target) -> bool {
     matches!(target, Target::Service(name) if context.develop.intercepts.exposed(name).is_some())
 }
 
+/// Refuses `target` if it is the alias of a discovered TCP port.
+pub(super) fn refuse_alias(context: &ServeContext, target: &Target) -> Result<(), Refused> {
+    let Target::Service(name) = target else {
+        return Ok(());
+    };
+    let all = context.develop.kubernetes.services.now();
+    let Some(found) = all.iter().find(|it| it.tcp_alias() == Some(name)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "`{name}` is an alias of `{}`, and another site may protect that: add a [[site]] for this host name, with the same protection",
+        found.config.name
+    );
+    Err(Refused::new(Reason::NotAllowed, &message))
+}
+
 pub(super) fn timed_out(target: &Target, deadline: Duration) -> Refused {
     let message = format!("{target} did not answer the agent within {deadline:?}");
     Refused::new(Reason::Timeout, &message)

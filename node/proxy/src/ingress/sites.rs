@@ -195,7 +195,8 @@ impl Server {
                 auth,
                 found.as_ref().and_then(|found| site.backend(found.covered)),
             ) {
-                (AuthSpec::Open, Some(backend)) => {
+                (AuthSpec::Open, Some(mut backend)) => {
+                    backend.forbids_alias = site.forbids_alias(&name, &settings.sites);
                     let is_admitted = tcp::admits(&self.ingress, "sites", Some(site), &*socket);
                     let (label, host) = (site.label.clone(), name.clone());
                     let site = PassthroughSite {

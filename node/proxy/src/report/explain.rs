@@ -155,6 +155,7 @@ impl Observer {
             let journal = Arc::new(Journal::default());
             attempt.request.journal = Some(journal.clone());
             attempt.request.requester = Some(requester.clone());
+            attempt.request.forbids_alias = served.is_some_and(|it| it.forbids_alias);
             let request = &attempt.request;
             explanation.agent = request.agent.to_string();
             let Some(destination) = self.explain_name(steps, request, names_target) else {

@@ -55,6 +55,7 @@ impl SiteUrl {
 #[derive(Debug)]
 pub(super) struct ServedSite {
     pub(super) site: Site,
+    pub(super) forbids_alias: bool,
     pub(super) upstream_ca: Option<Authorities>,
     pub(super) target_identity: TargetIdentity,
     /// The principal that the grants check. For a person who logs in at the site, it is the ingress.
@@ -118,6 +119,7 @@ impl Observer {
             None => actor.clone(),
         };
         let served = ServedSite {
+            forbids_alias: site.forbids_alias(&url.host, &config.sites),
             site,
             upstream_ca: ingress.kind_keys.upstream_ca,
             target_identity,

@@ -122,6 +122,7 @@ impl Router {
             .with_client(client, entry);
         loop {
             let mut attempt = attempts.next()?;
+            attempt.request.forbids_alias = backend.forbids_alias;
             // The stream keeps a copy of its request, and so counts as load until it ends.
             attempt.request.load.clone_from(&attempt.load);
             // Bytes that went to a silent agent could not be sent to another one.

@@ -201,7 +201,7 @@ impl NextHop {
         // The other end gets an earlier deadline, so that its answer about the target arrives in time.
         let margin = self.rtt() + ANSWER_MARGIN;
         let remaining = remaining.saturating_sub(margin.min(remaining / 4));
-        let dial = Dial {
+        let mut dial = Dial {
             target: request.target.clone(),
             agent: request.agent.clone(),
             principal: request.principal.clone(),
@@ -211,6 +211,9 @@ impl NextHop {
             trace: Some(request.trace),
             ext: Vec::new(),
         };
+        if request.forbids_alias {
+            dial.forbid_alias();
+        }
         // Groups are valid only within this cluster.
         let dial = if self.leads_to_cluster() {
             dial

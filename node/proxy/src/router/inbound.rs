@@ -220,6 +220,7 @@ impl InboundStream<'_> {
         };
         let requester = dial.probe_by().filter(|_| is_from_proxy).map(Arc::from);
         let resumption = kind.resume_request(&dial).map(Resumption::new);
+        let forbids_alias = dial.forbids_alias();
         let claimed = is_cluster.then_some(dial.principal);
         let entry = if is_from_peer {
             DialEntry::Peer
@@ -229,6 +230,7 @@ impl InboundStream<'_> {
         let request = DialRequest {
             entry,
             claimed,
+            forbids_alias,
             protocol: kind.protocol(),
             resumption: resumption.map(Arc::new),
             is_probe,

@@ -65,6 +65,8 @@ pub struct DialRequest {
     /// The address of the ingress's client, which distinguishes clients of one principal.
     pub(crate) client: Option<IpAddr>,
     pub(crate) entry: DialEntry,
+    /// The agent must refuse `target` if it is the alias of a service.
+    pub(crate) forbids_alias: bool,
     /// The site or target whose streams are limited together, so that it cannot fill a connection.
     pub(super) application: Option<ApplicationId>,
     /// The agents and the target, as the ingress of a site counts them.
@@ -115,6 +117,7 @@ impl DialRequest {
             protocol: IpProtocol::Tcp,
             client: None,
             entry: DialEntry::Process,
+            forbids_alias: false,
             application: None,
             backend: None,
             is_probe: false,

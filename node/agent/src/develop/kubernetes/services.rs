@@ -60,7 +60,11 @@ impl DiscoveredService {
     /// Returns the service under the name of its host, if it is the default among several TCP ports.
     pub(crate) fn as_default(&self) -> Option<ServiceConfig> {
         self.in_sessions.same_host_as.as_ref()?;
-        self.named(self.in_sessions.alias.as_ref()?)
+        self.named(self.tcp_alias()?)
+    }
+
+    pub(crate) fn tcp_alias(&self) -> Option<&ServiceName> {
+        self.in_sessions.alias.as_ref()
     }
 }
 
@@ -223,6 +227,9 @@ impl Selection<'_> {
         } else {
             (plain?, numbered.ok())
         };
+        // Proxies could not tell that a shortened name and its alias may be the same port.
+        let is_whole = |it: &ServiceName| it.as_str().len() < NAME_BYTES_MAX;
+        let alias = alias.filter(|it| is_whole(it) && is_whole(&name));
         let is_udp = port.protocol == Protocol::UDP;
         if name.as_str() == SERVICE
             || self

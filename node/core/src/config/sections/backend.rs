@@ -27,6 +27,8 @@ pub struct Backend {
     pub sticky: bool,
     /// The PROXY header that the target receives first.
     pub send_proxy: Option<ProxyVersion>,
+    /// Whether the agent must refuse `target` if it is the alias of a service.
+    pub forbids_alias: bool,
 }
 
 impl Backend {
@@ -39,6 +41,7 @@ impl Backend {
             target,
             sticky: false,
             send_proxy: None,
+            forbids_alias: false,
         }
     }
 

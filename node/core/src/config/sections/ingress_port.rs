@@ -60,6 +60,7 @@ impl PortSpec {
             target: self.targets.at(offset).target,
             sticky: self.sticky,
             send_proxy: self.send_proxy,
+            forbids_alias: false,
         }
     }
 

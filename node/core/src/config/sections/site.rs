@@ -1,5 +1,6 @@
 //! `[[site]]`: the keys of one site.
 
+mod alias;
 mod canonical;
 mod checks;
 mod http_target;
@@ -275,6 +276,7 @@ impl Site {
             target: target.fill(covered)?,
             sticky: self.sticky,
             send_proxy: self.send_proxy,
+            forbids_alias: false,
         })
     }
 

@@ -42,6 +42,7 @@ const UNREPEATABLE_AGE_MAX: Duration = Duration::from_secs(3);
 pub(super) struct PoolKey {
     pub(super) agent: AgentRef,
     pub(super) target: Target,
+    pub(super) forbids_alias: bool,
     pub(super) scheme: Scheme,
     pub(super) target_identity: TargetIdentity,
     /// With its groups, because another certificate of the same user can have other rights.

@@ -215,10 +215,12 @@ impl Upstream {
             let mut attempt = attempts
                 .next()
                 .map_err(|error| timed_out.map_or(SendError::Dial(error), SendError::Timeout))?;
+            attempt.request.forbids_alias = backend.forbids_alias;
             access.set_target(&attempt.request.agent, &backend.target);
             let key = self.canonical(PoolKey {
                 agent: attempt.request.agent.clone(),
                 target: backend.target.clone(),
+                forbids_alias: backend.forbids_alias,
                 scheme: route.scheme,
                 target_identity: route.target_identity.clone(),
                 actor: route.actor.clone(),

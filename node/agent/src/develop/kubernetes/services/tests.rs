@@ -224,6 +224,7 @@ fn long_names_stay_distinct() {
     for found in services {
         let name = found.config.name.to_string();
         assert!(name.len() == 63 && name.ends_with("--data"), "{name}");
+        assert_eq!(found.alias, None);
     }
 }
 

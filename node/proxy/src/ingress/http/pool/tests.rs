@@ -9,6 +9,7 @@ fn key(agent: &str) -> PoolKey {
         site: None,
         agent: agent.parse().unwrap(),
         target: "127.0.0.1:80".parse().unwrap(),
+        forbids_alias: false,
         scheme: Scheme::Http,
         target_identity: TargetIdentity::default(),
         actor: Actor::from_list("user:alice").unwrap(),

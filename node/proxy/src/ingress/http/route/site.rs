@@ -76,7 +76,8 @@ impl Lookup<'_> {
         } else {
             (site.backend(found.covered), site.label.as_str().into())
         };
-        let backend = backend.ok_or_else(|| ErrorResponse::no_site(name))?;
+        let mut backend = backend.ok_or_else(|| ErrorResponse::no_site(name))?;
+        backend.forbids_alias = site.forbids_alias(name, sites);
         self.access.set_site(label.clone());
         if let Err(why) = site.check_client(self.client.address) {
             return Err(ErrorResponse::not_admitted(
