@@ -143,8 +143,11 @@ impl Day {
     }
 
     async fn five_tabs_of_a_second_site_need_no_password(&mut self) -> Result {
-        // The tabs also race for the cookie of the login host.
-        self.delete_cookie("login", "__Host-mesh-login").await?;
+        // The tabs also reach the login host without a cookie.
+        let urls = json!({"urls": [self.sites.url("login", "/")]});
+        let found = self.browser.call("Network.getCookies", urls).await?;
+        let name = found["cookies"][0]["name"].as_str().context("no cookie")?;
+        self.delete_cookie("login", name).await?;
         let urls = Vec::from_iter(
             (0..5).map(|tab| self.sites.url("notes", &format!("{STYLES}?tab={tab}"))),
         );

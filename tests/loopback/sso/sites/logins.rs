@@ -5,7 +5,7 @@ use mesh_harness::sso::browser::{parameter, with_parameter};
 use mesh_harness::sso::{CONTACT, Health};
 
 use super::visitor::with_state;
-use super::{BROWSER_COOKIE, Company, FOR_OPS, TICKET_COOKIE, host};
+use super::{Company, FOR_OPS, TICKET_COOKIE, host};
 
 #[test]
 fn a_login_ends_at_the_first_url_or_at_a_page() -> Result {
@@ -15,6 +15,8 @@ fn a_login_ends_at_the_first_url_or_at_a_page() -> Result {
         long_urls_survive,
         unfinished_logins_leave_no_pile_of_cookies,
         racing_tabs_all_arrive,
+        a_logout_voids_the_tickets_of_all_tabs,
+        posted_forms_add_no_cookies,
         a_lost_cookie_restarts_the_login,
         a_browser_without_cookies_ends_at_a_page,
         a_bookmark_of_the_providers_page_works,
@@ -131,7 +133,7 @@ fn unfinished_logins_leave_no_pile_of_cookies(company: &Company) -> Result {
     Ok(())
 }
 
-/// The tabs overwrite each other's cookies at the sites, and also at the login host.
+/// The tabs get different secrets at the sites, and also at the login host.
 fn racing_tabs_all_arrive(company: &Company) -> Result {
     let urls = [
         ("wiki", "/1"),
@@ -140,19 +142,50 @@ fn racing_tabs_all_arrive(company: &Company) -> Result {
         ("docs", "/4"),
     ]
     .map(|(name, path)| company.url(name, path));
-    for (tab, url) in company.visitor().open_tabs(&urls)?.iter().zip(urls) {
-        assert_eq!(tab.expect(200).url, url);
+    for seed in 0..10 {
+        let before = company.logins();
+        for (tab, url) in company.visitor().open_tabs(&urls, seed)?.iter().zip(&urls) {
+            assert_eq!((tab.status, &tab.url), (200, url), "seed {seed}");
+        }
+        assert_eq!(company.logins(), before + urls.len(), "seed {seed}");
+    }
+    Ok(())
+}
+
+fn a_logout_voids_the_tickets_of_all_tabs(company: &Company) -> Result {
+    let (mut visitor, url) = (company.visitor(), company.url("wiki", "/"));
+    visitor.open_tabs(&[url.clone(), url.clone(), url.clone()], 0)?;
+    let mut links = visitor.history.clone();
+    links.retain(|it| it.contains("ticket="));
+    assert_eq!(links.len(), 3);
+    visitor.open(&company.url("wiki", "/.well-known/mesh/logout"))?;
+    for link in links {
+        visitor.step(&link)?;
+        visitor.fetch(&url)?.expect(401);
+    }
+    Ok(())
+}
+
+fn posted_forms_add_no_cookies(company: &Company) -> Result {
+    for step in ["/login", "/ticket"] {
+        let url = company
+            .visitor()
+            .open_until(&company.url("wiki", "/"), step)?;
+        let reply = company.visitor().send("POST", &url, &[])?;
+        assert_eq!(reply.expect(302).header("set-cookie"), "");
     }
     Ok(())
 }
 
 fn a_lost_cookie_restarts_the_login(company: &Company) -> Result {
-    for name in ["login", "wiki"] {
+    for names in [&["login"][..], &["wiki"], &["login", "wiki"]] {
         let (mut visitor, before) = (company.visitor(), company.logins());
         let callback = visitor.open_until(&company.url("wiki", "/page"), "/callback")?;
-        visitor.cookies(name).clear();
+        for name in names {
+            visitor.cookies(name).clear();
+        }
         assert_eq!(visitor.open(&callback)?.echoed()["path"], "/page");
-        assert_eq!(company.logins(), before + 2);
+        assert_eq!(company.logins(), before + 1 + names.len());
     }
     Ok(())
 }
@@ -207,9 +240,10 @@ fn refusals_end_at_a_page(company: &Company) -> Result {
         )?)?;
         assert!(!page.expect(403).text.contains("<script>"), "{page:?}");
     }
-    assert_eq!(
-        Vec::from_iter(visitor.cookies("wiki").keys()),
-        [BROWSER_COOKIE]
+    let names = Vec::from_iter(visitor.cookies("wiki").keys());
+    assert!(
+        matches!(names[..], [name] if name.starts_with("__Host-mesh-login-")),
+        "{names:?}"
     );
 
     company.provider.reset();

@@ -11,6 +11,8 @@ use mesh_harness::Result;
 use mesh_harness::hostile::careless_tls;
 use mesh_harness::probe::PATIENCE;
 use mesh_harness::sso::browser;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use rustls::{ClientConnection, StreamOwned};
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
@@ -67,21 +69,27 @@ impl Visitor {
 
     /// Navigates, and follows all redirects.
     pub(super) fn open(&mut self, url: &str) -> Result<Reply> {
-        Ok(self.open_tabs(&[url.to_owned()])?.remove(0))
+        Ok(self.open_tabs(&[url.to_owned()], 0)?.remove(0))
     }
 
-    /// Navigates in several tabs in lockstep: each sends its request before any of them has stored new cookies.
-    pub(super) fn open_tabs(&mut self, urls: &[String]) -> Result<Vec<Reply>> {
-        let mut tabs = Vec::from_iter(urls.iter().map(|url| Reply::redirect(url)));
-        for _ in 0..REDIRECTS_MAX {
-            let mut loading = Vec::from_iter(tabs.iter_mut().filter(|it| it.status == 302));
+    /// Navigates in several tabs. All send their first requests together, and the responses arrive in a random order.
+    pub(super) fn open_tabs(&mut self, urls: &[String], seed: u64) -> Result<Vec<Reply>> {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut tabs = urls
+            .iter()
+            .map(|url| self.navigate(url))
+            .collect::<Result<Vec<_>>>()?;
+        let mut loading = Vec::from_iter(0..tabs.len());
+        for _ in 0..REDIRECTS_MAX * tabs.len() {
+            let tab = loading.swap_remove(random.random_range(0..loading.len()));
+            self.store(&tabs[tab])?;
+            if tabs[tab].status == 302 {
+                tabs[tab] = self.navigate(&tabs[tab].location())?;
+                loading.push(tab);
+            }
             if loading.is_empty() {
                 return Ok(tabs);
             }
-            for tab in &mut loading {
-                **tab = self.navigate(&tab.location())?;
-            }
-            loading.iter().try_for_each(|tab| self.store(tab))?;
         }
         bail!("too many redirects: {:#?}", self.history)
     }

@@ -20,7 +20,7 @@ use mesh_proto::sorted::SortedSet;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::cookies::{self, Cookie, SECRET_SECS};
+use super::cookies::{self, LoginSecrets};
 use super::state::{LoginState, RESTARTED_BY_LOGIN_HOST, StepQuery, start_url, to_query};
 use super::tickets::TICKET_BYTES_MAX;
 use super::{LOGIN_PATH, TICKET_PATH, responses};
@@ -37,8 +37,7 @@ const ERROR_CHARS_MAX: usize = 300;
 pub(in crate::ingress::http) struct LoginStep {
     is_callback: bool,
     query: StepQuery,
-    /// The value of [`Cookie::Login`].
-    secret: Option<String>,
+    secrets: LoginSecrets,
     login_url: LoginUrl,
     sites: Arc<SiteTable<Site>>,
 }
@@ -75,7 +74,7 @@ impl LoginStep {
             Box::new(Self {
                 is_callback: path == CALLBACK_PATH,
                 query: StepQuery::of(request),
-                secret: Cookie::Login.secret(request.headers()).map(str::to_owned),
+                secrets: LoginSecrets::of(request),
                 login_url: login_url.clone(),
                 sites: sites.clone(),
             })
@@ -165,12 +164,7 @@ impl Login<'_> {
             }
             result => result,
         }?;
-        // Another tab may be logging in with the existing secret.
-        let secret = self
-            .step
-            .secret
-            .clone()
-            .unwrap_or_else(|| cookies::new_secret(&self.ingress.context));
+        let secret = self.step.secrets.existing_or_new(&self.ingress.context);
         let mut fields = vec![
             ("response_type", "code".to_owned()),
             ("client_id", provider.client_id),
@@ -196,16 +190,16 @@ impl Login<'_> {
         let endpoint = provider.authorization_endpoint;
         let separator = if endpoint.contains('?') { '&' } else { '?' };
         let response = responses::redirect(format!("{endpoint}{separator}{}", to_query(&fields)));
-        Ok(response.with_cookie(Cookie::Login, &secret, SECRET_SECS))
+        Ok(self.step.secrets.store(response, &secret))
     }
 
     /// Exchanges the provider's code for a ticket, and redirects to the site.
     async fn finish(&self, proof: &str) -> Result<ErrorResponse, SignerError> {
-        let has_begun = |secret: &&str| {
+        let has_begun = |secret: &str| {
             verify_slices_are_equal(self.derive(secret, "proof").as_bytes(), proof.as_bytes())
                 .is_ok()
         };
-        let Some(secret) = self.step.secret.as_deref().filter(has_begun) else {
+        let Some(secret) = self.step.secrets.find(has_begun) else {
             return Ok(self.restart());
         };
         let Some(code) = &self.step.query.code else {
@@ -360,7 +354,7 @@ fn dial_entry(ingress: &Ingress) -> DialEntry {
     }
 }
 
-/// Omits the code and the secret.
+/// Omits the code and the secrets.
 impl fmt::Debug for LoginStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LoginStep").finish_non_exhaustive()

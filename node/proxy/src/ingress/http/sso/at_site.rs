@@ -11,7 +11,7 @@ use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::{request_target, web};
 use mesh_proto::refusal::Reason;
 
-use super::cookies::{self, Cookie, SECRET_SECS, VALUE_BYTES_MAX};
+use super::cookies::{Cookie, LoginSecrets, SECRET_SECS, VALUE_BYTES_MAX};
 use super::state::{
     LoginState, RESTARTED_BY_SITE, STATE_BYTES_MAX, StepQuery, own_path, start_url,
 };
@@ -68,13 +68,15 @@ impl SiteLogin<'_> {
         let is_browser = || headers.contains_key("sec-fetch-dest") || is_navigation(self.request);
         self.secret().is_none()
             && Cookie::Ticket.get(headers).is_none()
+            && LoginSecrets::of(self.request).is_empty()
             && (web::presented_token(headers).is_some() || !is_browser())
     }
 
     fn check_ticket(&self) -> Result<Arc<Visitor>, TicketRefusal> {
-        let visitor =
-            self.verify(&stored_ticket(self.request.headers()).ok_or(TicketRefusal::Missing)?);
-        let visitor = visitor.map_err(TicketRefusal::Invalid)?;
+        let ticket = stored_ticket(self.request.headers()).ok_or(TicketRefusal::Missing)?;
+        let visitor = self
+            .verify(&ticket, self.secret())
+            .map_err(TicketRefusal::Invalid)?;
         self.access.set_actor(&visitor.actor);
         if self.is_cross_site() {
             return Err(TicketRefusal::CrossSite);
@@ -105,7 +107,7 @@ impl SiteLogin<'_> {
         }
         let path = request_target::encoded(requested(self.request));
         let is_navigation = is_navigation(self.request);
-        if is_navigation && !self.has_just_logged_in() {
+        if is_navigation && Cookie::Fresh.get(self.request.headers()).is_none() {
             return self.start(&path, false, 0);
         }
         let start = |switch| start_url(&self.origin(), &path, switch);
@@ -134,10 +136,8 @@ impl SiteLogin<'_> {
 
     fn start(&self, path: &str, switch: bool, restarts: u8) -> ErrorResponse {
         let headers = self.request.headers();
-        // Another tab may be logging in with the existing secret.
-        let secret = self
-            .secret()
-            .map_or_else(|| cookies::new_secret(self.context()), str::to_owned);
+        let secrets = LoginSecrets::of(self.request);
+        let secret = secrets.existing_or_new(self.context());
         let without_query = path.split('?').next().unwrap_or_default();
         let path = [path, without_query]
             .into_iter()
@@ -154,11 +154,7 @@ impl SiteLogin<'_> {
         if is_long {
             state.path.clear();
         }
-        let response = responses::redirect(state.url_at(self.login_url)).with_cookie(
-            Cookie::Browser,
-            &secret,
-            SECRET_SECS,
-        );
+        let response = secrets.store(responses::redirect(state.url_at(self.login_url)), &secret);
         if !is_long {
             return response;
         }
@@ -177,8 +173,12 @@ impl SiteLogin<'_> {
         let Some(ticket) = query.ticket else {
             return responses::not_completed(Some(start_url(&self.origin(), path, false)));
         };
-        match self.verify(ticket.as_bytes()) {
-            Ok(visitor) => return self.store(&ticket, &visitor, path),
+        let secrets = LoginSecrets::of(self.request);
+        let secret = state
+            .as_ref()
+            .and_then(|state| secrets.find(|it| digest_of(it) == state.browser));
+        match self.verify(ticket.as_bytes(), secret) {
+            Ok(visitor) => return self.store(&ticket, secret.unwrap_or_default(), &visitor, path),
             Err(why) => self.access.set_error(why),
         }
         if restarts < RESTARTED_BY_SITE {
@@ -189,8 +189,8 @@ impl SiteLogin<'_> {
         responses::redirect(format!("{}{TICKET_PATH}?state={state}", self.origin()))
     }
 
-    /// Stores a verified ticket, and returns to the first URL.
-    fn store(&self, ticket: &str, visitor: &Visitor, path: &str) -> ErrorResponse {
+    /// Stores a verified ticket with its secret, and returns to the first URL.
+    fn store(&self, ticket: &str, secret: &str, visitor: &Visitor, path: &str) -> ErrorResponse {
         self.access.set_actor(&visitor.actor);
         let headers = self.request.headers();
         let long_path = Cookie::Return.get(headers).filter(|_| path.is_empty());
@@ -205,10 +205,10 @@ impl SiteLogin<'_> {
         let (first, rest) = ticket
             .split_at_checked(VALUE_BYTES_MAX)
             .unwrap_or((ticket, ""));
-        let browser = digest_of(self.secret().unwrap_or_default());
         let mut response = responses::redirect(url)
+            .with_cookie(Cookie::Browser, secret, SECRET_SECS)
             .with_cookie(Cookie::Ticket, first, secs)
-            .with_cookie(Cookie::Fresh, &browser, secs.min(FRESH_SECS));
+            .with_cookie(Cookie::Fresh, "1", secs.min(FRESH_SECS));
         if first.len() == VALUE_BYTES_MAX {
             response = response.with_cookie(Cookie::TicketRest, rest, secs);
         }
@@ -221,28 +221,20 @@ impl SiteLogin<'_> {
     fn log_out(&self) -> ErrorResponse {
         // Names the person in the access log.
         let _ = self.check_ticket();
-        // Without the secret, a ticket in the browser's history is useless.
-        responses::logged_out(start_url(&self.origin(), "/", true))
+        // Without the secrets, a ticket in the browser's history is useless.
+        LoginSecrets::of(self.request)
+            .remove_all(responses::logged_out(start_url(&self.origin(), "/", true)))
             .with_cookie(Cookie::Ticket, LOGGED_OUT, SECRET_SECS)
             .without_cookie(Cookie::TicketRest)
             .without_cookie(Cookie::Fresh)
             .without_cookie(Cookie::Browser)
     }
 
-    fn verify(&self, ticket: &[u8]) -> Result<Arc<Visitor>, String> {
-        let secret = self
-            .secret()
-            .ok_or("the browser has not sent the cookie that belongs to its ticket")?;
+    fn verify(&self, ticket: &[u8], secret: Option<&str>) -> Result<Arc<Visitor>, String> {
+        let secret =
+            secret.ok_or("the browser has not sent the cookie that belongs to its ticket")?;
         self.tickets
             .verify(self.context(), ticket, secret, self.host)
-    }
-
-    /// A login does not count if a slower tab has replaced its secret since.
-    fn has_just_logged_in(&self) -> bool {
-        let fresh = Cookie::Fresh.get(self.request.headers());
-        fresh
-            .zip(self.secret())
-            .is_some_and(|(fresh, secret)| fresh == digest_of(secret).as_bytes())
     }
 
     fn secret(&self) -> Option<&str> {

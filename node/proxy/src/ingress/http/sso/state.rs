@@ -13,8 +13,8 @@ use super::{LOGIN_PATH, START_PATH};
 /// The longest state, in bytes. Providers limit it to about 2,000.
 pub(super) const STATE_BYTES_MAX: usize = 1400;
 
-/// The values of [`LoginState::restarts`] after each host has used its one restart. Tabs that open at the same time
-/// overwrite each other's first cookie at both.
+/// The values of [`LoginState::restarts`] after each host has used its one restart. A bookmark of the provider's page
+/// outlasts the cookies of both.
 pub(super) const RESTARTED_BY_LOGIN_HOST: u8 = 1;
 pub(super) const RESTARTED_BY_SITE: u8 = 2;
 
