@@ -160,7 +160,7 @@ impl SsoService {
         Arc::new(Self {
             authority,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            limits: Default::default(),
+            limits: [ClientKind::Native, ClientKind::Web].map(ClientLimits::new),
             providers: ProviderCache::default(),
             client_check: ClientCheck::default(),
             tls: Mutex::new(None),

@@ -12,11 +12,14 @@ use mesh_proto::principal::Principal;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::registration::ClientKind;
 use crate::request_error::RequestError;
 
 /// A login makes three connections, and an office can have one address.
 const CLIENT_PER_SECOND_MAX: u32 = 30;
 const CLIENT_CONNECTIONS_MAX: u32 = 32;
+/// A browser opens a folder of bookmarks at once, and the login of each tab makes two requests.
+const BROWSER_PER_SECOND_MAX: u32 = 2 * CLIENT_CONNECTIONS_MAX;
 /// The requests of a client in a minute that may fail before a provider confirms an account. Each can cost a request to
 /// the provider, which limits those too, and a line in the log.
 const CLIENT_FAILURES_MAX: u32 = 30;
@@ -72,8 +75,11 @@ fn host_of(address: IpAddr) -> IpAddr {
     }
 }
 
-#[derive(Debug, Default, Clone)]
-pub(super) struct ClientLimits(Arc<Mutex<Usage>>);
+#[derive(Debug, Clone)]
+pub(super) struct ClientLimits {
+    per_second_max: u32,
+    usage: Arc<Mutex<Usage>>,
+}
 
 /// It has only the clients with an open connection, those that were admitted in the current second, and those that have
 /// failed in the current minute.
@@ -96,8 +102,18 @@ struct ClientUsage {
 pub(super) struct ClientPermit(ClientLimits, Client);
 
 impl ClientLimits {
+    pub(super) fn new(kind: ClientKind) -> Self {
+        Self {
+            per_second_max: match kind {
+                ClientKind::Native => CLIENT_PER_SECOND_MAX,
+                ClientKind::Web => BROWSER_PER_SECOND_MAX,
+            },
+            usage: Arc::default(),
+        }
+    }
+
     pub(super) fn admit(&self, client: Client) -> Result<ClientPermit, RequestError> {
-        let usage = &mut *self.0.lock();
+        let usage = &mut *self.usage.lock();
         let is_over = |began: Instant| began.elapsed() >= Duration::from_secs(1);
         if usage.second_began.is_none_or(is_over) {
             (usage.second_began, usage.admitted) = (Some(Instant::now()), 0);
@@ -111,7 +127,7 @@ impl ClientLimits {
             (usage.minute_began, usage.failures) = (Some(Instant::now()), HashMap::new());
         }
         let own = usage.clients.get(&client).copied().unwrap_or_default();
-        if own.admitted >= CLIENT_PER_SECOND_MAX
+        if own.admitted >= self.per_second_max
             || own.open >= CLIENT_CONNECTIONS_MAX
             || usage.failures.get(&client) >= Some(&CLIENT_FAILURES_MAX)
         {
@@ -130,7 +146,12 @@ impl ClientLimits {
     }
 
     pub(super) fn record_failure(&self, client: &Client) {
-        *self.0.lock().failures.entry(client.clone()).or_default() += 1;
+        *self
+            .usage
+            .lock()
+            .failures
+            .entry(client.clone())
+            .or_default() += 1;
     }
 }
 
@@ -142,7 +163,7 @@ impl ClientPermit {
 
 impl Drop for ClientPermit {
     fn drop(&mut self) {
-        if let Some(usage) = self.0.0.lock().clients.get_mut(&self.1) {
+        if let Some(usage) = self.0.usage.lock().clients.get_mut(&self.1) {
             usage.open -= 1;
         }
     }
@@ -185,7 +206,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_keeps_failing_waits_for_the_next_minute() {
-        let limits = ClientLimits::default();
+        let limits = ClientLimits::new(ClientKind::Native);
         let mut failures = 0;
         for _ in 0..60 {
             if limits.admit(host(1)).is_ok() {
@@ -200,8 +221,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_browser_logs_in_with_32_tabs_at_once() {
+        let limits = ClientLimits::new(ClientKind::Web);
+        let admit = || Vec::from_iter((0..99).flat_map(|_| limits.admit(host(1)))).len();
+        assert_eq!([admit(), admit(), admit()], [32, 32, 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn one_client_cannot_lock_out_the_others() {
-        let limits = ClientLimits::default();
+        let limits = ClientLimits::new(ClientKind::Native);
         let admit = |number| Vec::from_iter((0..999).flat_map(|_| limits.admit(host(number))));
         let open = admit(1);
         assert_eq!((open.len(), admit(2).len()), (30, 30));
@@ -212,6 +240,6 @@ mod tests {
         tokio::time::advance(Duration::from_secs(1)).await;
         let all: usize = (1..=255).map(|number| admit(number).len()).sum();
         assert_eq!(all, 200);
-        assert_eq!(limits.0.lock().clients.len(), 7);
+        assert_eq!(limits.usage.lock().clients.len(), 7);
     }
 }
