@@ -219,6 +219,8 @@ impl Day {
             .await?;
         ensure!(self.browser.value(API_STATUS).await? == 401);
         self.sites.configure_signer("")?;
+        // With such a short lifetime, the mark of a recent login can outlast the ticket.
+        self.delete_cookie("notes", "__Host-mesh-fresh").await?;
         self.visit("notes", "/api/status", 200).await
     }
 

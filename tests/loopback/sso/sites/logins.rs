@@ -17,6 +17,7 @@ fn a_login_ends_at_the_first_url_or_at_a_page() -> Result {
         racing_tabs_all_arrive,
         a_logout_voids_the_tickets_of_all_tabs,
         posted_forms_add_no_cookies,
+        responses_fit_into_the_buffer_of_nginx,
         a_lost_cookie_restarts_the_login,
         a_browser_without_cookies_ends_at_a_page,
         a_bookmark_of_the_providers_page_works,
@@ -162,6 +163,28 @@ fn a_logout_voids_the_tickets_of_all_tabs(company: &Company) -> Result {
     for link in links {
         visitor.step(&link)?;
         visitor.fetch(&url)?.expect(401);
+    }
+    Ok(())
+}
+
+fn responses_fit_into_the_buffer_of_nginx(company: &Company) -> Result {
+    let mut visitor = company.visitor();
+    let cookies = (0..100).map(|it| (format!("__Host-mesh-login-{it:06}"), format!("{it:043}")));
+    visitor.cookies("wiki").extend(cookies);
+    let longest = company.url("wiki", &format!("/{}", "a".repeat(1999)));
+    let ticket = visitor.open_until(&longest, "/ticket")?;
+    for url in [
+        longest,
+        ticket,
+        company.url("wiki", "/.well-known/mesh/logout"),
+    ] {
+        let reply = visitor.step(&url)?;
+        let lines = reply
+            .headers
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len() + 4);
+        let bytes: usize = lines.sum();
+        assert!((2000..4050).contains(&bytes), "{bytes} bytes: {reply:?}");
     }
     Ok(())
 }

@@ -220,7 +220,7 @@ pub(super) struct Reply {
     pub(super) url: String,
     pub(super) status: u16,
     pub(super) text: String,
-    headers: HeaderMap,
+    pub(super) headers: HeaderMap,
 }
 
 impl Reply {

@@ -2,7 +2,7 @@
 //!
 //! 1. A site gives the browser a random cookie, and redirects to [`LOGIN_PATH`] at the host of `login_url`.
 //! 2. That host redirects to the provider, which returns a code. The signer exchanges the code for a ticket.
-//! 3. The browser takes the ticket to [`TICKET_PATH`] at the site. It counts only there, and only beside that cookie.
+//! 3. The browser takes the ticket to [`TICKET_PATH`] at the site. It counts only there, and only beside that value.
 //!
 //! | file | subject |
 //! |---|---|

@@ -22,8 +22,9 @@ pub(super) const SECRET_CHARS: usize = 43;
 /// How long a login may wait at the provider before it has to begin again, in seconds.
 const LOGIN_SECS: i64 = 24 * 3600;
 
-/// The most [`LoginSecrets`] that are read. Browsers keep about 180 cookies for a domain.
-const LOGIN_SECRETS_MAX: usize = 256;
+/// The most [`LoginSecrets`] that are read. The logins of further ones begin again. A logout removes them in one
+/// response, which must fit into the 4 KiB that an nginx in front accepts.
+const LOGIN_SECRETS_MAX: usize = 24;
 
 /// Follows [`COOKIE_PREFIX`] in the names of [`LoginSecrets`].
 const LOGIN_PREFIX: &str = "login-";

@@ -22,7 +22,7 @@ pub(super) const RESTARTED_BY_SITE: u8 = 2;
 pub(super) struct LoginState {
     /// The host name of the site.
     pub(super) host: String,
-    /// The digest of the browser's cookie at that host.
+    /// The digest of the secret with which the login began at that host.
     pub(super) browser: String,
     /// The path and query of the first URL. It is empty if they are in a cookie.
     pub(super) path: String,
