@@ -190,7 +190,13 @@ impl Proxy {
             env.node_metrics.clone(),
         ));
         let config = settings.config();
-        let lifecycle = Arc::new(Lifecycle::new(!config.waits_for_peers()));
+        // A source dials its followers, so it waits for them as for the proxies of `proxy.peers`.
+        let has_followers = config.serve_config.is_some()
+            && saved
+                .as_ref()
+                .is_some_and(|saved| !saved.followers.is_empty());
+        let waits_for_peers = config.waits_for_peers() || has_followers;
+        let lifecycle = Arc::new(Lifecycle::new(!waits_for_peers));
         let connections = AgentConnections::new(env.metrics.clone(), env.node_metrics.clone());
         let absent = AbsentAgents::new(config.expected_agents.clone(), env.clock.clone());
         let directory = Arc::new(AgentDirectory::new(connections, epoch, absent));

@@ -75,7 +75,7 @@ pub(crate) struct Lifecycle {
     pub(crate) drain_rounds: Changes,
     phase: watch::Sender<Phase>,
     closure: watch::Sender<Option<Closure>>,
-    /// Only accessed under the write lock of `phase`.
+    /// Only changed under the write lock of `phase`.
     is_joined: AtomicBool,
     /// Whether no other proxy served when the notice began.
     is_only_proxy: AtomicBool,
@@ -131,6 +131,11 @@ impl Lifecycle {
         }
     }
 
+    /// Whether the proxy has stopped waiting for its peers. A [`Closure`] can still keep it in [`Phase::Joining`].
+    pub(crate) fn is_joined(&self) -> bool {
+        self.is_joined.load(Ordering::Relaxed)
+    }
+
     /// Returns whether the phase has changed. A leaving proxy keeps its phase.
     pub(crate) fn set_joined(&self, is_joined: bool) -> bool {
         self.phase.send_if_modified(|phase| {
@@ -154,7 +159,7 @@ impl Lifecycle {
     }
 
     fn phase_before_drain(&self) -> Phase {
-        Phase::before_drain(self.is_joined.load(Ordering::Relaxed) && self.closure().is_none())
+        Phase::before_drain(self.is_joined() && self.closure().is_none())
     }
 
     pub(crate) fn closure(&self) -> Option<Closure> {

@@ -29,10 +29,10 @@ pub(crate) struct JoinMonitor {
 
 impl JoinMonitor {
     /// Sets the proxy ready when it has joined, and not ready while it is superseded.
-    pub(crate) async fn run(self, mut is_joining: bool) {
+    pub(crate) async fn run(self) {
         let mut starts = self.mesh.starts();
         loop {
-            if is_joining {
+            if !self.lifecycle.is_joined() {
                 tokio::select! {
                     biased;
                     _ = starts.wait_for(Start::is_superseded) => {}
@@ -43,7 +43,6 @@ impl JoinMonitor {
             let _ = starts.wait_for(Start::is_superseded).await;
             self.lifecycle.set_joined(false);
             let _ = starts.wait_for(|start| !start.is_superseded()).await;
-            is_joining = true;
         }
     }
 

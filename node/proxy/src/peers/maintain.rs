@@ -61,7 +61,7 @@ impl Peers {
         let mut tasks = Tasks::new("connection to a peer");
         let (mut config, mut seeds) = (self.settings.changes(), SortedMap::new());
         self.update_seeds(&source, &mut seeds, &mut tasks);
-        tasks.spawn(self.clone().maintain_source(source.clone()));
+        tasks.spawn(self.clone().maintain_source_and_followers(source.clone()));
         tasks.spawn_until(
             &self.lifecycle.cut,
             self.clone().poll_while_superseded(source.clone()),

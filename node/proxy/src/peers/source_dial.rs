@@ -1,10 +1,13 @@
-//! Dials the source of a follower without backoff. A source that starts waits only `proxy.join_deadline` for followers
-//! with a newer config, and may have lost their addresses.
+//! Dials between a source and its followers, without backoff.
+//!
+//! A source that starts waits only `proxy.join_deadline` for followers with a newer config, so they must meet soon. Both
+//! sides dial, because a restored source may have lost the addresses of its followers, or may itself have a new one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::link::connect::AddressUse;
+use mesh_core::link::history::PastPeer;
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::NodeName;
 use tokio::time::{Instant, sleep_until};
@@ -23,27 +26,40 @@ const FIRST_DELAY: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Peers {
-    /// Dials the proxy of `proxy.follow` while no connection to it responds, until this proxy ends.
-    pub(super) async fn maintain_source(self: Arc<Self>, endpoints: Arc<DialEndpoints>) {
+    /// Dials the source of a follower, or the followers of a source, while no connection to them responds. Ends with
+    /// this proxy.
+    pub(super) async fn maintain_source_and_followers(
+        self: Arc<Self>,
+        endpoints: Arc<DialEndpoints>,
+    ) {
         let mut tasks = Tasks::new("connection to a peer");
-        let (mut config, mut links) = (self.settings.changes(), self.links.changes());
-        let (mut due, mut turn) = (Instant::now() + FIRST_DELAY, 0_usize);
+        let mut config = self.settings.changes();
+        let mut links = self.links.changes();
+        let mut due = Instant::now() + FIRST_DELAY;
+        let mut turn = 0_usize;
         let mut probe_at = Instant::now();
         while self.wait_until_active().await {
             let source = self.settings.config().follow.clone();
-            let link = source.as_ref().and_then(|it| self.links.answering(it));
-            let missing = source.filter(|_| link.is_none());
+            let link = source.as_ref().and_then(|name| self.links.answering(name));
+            let missing_source = source.filter(|_| link.is_none());
+            let mut missing_followers = self.snapshots.remembered_followers();
+            missing_followers.retain(|follower| self.links.answering(&follower.name).is_none());
+            let is_any_missing = missing_source.is_some() || !missing_followers.is_empty();
             if let Some(link) = &link
                 && probe_at <= Instant::now()
             {
                 link.connection.probe();
                 probe_at = Instant::now() + PROBE_INTERVAL;
             }
-            if let Some(source) = &missing
-                && due <= Instant::now()
-            {
-                (due, turn) = (Instant::now() + INTERVAL, turn.wrapping_add(1));
-                self.dial_source(&endpoints, source, turn, &mut tasks);
+            if is_any_missing && due <= Instant::now() {
+                due = Instant::now() + INTERVAL;
+                turn = turn.wrapping_add(1);
+                if let Some(source) = &missing_source {
+                    self.dial_source(&endpoints, source, turn, &mut tasks);
+                }
+                for follower in &missing_followers {
+                    self.dial_remembered(&endpoints, follower, &mut tasks);
+                }
             }
             tokio::select! {
                 biased;
@@ -51,10 +67,10 @@ impl Peers {
                 () = config.changed() => {}
                 () = links.changed() => {}
                 () = tasks.reap() => {}
-                () = sleep_until(due), if missing.is_some() => {}
+                () = sleep_until(due), if is_any_missing => {}
                 () = sleep_until(probe_at), if link.is_some() => {}
             }
-            if missing.is_none() {
+            if !is_any_missing {
                 due = due.max(Instant::now() + FIRST_DELAY);
             }
         }
@@ -71,50 +87,74 @@ impl Peers {
         turn: usize,
         tasks: &mut Tasks,
     ) {
-        let mut attempt = |addresses: &[String], usage, name: Option<NodeName>| {
-            let addresses = Vec::from_iter(addresses.iter().map(|it| (it.clone(), usage)));
-            let (peers, endpoints) = (self.clone(), endpoints.clone());
-            tasks.spawn(async move {
-                let dial = Box::pin(peers.dial(&endpoints, &addresses, name.as_ref()));
-                match peers.lifecycle.cut.run_until_cancelled(dial).await {
-                    Some(Ok(peer)) => {
-                        let address = peer.authority.clone();
-                        peers.serve_dialled(&endpoints, &address, peer).await;
-                    }
-                    Some(Err(error)) => {
-                        tracing::debug!(target: LOG_TARGET, address = list(&addresses), %error, "a peer cannot be reached");
-                    }
-                    None => {}
-                }
-            });
-        };
-        let (known, own) = (self.history.peers(), self.mesh.own());
-        if let Some(peer) = known.iter().find(|it| it.name == *source) {
-            attempt(
-                &peer.addresses,
-                AddressUse::Advertised,
-                Some(source.clone()),
-            );
+        let known = self.history.peers();
+        if let Some(peer) = known.iter().find(|peer| peer.name == *source) {
+            self.dial_remembered(endpoints, peer, tasks);
         }
+
+        let own = self.mesh.own();
         let mut others = self.settings.config().peers.clone();
         others.retain(|address| {
             !super::peer_addresses(&own).contains(address)
-                && !known.iter().any(|it| it.addresses.contains(address))
+                && !known.iter().any(|peer| peer.addresses.contains(address))
         });
         if let Some(at) = turn.checked_rem(others.len()) {
-            attempt(&others[at..=at], AddressUse::Configured, None);
+            let address = (others.swap_remove(at), AddressUse::Configured);
+            self.start_attempt(endpoints, vec![address], None, tasks);
         }
-        let (members, mut former) = (self.mesh.members(), known);
+
+        let members = self.mesh.members();
+        let mut former = known;
         former.retain(|peer| {
-            peer.name != *source && members.iter().all(|it| it.profile.name != peer.name)
+            peer.name != *source
+                && members
+                    .iter()
+                    .all(|member| member.profile.name != peer.name)
         });
         if let Some(at) = turn.checked_rem(former.len()) {
-            let peer = &former[at];
-            attempt(
-                &peer.addresses,
-                AddressUse::Advertised,
-                Some(peer.name.clone()),
-            );
+            self.dial_remembered(endpoints, &former[at], tasks);
         }
+    }
+
+    /// Starts an attempt at the last addresses of a peer.
+    fn dial_remembered(
+        self: &Arc<Self>,
+        endpoints: &Arc<DialEndpoints>,
+        peer: &PastPeer,
+        tasks: &mut Tasks,
+    ) {
+        let addresses = peer.addresses.iter().cloned();
+        let addresses = addresses.map(|address| (address, AddressUse::Advertised));
+        self.start_attempt(
+            endpoints,
+            addresses.collect(),
+            Some(peer.name.clone()),
+            tasks,
+        );
+    }
+
+    /// Dials once in a task, which also serves the connection. With a `name`, it accepts no other proxy.
+    fn start_attempt(
+        self: &Arc<Self>,
+        endpoints: &Arc<DialEndpoints>,
+        addresses: Vec<(String, AddressUse)>,
+        name: Option<NodeName>,
+        tasks: &mut Tasks,
+    ) {
+        let peers = self.clone();
+        let endpoints = endpoints.clone();
+        tasks.spawn(async move {
+            let dial = Box::pin(peers.dial(&endpoints, &addresses, name.as_ref()));
+            match peers.lifecycle.cut.run_until_cancelled(dial).await {
+                Some(Ok(peer)) => {
+                    let address = peer.authority.clone();
+                    peers.serve_dialled(&endpoints, &address, peer).await;
+                }
+                Some(Err(error)) => {
+                    tracing::debug!(target: LOG_TARGET, address = list(&addresses), %error, "a peer cannot be reached");
+                }
+                None => {}
+            }
+        });
     }
 }

@@ -228,6 +228,6 @@ impl Proxy {
             routes: self.directory.agent_routes.clone(),
             deny_lists: self.observer.comparison.clone(),
         };
-        tasks.spawn_until(cut, join.run(self.settings.config().waits_for_peers()));
+        tasks.spawn_until(cut, join.run());
     }
 }

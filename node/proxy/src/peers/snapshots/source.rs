@@ -7,6 +7,7 @@ use bytes::Bytes;
 use mesh_core::api::admin_api::{Follower, FollowerState};
 use mesh_core::config::DenyList;
 use mesh_core::config::snapshot::{SavedSnapshot, SharedFiles};
+use mesh_core::link::history::PastPeer;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MEMBERS_MAX;
 
@@ -93,6 +94,20 @@ impl Snapshots {
         }
         state.offer = Some(offer);
         closure
+    }
+
+    /// Returns the followers of a source with their last addresses, without those that were forgotten or denied. For a
+    /// source that has lost its list of followers, each former peer may be one.
+    pub(in crate::peers) fn remembered_followers(&self) -> Vec<PastPeer> {
+        let state = self.state.lock();
+        if state.offer.is_none() {
+            return Vec::new();
+        }
+        let mut peers = self.history.peers();
+        if !state.lacks_followers {
+            peers.retain(|peer| state.saved.followers.contains(&peer.name));
+        }
+        peers
     }
 
     /// Whether the denials of a follower are in force here. Another task adopts them.
