@@ -167,6 +167,7 @@ pub fn peer(data: &[u8]) {
                 black_box((changed.wants_round_trips(), changed.access_part()));
                 black_box((
                     changed.snapshot_report(),
+                    changed.relayed_part(),
                     changed.profile.has_given_notice(),
                 ));
             }

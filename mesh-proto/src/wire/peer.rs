@@ -110,6 +110,10 @@ const ACCESS_PART: u16 = 13;
 /// announces such a report.
 const SNAPSHOT_REPORT: u16 = 14;
 
+/// The tag in a [`PeerChanged`] of a part of the entries that a source has adopted from other peers than the receiver,
+/// in the form of [`DENY_PART`].
+const RELAYED_PART: u16 = 15;
+
 fn set_part(ext: &mut Ext, tag: u16, text: &str, has_more: bool) {
     ext::set_owned(ext, tag, [&[u8::from(has_more)], text.as_bytes()].concat());
 }
@@ -235,6 +239,21 @@ impl PeerHello {
 
 impl PeerChanged {
     digest_accessors!();
+
+    /// Adds a part of the deny entries that the sender passes on to its followers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_relayed_part(mut self, lines: &str, has_more: bool) -> Self {
+        set_part(&mut self.ext, RELAYED_PART, lines, has_more);
+        self
+    }
+
+    /// Like [`Self::deny_part`], for those entries.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn relayed_part(&self) -> Option<(&str, bool)> {
+        get_part(&self.ext, RELAYED_PART)
+    }
 
     /// Asks the receiver to begin or end its reports of [round trips](Self::of_round_trips).
     #[doc(hidden)]

@@ -166,6 +166,25 @@ fn parts_of_an_access_summary() {
 }
 
 #[test]
+fn a_part_of_the_relayed_denials() {
+    let changed = PeerChanged {
+        profile: leaving_profile(),
+        ext: Ext::new(),
+    };
+    let changed = changed.with_relayed_part("serial 8f\n", false);
+    assert_eq!(changed.relayed_part(), Some(("serial 8f\n", false)));
+    assert_eq!(changed.deny_part(), None);
+    pinned(
+        &PeerFrame::Changed(changed),
+        &[
+            "0000002f 0402",
+            LEAVING_PROFILE,
+            "01 0f 0b 00 73657269616c2038660a",
+        ],
+    );
+}
+
+#[test]
 fn parts_of_a_deny_list() {
     let (profile, ext) = (leaving_profile(), Ext::new());
     let hello = PeerHello { profile, ext };

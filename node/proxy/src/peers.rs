@@ -3,12 +3,13 @@
 //! | file | contents |
 //! |---|---|
 //! | `maintain.rs` | dials the configured peers and the members of the mesh |
-//! | `source_dial.rs` | dials the source of a follower more often |
+//! | `source_dial.rs` | dials the source of a follower, and the followers of a source |
 //! | `dial.rs` | connects to an address, exchanges hellos, and replaces the connection |
 //! | `hello.rs` | the hellos at the start of a connection |
 //! | `connection.rs` | the control stream, gossip and streams of an open connection |
 //! | `lists.rs` | sends and receives deny lists and summaries of access rules |
 //! | `comparison.rs` | detects peers that admit other clients |
+//! | `adopter.rs` | decides which entries of the peers' deny lists this proxy enforces |
 //! | `history.rs` | records the peers and the entrances that this proxy has had |
 //! | `snapshots.rs` | the config that a source shares with its followers |
 //! | `join.rs` | delays readiness until this proxy knows the agents of its peers |
@@ -24,6 +25,7 @@
 //! Gossip is sent in datagrams, which can be lost. A proxy therefore also sends changes of its own profile on the control
 //! stream, and the end of a connection starts a suspicion at once.
 
+mod adopter;
 pub(crate) mod comparison;
 mod connection;
 mod dial;

@@ -2,6 +2,7 @@
 
 mod hosts;
 mod recovery;
+mod relayed;
 
 use std::fs;
 

@@ -185,12 +185,13 @@ impl ProxySettings {
         self.access_changes.notify();
     }
 
-    /// Adopts the lists of the `connected` peers, or forgets all lists if this proxy adopts none.
-    pub(crate) fn adopt(&self, connected: &PeerLists) {
+    /// Adopts the lists of the `connected` peers, or forgets all lists if this proxy adopts none. A follower also
+    /// adopts what its source has `relayed`.
+    pub(crate) fn adopt(&self, connected: &PeerLists, relayed: Arc<DenyList>) {
         let config = self.config();
         let connected =
             (config.adopt_denials || config.serve_config.is_some()).then_some(connected);
-        if self.adoption.update(connected) {
+        if self.adoption.update(connected, relayed) {
             // Open connections are checked again after each change of the config.
             self.config.edit(|_| {});
             self.access_changes.notify();

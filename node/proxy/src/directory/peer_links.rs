@@ -76,6 +76,8 @@ pub(crate) struct PeerLink {
     /// The digest of the peer's deny list. Earlier versions report none.
     deny_digest: Mutex<Option<Digest>>,
     deny_list: Mutex<PeerDenyList>,
+    /// The entries that the peer has adopted from other proxies, if it is a source.
+    relayed_denials: Mutex<Arc<DenyList>>,
     /// The digests of the peer's grants and sites. Earlier versions report none.
     config_digests: Mutex<Option<[Digest; 2]>>,
     /// `None` until the first one has arrived.
@@ -107,6 +109,10 @@ impl PeerLink {
 
     pub(crate) fn deny_list(&self) -> PeerDenyList {
         self.deny_list.lock().clone()
+    }
+
+    pub(crate) fn relayed_denials(&self) -> Arc<DenyList> {
+        self.relayed_denials.lock().clone()
     }
 
     pub(crate) fn access(&self) -> Option<Arc<AccessSummary>> {
@@ -202,6 +208,7 @@ impl PeerLinks {
             dialled,
             deny_digest: Mutex::new(lists.deny_digest),
             deny_list: Mutex::new(lists.deny_list),
+            relayed_denials: Mutex::default(),
             access: Mutex::default(),
             snapshot_report: Mutex::new((!lists.shares_config).then(Arc::default)),
             compares_access: lists.compares_access,
@@ -236,6 +243,11 @@ impl PeerLinks {
     /// Records the entries that a peer has sent.
     pub(crate) fn set_deny_list(&self, link: &PeerLink, list: PeerDenyList) {
         *link.deny_list.lock() = list;
+        self.version.notify();
+    }
+
+    pub(crate) fn set_relayed_denials(&self, link: &PeerLink, list: Arc<DenyList>) {
+        *link.relayed_denials.lock() = list;
         self.version.notify();
     }
 

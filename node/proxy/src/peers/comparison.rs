@@ -14,8 +14,9 @@ use mesh_proto::sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::adopter::Adopter;
 use super::history::History;
-use crate::context::settings::{PeerLists, ProxySettings};
+use crate::context::settings::ProxySettings;
 use crate::directory::peer_links::{PeerDenyList, PeerLink, PeerLinks};
 
 /// How long a change may take to reach all proxies before the difference is a problem.
@@ -78,8 +79,13 @@ impl Comparison {
     ) {
         let (mut own_changes, mut peer_changes) = (settings.changes(), links.changes());
         let mut summaries = history.summary.changes();
+        let mut adopter = Adopter::default();
         loop {
-            self.compare(&settings, &links, &history.summary.now());
+            let connected = links.all();
+            let lists: Vec<_> = connected.iter().map(|link| link.deny_list()).collect();
+            // This comes first, because `has_compared` promises that a list is in force.
+            adopter.adopt(&settings, &connected, &lists);
+            self.compare(&settings, &connected, lists, &history.summary.now());
             tokio::select! {
                 biased;
                 () = own_changes.changed() => {}
@@ -147,20 +153,16 @@ impl Comparison {
         ))
     }
 
-    fn compare(&self, settings: &ProxySettings, links: &PeerLinks, own: &Arc<AccessSummary>) {
-        let links = links.all();
-        let lists: Vec<_> = links.iter().map(|link| link.deny_list()).collect();
-        let (config, digest) = (settings.config(), settings.deny_digest());
-        let complete: PeerLists = (links.iter().zip(&lists))
-            .filter_map(|(link, list)| {
-                Some((
-                    link.name.clone(),
-                    to_adopt(&config, link, list.clone().complete()?)?,
-                ))
-            })
-            .collect();
-        settings.adopt(&complete);
-
+    /// `lists` has the deny list of each of the `links`.
+    fn compare(
+        &self,
+        settings: &ProxySettings,
+        links: &[Arc<PeerLink>],
+        lists: Vec<PeerDenyList>,
+        own: &Arc<AccessSummary>,
+    ) {
+        let config = settings.config();
+        let digest = settings.deny_digest();
         let (before, mut after) = (self.peers.lock().clone(), SortedMap::new());
         // Most peers have the same lists, and most calls change none.
         let mut results =
@@ -229,27 +231,6 @@ impl Compared {
         }
         self.source = Some((link.epoch, result));
     }
-}
-
-/// Returns `None` while it is unknown whether the peer follows this proxy.
-fn to_adopt(config: &ProxySpec, link: &PeerLink, list: Arc<DenyList>) -> Option<Arc<DenyList>> {
-    if config.serve_config.is_none() {
-        return Some(list);
-    }
-    if link.snapshot_report()?.source.as_ref() != Some(&config.common.name) {
-        return Some(if config.adopt_denials {
-            list
-        } else {
-            Arc::default()
-        });
-    }
-    // A follower also lists the entries of this proxy, whose removal must not have to wait for it.
-    let mut own = DenyList::default();
-    if !Arc::ptr_eq(&list, &config.deny) {
-        own.entries
-            .extend(list.entries.difference(&config.deny.entries).cloned());
-    }
-    Some(Arc::new(own))
 }
 
 /// For a peer with another digest. Earlier versions send no `list`.

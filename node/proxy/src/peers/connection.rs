@@ -199,6 +199,7 @@ impl Peers {
         let mut is_config_new = true;
         let mut lists = ListSender::after_hello(sent_digests);
         let mut snapshot_changes = self.snapshots.report.changes();
+        let mut adopted_changes = self.settings.adoption.denials.changes();
         let mut access_changes = self.history.summary.changes();
         loop {
             changes.mark_unchanged();
@@ -246,6 +247,10 @@ impl Peers {
             // Read first and sent later, so that the peer has the denials of the reported snapshot.
             let snapshot = self.snapshots.report.now();
             let mut parts = lists.deny_frames(&self.settings.config().deny, &own);
+            if snapshot.is_offer_of(&own.name) {
+                let adopted = self.settings.adoption.denials.now();
+                parts.extend(lists.relayed_frames(&adopted, &link.name, &own));
+            }
             parts.extend(lists.snapshot_frame(&snapshot, &own));
             if is_compared {
                 parts.extend(lists.access_frames(&self.history.summary.now(), &own));
@@ -291,6 +296,7 @@ impl Peers {
                 _ = link.connection.closed() => break,
                 () = changes.changed() => {}
                 () = config_changes.changed() => is_config_new = true,
+                () = adopted_changes.changed() => {}
                 () = access_changes.changed() => {}
                 () = snapshot_changes.changed() => {}
                 changed = dead.changed() => if changed.is_err() { break },
@@ -323,7 +329,10 @@ impl Peers {
         let mut links = self.links.changes();
         let mut superfluous_since: Option<Instant> = None;
         let mut is_silent = false;
-        let (mut deny_entries, mut access) = (BTreeSet::new(), String::new());
+        // The parts of each list that have arrived so far.
+        let mut deny_entries = BTreeSet::new();
+        let mut relayed_entries = BTreeSet::new();
+        let mut access = String::new();
         loop {
             links.mark_unchanged();
             let best = self.links.best(&link.name);
@@ -357,6 +366,9 @@ impl Peers {
                     Ok(PeerFrame::Changed(changed)) => {
                         if let Some(part) = changed.deny_part() {
                             self.receive_deny_part(link, &mut deny_entries, part);
+                        }
+                        if let Some(part) = changed.relayed_part() {
+                            self.receive_relayed_part(link, &mut relayed_entries, part);
                         }
                         if let Some(part) = changed.access_part() {
                             self.receive_access_part(link, &mut access, part);

@@ -1,11 +1,14 @@
-//! Sends the deny list and the summary of this proxy's access rules to a peer, and receives those of the peer. Each can
-//! exceed a frame, so it travels in parts on the control stream. The hello has a first part without lines.
+//! Sends lists to a peer, and receives those of the peer: the deny list, the entries that a source relays, and the summary
+//! of the access rules. Each can exceed a frame, so it travels in parts on the control stream. The hello announces the
+//! deny list and the summary with a first part without lines.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mesh_core::config::snapshot::SnapshotReport;
 use mesh_core::config::{AccessSummary, DenyEntry, DenyList};
+use mesh_core::link::denied::AdoptedDenials;
+use mesh_proto::name::NodeName;
 use mesh_proto::wire::{PeerChanged, PeerFrame, Profile};
 
 use super::Peers;
@@ -25,6 +28,9 @@ const SUMMARY_BYTES_MAX: usize = 32 << 20;
 pub(super) struct ListSender {
     /// `None` while the peer waits for the parts that the hello has announced.
     deny: Option<Arc<DenyList>>,
+    relayed: DenyList,
+    /// The adopted entries from which `relayed` was taken.
+    adopted: Option<Arc<AdoptedDenials>>,
     access: Option<Arc<AccessSummary>>,
     snapshot: Option<Arc<SnapshotReport>>,
 }
@@ -33,6 +39,8 @@ impl ListSender {
     pub(super) fn after_hello(announced: OwnDigests) -> Self {
         Self {
             deny: (!announced.has_denials()).then(Arc::default),
+            relayed: DenyList::default(),
+            adopted: None,
             access: None,
             snapshot: (!announced.shares_config).then(Arc::default),
         }
@@ -49,6 +57,30 @@ impl ListSender {
             return Vec::new();
         }
         parts(&list.to_text(), profile, PeerChanged::with_deny_part)
+    }
+
+    /// Returns the frames of the entries that a source has `adopted` from other proxies than `peer`, unless the peer
+    /// has them. Each peer gets them, because the source does not know yet whether a new one follows it.
+    pub(super) fn relayed_frames(
+        &mut self,
+        adopted: &Arc<AdoptedDenials>,
+        peer: &NodeName,
+        profile: &Profile,
+    ) -> Vec<PeerFrame> {
+        let before = self.adopted.replace(adopted.clone());
+        if before.is_some_and(|before| Arc::ptr_eq(&before, adopted)) {
+            return Vec::new();
+        }
+        let list = adopted.to_relay(peer);
+        if list.entries == self.relayed.entries {
+            return Vec::new();
+        }
+        self.relayed = list;
+        parts(
+            &self.relayed.to_text(),
+            profile,
+            PeerChanged::with_relayed_part,
+        )
     }
 
     /// Returns the frame of `report`, unless the peer has it.
@@ -134,17 +166,11 @@ impl Peers {
         &self,
         link: &PeerLink,
         received: &mut BTreeSet<DenyEntry>,
-        (lines, has_more): (&str, bool),
+        part: (&str, bool),
     ) {
-        // Later versions may have other kinds of entries.
-        let entries = lines
-            .lines()
-            .filter_map(|line| DenyEntry::parse(line, &self.settings.cluster).ok());
-        received.extend(entries.take(ENTRIES_MAX - received.len()));
-        if has_more {
+        let Some(entries) = self.collect_entries(received, part) else {
             return;
-        }
-        let entries = std::mem::take(received);
+        };
         // Equal lists share their memory.
         let links = self.links.all();
         let others = links.iter().filter_map(|link| link.deny_list().complete());
@@ -157,5 +183,35 @@ impl Peers {
             })
         });
         self.links.set_deny_list(link, PeerDenyList::Complete(list));
+    }
+
+    /// Like [`Self::receive_deny_part`], for the entries that a source relays.
+    pub(super) fn receive_relayed_part(
+        &self,
+        link: &PeerLink,
+        received: &mut BTreeSet<DenyEntry>,
+        part: (&str, bool),
+    ) {
+        if let Some(entries) = self.collect_entries(received, part) {
+            let list = DenyList {
+                file: None,
+                entries,
+            };
+            self.links.set_relayed_denials(link, Arc::new(list));
+        }
+    }
+
+    /// Adds a part to the `received` entries. After the last part, takes and returns all of them.
+    fn collect_entries(
+        &self,
+        received: &mut BTreeSet<DenyEntry>,
+        (lines, has_more): (&str, bool),
+    ) -> Option<BTreeSet<DenyEntry>> {
+        // Later versions may have other kinds of entries.
+        let entries = lines
+            .lines()
+            .filter_map(|line| DenyEntry::parse(line, &self.settings.cluster).ok());
+        received.extend(entries.take(ENTRIES_MAX - received.len()));
+        (!has_more).then(|| std::mem::take(received))
     }
 }

@@ -131,6 +131,7 @@ impl Snapshots {
     /// Follows the changes of the config and of the peers' reports. Never completes.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut own, mut peers) = (self.settings.changes(), self.links.changes());
+        let mut adopted = self.settings.adoption.denials.changes();
         let mut forgotten = self.history.changes.watch();
         let deadline = self.lifecycle.started + self.settings.config().join_deadline;
         loop {
@@ -144,6 +145,7 @@ impl Snapshots {
                 }
                 () = own.changed() => {}
                 () = peers.changed() => {}
+                () = adopted.changed() => {}
                 () = forgotten.changed() => {}
             }
         }

@@ -1,4 +1,4 @@
-//! `proxy.adopt_denials`: keeps the deny lists of peers in memory, also while these peers are down.
+//! Keeps the adopted entries of other proxies' deny lists in memory, also while these proxies are down.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ const REJECTED_AGE_MAX: Duration = Duration::from_secs(60);
 /// The deny lists of peers, by their names.
 pub(crate) type PeerLists = SortedMap<NodeName, Arc<DenyList>>;
 
-/// The adopted entries of a proxy. They are not part of its config, so that it never sends or stores them.
+/// The adopted entries of a proxy. They are not part of its config, so that it never stores them, and never
+/// sends them as its own.
 #[derive(Debug)]
 pub(crate) struct Adoption {
     pub(crate) denials: Live<AdoptedDenials>,
@@ -59,9 +60,9 @@ impl Adoption {
         self.learned.cancel();
     }
 
-    /// Replaces the lists of the `connected` peers, or forgets all lists for `None`. Returns whether the adopted entries
-    /// have changed. Only one task may call it.
-    pub(super) fn update(&self, connected: Option<&PeerLists>) -> bool {
+    /// Replaces the lists of the `connected` peers, or forgets all lists for `None`. Also replaces the entries that the
+    /// source has `relayed`. Returns whether the adopted entries have changed. Only one task may call it.
+    pub(super) fn update(&self, connected: Option<&PeerLists>, relayed: Arc<DenyList>) -> bool {
         let before = self.denials.now();
         let mut lists = PeerLists::new();
         if let Some(connected) = connected {
@@ -78,10 +79,11 @@ impl Adoption {
         let mut pairs = lists.iter().zip(before.by_peer());
         if lists.len() == before.by_peer().len()
             && pairs.all(|(a, b)| a.0 == b.0 && Arc::ptr_eq(a.1, b.1))
+            && is_same_list(&relayed, before.relayed())
         {
             return false;
         }
-        let after = AdoptedDenials::new(lists);
+        let after = AdoptedDenials::new(lists, relayed);
         let (old, new) = (&before.merged().entries, &after.merged().entries);
         let (added, removed) = (new.difference(old).count(), old.difference(new).count());
         let is_changed = added + removed > 0;
@@ -112,4 +114,8 @@ impl Adoption {
             .filter(|(at, _)| at.elapsed() < REJECTED_AGE_MAX);
         recent.map(|(_, certificate)| certificate.clone()).collect()
     }
+}
+
+fn is_same_list(one: &Arc<DenyList>, other: &Arc<DenyList>) -> bool {
+    Arc::ptr_eq(one, other) || one.entries == other.entries
 }

@@ -26,14 +26,19 @@ impl Snapshots {
         if !std::mem::replace(&mut state.has_inherited, true) {
             self.inherit(self.denials_of(&state.saved));
         }
-        let has_last = self
-            .offered(source)
-            .is_some_and(|(_, report)| report.lineage == state.saved.lineage);
+        let has_last = self.offered(source).is_some_and(|(link, report)| {
+            report.lineage == state.saved.lineage && self.has_adopted_relayed(&link)
+        });
         state.is_starting &= !(has_last && (state.saved.is_current || state.rejection.is_some()));
         match state.is_starting {
             true => Some(Closure::Starting),
             false => state.saved.copy.is_none().then_some(Closure::NoCopy),
         }
+    }
+
+    /// Whether the entries that the source has relayed are in force. Another task adopts them.
+    fn has_adopted_relayed(&self, source: &PeerLink) -> bool {
+        self.settings.adoption.denials.now().relayed().entries == source.relayed_denials().entries
     }
 
     pub(super) fn end_following(&self, state: &mut State) {
