@@ -2,7 +2,7 @@
 //! which its clients and targets run too, and a small file system for its state.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -25,6 +25,13 @@ const CLUSTER: &str = "example.com";
 const TARGETS: [&str; 2] = ["127.0.0.1:8000", "127.0.0.2:8000"];
 const ADMIN: &str = "--admin http://127.0.0.1:7480";
 
+/// The address of the source after it has moved.
+const SECOND_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 77, 0, 9)), 7443);
+
+fn first_address(proxy: usize) -> SocketAddr {
+    ([10, 77, 0, proxy as u8 + 1], 7443).into()
+}
+
 #[tokio::test]
 #[cfg_attr(not(feature = "full-depth"), ignore = "takes minutes")]
 async fn a_week_with_copied_files() -> Result {
@@ -43,6 +50,7 @@ async fn run_weeks(follows: bool) -> Result {
         let mut hosts = Hosts {
             files: &files,
             follows,
+            has_moved: false,
             hosts: Vec::new(),
             switch: Namespace::new("switch")?,
             passwords: Vec::new(),
@@ -54,7 +62,9 @@ async fn run_weeks(follows: bool) -> Result {
         for proxy in 0..PROXIES {
             hosts.add_host(proxy)?;
             hosts.install(proxy)?;
-            hosts.start(proxy).await?;
+            if proxy < week::first_proxies(seed, follows) {
+                hosts.start(proxy).await?;
+            }
         }
         let authority = Authority::load(&files.host(FIRST).join("signer"))?;
         week::run(&mut hosts, &files, &authority, seed, follows, STEPS).await?;
@@ -81,6 +91,8 @@ impl Drop for Host {
 struct Hosts<'a> {
     files: &'a Files,
     follows: bool,
+    /// Whether the source has its second address.
+    has_moved: bool,
     hosts: Vec<Host>,
     switch: Namespace,
     /// By person.
@@ -186,7 +198,11 @@ impl Hosts<'_> {
 
 impl Driver for Hosts<'_> {
     fn address(&self, proxy: usize) -> SocketAddr {
-        ([10, 77, 0, proxy as u8 + 1], 7443).into()
+        if proxy == FIRST && self.has_moved {
+            SECOND_ADDRESS
+        } else {
+            first_address(proxy)
+        }
     }
 
     fn grant(&self, who: &str, target: usize) -> String {
@@ -282,6 +298,34 @@ impl Driver for Hosts<'_> {
 
     fn kill(&mut self, proxy: usize) {
         self.hosts[proxy].node = None;
+    }
+
+    fn move_source(&mut self) -> Result {
+        for (action, address) in [("del", first_address(FIRST)), ("add", SECOND_ADDRESS)] {
+            let address = format!("{}/24", address.ip());
+            let network = &self.hosts[FIRST].network;
+            network.ip(&["address", action, &address, "dev", "eth0"])?;
+        }
+        self.has_moved = true;
+        Ok(())
+    }
+
+    fn name_new_address(&self, proxy: usize) -> Result {
+        let file = self.files.config(proxy);
+        let old = fs::read_to_string(&file)?;
+        let new = if proxy == FIRST {
+            old.replace(
+                &first_address(FIRST).to_string(),
+                &SECOND_ADDRESS.to_string(),
+            )
+        } else {
+            // Until now, the follower has had its peers from its join file.
+            let peers: Vec<_> = (0..proxy)
+                .map(|peer| self.address(peer).to_string())
+                .collect();
+            old.replace("[proxy]\n", &format!("[proxy]\npeers = {peers:?}\n"))
+        };
+        write(&file, new)
     }
 
     fn partition(&mut self, is_cut_off: [bool; PROXIES]) -> Result {

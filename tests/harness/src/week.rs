@@ -32,7 +32,7 @@ use self::files::{Files, Tree, read_tree, write, write_tree};
 use self::model::{Attempt, Model};
 use self::sso::{EMPLOYEES, LOGIN_SITE, SSO_SITES};
 use self::steps::Step;
-pub use self::steps::{Change, Denial, Password};
+pub use self::steps::{Change, Denial, Password, first_proxies};
 use self::verdict::{Answers, Observation, check_refusals};
 use crate::Result;
 
@@ -50,7 +50,7 @@ const TYPO: &str = "\n[[grant\n";
 /// The pauses after which a failed check is repeated, in seconds. Proxies report a difference after a minute.
 const PAUSES_SECONDS: [u64; 3] = [10, 52, 30];
 
-/// Three running proxies with the [`Files`] of a week. They reload changed files by themselves.
+/// Three proxies with the [`Files`] of a week, of which the [`first_proxies`] run. They reload changed files by themselves.
 #[expect(async_fn_in_trait, reason = "a week runs on one thread")]
 pub trait Driver {
     /// Returns the address that a proxy advertises.
@@ -73,6 +73,10 @@ pub trait Driver {
     async fn stop(&mut self, proxy: usize) -> Result;
     /// Kills a proxy if it runs.
     fn kill(&mut self, proxy: usize);
+    /// Gives the host of the stopped source another address.
+    fn move_source(&mut self) -> Result;
+    /// Writes the current address of the source into the config of a proxy.
+    fn name_new_address(&self, proxy: usize) -> Result;
     /// Separates just these proxies from all others.
     fn partition(&mut self, is_cut_off: [bool; PROXIES]) -> Result;
     /// Makes the writes to a state directory fail, or work again.
@@ -118,7 +122,7 @@ pub async fn run(
     let mut week = Week {
         driver,
         files,
-        model: Model::new(follows),
+        model: Model::new(follows, first_proxies(seed, follows)),
         tickets,
         newest: Tree::new(),
         backups: Default::default(),
@@ -149,7 +153,7 @@ impl<D: Driver> Week<'_, D> {
         for &step in group {
             self.perform(step).await?;
             self.model.apply(step);
-            if let Step::Start(proxy) | Step::Restore(proxy) = step {
+            if let Step::Start(proxy) | Step::Restore(proxy) | Step::AddFollower(proxy) = step {
                 check_refusals(&self.model, proxy, &self.answers(proxy).await?)
                     .context("while it starts")?;
             }
@@ -236,7 +240,20 @@ impl<D: Driver> Week<'_, D> {
             Step::Backup(proxy) => self.backups[proxy] = read_tree(&files.host(proxy))?,
             Step::Restore(proxy) => {
                 self.driver.kill(proxy);
-                write_tree(&files.host(proxy), &self.backups[proxy])?;
+                self.restore(proxy, model.has_moved).await?;
+            }
+            Step::MoveSource => {
+                self.driver.kill(FIRST);
+                self.driver.move_source()?;
+                self.driver
+                    .partition(model.hosts.each_ref().map(|host| host.is_cut_off))?;
+                self.restore(FIRST, true).await?;
+            }
+            Step::NameNewAddress(proxy) => self.driver.name_new_address(proxy)?,
+            Step::AddFollower(proxy) => {
+                if model.has_moved {
+                    self.driver.name_new_address(proxy)?;
+                }
                 self.driver.start(proxy).await?;
             }
             Step::Recover { from } => {
@@ -261,6 +278,15 @@ impl<D: Driver> Week<'_, D> {
             self.newest = read_tree(&files.shared(FIRST))?;
         }
         Ok(())
+    }
+
+    /// Starts a stopped proxy from its backup. A source that has moved must advertise its new address.
+    async fn restore(&mut self, proxy: usize, has_source_moved: bool) -> Result {
+        write_tree(&self.files.host(proxy), &self.backups[proxy])?;
+        if proxy == FIRST && has_source_moved {
+            self.driver.name_new_address(proxy)?;
+        }
+        self.driver.start(proxy).await
     }
 
     async fn answers(&self, proxy: usize) -> Result<Answers> {
@@ -320,9 +346,15 @@ fn settle_seconds(step: Step) -> u64 {
         | Step::Deny { .. }
         | Step::Update(_)
         | Step::Typo(..)
+        | Step::NameNewAddress(_)
         | Step::Stop(_)
         | Step::Recover { .. } => 3,
-        Step::Kill(_) | Step::Start(_) | Step::Restore(_) | Step::Partition(..) => 15,
+        Step::Kill(_)
+        | Step::Start(_)
+        | Step::Restore(_)
+        | Step::MoveSource
+        | Step::AddFollower(_)
+        | Step::Partition(..) => 15,
         // Failed writes are repeated within a minute.
         Step::FullDisk(_, false) => 62,
         Step::Wait { seconds } => seconds,

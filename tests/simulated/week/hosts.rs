@@ -39,6 +39,8 @@ pub(super) struct Hosts<'a> {
     world: &'a World,
     files: &'a Files,
     hosts: [Host; PROXIES],
+    /// The address of the first proxy before it moves.
+    first_address: SocketAddr,
     /// Has the clients and the targets.
     outside: HostId,
     targets: [String; 2],
@@ -52,6 +54,16 @@ impl<'a> Hosts<'a> {
         world: &'a mut World,
         files: &'a Files,
         follows: bool,
+    ) -> Result<Self> {
+        Self::start_first(world, files, follows, PROXIES).await
+    }
+
+    /// Writes the files of all proxies, and starts `count` of them.
+    pub(super) async fn start_first(
+        world: &'a mut World,
+        files: &'a Files,
+        follows: bool,
+        count: usize,
     ) -> Result<Self> {
         let outside = world.net().add_host("outside");
         let mut serve = |port| {
@@ -67,10 +79,12 @@ impl<'a> Hosts<'a> {
             is_full: false,
             loaded: Tree::new(),
         };
+        let hosts: [Host; PROXIES] = std::array::from_fn(host);
         let mut hosts = Self {
             world,
             files,
-            hosts: std::array::from_fn(host),
+            first_address: SocketAddr::new(world.net().ip(hosts[FIRST].id), 7443),
+            hosts,
             outside,
             targets,
             users: Vec::new(),
@@ -78,7 +92,9 @@ impl<'a> Hosts<'a> {
         };
         for proxy in 0..PROXIES {
             hosts.install(proxy, follows)?;
-            hosts.start(proxy).await?;
+            if proxy < count {
+                hosts.start(proxy).await?;
+            }
         }
         sleep(Duration::from_secs(3)).await;
         Ok(hosts)
@@ -113,7 +129,7 @@ impl<'a> Hosts<'a> {
         write(&files.config(proxy), config)
     }
 
-    fn observer(&self, proxy: usize) -> Result<Observer> {
+    pub(super) fn observer(&self, proxy: usize) -> Result<Observer> {
         let running = self.hosts[proxy].node.as_ref().and_then(Bound::proxy);
         Ok(running.context("the proxy is not running")?.observer())
     }
@@ -326,6 +342,18 @@ impl Driver for Hosts<'_> {
     fn kill(&mut self, proxy: usize) {
         self.world.net().kill(self.hosts[proxy].id);
         self.hosts[proxy].node = None;
+    }
+
+    fn move_source(&mut self) -> Result {
+        self.hosts[FIRST].id = self.world.net().add_host("replacement");
+        Ok(())
+    }
+
+    fn name_new_address(&self, proxy: usize) -> Result {
+        let file = self.files.config(proxy);
+        let old = self.first_address.to_string();
+        let new = self.address(FIRST).to_string();
+        write(&file, fs::read_to_string(&file)?.replace(&old, &new))
     }
 
     fn partition(&mut self, is_cut_off: [bool; PROXIES]) -> Result {

@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::sim::run;
-use mesh_harness::week::files::{Files, write};
-use mesh_harness::week::{Driver as _, FIRST};
+use mesh_harness::week::files::{Files, read_tree, write, write_tree};
+use mesh_harness::week::{Change, Driver as _, FIRST};
+use serde_json::json;
 
 use super::hosts::Hosts;
 
@@ -61,6 +62,68 @@ fn a_restarted_follower_finds_its_source_by_its_history() -> Result {
             }
             hosts.wait(30 * SECOND).await?;
             start_source(&mut hosts).await
+        },
+    )
+}
+
+/// No follower can find the source, and its `proxy.peers` is empty. One follower is stopped at first.
+#[test]
+fn a_source_that_is_restored_at_another_address_dials_its_followers() -> Result {
+    run(
+        "a_source_that_is_restored_at_another_address_dials_its_followers",
+        async |world| {
+            let files = Files::new()?;
+            let mut hosts = Hosts::start_all(world, &files, true).await?;
+            hosts.change(Change::AddSite(0)).await?;
+            hosts.wait(3 * SECOND).await?;
+            let backup = read_tree(&files.host(FIRST))?;
+            hosts.change(Change::RemoveSite(0)).await?;
+            hosts.wait(3 * SECOND).await?;
+
+            hosts.stop(1).await?;
+            hosts.kill(FIRST);
+            hosts.move_source()?;
+            write_tree(&files.host(FIRST), &backup)?;
+            hosts.name_new_address(FIRST)?;
+            hosts.start(FIRST).await?;
+            for _ in 0..30 {
+                ensure!(!hosts.visit(FIRST, 0, None).await?, "the site is back");
+                hosts.wait(SECOND).await?;
+            }
+
+            hosts.stop(2).await?;
+            hosts.wait(700 * SECOND).await?;
+            hosts.start(1).await?;
+            hosts.wait(15 * SECOND).await?;
+            let status = hosts.status(FIRST).await?;
+            assert_eq!(status["coverage"]["answered"][1], "proxy-2", "{status}");
+            ensure!(status.to_string().contains("recover --from"), "{status}");
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn a_source_dials_a_follower_until_it_is_forgotten() -> Result {
+    run(
+        "a_source_dials_a_follower_until_it_is_forgotten",
+        async |world| {
+            let files = Files::new()?;
+            let mut hosts = Hosts::start_first(world, &files, true, 2).await?;
+            hosts.stop(FIRST).await?;
+            hosts.stop(1).await?;
+            hosts.move_source()?;
+            hosts.name_new_address(FIRST)?;
+            hosts.start(FIRST).await?;
+            hosts.wait(30 * SECOND).await?;
+            ensure!(hosts.observer(FIRST)?.forget_peer(&"proxy-2".parse()?));
+            // The attempts that have begun must end first.
+            hosts.wait(60 * SECOND).await?;
+            hosts.start(1).await?;
+            hosts.wait(60 * SECOND).await?;
+            let status = hosts.status(FIRST).await?;
+            assert_eq!(status["coverage"]["answered"], json!(["proxy-1"]));
+            Ok(())
         },
     )
 }

@@ -78,11 +78,22 @@ pub(super) struct Host {
     pub(super) is_cut_off: bool,
     pub(super) has_typo: bool,
     is_full: bool,
+    /// It has never run, so it is also stopped.
+    is_new: bool,
+    /// Its `proxy.peers` has the former address of the source.
+    has_old_address: bool,
     /// Empty at a follower.
     files: Rules,
     pub(super) in_force: Knowledge,
     saved: Knowledge,
-    backup: (Rules, Knowledge),
+    backup: Backup,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Backup {
+    files: Rules,
+    saved: Knowledge,
+    has_old_address: bool,
 }
 
 impl Host {
@@ -122,15 +133,22 @@ pub(super) struct Model {
     pub(super) users: usize,
     /// The source may have lost state, and the operator has not recovered it yet.
     pub(super) may_be_behind: bool,
+    /// The source has another address than at first. It moves at most once.
+    pub(super) has_moved: bool,
     steps: usize,
 }
 
 impl Model {
-    pub(super) fn new(follows: bool) -> Self {
-        Self {
+    pub(super) fn new(follows: bool, running: usize) -> Self {
+        let mut model = Self {
             follows,
             ..Self::default()
+        };
+        for host in &mut model.hosts[running..] {
+            host.is_new = true;
+            host.is_stopped = true;
         }
+        model
     }
 
     pub(super) fn visits(&self) -> impl Iterator<Item = (usize, Option<usize>)> {
@@ -155,7 +173,10 @@ impl Model {
     }
 
     pub(super) fn is_well(&self) -> bool {
-        (0..PROXIES).all(|it| !self.hosts[it].has_fault() && self.is_current(it))
+        (0..PROXIES).all(|proxy| {
+            let host = &self.hosts[proxy];
+            !host.has_fault() && !host.has_old_address && self.is_current(proxy)
+        })
     }
 
     /// Whether all changes have reached the proxy.
@@ -187,6 +208,16 @@ impl Model {
         !is_permitted
             || own.denies(attempt)
             || self.follows && proxy == FIRST && self.linked(proxy).any(is_refused_by)
+            || self.is_relayed(proxy, attempt)
+    }
+
+    /// Whether a source that publishes can pass a denial of one follower on to this one.
+    fn is_relayed(&self, proxy: usize, attempt: Attempt) -> bool {
+        let denies = |peer: usize| self.hosts[peer].in_force.denies(attempt);
+        self.follows
+            && !self.may_be_behind
+            && self.are_linked(FIRST, proxy)
+            && self.linked(FIRST).any(denies)
     }
 
     /// Whether an operator can take the step, and it has an effect.
@@ -224,6 +255,18 @@ impl Model {
                     && (!self.follows || proxy == FIRST && !self.may_be_behind)
             }
             Step::Stop(proxy) | Step::Kill(proxy) => !self.hosts[proxy].is_stopped,
+            Step::AddFollower(proxy) => {
+                self.hosts[proxy].is_new && !first.has_fault() && !self.may_be_behind
+            }
+            Step::Start(proxy)
+            | Step::Partition(proxy, _)
+            | Step::Typo(proxy, _)
+            | Step::FullDisk(proxy, _)
+            | Step::Restore(proxy)
+                if self.hosts[proxy].is_new =>
+            {
+                false
+            }
             Step::Start(proxy) => self.hosts[proxy].is_stopped && !self.hosts[proxy].has_typo,
             Step::Partition(proxy, begins) => self.hosts[proxy].is_cut_off != begins,
             Step::Typo(proxy, begins) => self.hosts[proxy].has_typo != begins,
@@ -232,9 +275,16 @@ impl Model {
             Step::Restore(proxy) => {
                 !(self.hosts[proxy].is_full || proxy == FIRST && self.may_be_behind)
             }
+            Step::MoveSource => {
+                self.follows && !self.has_moved && self.permits(Step::Restore(FIRST))
+            }
+            Step::NameNewAddress(proxy) => self.hosts[proxy].has_old_address,
             Step::Recover { from } => {
                 self.may_be_behind
-                    && !self.hosts.iter().any(Host::has_fault)
+                    && self
+                        .hosts
+                        .iter()
+                        .all(|host| host.is_new || !host.has_fault())
                     && from.is_none_or(|it| self.has_rules(it))
             }
             Step::Wait { .. } => true,
@@ -285,20 +335,34 @@ impl Model {
                 (host.is_stopped, host.in_force) = (true, host.saved.clone());
                 self.may_be_behind |= self.follows && proxy == FIRST && host.is_full;
             }
-            Step::Start(proxy) => self.hosts[proxy].is_stopped = false,
+            Step::Start(proxy) | Step::AddFollower(proxy) => {
+                self.hosts[proxy].is_stopped = false;
+                self.hosts[proxy].is_new = false;
+            }
             Step::Partition(proxy, begins) => self.hosts[proxy].is_cut_off = begins,
             Step::Typo(proxy, begins) => self.hosts[proxy].has_typo = begins,
             Step::FullDisk(proxy, begins) => self.hosts[proxy].is_full = begins,
             Step::Backup(proxy) => {
                 let host = &mut self.hosts[proxy];
-                host.backup = (host.files.clone(), host.saved.clone());
+                host.backup = Backup {
+                    files: host.files.clone(),
+                    saved: host.saved.clone(),
+                    has_old_address: host.has_old_address,
+                };
             }
-            Step::Restore(proxy) => {
-                let host = &mut self.hosts[proxy];
-                (host.files, host.in_force) = host.backup.clone();
-                (host.is_stopped, host.has_typo) = (false, false);
-                self.may_be_behind |= self.follows && proxy == FIRST;
+            Step::Restore(proxy) => self.restore(proxy),
+            Step::MoveSource => {
+                self.restore(FIRST);
+                self.has_moved = true;
+                for follower in self.hosts[FIRST + 1..]
+                    .iter_mut()
+                    .filter(|host| !host.is_new)
+                {
+                    follower.has_old_address = true;
+                    follower.backup.has_old_address = true;
+                }
             }
+            Step::NameNewAddress(proxy) => self.hosts[proxy].has_old_address = false,
             Step::Recover { .. } => self.may_be_behind = false,
             Step::Wait { .. } => {}
         }
@@ -306,6 +370,17 @@ impl Model {
             self.hosts[FIRST].files = self.intent.rules.clone();
         }
         self.settle();
+    }
+
+    fn restore(&mut self, proxy: usize) {
+        let host = &mut self.hosts[proxy];
+        let backup = host.backup.clone();
+        host.files = backup.files;
+        host.in_force = backup.saved;
+        host.has_old_address = backup.has_old_address;
+        host.is_stopped = false;
+        host.has_typo = false;
+        self.may_be_behind |= self.follows && proxy == FIRST;
     }
 
     fn change(&mut self, change: Change) {

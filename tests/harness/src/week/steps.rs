@@ -79,6 +79,12 @@ pub(super) enum Step {
     Backup(usize),
     /// Replaces all files of a proxy with its backup, and starts it.
     Restore(usize),
+    /// Restores the source on a host with another address.
+    MoveSource,
+    /// Puts that address into `proxy.peers` of a follower.
+    NameNewAddress(usize),
+    /// Starts a follower that has never run.
+    AddFollower(usize),
     /// Gives a restored source the copy of a follower, or else the operator's own.
     Recover {
         from: Option<usize>,
@@ -96,13 +102,30 @@ impl Step {
             Self::Change(_) | Self::Grant { .. } | Self::SsoSite { .. }
         )
     }
+
+    fn added_follower(self) -> Option<usize> {
+        if let Self::AddFollower(proxy) = self {
+            Some(proxy)
+        } else {
+            None
+        }
+    }
+}
+
+/// Returns the number of proxies that run from the beginning. With an odd seed, the last follower is added later.
+pub fn first_proxies(seed: u64, follows: bool) -> usize {
+    if follows && seed % 2 == 1 {
+        PROXIES - 1
+    } else {
+        PROXIES
+    }
 }
 
 /// Returns the steps of a week in groups, each of which is followed by a check. The first group gives access, the second
 /// makes backups, `length` random ones follow, and the rest repairs all faults.
 pub(super) fn generate(seed: u64, follows: bool, length: usize) -> Vec<Vec<Step>> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut model = Model::new(follows);
+    let mut model = Model::new(follows, first_proxies(seed, follows));
     let updates = || (0..PROXIES).map(Step::Update);
     let password = |person| Change::AddPassword(Password { site: 0, person });
     let access = [
@@ -137,7 +160,12 @@ pub(super) fn generate(seed: u64, follows: bool, length: usize) -> Vec<Vec<Step>
                 updates().filter(|_| rng.random_bool(0.75)),
             ));
         }
+        let added = group.iter().find_map(|step| step.added_follower());
         groups.extend((!group.is_empty()).then_some(group));
+        // A source is protected only by the followers that its backup knows.
+        if let Some(follower) = added {
+            groups.push(take(&mut model, [FIRST, follower].map(Step::Backup)));
+        }
     }
     while let Some(step) = repairs(&model).choose(&mut rng) {
         groups.push(take(&mut model, [*step]));
@@ -163,7 +191,7 @@ fn take(model: &mut Model, steps: impl IntoIterator<Item = Step>) -> Vec<Step> {
 fn propose(model: &Model, rng: &mut StdRng) -> Option<Step> {
     let (proxy, site) = (rng.random_range(0..PROXIES), rng.random_range(0..SITES));
     let (user, person) = (rng.random_range(0..model.users), model.passwords.len());
-    Some(match rng.random_range(0..35) {
+    Some(match rng.random_range(0..37) {
         0 | 1 => Step::Change(Change::AddSite(site)),
         2 | 3 => Step::Change(Change::RemoveSite(site)),
         4..=6 => Step::Change(Change::AddPassword(Password { site, person })),
@@ -200,6 +228,7 @@ fn propose(model: &Model, rng: &mut StdRng) -> Option<Step> {
             denial: Denial::Employee(rng.random_range(0..EMPLOYEES.len())),
             at: proxy,
         },
+        28 | 29 => Step::MoveSource,
         _ => *repairs(model).choose(rng)?,
     })
 }
@@ -209,6 +238,8 @@ fn repairs(model: &Model) -> Vec<Step> {
         let from = (proxy != FIRST).then_some(proxy);
         [
             Step::Start(proxy),
+            Step::AddFollower(proxy),
+            Step::NameNewAddress(proxy),
             Step::Partition(proxy, false),
             Step::Typo(proxy, false),
             Step::FullDisk(proxy, false),
