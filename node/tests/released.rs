@@ -1,5 +1,5 @@
 //! The public items of version 0.1.0 of `certs`, `mesh_proto`, `mesh_quic` and `node`, as rustdoc lists them, and in
-//! `v0_2` to `v0_4` those that 0.2.0 to 0.4.0 added. This module compiles only while programs written against these
+//! `v0_2` to `v0_5` those that 0.2.0 to 0.5.0 added. This module compiles only while programs written against these
 //! versions compile. Nothing in it runs.
 //!
 //! If it does not compile, change the library: programs of users would break in the same way.
@@ -129,6 +129,7 @@ mod node_roles;
 mod v0_2;
 mod v0_3;
 mod v0_4;
+mod v0_5;
 
 /// Types with locks inside.
 const _: () = {

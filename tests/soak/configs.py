@@ -1,4 +1,4 @@
-"""The members of the fleet, and the files with which they start. Version 0.4.0 accepts all of them."""
+"""The members of the fleet, and the files with which they start. Version 0.5.0 accepts all of them."""
 
 import os
 from pathlib import Path

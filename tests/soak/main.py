@@ -74,7 +74,7 @@ def roll_out(soak, verb, binary):
 
 
 def use_new_features(soak):
-    """Turns on what the released version lacks."""
+    """Turns on following, long lifetimes and a site with a login."""
     source.start_following(soak)
     with soak.fault("long lifetimes and a site with a login are added"):
         renewal.set_lifetimes(soak.fleet)

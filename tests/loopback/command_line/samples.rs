@@ -2,24 +2,37 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
+use certs::Credentials;
+use certs::ssh::SshKey;
+use certs::ticket::Ticket;
+use data_encoding::BASE64URL_NOPAD;
+use mesh_core::api::sso::web::digest_of;
+use mesh_core::config::snapshot::SavedSnapshot;
+use mesh_core::link::history::ProxyHistory;
 use mesh_harness::Result;
 use mesh_harness::binary;
 use mesh_harness::command_line::{checked, exits};
+use rustls_pki_types::UnixTime;
 
 /// Copies a directory of samples. `to` replaces the `--dir` with which they were written.
 fn restore(samples: &Path, to: &Path) -> Result {
+    restore_below(samples, to, to)
+}
+
+fn restore_below(samples: &Path, to: &Path, root: &Path) -> Result {
     let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from.join(samples))? {
         let entry = entry?;
         let copy = to.join(entry.file_name());
         if entry.file_type()?.is_dir() {
-            restore(&samples.join(entry.file_name()), &copy)?;
+            restore_below(&samples.join(entry.file_name()), &copy, root)?;
         } else {
             let text = fs::read_to_string(entry.path())?;
-            fs::write(copy, text.replace("/srv/mesh", &to.to_string_lossy()))?;
+            fs::write(copy, text.replace("/srv/mesh", &root.to_string_lossy()))?;
         }
     }
     Ok(())
@@ -118,4 +131,108 @@ fn the_checksums_and_records_of_setup_are_understood() -> Result {
         "setup allow db --remove --dir . --dry-run",
         &[r#"+ allow = ["127.0.0.1:22", "10.0.0.7:22"]"#],
     )
+}
+
+#[test]
+fn the_record_in_json_and_the_lifetimes_are_understood() -> Result {
+    let temporary = restore_setup("v0_5/setup")?;
+    let dir = temporary.path();
+    let parts = ["end_revoked = true", "login_url", "group:ops"];
+    prints(dir, "config show --config proxy-1.toml", &parts)?;
+    // Only the record shows that the rule for 127.0.0.1:22 belongs to the service.
+    prints(
+        dir,
+        "setup allow ssh --remove --dir . --dry-run",
+        &[r#"+ allow = ["127.0.0.1:8000", "#],
+    )?;
+    fs::copy(
+        dir.join("signer/lifetimes.toml"),
+        dir.join("certs/lifetimes.toml"),
+    )?;
+    prints(dir, "certs lifetimes --dir certs", &["400 days for agents"])
+}
+
+#[test]
+fn the_snapshots_and_the_history_of_proxies_are_read() -> Result {
+    // The digest covers the directory, which a restored copy changes.
+    let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/v0_5/setup");
+    let source_dir = samples.join("state/proxy-1");
+    let follower_dir = samples.join("follower/state/proxy-2");
+    let read = |state_dir| SavedSnapshot::read(&SavedSnapshot::path(state_dir))?.context("no file");
+    let source = read(&source_dir)?;
+    let follower = read(&follower_dir)?;
+    assert_eq!(source.followers, ["proxy-2".parse()?]);
+    assert_eq!(follower.applied, source.lineage);
+    let deny = follower.deny_list(&"example.com".parse()?);
+    assert_eq!(deny.entries.len(), 1);
+    // With another digest, an upgrade of the source would count as an edit.
+    let copy = follower.copy.context("no copy")?;
+    assert_eq!(copy.digest_with(&deny), source.digest);
+
+    let temporary = restore_setup("v0_5/setup")?;
+    let dir = temporary.path();
+    fs::write(dir.join("follower/state/proxy-2/denied.txt"), "")?;
+    let bundle = "certs bundle proxy proxy-2 --proxy 127.0.0.1:7443 --output follower/state/proxy-2/proxy-2.join";
+    prints(dir, bundle, &[])?;
+    let shared = ["wiki.example.com", "api.example.com", "group:ops"];
+    prints(dir, "config show --config follower/proxy-2.toml", &shared)?;
+
+    let history = ProxyHistory::read(&source_dir)?;
+    assert_eq!(history.peers[0].name.as_str(), "proxy-2");
+    assert_eq!(history.peers[0].addresses, ["127.0.0.1:7444"]);
+    assert!(history.entrances.contains(&"api.example.com".to_owned()));
+    Ok(())
+}
+
+#[test]
+fn the_ssh_ca_and_the_ssh_key_of_a_login_are_read() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    restore(Path::new("v0_5/setup"), dir)?;
+    let (ca, _) = exits(dir, &["certs", "ssh-ca", "--dir", "signer"], 0)?;
+    let ca = ca.split_whitespace().nth(1).context("no key")?;
+    assert!(fs::read_to_string(dir.join("authorized_keys"))?.contains(ca));
+
+    restore(Path::new("v0_5/login"), dir)?;
+    let key_file = dir.join("mesh/logins/example.com.ssh");
+    let certificate_file = dir.join("mesh/logins/example.com.ssh.pub");
+    let key: SshKey = fs::read_to_string(&key_file)?.parse()?;
+    let certificate = fs::read_to_string(&certificate_file)?;
+    assert!(key.public().is_subject_of(certificate.trim_end()));
+    // The login has expired, but a logout still shows that the command finds its files.
+    let mut command = binary::command(dir, &["logout"])?;
+    command
+        .env("XDG_CONFIG_HOME", dir)
+        .env_remove("SUDO_UID")
+        .env_remove("SSH_AUTH_SOCK");
+    checked(&command.output()?, 0)?;
+    assert!(!key_file.exists() && !certificate_file.exists());
+    Ok(())
+}
+
+#[test]
+fn the_ticket_in_a_browser_is_accepted() -> Result {
+    /// A time at which the ticket was valid.
+    const ISSUED: Duration = Duration::from_secs(1_798_977_000);
+
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/v0_5/ticket");
+    let proxy = Credentials::from_pem(
+        &fs::read(dir.join("ca.pem"))?,
+        &fs::read(dir.join("proxy-1.pem"))?,
+        &fs::read(dir.join("proxy-1.key"))?,
+    )?;
+    let cookies = fs::read_to_string(dir.join("cookies"))?;
+    let cookie = |prefix: &str| {
+        let mut all = cookies.trim().split("; ");
+        let value = all.find_map(|cookie| cookie.strip_prefix(prefix));
+        value.context("no such cookie")
+    };
+    let der = BASE64URL_NOPAD.decode(cookie("__Host-mesh-ticket=")?.as_bytes())?;
+    let ticket = Ticket::verify(&der, &proxy, UnixTime::since_unix_epoch(ISSUED))?.ticket;
+    assert_eq!(ticket.name.as_str(), "sso-bob");
+    assert_eq!(ticket.groups, ["ops".parse()?]);
+    assert_eq!(ticket.address, "bob@example.com");
+    assert_eq!(ticket.host, "wiki.example.com");
+    assert_eq!(ticket.browser, digest_of(cookie("__Host-mesh-browser=")?));
+    Ok(())
 }

@@ -28,7 +28,7 @@ const FIRST_ALERTS: &[&str] = &[
     "MeshCertificatesRefused",
 ];
 
-/// The alerts that 0.1.0 to 0.4.0 have added.
+/// The alerts that 0.1.0 to 0.5.0 have added.
 const LATER_ALERTS: &[&str] = &[
     "MeshExpectedAgentMissing",
     "MeshHealthCheckFailing",
@@ -43,6 +43,11 @@ const LATER_ALERTS: &[&str] = &[
     "MeshPortUnavailable",
     "MeshPortFailing",
     "MeshFileOverdue",
+    "MeshAccessDiffers",
+    "MeshAgentProblems",
+    "MeshDenialsUnsaved",
+    "MeshSharedConfig",
+    "MeshSignerMissing",
 ];
 
 fn page(name: &str) -> Result<String> {

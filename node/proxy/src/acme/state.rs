@@ -257,6 +257,20 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn bound_accounts_and_failed_challenges_of_version_0_5_are_read_and_written_whole() {
+        let json = |text| serde_json::from_str::<Value>(text).unwrap();
+        let accounts: AccountFile = reopen(&json(include_str!("fixtures/v0_5/account.json")));
+        assert_eq!(accounts.last.eab_kid.as_deref(), Some("k1"));
+        let order: OrderFile = reopen(&json(include_str!("fixtures/v0_5/order.json")));
+        assert!(order.prepared_key.is_some());
+        let wait: WaitFile = reopen(&json(include_str!("fixtures/v0_5/wait.json")));
+        assert_eq!(wait.failed_validations, [wait.failed_at]);
+        let challenges: ChallengesFile =
+            reopen(&json(include_str!("fixtures/v0_5/challenges.json")));
+        assert_eq!(challenges.failed, 1);
+    }
+
+    #[test]
     fn each_directory_keeps_its_account() {
         let mut file = None;
         for (directory, id) in [("staging", "1"), ("production", "2"), ("production", "3")] {

@@ -220,6 +220,14 @@ mod tests {
     }
 
     #[test]
+    fn the_file_of_version_0_5_is_read() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/link/connect/fixtures/v0_5");
+        let addresses = read(&path.join(FILE_NAME), "example.com").unwrap();
+        assert!(addresses.contains(&"proxy.example.com:7443".to_owned()));
+        assert!(addresses.contains(&"127.0.0.2:7443".to_owned()));
+    }
+
+    #[test]
     fn the_file_yields_only_valid_addresses_of_the_own_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE_NAME);

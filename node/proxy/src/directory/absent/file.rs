@@ -177,3 +177,24 @@ fuzz_target!(
         }
     }
 );
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn the_file_of_version_0_5_is_read_and_written_whole() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("src/directory/absent/fixtures/v0_5/agents.json");
+        let released: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        let agents = read(&path).unwrap();
+        let written = serde_json::to_value(Content { agents }).unwrap();
+        for (agent, record) in released["agents"].as_object().unwrap() {
+            for (field, value) in record.as_object().unwrap() {
+                assert_eq!(&written["agents"][agent][field], value, "{agent} {field}");
+            }
+        }
+    }
+}
