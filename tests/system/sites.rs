@@ -7,6 +7,7 @@ mod applications;
 mod balance;
 mod bodies;
 mod browsers;
+mod caching;
 mod connections;
 mod edge;
 mod final_end;

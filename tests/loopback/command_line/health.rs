@@ -232,6 +232,8 @@ async fn admin_listener_checks_origin_and_token() -> Result {
                     answer.status,
                     answer.text()
                 );
+                let cache_control = answer.headers.get("cache-control");
+                ensure!(!allowed || cache_control.is_some_and(|value| value == "private"));
             }
         }
         proxy.signal("TERM")?;

@@ -61,7 +61,12 @@ impl Guard {
         };
         request.extensions_mut().insert(caller.clone());
         let (method, headers) = (request.method().clone(), request.headers().clone());
-        let response = next.run(request).await;
+        let mut response = next.run(request).await;
+        // A cache in front must not answer a client that has not passed these checks.
+        response
+            .headers_mut()
+            .entry(header::CACHE_CONTROL)
+            .or_insert(header::HeaderValue::from_static("private"));
         let content_type = response.headers().get(header::CONTENT_TYPE);
         if content_type.is_none_or(|it| it != "text/event-stream") {
             return response;

@@ -15,6 +15,7 @@
 //! | `preflight` | CORS preflights, which have no credentials |
 //! | `hosts` | the host names of an ingress |
 //! | `headers` | conversion of header fields |
+//! | `caching` | keeps protected responses out of shared caches |
 //! | `forwarded` | the client behind trusted proxies; `Forwarded` and `X-Forwarded-*` |
 //! | `respond` | responses of the proxy itself |
 //! | `page` | the form of these responses for browsers |
@@ -31,6 +32,7 @@
 
 mod access;
 mod body;
+mod caching;
 mod challenge;
 mod exchange;
 mod forwarded;

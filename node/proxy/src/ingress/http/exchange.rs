@@ -30,7 +30,7 @@ use super::respond::ErrorResponse;
 use super::route::Route;
 use super::upgrade::{AfterHttp, Upgrade};
 use super::upstream::ReservedConnections;
-use super::{Server, path, pin_in_place, preflight};
+use super::{Server, caching, path, pin_in_place, preflight};
 use crate::ingress::capacity::ConnectionSlots;
 use crate::ingress::tls::ClientTls;
 use crate::ingress::visitors::{Place, Usage};
@@ -201,6 +201,8 @@ impl Server {
                     let status = response.status();
                     access.answered(self.kind, status.as_u16(), None);
                     headers::to_user(response.headers_mut(), status, request.version());
+                    // The answer depends on the client's credentials, and may name the person.
+                    caching::protect(response.headers_mut(), None);
                     *response.version_mut() = Version::HTTP_11;
                     return Ok(response.map(|body| {
                         let has_body = method != Method::HEAD && !body.is_empty();
@@ -342,12 +344,14 @@ impl Server {
         if route.is_open_preflight {
             preflight::reduce_response(response.headers_mut());
         }
-        if let Some(edits) = &route.response_headers {
+        let edits = route.response_headers.as_deref();
+        if let Some(edits) = edits {
             edits.apply(response.headers_mut(), route.client.address);
         }
-        // Unlike `Authorization`, a cookie does not stop a cache from serving the response to others.
         if route.visitor.is_some() {
-            headers::set_private(response.headers_mut());
+            caching::protect_person(response.headers_mut(), edits);
+        } else if !route.is_anonymous {
+            caching::protect(response.headers_mut(), edits);
         }
         // A page from the browser's cache would outlast a logout, and begin no login after an expiry.
         if is_protected_page {

@@ -2,13 +2,12 @@
 
 use std::net::IpAddr;
 
-use http::header::{
-    CACHE_CONTROL, Entry, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER, SET_COOKIE, VIA,
-};
+use http::header::{Entry, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER, SET_COOKIE, VIA};
 use http::{StatusCode, Version};
 use mesh_io::http::{hop_by_hop, refusal, rewrite, web};
 use mesh_proto::target::Target;
 
+use super::caching;
 use super::forwarded::Client;
 use super::path::Scheme;
 
@@ -92,7 +91,7 @@ pub(super) fn adapt_to_django(headers: &mut HeaderMap, host: &HeaderValue) {
 /// Adds cookies of the ingress or a login service to a response, which a shared cache then must not store.
 pub(super) fn add_cookies(headers: &mut HeaderMap, cookies: Vec<HeaderValue>) {
     if !cookies.is_empty() {
-        set_private(headers);
+        caching::set_private(headers);
         // First, so that the target's own cookie of the same name wins, as after a logout.
         let own: Vec<_> = headers.get_all(SET_COOKIE).iter().cloned().collect();
         headers.remove(SET_COOKIE);
@@ -100,11 +99,6 @@ pub(super) fn add_cookies(headers: &mut HeaderMap, cookies: Vec<HeaderValue>) {
             headers.append(SET_COOKIE, cookie);
         }
     }
-}
-
-/// Keeps a response out of shared caches, such as that of a CDN.
-pub(super) fn set_private(headers: &mut HeaderMap) {
-    append(headers, CACHE_CONTROL, HeaderValue::from_static("private"));
 }
 
 /// Converts the header fields of a target's response to those of the response to the user.
