@@ -148,6 +148,14 @@ impl Service {
         self
     }
 
+    /// Returns the second name, if it has a valid one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn alias(&self) -> Option<ServiceName> {
+        let bytes = ext::get(&self.ext, ALIAS)?;
+        std::str::from_utf8(bytes).ok()?.parse().ok()
+    }
+
     /// Whether this is its name or its alias.
     #[doc(hidden)]
     #[must_use]

@@ -387,9 +387,7 @@ async fn authorize(
             .map_err(|why| Refused::new(Reason::NotAllowed, &why))?;
     }
     context.share.check(&dial.target)?;
-    if dial.forbids_alias() {
-        targets::refuse_alias(context, &dial.target)?;
-    }
+    targets::refuse_alias(context, dial)?;
     let info = || DialInfo {
         agent: dial.agent.clone(),
         target: dial.target.clone(),

@@ -1,5 +1,6 @@
 //! An agent with `[kubernetes]`, and a fake API server that enforces the Role of the example.
 
+mod aliases;
 mod names;
 mod pods;
 mod running;

@@ -8,7 +8,7 @@ use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::Dial;
 
 use super::ServeContext;
-use super::targets::{DialSettings, Reached, is_exposed};
+use super::targets::{DialSettings, Reached, is_exposed, refuse_alias};
 
 /// Completes when `agent.end_revoked` ends the stream of `dial`, which has reached `peer`.
 pub(super) fn stream_revoked(
@@ -22,6 +22,7 @@ pub(super) fn stream_revoked(
             return Ok(());
         }
         denied::check_principal(&config, &dial.principal)
+            .and_then(|()| refuse_alias(context, dial).map_err(|refused| refused.message))
             .and_then(|()| match peer {
                 Reached::Target(peer) => check_target(context, &dial.target, *peer),
                 Reached::Embedded => Ok(()),

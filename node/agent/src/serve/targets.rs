@@ -10,7 +10,7 @@ use mesh_core::link::targets::Targets;
 use mesh_io::net::{BoxFuture, Socket};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
-use mesh_proto::wire::Refused;
+use mesh_proto::wire::{Dial, Refused};
 use tokio::time::{Instant, timeout_at};
 
 use super::ServeContext;
@@ -99,9 +99,12 @@ pub(super) fn is_exposed(context: &ServeContext, target: &Target) -> bool {
     matches!(target, Target::Service(name) if context.develop.intercepts.exposed(name).is_some())
 }
 
-/// Refuses `target` if it is the alias of a discovered TCP port.
-pub(super) fn refuse_alias(context: &ServeContext, target: &Target) -> Result<(), Refused> {
-    let Target::Service(name) = target else {
+/// Refuses a dial that forbids aliases, if its target is the alias of a discovered TCP port.
+pub(super) fn refuse_alias(context: &ServeContext, dial: &Dial) -> Result<(), Refused> {
+    if !dial.forbids_alias() {
+        return Ok(());
+    }
+    let Target::Service(name) = &dial.target else {
         return Ok(());
     };
     let all = context.develop.kubernetes.services.now();

@@ -12,6 +12,7 @@ use mesh_core::observe::metrics::{GaugeGuard, NodeMetrics};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName, ServiceName};
 use mesh_proto::sorted::Sort as _;
+use mesh_proto::target::{DialTarget, Target};
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Service;
 use mesh_proto::wire::measured::{AgentLink, LinkQuality};
@@ -26,6 +27,13 @@ use crate::context::metrics::ProxyMetrics;
 
 /// How long an agent's report of its link is shown.
 const QUALITY_AGE_MAX: Duration = Duration::from_secs(120);
+
+/// The two targets that lead to one port of a Kubernetes Service. A grant covers only the one that it names.
+#[derive(Debug)]
+pub(crate) struct AliasedService {
+    pub(crate) name: DialTarget,
+    pub(crate) alias: DialTarget,
+}
 
 /// One connection of an agent.
 #[derive(Debug)]
@@ -104,6 +112,19 @@ impl AgentConnection {
     pub(crate) fn offers(&self, name: &ServiceName) -> bool {
         let services = self.services.lock();
         services.iter().any(|service| service.is_named(name))
+    }
+
+    /// The announced services that have an alias.
+    pub(crate) fn aliased_services(&self) -> Vec<AliasedService> {
+        let aliased = |service: &Service| {
+            let protocol = service.protocol.ip_protocol();
+            let alias = service.alias()?;
+            Some(AliasedService {
+                name: protocol.to(&Target::Service(service.name.clone())),
+                alias: protocol.to(&Target::Service(alias)),
+            })
+        };
+        self.services.lock().iter().filter_map(aliased).collect()
     }
 
     pub(crate) fn fails_check(&self, name: &ServiceName) -> bool {
@@ -319,6 +340,16 @@ impl AgentConnections {
     /// dials that no other process can.
     pub(crate) fn last_resorts(&self, agent: &AgentName) -> Vec<Arc<AgentConnection>> {
         self.select(agent, AgentConnection::is_last_resort)
+    }
+
+    /// The services with an alias at any process of an agent. `None` if it is not connected here, because peers do not
+    /// pass aliases on.
+    pub(crate) fn aliased_services(&self, agent: &NodeName) -> Option<Vec<AliasedService>> {
+        let connections = self.of(&AgentName::from(agent));
+        let services = connections
+            .iter()
+            .flat_map(|connection| connection.aliased_services());
+        (!connections.is_empty()).then(|| services.collect())
     }
 
     /// All connections through which an agent can be dialled, in the order in which to try them.

@@ -111,6 +111,7 @@ impl Ingress {
         Ok(Readmission {
             actor,
             backend: None,
+            forbids_alias: false,
         })
     }
 
@@ -138,14 +139,19 @@ impl Ingress {
             site.backend(found.covered)
         };
         if site.label == visit.label || backend.as_ref().is_some_and(is_destination) {
-            return Ok(Readmission { actor, backend });
+            return Ok(Readmission {
+                actor,
+                backend,
+                forbids_alias: site.forbids_alias(visit.host, &settings.sites),
+            });
         }
         // The URL now leads to another application, whose rules cannot permit the use of the first one.
         let first = settings.sites.iter().find(|site| site.label == visit.label);
-        let actor = self.check_site(&settings, first.ok_or(SITE_REMOVED)?, client)?;
+        let first = first.ok_or(SITE_REMOVED)?;
         Ok(Readmission {
-            actor,
+            actor: self.check_site(&settings, first, client)?,
             backend: None,
+            forbids_alias: first.forbids_alias(visit.host, &settings.sites),
         })
     }
 

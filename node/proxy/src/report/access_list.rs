@@ -1,5 +1,7 @@
-//! Lists who can reach what at this proxy: it compares each entrance with the grants. It visits no connected agents.
+//! Lists who can reach what at this proxy: it compares each entrance with the grants. The rows do not depend on
+//! the connected agents.
 
+mod aliases;
 mod entrances;
 mod filter;
 mod notes;
@@ -127,8 +129,10 @@ impl Observer {
             .actor()
             .is_none_or(|it| listing.accepts(&it.principal));
         let is_truncated = is_accepted && listing.add_entrances(&catalog).await.is_err();
+        let mut notes = listing.notes();
+        notes.extend(listing.alias_notes().await);
         AccessPart {
-            notes: listing.notes(),
+            notes,
             is_truncated,
             rows: Some(listing.rows.into_iter().collect()),
         }

@@ -159,7 +159,7 @@ impl Observer {
             let request = &attempt.request;
             explanation.agent = request.agent.to_string();
             let Some(destination) = self.explain_name(steps, request, names_target) else {
-                return;
+                return self.explain_alias(steps, request, false);
             };
             explanation.trace = request.trace.id().to_string();
             let until = Instant::now() + request.deadline;

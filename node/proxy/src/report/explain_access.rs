@@ -8,12 +8,13 @@ use mesh_proto::diagnosis::Remedy;
 use mesh_proto::grant::GrantReview;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
+use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::DialTarget;
 
 use super::Observer;
 use super::explain::BadRequest;
 use super::steps::Steps;
-use crate::router::{AllowedBy, DialRequest};
+use crate::router::{AllowedBy, Destination, DialRequest};
 
 /// The most further grants that an explanation lists.
 const LISTED_MAX: usize = 8;
@@ -55,6 +56,7 @@ impl Observer {
         request.protocol = query.target.protocol;
         let mut steps = Steps::default();
         let allowed = self.explain_name(&mut steps, &request, true).is_some();
+        self.explain_alias(&mut steps, &request, allowed);
         self.explain_other_grants(&mut steps, &request);
         self.explain_refusals(&mut steps, &request.principal);
         AccessDecision {
@@ -118,6 +120,44 @@ impl Observer {
         let who = request.attributes.describe(principal);
         steps.ok("grant", format!("{who} may dial {what} {why}"));
         true
+    }
+
+    /// Reports the other name of the requested service, if the principal may dial that. If the requested name is not
+    /// allowed, this is a warning.
+    pub(super) fn explain_alias(&self, steps: &mut Steps, request: &DialRequest, is_allowed: bool) {
+        let Some(Destination::Agent(agent)) = self.router.resolve(&request.agent) else {
+            return;
+        };
+        let requested = request.protocol.to(&request.target);
+        let services = self.directory.connections.aliased_services(&agent);
+        // Each connection of the agent announces its services.
+        let mut reported = SortedSet::new();
+        for service in services.into_iter().flatten() {
+            let (other, relation) = if service.name == requested {
+                (service.alias, "its alias")
+            } else if service.alias == requested {
+                (service.name, "its main name")
+            } else {
+                continue;
+            };
+            let mut other_request = request.clone();
+            other_request.target = other.target.clone();
+            if self.router.check_access(&other_request).is_err()
+                || !reported.insert(other.to_string())
+            {
+                continue;
+            }
+            let who = request.attributes.describe(&request.principal);
+            let found = format!("{who} can reach {requested} of {agent} under {relation}, {other}");
+            if is_allowed {
+                steps.ok("alias", found);
+            } else {
+                let remedy = format!(
+                    "if that is not intended, narrow the grant that `mesh explain {agent}/{other}` names for this principal"
+                );
+                steps.add("alias", StepState::Warning, found, Some(remedy));
+            }
+        }
     }
 
     /// The groups of a user are only in the certificate, so a caller who checks another user must name them.

@@ -19,6 +19,8 @@ pub(crate) struct Readmission {
     pub(crate) actor: Actor,
     /// That of the site or port. `None` if the client chooses its target.
     pub(crate) backend: Option<Backend>,
+    /// The site would refuse the alias of a service.
+    pub(crate) forbids_alias: bool,
 }
 
 impl Router {
@@ -44,6 +46,9 @@ impl Router {
         direct_peer: Option<SocketAddr>,
         client: Readmission,
     ) -> Result<(), String> {
+        if client.forbids_alias {
+            self.check_alias(&request)?;
+        }
         request.principal = client.actor.principal;
         request.attributes = client.actor.attributes;
         let checked = self.check_open(&request, direct_peer);
@@ -74,6 +79,28 @@ impl Router {
         };
         (request.agent, request.target) = (agent, backend.target);
         self.check_open(&request, None)
+    }
+
+    /// Checks that the target of an open stream is no alias. If its agent is not connected here, only the agent can
+    /// decide that, so a stream that was dialled without this check must be dialled again.
+    fn check_alias(&self, request: &DialRequest) -> Result<(), String> {
+        let target = request.protocol.to(&request.target);
+        let known = match self.resolve(&request.agent) {
+            Some(Destination::Agent(agent)) => self.directory.connections.aliased_services(&agent),
+            Some(Destination::Cluster(_)) => None,
+            Some(Destination::Here) | None => return Ok(()),
+        };
+        let what = match known {
+            Some(services) => match services.iter().find(|service| service.alias == target) {
+                Some(service) => format!("is an alias of {}", service.name),
+                None => return Ok(()),
+            },
+            None if request.forbids_alias => return Ok(()),
+            None => "may be an alias of a service".to_owned(),
+        };
+        Err(format!(
+            "{target} {what}, and another site may protect that"
+        ))
     }
 
     /// Completes when `proxy.end_revoked` ends the stream of a user, an agent or another proxy.

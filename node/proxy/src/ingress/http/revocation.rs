@@ -34,6 +34,8 @@ pub(super) struct RequestAdmission {
     pub(super) reaches_below: bool,
     pub(super) has_login: bool,
     pub(super) is_open_preflight: bool,
+    /// The agent checks that the target is no alias.
+    pub(super) forbids_alias: bool,
     /// The rules of the HTTPS ingress apply, to which the request's own one redirects.
     pub(super) is_https_visit: bool,
     pub(super) direct_peer: Option<SocketAddr>,
@@ -153,7 +155,8 @@ impl AccessLogEntry {
             return Ok(());
         };
         let (router, actor) = (&ingress.context.router, readmitted.actor.clone());
-        let dial = DialRequest::of_actor(agent, target, actor, Duration::ZERO, self.trace);
+        let mut dial = DialRequest::of_actor(agent, target, actor, Duration::ZERO, self.trace);
+        dial.forbids_alias = admission.forbids_alias;
         router.check_readmitted(dial, admission.direct_peer, readmitted)
     }
 }

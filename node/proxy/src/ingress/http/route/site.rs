@@ -149,7 +149,7 @@ impl Lookup<'_> {
             )
         });
         let route = Route {
-            is_anonymous: *auth == AuthSpec::Open,
+            is_anonymous: *auth == AuthSpec::Open && !admission.reaches_below,
             login: query.transpose()?,
             visitor: admission.visitor.clone(),
             login_step,
@@ -183,6 +183,7 @@ impl Lookup<'_> {
             self.map_webdav_urls(request, &route, site, &found)?;
         }
         (admission.host, admission.is_open_preflight) = (Some(host_name), is_open_preflight);
+        admission.forbids_alias = route.backend.forbids_alias;
         self.access.set_admission(admission, self.version);
         Ok(route)
     }

@@ -1,0 +1,188 @@
+//! The aliases of discovered Services in audits, and with `end_revoked`. The agent is connected only to p1.
+
+use std::fs;
+
+use anyhow::ensure;
+use mesh_harness::Result;
+use mesh_harness::binary::Process;
+use mesh_harness::processes::Fleet;
+use serde_json::json;
+
+use super::{Office, ROOT, start};
+
+const GRANTS: &str = r#"
+[[grant]]
+who = ["user:alice"]
+may = ["admin", "read", "dial"]
+
+[[grant]]
+who = ["user:bob"]
+may = ["dial"]
+agents = ["a*"]
+targets = ["service:db-*"]
+
+[[grant]]
+who = ["user:carol"]
+may = ["dial"]
+agents = ["b*"]
+targets = ["service:db-*"]
+"#;
+
+/// Begins each response at once, and completes it when the file `finish` exists.
+const SLOW_SERVER: &str = r#"
+import http.server, os, time
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Length: 12\r\n\r\nbegun\n")
+        while not os.path.exists("/shared/finish"):
+            time.sleep(0.1)
+        self.wfile.write(b"ended\n")
+
+server = http.server.ThreadingHTTPServer(("127.0.0.1", 8002), Handler)
+print("listening")
+server.serve_forever()
+"#;
+
+/// Adds or replaces a Service.
+fn set_service(office: &Office, name: &str, ports: &[u16]) -> Result {
+    let ports: Vec<_> = ports
+        .iter()
+        .map(|port| json!({"protocol": "TCP", "name": format!("http-{port}"), "port": port}))
+        .collect();
+    let spec = json!({"clusterIP": "127.0.0.1", "ports": ports});
+    let event = json!({"type": "ADDED", "object": {"metadata": {"name": name}, "spec": spec}});
+    let script = format!("echo '{event}' >>/shared/events");
+    office.remote.sh(ROOT, &script).map(drop)
+}
+
+fn append(shared: &Fleet, file: &str, text: &str) -> Result {
+    let config = fs::read_to_string(shared.dir().join(file))?;
+    shared.write(file, &(config + text))
+}
+
+/// Waits until a node has applied `change`, which it may notice before the signal.
+fn reload(node: &mut Process, change: impl FnOnce() -> Result) -> Result {
+    const RELOADED: &str = "reloaded the config: changed";
+    let before = node.log().matches(RELOADED).count();
+    change()?;
+    node.signal("HUP")?;
+    node.wait_for_logs(RELOADED, before + 1)
+}
+
+#[test]
+fn explain_and_access_name_the_alias_that_a_grant_covers() -> Result {
+    let (mut office, _server) = start()?;
+    set_service(&office, "db-test", &[5433])?;
+    set_service(&office, "db", &[5432])?;
+    let shared = &office.shared;
+    reload(&mut office.proxy, || append(shared, "p1.toml", GRANTS))?;
+    append(shared, "p2.toml", GRANTS)?;
+    let remote = &office.remote;
+    let _peer = remote.start(ROOT, "mesh --config /shared/p2.toml", "proxy started")?;
+
+    let warning = "user:bob can reach service:db of a1 under its alias, service:db-5432";
+    let note = "note: service:db-* covers service:db of a1 by its alias, service:db-5432";
+    for proxy in ["--proxy 10.99.0.1:7441", "--proxy 10.99.0.1:7442"] {
+        let access = format!("mesh access {proxy}");
+        remote.sh(ROOT, &format!("eventually '{access} | grep db-5432'"))?;
+        // The pattern covers both names of db-test.
+        let notes = remote.sh(ROOT, &format!("{access} | grep alias"))?;
+        assert_eq!(notes, note);
+        for what in ["a1/service:db", "a1 service:db"] {
+            let explain = format!("mesh explain {what} --as user:bob {proxy} >&2");
+            remote.exits(ROOT, &explain, 1, warning)?;
+        }
+    }
+    let allowed = remote.sh(ROOT, "mesh explain a1/service:db-5432")?;
+    ensure!(allowed.contains("its main name, service:db"), "{allowed}");
+    // Her grant is for other agents.
+    for command in ["access user:carol", "explain a1/service:db --as user:carol"] {
+        let output = remote.sh(ROOT, &format!("mesh {command} || true"))?;
+        ensure!(
+            output.contains("user:carol") && !output.contains("alias"),
+            "{output}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn end_revoked_ends_requests_to_an_alias_that_a_wildcard_site_now_refuses() -> Result {
+    let (mut office, _server) = start()?;
+    for name in ["admin", "admin-2", "wiki"] {
+        set_service(&office, name, &[8002])?;
+    }
+    set_service(&office, "admin-api", &[8002, 8080])?;
+    let site = |name: &str, service: &str| {
+        format!(
+            "[[site]]\nname = '{name}.apps.localhost'\nagent = 'a1'\ntarget = 'service:{service}'\n"
+        )
+    };
+    let shared = &office.shared;
+    let publish = |file: &str, port: u16| {
+        let ingress = format!("[[ingress]]\nkind = 'sites'\nlisten = '127.0.0.1:{port}'\n");
+        let wildcard = site("*", "{}");
+        append(
+            shared,
+            file,
+            &format!("\nend_revoked = true\n{ingress}{wildcard}"),
+        )
+    };
+    reload(&mut office.proxy, || publish("p1.toml", 8441))?;
+    publish("p2.toml", 8442)?;
+    shared.write("slow.py", SLOW_SERVER)?;
+    let remote = &office.remote;
+    let _target = remote.start(ROOT, "python3 -u /shared/slow.py", "listening")?;
+    let mut peer = remote.start(ROOT, "mesh --config /shared/p2.toml", "proxy started")?;
+    // The server has no HEAD.
+    let until_status = |status: u16| {
+        let request = "curl -I admin-api-8002.apps.localhost:8442";
+        remote.sh(
+            ROOT,
+            &format!("eventually '{request} | grep \"^HTTP.* {status}\"'"),
+        )
+    };
+    until_status(501)?;
+    remote.sh(ROOT, "eventually 'mesh services | grep admin-api-8080'")?;
+    let download = |name: &str, port: u16| {
+        let curl = format!("curl -fsSN {name}.apps.localhost:{port}");
+        remote.start(ROOT, &curl, "begun")
+    };
+    let mut revoked = vec![download("admin-8002", 8441)?, download("admin-8002", 8442)?];
+    let mut kept = vec![download("admin-2", 8441)?, download("wiki-8002", 8442)?];
+
+    let admin = site("admin", "admin");
+    reload(&mut office.proxy, || append(shared, "p1.toml", &admin))?;
+    reload(&mut peer, || append(shared, "p2.toml", &admin))?;
+    office
+        .proxy
+        .wait_for_log("service:admin-8002 is an alias of service:admin")?;
+    peer.wait_for_log("service:admin-8002 may be an alias")?;
+
+    // The agent has checked these names, so a further reload of p2 does not end them.
+    kept.push(download("admin-2", 8442)?);
+    revoked.push(download("admin-api-8002", 8442)?);
+    reload(&mut peer, || {
+        append(shared, "p2.toml", &site("blog", "wiki"))
+    })?;
+
+    // With one port, the Service has its plain name, and the other one becomes an alias.
+    set_service(&office, "admin-api", &[8002])?;
+    until_status(403)?;
+    let config = fs::read_to_string(shared.dir().join("a1.toml"))?;
+    let config = config.replace("[agent]", "[agent]\nend_revoked = true");
+    reload(&mut office.agent, || shared.write("a1.toml", &config))?;
+    office
+        .agent
+        .wait_for_log("ended a stream that is no longer allowed")?;
+
+    for curl in &mut revoked {
+        ensure!(!curl.wait()?.success(), "{}", curl.log());
+    }
+    shared.write("finish", "")?;
+    for curl in &mut kept {
+        ensure!(curl.wait()?.success(), "{}", curl.log());
+    }
+    Ok(())
+}
