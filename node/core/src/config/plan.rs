@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use self::access::AccessChange;
 use self::changes::KeyChange;
-use super::{RoleSpec, Settings};
+use super::{ProxySpec, RoleSpec, Settings};
 
 /// The effects of a new config. It contains no secrets.
 #[derive(Debug, Default, Serialize)]
@@ -74,6 +74,21 @@ impl ReloadPlan {
         } else {
             plan.rejected_for("identity")
         }
+    }
+
+    /// Lists the access that clients gain or lose if `new` replaces `old`, whether or not that needs a restart. It names
+    /// each token that begins to work. The text is empty if access stays the same.
+    pub fn access_between(old: &ProxySpec, new: &ProxySpec) -> String {
+        let mut changes = access::of_proxy(&[], old, new);
+        changes.extend(access::of_new_token_files(old, new));
+        if changes.is_empty() {
+            return String::new();
+        }
+        let lines: String = changes
+            .iter()
+            .map(|change| format!("  {change}\n"))
+            .collect();
+        format!("access:\n{lines}")
     }
 
     /// A running node rejects the whole config if its role or identity differs.

@@ -10,7 +10,7 @@ use mesh_core::api::admin_api::{
     FetchSharedConfig, Follower, FollowerState, KeepSharedConfig, SharedConfig,
 };
 use mesh_core::config::snapshot::SavedSnapshot;
-use mesh_core::config::{ConfigFiles, ProxySpec, Sources};
+use mesh_core::config::{ConfigFiles, ProxySpec, ReloadPlan, Sources};
 use mesh_os::service::files;
 use mesh_proto::name::NodeName;
 
@@ -39,6 +39,9 @@ pub(crate) struct RecoverArgs {
     /// Send the files of this proxy to its followers. Access that was removed since its backup returns.
     #[arg(long)]
     keep: bool,
+    /// List the access that would return or end, but change nothing.
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     source: SourceArgs,
 }
@@ -69,27 +72,27 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
     let node = block_on(async { Ok(Running::of(&spec.common).await) })?;
     let node =
         node.map_err(|it| failed(format!("{}; {}", it.found, it.remedy.unwrap_or_default())))?;
-    if !block_on(is_behind(&node, args.from.as_ref()))? {
+    let Some(ahead) = block_on(followers_ahead(&node, args.from.as_ref()))? else {
         return print(&format!(
             "{name} is not behind its followers, so nothing was changed\n"
         ));
+    };
+    let restored = RestoredSource {
+        node: &node,
+        config: &config,
+        sources: &sources,
+        spec: &spec,
+        directory,
+        state_dir,
+    };
+    let lock = lock(&Host::in_directory(&config.with_file_name("")))?;
+    match &args.from {
+        Some(peer) => restored.take_copy(peer.as_str(), args.dry_run)?,
+        None => print(&restored.returning_access(&ahead))?,
     }
-    if let Some(peer) = &args.from {
-        let _lock = lock(&Host::in_directory(&config.with_file_name("")))?;
-        let request = json(&FetchSharedConfig {
-            peer: peer.to_string(),
-        });
-        block_on(async {
-            Ok(node
-                .client
-                .request(Method::POST, &format!("{PATH}/fetch"), request)
-                .await?)
-        })?;
-        let fetched = SavedSnapshot::fetched_path(state_dir);
-        let written = MainConfig::read(&config)
-            .and_then(|main| restore(&fetched, directory, main, &sources, &spec));
-        let _ = fs::remove_file(fetched);
-        written?;
+    drop(lock);
+    if args.dry_run {
+        return Ok(());
     }
     let examination = Examination::from(block_on(async {
         let digest = followers::wait_for_files(&node, &sources).await.ok_or_else(|| {
@@ -111,41 +114,104 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
     doctor::outcome(&examination)
 }
 
-/// Makes `directory` equal to the copy in the file `fetched`.
-fn restore(
-    fetched: &Path,
-    directory: &Path,
-    main: MainConfig,
-    sources: &Sources,
-    installed: &ProxySpec,
-) -> Result<(), CliError> {
-    let saved = read_snapshot(fetched)?;
-    let copy = saved
-        .copy
-        .as_ref()
-        .ok_or_else(|| failed("that follower has no copy: name another one"))?;
-    if !saved.is_current {
-        print(
-            "warning: that follower had rejected the latest config, so repeat your last changes\n",
-        )?;
-    }
-    let owner = files::readable_by_creator(&fetched.symlink_metadata().map_err(failed)?);
-    let unpacking = Unpacking {
-        copy,
-        directory,
-        owner,
-        sources,
-        installed,
-    };
-    let mut plan = Plan::default();
-    unpacking.add_to(&mut plan, main)?;
-    let changes = plan.changes(true)?;
-    changes.write()?;
-    print(&changes.report(false))
+/// A running source whose followers have changes that it lacks.
+struct RestoredSource<'a> {
+    node: &'a Running,
+    config: &'a Path,
+    sources: &'a Sources,
+    spec: &'a ProxySpec,
+    /// That of `proxy.serve_config`.
+    directory: &'a Path,
+    state_dir: &'a Path,
 }
 
-/// Returns `false` if the proxy admits clients. Fails if the copy of `from` is not newer than its files.
-async fn is_behind(node: &Running, from: Option<&NodeName>) -> Result<bool, CliError> {
+/// The copy of a follower, as the source would have it.
+struct FetchedCopy {
+    /// Makes the source's directory equal to the copy.
+    plan: Plan,
+    spec: Box<ProxySpec>,
+    /// Otherwise the follower has rejected the latest config.
+    is_current: bool,
+}
+
+impl RestoredSource<'_> {
+    fn take_copy(&self, peer: &str, dry_run: bool) -> Result<(), CliError> {
+        let copy = self.fetch(peer)?;
+        if !copy.is_current {
+            print(
+                "warning: that follower had rejected the latest config, so repeat your last changes\n",
+            )?;
+        }
+        let changes = copy.plan.changes(true)?;
+        if !dry_run {
+            changes.write()?;
+        }
+        print(&(changes.report(dry_run) + &ReloadPlan::access_between(self.spec, &copy.spec)))
+    }
+
+    /// Describes what the source's files change at the followers. A copy that cannot be compared is only a warning,
+    /// because `--keep` is also the remedy for a follower that is lost or stolen.
+    fn returning_access(&self, ahead: &[String]) -> String {
+        let mut why = "no follower has reported its copy".to_owned();
+        // The source fetches only the newest copy.
+        for peer in ahead {
+            match self.fetch(peer) {
+                Ok(copy) => return ReloadPlan::access_between(&copy.spec, self.spec),
+                Err(error) => why = error.to_string(),
+            }
+        }
+        format!(
+            "warning: cannot list the passwords, tokens and grants that return, so repeat each removal since the \
+             backup: {why}\n"
+        )
+    }
+
+    fn fetch(&self, peer: &str) -> Result<FetchedCopy, CliError> {
+        let request = json(&FetchSharedConfig {
+            peer: peer.to_owned(),
+        });
+        let path = format!("{PATH}/fetch");
+        block_on(async {
+            Ok(self
+                .node
+                .client
+                .request(Method::POST, &path, request)
+                .await?)
+        })?;
+        let file = SavedSnapshot::fetched_path(self.state_dir);
+        let copy = self.unpack(&file);
+        let _ = fs::remove_file(file);
+        copy
+    }
+
+    fn unpack(&self, file: &Path) -> Result<FetchedCopy, CliError> {
+        let saved = read_snapshot(file)?;
+        let copy = saved
+            .copy
+            .as_ref()
+            .ok_or_else(|| failed("that follower has no copy: name another one"))?;
+        let unpacking = Unpacking {
+            copy,
+            directory: self.directory,
+            owner: files::readable_by_creator(&file.symlink_metadata().map_err(failed)?),
+            sources: self.sources,
+            installed: self.spec,
+        };
+        let mut plan = Plan::default();
+        unpacking.add_to(&mut plan, MainConfig::read(self.config)?)?;
+        Ok(FetchedCopy {
+            spec: proxy_spec(plan.trial(self.sources, None)?.settings)?,
+            plan,
+            is_current: saved.is_current,
+        })
+    }
+}
+
+/// Returns `None` if the proxy admits clients. Fails if the copy of `from` is not newer than its files.
+async fn followers_ahead(
+    node: &Running,
+    from: Option<&NodeName>,
+) -> Result<Option<Vec<String>>, CliError> {
     let is_ahead = |it: &Follower| it.state == FollowerState::Ahead;
     // A proxy that has just started still waits for the reports.
     let is_decided = |it: &SharedConfig| it.closed.is_none() || it.followers.iter().any(is_ahead);
@@ -164,6 +230,9 @@ async fn is_behind(node: &Running, from: Option<&NodeName>) -> Result<bool, CliE
                 ahead.first().unwrap_or(&"another one")
             )))
         }
-        Some(_) | None => Ok(state.closed.is_some()),
+        Some(_) | None => {
+            let names = ahead.into_iter().map(str::to_owned).collect();
+            Ok(state.closed.is_some().then_some(names))
+        }
     }
 }

@@ -4,13 +4,14 @@
 use std::fmt;
 
 use mesh_proto::allow::AllowList;
+use mesh_proto::sorted::SortedMap;
 use serde::Serialize;
 
 use super::entrances::Entrances;
 use super::{grants, sites};
 use crate::api::sso::{PERSON_PREFIX, RENAMES_PEOPLE};
-use crate::config::rights::texts;
-use crate::config::{AgentSpec, NodeSpec, ProxySpec, RoleConfig};
+use crate::config::rights::{listed, texts};
+use crate::config::{AgentSpec, NodeSpec, ProxySpec, RoleConfig, TokenTable};
 
 /// The starts of the keys that can change access in ways that a plan does not work out.
 const UNEXAMINED_KEYS: [&str; 6] = [
@@ -79,6 +80,38 @@ pub(super) fn of_proxy(keys: &[String], old: &ProxySpec, new: &ProxySpec) -> Vec
     sites::compare([old, new], &mut entrances);
     changes.extend(of_node(keys, old, new, entrances));
     changes
+}
+
+/// Names the tokens in the files that only `new` uses. [`of_proxy`] calls their holders only "clients with a token".
+pub(super) fn of_new_token_files(old: &ProxySpec, new: &ProxySpec) -> Vec<AccessChange> {
+    let known = token_files(old);
+    let none = TokenTable::default();
+    let mut changes = Vec::new();
+    for (file, tokens) in token_files(new) {
+        let who = listed(
+            tokens
+                .names_beyond(&none)
+                .map(|name| format!("token:{name}")),
+        );
+        if !known.contains_key(&file) && !who.is_empty() {
+            changes.push(
+                AccessEffect::Gains.of(who, format!("the sites and ingresses that use {file}")),
+            );
+        }
+    }
+    changes
+}
+
+/// The keys lack the directory, because a follower's copy has another one than the files of a source.
+fn token_files(spec: &ProxySpec) -> SortedMap<String, &TokenTable> {
+    let of_ingresses = spec.ingresses.iter().map(|ingress| &ingress.auth);
+    let of_sites = spec.sites.iter().filter_map(|site| site.auth.as_ref());
+    let named = of_ingresses.chain(of_sites).filter_map(|auth| {
+        let tokens = auth.tokens()?;
+        let name = tokens.file.as_ref()?.file_name()?;
+        Some((name.to_string_lossy().into_owned(), &**tokens))
+    });
+    named.collect()
 }
 
 pub(super) fn of_agent(keys: &[String], old: &AgentSpec, new: &AgentSpec) -> Vec<AccessChange> {
