@@ -4,6 +4,7 @@ mod changes;
 mod follow;
 mod lifetimes;
 mod removals;
+mod rotation;
 mod sites;
 mod sso;
 

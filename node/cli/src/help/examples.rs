@@ -53,6 +53,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
     ]),
     ("mesh setup user", &[
         "mesh setup user bob --agent a1 --target service:ssh",
+        "mesh setup user group:ops --agent a1 --target service:ssh --replace",
         "mesh setup user bob --remove",
     ]),
     ("mesh setup sso", &[

@@ -10,6 +10,7 @@ mod retry;
 pub(crate) mod serve;
 mod show;
 pub(crate) mod ssh_ca;
+pub(super) mod trust;
 mod validity_args;
 
 use std::net::IpAddr;
@@ -120,7 +121,7 @@ impl LeafArgs {
     ) -> Result<(FoundAuthority, Issued), CliError> {
         self.groups.check_holder(Some(kind))?;
         let terms = self.groups.add_to(self.lifetime.terms()?)?;
-        let found = authority_dir::load(dir)?;
+        let found = authority_dir::load_to_issue(dir)?;
         let mut request = Request::new(kind, name, self.lifetime.validity(kind, &found.dir)?);
         request.dns = self.names.dns;
         request.ips = self.names.ips;
@@ -151,7 +152,7 @@ impl LeafArgs {
             )));
         }
         let terms = self.lifetime.terms()?;
-        let found = authority_dir::load(dir)?;
+        let found = authority_dir::load_to_issue(dir)?;
         let validity = self.lifetime.validity(Kind::Agent, &found.dir)?;
         let issued = found
             .authority
@@ -340,7 +341,7 @@ fn csr(args: &CsrArgs) -> Result<String, CliError> {
 
 fn sign(args: &SignArgs) -> Result<String, CliError> {
     let terms = args.groups.add_to(args.lifetime.terms()?)?;
-    let found = authority_dir::load(args.dir.as_deref())?;
+    let found = authority_dir::load_to_issue(args.dir.as_deref())?;
     let request = certs::read_pem(&args.file).map_err(failed)?;
     let invalid = |error: AuthorityError| failed(format!("{}: {error}", args.file.display()));
     let requested = Csr::identity_in(&request).map_err(|error| invalid(error.into()))?;

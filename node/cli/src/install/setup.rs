@@ -24,6 +24,7 @@ mod signer;
 mod site;
 mod ssh;
 mod sso;
+mod stand_ins;
 mod templates;
 mod temporary;
 mod unpack;
@@ -34,11 +35,13 @@ use std::fmt::Display;
 use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use mesh_core::config::{self, ConfigFiles, ReplacedCertificates, Sources};
+use mesh_core::config::{self, ConfigFiles, ReloadPlan, ReplacedCertificates, Sources};
 
 use self::execute::execute;
 use self::host::Host;
+use self::node::proxy_spec;
 use self::plan::Plan;
+pub(super) use self::plan::installed_credentials;
 use crate::operate::checks::Finding;
 use crate::terminal::error::{CliError, usage};
 
@@ -69,7 +72,7 @@ enum Verb {
     Password(password::PasswordArgs),
     /// Publish a TCP or UDP port, for all clients, at the proxy of this host.
     Port(port::PortArgs),
-    /// Add a user who may reach some agents. Run it on the hosts of a proxy and of the CA key.
+    /// Add a user who may reach some agents, or set the grant of a group. Run it on the hosts of a proxy and of the CA key.
     User(user::UserArgs),
     /// Let people log in with their company account. Run it on the hosts of the signer and of each proxy that follows no other.
     Sso(sso::SsoArgs),
@@ -151,6 +154,13 @@ fn set_up_on(
         .map_err(|error| usage(without_directory(error, &host.config_dir)))?;
     let warnings =
         allow::rule_warnings(&loaded.warnings).map(|it| without_directory(it, &host.config_dir));
+    // A repeated command can restore shared files that were changed or removed since.
+    if let Ok(staged) = proxy_spec(loaded.settings.clone())
+        && let Some(installed) = stand_ins::load_valid_part(&plan.config)
+        && let Ok(installed) = proxy_spec(installed.settings)
+    {
+        plan.effects = ReloadPlan::access_between(&installed, &staged);
+    }
     plan.staged = Some(loaded.settings);
     // A real run shows them among the checks of `mesh doctor`.
     if args.dry_run {

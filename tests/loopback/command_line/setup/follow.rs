@@ -190,6 +190,40 @@ async fn a_change_waits_for_a_follower_and_names_a_stopped_one() -> Result {
 }
 
 #[tokio::test]
+async fn passwords_and_users_are_removed_beside_a_typo() -> Result {
+    let (hosts, _proxies, bob) = Hosts::running().await?;
+    let carol = password(&hosts.change("password app.localhost carol", 0, APPLIED)?)?;
+    hosts.change("user eve --agent a1", 0, APPLIED)?;
+    let is_refused = |secret: &str| hosts.admits(secret).is_ok_and(|is_admitted| !is_admitted);
+    fs::write(hosts.path("first/shared/typo.toml"), "[[site]\n")?;
+
+    hosts.change("password app.localhost dave", 2, "typo.toml")?;
+    hosts.change("password app.localhost bob --remove", 0, "typo.toml")?;
+    probe::until("bob is refused", || is_refused(&bob)).await?;
+    ensure!(hosts.admits(&carol)?);
+
+    let valid = fs::read_to_string(hosts.path(FIRST))?;
+    hosts.edit(FIRST, "[admin]", "typo\n[admin]")?;
+    let new = password(&hosts.change(
+        "password app.localhost carol --replace",
+        0,
+        "does not work yet",
+    )?)?;
+    probe::until("carol's first password is refused", || is_refused(&carol)).await?;
+    hosts.change("user eve --remove", 1, "the grant of eve stays in force")?;
+    hosts.run("agents --identity first/eve.join", 1, "denied")?;
+
+    fs::write(hosts.path(FIRST), valid)?;
+    fs::remove_file(hosts.path("first/shared/typo.toml"))?;
+    probe::until("the new password works", || {
+        hosts.admits(&new).unwrap_or(false)
+    })
+    .await?;
+    ensure!(!hosts.path("first/shared/user-eve.toml").exists());
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_rejection_fails_the_change_and_the_promotion_but_passwords_still_go() -> Result {
     let (hosts, [first, _second], bob) = Hosts::running().await?;
     // The source takes the port of this host first.
@@ -282,10 +316,12 @@ async fn a_follower_takes_over_and_the_former_source_follows_it() -> Result {
     hosts.change("follow proxy-9", 2, "knows no address")?;
     hosts.change("follow proxy-2 --dry-run", 0, "replace those of this proxy")?;
     let output = hosts.change("follow proxy-2", 0, "has the config of proxy-2")?;
-    ensure!(
-        output.contains("no longer serves b.localhost/:"),
-        "{output}"
-    );
+    for line in [
+        "lost by clients without authentication: site b.localhost/ at",
+        "-dave: site app.localhost/ at",
+    ] {
+        ensure!(output.contains(line), "{output}");
+    }
     ensure!(
         !hosts.path("first/shared").exists()
             && hosts.path("first/shared.replaced-1/access.toml").exists()
@@ -345,7 +381,26 @@ async fn a_restored_source_recovers_in_either_direction() -> Result {
         first = hosts.start(FIRST)?;
         recover("--from proxy-9", 1, "or name proxy-2")?;
         ensure!(!hosts.admits(&bob)?);
-        recover(direction, 0, APPLIED)?;
+        let preview = recover(&format!("{direction} --dry-run"), 0, "access:")?;
+        ensure!(hosts.path("first/shared/old.toml").exists() && !hosts.admits(&bob)?);
+        let output = recover(direction, 0, APPLIED)?;
+        let (of_backup, of_follower) = if is_old {
+            ("gained", "lost")
+        } else {
+            ("lost", "gained")
+        };
+        for (effect, who) in [
+            (of_backup, "-bob: site"),
+            (of_backup, "user:eve: dial"),
+            (of_follower, "user:carol: dial"),
+        ] {
+            let is_listed =
+                |line: &str| line.starts_with(&format!("  {effect} by ")) && line.contains(who);
+            ensure!(
+                preview.lines().any(is_listed) && output.lines().any(is_listed),
+                "{preview}{output}"
+            );
+        }
         ensure!(hosts.path("first/shared/access.toml").is_symlink());
         assert_eq!(hosts.admits(&bob)?, is_old);
         assert_eq!(hosts.path("first/shared/old.toml").exists(), is_old);
@@ -424,5 +479,6 @@ fn a_repeated_command_keeps_the_role_of_the_proxy() -> Result {
         output.contains(&format!("+ peers = [\"{}\", ", hosts.source)),
         "{output}"
     );
+    ensure!(output.contains("cannot list the passwords"), "{output}");
     Ok(())
 }

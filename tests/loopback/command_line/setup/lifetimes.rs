@@ -128,6 +128,12 @@ fn renew_replaces_the_expired_certificates_of_this_host_and_no_others() -> Resul
     ensure!(fs::read_to_string(dir.join(PROXY))?.contains("127.0.0.1:1"));
     ensure!(!expect(dir, renew, 0, "is still valid")?.contains("replaced"));
 
+    // The proxy has missed the first round of a rotation.
+    expire(&authority, PROXY, Kind::Proxy, "proxy-1", &plain)?;
+    let both = format!("{}{}", authority.ca_pem(), forged.ca_pem());
+    fs::write(dir.join("first/signer/ca.pem"), both)?;
+    expect(dir, renew, 0, "reissue it before the next round")?;
+
     expire(&authority, PROXY, Kind::Proxy, "proxy-1", &plain)?;
     fs::remove_dir_all(dir.join("first/signer"))?;
     expect(

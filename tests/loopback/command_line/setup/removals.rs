@@ -7,6 +7,7 @@ use anyhow::{Context as _, ensure};
 use mesh_harness::binary::{Process, free_port};
 use mesh_harness::{Result, probe};
 
+use super::changes::set_up_proxy;
 use super::{cluster, expect, ports, words};
 
 #[tokio::test]
@@ -181,4 +182,105 @@ fn the_address_of_a_removed_service_is_refused() -> Result {
     run("setup allow db --remove --dir agent", "checks: ok")?;
     // Only the tag in the agent's refusal leads to this remedy.
     run(&check, &format!("setup allow {db}`")).map(drop)
+}
+
+#[test]
+fn a_removal_beside_a_typo_is_written_and_says_what_stays_in_force() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let address = set_up_proxy(dir)?;
+    let setup = |line: &str, code, part: &str| {
+        expect(dir, &format!("setup {line} --dir first"), code, part)
+    };
+    let port = free_port()?.port();
+    let subjects = [
+        ("site a.localhost".to_owned(), "site-a.localhost".to_owned()),
+        (format!("port {port}"), format!("port-tcp-{port}")),
+        ("user group:ops".to_owned(), "group-ops".to_owned()),
+    ];
+    for (subject, _) in &subjects {
+        setup(
+            &format!("{subject} --agent a1 --target service:web"),
+            0,
+            "wrote",
+        )?;
+    }
+    fs::write(dir.join("first/shared/typo.toml"), "[[grant]]\nwoh = []\n")?;
+
+    // The valid part still shows that a removal would give everyone access.
+    let main = dir.join("first/proxy-1.toml");
+    let strict = fs::read_to_string(&main)?;
+    fs::write(&main, strict.replace("dial_needs_grant = true", ""))?;
+    setup(
+        &format!("port {port} --remove"),
+        1,
+        "could reach every target",
+    )?;
+    fs::write(&main, strict)?;
+
+    for (subject, file) in &subjects {
+        let output = setup(&format!("{subject} --remove"), 1, "stays in force")?;
+        ensure!(
+            output.contains("typo.toml") && !output.contains("at once"),
+            "{output}"
+        );
+        ensure!(!dir.join(format!("first/shared/{file}.toml")).exists());
+    }
+
+    let bundle = "certs bundle agent a1 --dir first/signer --output a1.join";
+    expect(dir, &format!("{bundle} --proxy {address}"), 0, "wrote")?;
+    fs::create_dir(dir.join("agent"))?;
+    let config = dir.join("agent/a1.toml");
+    fs::write(
+        &config,
+        "role = 'agent'\njoin = '../a1.join'\n[agent]\ntypo = 1\nallow = ['127.0.0.1:1', '127.0.0.1:2']\n",
+    )?;
+    expect(dir, "setup allow 127.0.0.1:3 --dir agent", 2, "typo")?;
+    expect(
+        dir,
+        "setup allow 127.0.0.1:2 --remove --dir agent",
+        1,
+        "127.0.0.1:2 stays in force",
+    )?;
+    ensure!(!fs::read_to_string(&config)?.contains("127.0.0.1:2"));
+    Ok(())
+}
+
+#[test]
+fn an_old_copy_of_the_shared_files_names_the_access_that_returns() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let address = set_up_proxy(dir)?;
+    // Both proxies are on one host, so they cannot share the ingress.
+    let ingress = dir.join("first/shared/ingress.toml");
+    let main = dir.join("first/proxy-1.toml");
+    fs::write(
+        &main,
+        fs::read_to_string(&main)? + &fs::read_to_string(&ingress)?,
+    )?;
+    fs::remove_file(ingress)?;
+    let mut proxy = Process::start(dir, &["--config", "first/proxy-1.toml"])?;
+    proxy.wait_for_log("proxy started")?;
+    let run = |line: &str, part: &str| expect(dir, line, 0, part);
+    let site = "setup site a.localhost --agent a1 --target service:web";
+    run(&format!("{site} --password bob --dir first"), "wrote")?;
+    run("setup user group:ops --agent a1 --dir first", "wrote")?;
+    let bundle = "certs bundle proxy proxy-2 --dir first/signer --output 2.join";
+    run(&format!("{bundle} --proxy {address}"), "wrote")?;
+    let second = format!(
+        "setup proxy 2.join --advertise {} --shared first/shared --deny first/state/proxy-1/denied.txt --dir second {}",
+        free_port()?,
+        ports()?
+    );
+    ensure!(!run(&second, "wrote")?.contains("access:"));
+    run(&format!("{site} --remove --dir second"), "removed")?;
+    run("setup user group:ops --remove --dir second", "removed")?;
+
+    let output = run(&second, "gained by group:ops: dial every target of a1")?;
+    ensure!(
+        output.contains("-bob: the sites and ingresses that use site-a.localhost.tokens"),
+        "{output}"
+    );
+    ensure!(!run(&second, "kept")?.contains("access:"));
+    Ok(())
 }

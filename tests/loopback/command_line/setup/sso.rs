@@ -230,6 +230,51 @@ fn an_advertised_scope_is_requested_and_a_renaming_is_reported() -> Result {
 }
 
 #[test]
+fn a_later_run_keeps_the_secret_and_names_each_option_that_it_drops() -> Result {
+    let host = FirstHost::new(Provider::start()?)?;
+    host.add_ingress("")?;
+    host.provider
+        .set(|provider| provider.secret = Some(SECRET.to_owned()));
+    fs::write(host.dir.path().join("secret"), SECRET)?;
+    let config = || fs::read_to_string(host.at("signer/sso.toml"));
+    let options = [
+        "--domain example.org",
+        "--other-domain example.net",
+        "--proxy 127.0.0.1:1",
+        "--scope roles",
+        "--trust-email",
+        "--device",
+        "--contact it",
+        "--site login.localhost",
+    ];
+    let all = options.join(" ");
+    host.setup(
+        &format!("{all} --group dev=groups:devs --client-secret-file secret"),
+        0,
+        "wrote",
+    )?;
+
+    let output = host.setup(
+        &format!("{all} --replace"),
+        0,
+        "drops the rule for group:dev",
+    )?;
+    assert_eq!(output.matches("this run drops").count(), 1, "{output}");
+    ensure!(!config()?.contains("devs"));
+
+    let output = host.setup("--replace", 0, "The client keeps its secret")?;
+    for option in options {
+        let remedy = format!("repeat the command with {}\n", words(option)[0]);
+        ensure!(output.contains(&remedy), "{option}: {output}");
+    }
+    ensure!(config()?.contains("client_secret_file"));
+
+    fs::remove_file(host.at("signer/sso-client-secret"))?;
+    host.setup("--replace", 0, "drops sso.client_secret_file")?;
+    Ok(())
+}
+
+#[test]
 fn each_host_gets_its_own_part() -> Result {
     let host = FirstHost::new(Provider::start()?)?;
     let dir = host.dir.path();

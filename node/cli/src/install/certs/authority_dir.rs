@@ -7,7 +7,7 @@ use certs::{AUTHORITY_CERT_FILE, AUTHORITY_KEY_FILE, Authority};
 use mesh_core::config::setup_layout::{SIGNER_DIR, may_exist};
 use mesh_os::Feature;
 
-use super::authority_error;
+use super::{authority_error, trust};
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::print::remark;
 
@@ -47,6 +47,16 @@ pub(super) fn load(named: Option<&Path>) -> Result<FoundAuthority, CliError> {
         dir: dir.to_owned(),
         output_dir: output_dir.to_owned(),
     })
+}
+
+/// Like [`load`], and warns if the cluster would reject the certificate. That is no error, because these commands also
+/// issue the first files from a CA that replaces a lost or stolen one.
+pub(super) fn load_to_issue(named: Option<&Path>) -> Result<FoundAuthority, CliError> {
+    let found = load(named)?;
+    if let Some(mismatch) = trust::mismatch(&found.authority, &found.dir) {
+        remark(&format!("warning: {mismatch}\n"));
+    }
+    Ok(found)
 }
 
 /// Warns if a new CA in `dir` takes the place of the signer's in later commands.

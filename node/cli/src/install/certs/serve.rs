@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::{Authority, Credentials, Kind, Request};
+use certs::{Authority, Credentials};
 use clap::Args;
 use mesh_core::config::{Lifetimes, Resolved, Role, Warning, WarningKind, is_same_place};
 
 use super::authority_dir::{self, FoundAuthority};
-use super::validity;
+use super::{trust, validity};
 use crate::daemon::run::run_node;
 use crate::process::sources::SourceArgs;
 use crate::terminal::error::{CliError, usage};
@@ -136,14 +136,7 @@ fn check_trust(
     dir: &Path,
     own: &Credentials,
 ) -> Result<Option<String>, CliError> {
-    // A sample shows which authority in ca.pem has the key, and includes its intermediates.
-    let request = Request::new(Kind::Agent, own.identity().name.clone(), validity(1)?);
-    let sample = authority.issue(&request).ok().and_then(|issued| {
-        let ca = authority.ca_pem().as_bytes();
-        Credentials::from_pem(ca, issued.cert_pem.as_bytes(), issued.key_pem.as_bytes()).ok()
-    });
-    // Each renewal reports why an authority cannot issue.
-    let Some(sample) = sample else {
+    let Some(sample) = trust::sample(authority) else {
         return Ok(None);
     };
     let (dir, cluster) = (dir.display(), authority.cluster());

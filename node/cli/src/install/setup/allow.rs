@@ -5,7 +5,7 @@ mod entries;
 mod record;
 
 use clap::Args;
-use mesh_core::config::{RoleSpec, Warning, WarningKind};
+use mesh_core::config::{ConfigFiles, RoleSpec, Warning, WarningKind};
 use mesh_os::Feature;
 use mesh_os::shell::Shell;
 use mesh_proto::target::{IpProtocol, Target};
@@ -18,6 +18,7 @@ use super::host::Host;
 use super::node::{ChangeArgs, find_config, lock, no_node, not_toml, plan_of_change, stage};
 use super::plan::{Content, read};
 use super::verify::Check;
+use super::{load, sources};
 use crate::operate::checks::Finding;
 use crate::process::sources::parse_allow_rules;
 use crate::terminal::error::{CliError, usage};
@@ -59,7 +60,15 @@ pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
         }
     }
     let text = config.text();
-    let staged = stage(&mut plan, &path, &text)?;
+    let was_invalid = || load(&sources(&path), &ConfigFiles::Disk).is_err();
+    let staged = match stage(&mut plan, &path, &text) {
+        Err(_) if args.change.remove && was_invalid() => {
+            plan.file(path, &text, Content::Changed, host.config_owner);
+            plan.mark_as_removal(&format!("the rule for {}", args.targets.join(", ")));
+            return execute(plan, &host, options);
+        }
+        staged => staged?,
+    };
     let warnings = rule_warnings(&staged.warnings).map(Finding::config_warning);
     plan.warnings.extend(warnings);
     let RoleSpec::Agent(spec) = staged.settings.0.into_role() else {

@@ -304,6 +304,7 @@ fn find_or_add_authority(
     Ok(Some(Issuer {
         authority,
         lifetimes,
+        mismatch: None,
     }))
 }
 

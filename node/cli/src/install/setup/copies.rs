@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use mesh_core::api::admin_api::DenyScope;
-use mesh_core::config::{ConfigFiles, RoleSpec};
+use mesh_core::config::RoleSpec;
 use mesh_core::link::history::ProxyHistory;
 use mesh_io::message::shell_word;
 
 use super::host::Host;
 use super::main_config::SharingRole;
 use super::plan::Changes;
+use super::stand_ins::load_valid_part;
 use super::templates::host_of;
 use super::verify::Running;
-use super::{load, sources};
 use crate::install::certs::deny::how_to_retire;
 use crate::operate::checks::Finding;
 use crate::process::runtime::block_on;
@@ -121,7 +121,7 @@ async fn reported_by(node: &Running) -> Option<Vec<OtherProxy>> {
 }
 
 fn stored_by(config: &Path) -> Option<Vec<OtherProxy>> {
-    let loaded = load(&sources(config), &ConfigFiles::Disk).ok()?;
+    let loaded = load_valid_part(config)?;
     let RoleSpec::Proxy(spec) = loaded.settings.0.into_role() else {
         return None;
     };

@@ -12,6 +12,7 @@ use super::followers::{self, Propagation};
 use super::host::Host;
 use super::node::proxy_spec;
 use super::plan::{Changes, Doctor, Plan, PlannedPort};
+use super::stand_ins::{StandIns, load_valid_part};
 use super::templates::host_of;
 use super::verify::{self, Running};
 use super::{HostArgs, agent, exposure, load, sources};
@@ -32,6 +33,7 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     let is_new_job = host.init().is_some() && !plan.config.exists();
     plan.check_ports(&|| own_admin_port(&plan).filter(|_| !is_new_job))?;
     check_own_address(&plan, &changes, args.dry_run)?;
+    let stays_invalid = note_remaining_errors(&mut plan);
     if let Some(finding) = agent::name_in_use(&plan) {
         if !args.dry_run {
             plan.notices.push(finding.found.clone());
@@ -41,7 +43,7 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     for notice in &plan.notices {
         print(&format!("warning: {notice}\n"))?;
     }
-    let is_explained = args.dry_run || changes.is_correction();
+    let is_explained = args.dry_run || changes.is_correction() || plan.starts_node;
     let report = changes.report(args.dry_run) + if is_explained { &plan.effects } else { "" };
     if args.dry_run {
         return print(&(report + &preview(plan, host)));
@@ -55,6 +57,7 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     let is_of_node = |path: &Path| path == plan.config || path.starts_with(host.shared_dir());
     if let Some(Ok(node)) = &mut node
         && changes.paths().any(is_of_node)
+        && !stays_invalid
     {
         block_on(async {
             node.expect_reload().await;
@@ -71,8 +74,12 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
             plan.next
         ));
     }
-    let loaded = load(&sources(&plan.config), &ConfigFiles::Disk)?;
-    let proxy = proxy_spec(loaded.settings).ok();
+    let loaded = if stays_invalid {
+        load_valid_part(&plan.config)
+    } else {
+        Some(load(&sources(&plan.config), &ConfigFiles::Disk)?)
+    };
+    let proxy = loaded.and_then(|loaded| proxy_spec(loaded.settings).ok());
     plan.warnings
         .extend(proxy.iter().flat_map(|it| exposure::of_proxy(it)));
 
@@ -100,6 +107,9 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
         Ok(verify::findings(&plan.checks, node.as_ref()).await)
     })?);
     let propagation = match (&proxy, &node) {
+        (Some(spec), Some(node)) if stays_invalid => {
+            block_on(async { Ok(followers::out_of_reach(node, spec).await) })?
+        }
         (Some(spec), Some(node)) => {
             block_on(async { Ok(followers::wait(node, &sources(&plan.config), spec).await) })?
         }
@@ -135,6 +145,22 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     })
 }
 
+/// Returns whether the plan is a removal after which the config is still invalid, and adds the errors to its output.
+fn note_remaining_errors(plan: &mut Plan) -> bool {
+    let Some(finding) = plan.while_invalid.take() else {
+        return false;
+    };
+    plan.stand_ins = StandIns::default();
+    let Err(errors) = plan.trial(&sources(&plan.config), None) else {
+        return false;
+    };
+    plan.notices.push(errors.to_string());
+    plan.warnings.push(finding);
+    // They describe a reload, which the node will reject.
+    plan.effects.clear();
+    true
+}
+
 /// Returns what a dry run prints after the files.
 fn preview(mut plan: Plan, host: &Host) -> String {
     plan.warnings
@@ -148,9 +174,9 @@ fn preview(mut plan: Plan, host: &Host) -> String {
     text
 }
 
-/// Returns `None` if the installed config is invalid, so that its admin listener is unknown.
+/// Returns `None` if the installed config has such errors that its admin listener is unknown.
 pub(super) fn find_node(config: &Path) -> Option<Result<Running, Finding>> {
-    let loaded = load(&sources(config), &ConfigFiles::Disk).ok()?;
+    let loaded = load_valid_part(config)?;
     block_on(async { Ok(Running::of(loaded.settings.0.common()).await) }).ok()
 }
 

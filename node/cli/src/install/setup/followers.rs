@@ -73,6 +73,25 @@ pub(super) fn unchecked(spec: &ProxySpec) -> Propagation {
     }
 }
 
+/// For a source whose config is invalid. It reports no load to wait for, but passes removed passwords on to the
+/// followers that it reaches.
+pub(super) async fn out_of_reach(node: &Running, spec: &ProxySpec) -> Propagation {
+    let state = node.client.get::<SharedConfig>(PATH).await;
+    let known = state.map(|state| state.followers).unwrap_or_default();
+    let absent = known
+        .iter()
+        .filter(|follower| matches!(follower.state, FollowerState::Down | FollowerState::Ahead));
+    Propagation {
+        followers: stored(spec),
+        findings: absent.map(finding).collect(),
+    }
+}
+
+/// Whether a follower has saved a copy that is from this source, and not from a former one.
+pub(super) fn has_copy_from(spec: &ProxySpec, source: &NodeName) -> bool {
+    saved(spec).is_some_and(|saved| saved.source.as_ref() == Some(source) && saved.is_current)
+}
+
 /// Returns the followers that a source has noted in its state directory.
 fn stored(spec: &ProxySpec) -> Vec<String> {
     let saved = spec.serve_config.as_ref().and_then(|_| saved(spec));

@@ -6,11 +6,14 @@ use mesh_core::config::join::JoinFile;
 use mesh_proto::name::NodeName;
 
 use super::host::Host;
+use crate::install::certs::trust;
 use crate::terminal::error::{CliError, failed, usage};
 
 pub(super) struct Issuer {
     pub(super) authority: Authority,
     pub(super) lifetimes: Lifetimes,
+    /// Why the cluster would reject the certificates of this CA, and the remedy.
+    pub(super) mismatch: Option<String>,
 }
 
 impl Issuer {
@@ -20,19 +23,24 @@ impl Issuer {
         if !dir.join(AUTHORITY_KEY_FILE).exists() {
             return Ok(None);
         }
+        let authority = Authority::load(dir).map_err(failed)?;
         Ok(Some(Self {
-            authority: Authority::load(dir).map_err(failed)?,
+            mismatch: trust::mismatch(&authority, dir),
+            authority,
             lifetimes: Lifetimes::read(dir).map_err(usage)?.unwrap_or_default(),
         }))
     }
 
-    /// Returns the text of a new join file.
+    /// Returns the text of a new join file. Fails if the cluster would reject it.
     pub(super) fn issue(
         &self,
         kind: Kind,
         name: &NodeName,
         proxies: Vec<String>,
     ) -> Result<String, CliError> {
+        if let Some(mismatch) = &self.mismatch {
+            return Err(failed(format!("{mismatch}\nnothing was changed")));
+        }
         let validity = Validity::days(self.lifetimes.days(kind)).map_err(failed)?;
         let request = Request::new(kind, name.clone(), validity);
         let issued = self.authority.issue(&request).map_err(failed)?;

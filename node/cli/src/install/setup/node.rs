@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use mesh_core::config::{
-    self, ConfigFiles, IngressSpec, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings,
-    WarningKind,
+    self, IngressSpec, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings, WarningKind,
 };
 use mesh_os::fs::Lock;
 use mesh_proto::name::{AgentRef, NodeName};
@@ -19,8 +18,9 @@ use super::host::Host;
 use super::main_config::{SharingRole, only_at_source};
 use super::plan::{Doctor, Plan, read, read_if_present};
 use super::site::{ANY_LABEL, PLACEHOLDER};
+use super::stand_ins::StandIns;
 use super::templates::quoted;
-use super::{HostArgs, checksum, load, sources, temporary};
+use super::{HostArgs, checksum, sources, temporary};
 use crate::operate::checks::Finding;
 use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
@@ -50,51 +50,50 @@ pub(super) struct Proxy {
     pub(super) file: PathBuf,
     /// The settings without that file, so that a repeated run plans the same one.
     pub(super) spec: Box<ProxySpec>,
+    /// Empty unless the command is a removal, and the config has errors.
+    stand_ins: StandIns,
 }
 
 impl Proxy {
-    /// Returns `None` if this host has no proxy. `file` is a name in its shared directory.
+    /// Returns `None` if this host has no proxy. `file` is a name in its shared directory. Only a removal accepts errors
+    /// in other files.
     pub(super) fn find(
         host: &Host,
         name: Option<&NodeName>,
         file: &str,
+        is_removal: bool,
     ) -> Result<Option<Self>, CliError> {
-        Self::find_with(host, name, file, "")
-    }
-
-    /// Like [`Self::find`], with `text` in place of that file.
-    pub(super) fn find_with(
-        host: &Host,
-        name: Option<&NodeName>,
-        file: &str,
-        text: &str,
-    ) -> Result<Option<Self>, CliError> {
-        let Some(config) = find_config(host, name, "proxy")? else {
+        let Some(config) = config_with_shared_files(host, name)? else {
             return Ok(None);
         };
-        if let Some(SharingRole::Follower(source)) = SharingRole::of(&config) {
-            return Err(only_at_source(&source));
-        }
-        let not_ours = || {
-            usage(format!(
-                "{} is not the config of a proxy that includes {}, as `mesh setup` writes it: correct --name, or \
-                 create that directory and name it in the key include",
-                config.display(),
-                host.shared_dir().display()
-            ))
-        };
-        if !config.is_file() || !host.shared_dir().is_dir() {
-            return Err(not_ours());
-        }
         let file = host.shared_dir().join(file);
-        let loaded = Plan::default().trial(&sources(&config), Some((&file, text)))?;
+        let mut plan = plan_of_change(&config, None);
+        if is_removal {
+            plan.stand_ins = StandIns::find(&config, Some(&file));
+        }
+        Self::load(host, &plan, file, "").map(Some)
+    }
+
+    /// Loads the config of `plan`, with `text` in place of `file`.
+    pub(super) fn load(
+        host: &Host,
+        plan: &Plan,
+        file: PathBuf,
+        text: &str,
+    ) -> Result<Self, CliError> {
+        let loaded = plan.trial(&sources(&plan.config), Some((&file, text)))?;
         let is_included = loaded
             .texts
             .keys()
-            .any(|it| config::is_same_place(it, &file));
+            .any(|included| config::is_same_place(included, &file));
         match loaded.settings.0.into_role() {
-            RoleSpec::Proxy(spec) if is_included => Ok(Some(Self { config, file, spec })),
-            RoleSpec::Proxy(_) | RoleSpec::Agent(_) => Err(not_ours()),
+            RoleSpec::Proxy(spec) if is_included => Ok(Self {
+                config: plan.config.clone(),
+                file,
+                spec,
+                stand_ins: plan.stand_ins.clone(),
+            }),
+            RoleSpec::Proxy(_) | RoleSpec::Agent(_) => Err(not_from_setup(host, &plan.config)),
         }
     }
 
@@ -103,11 +102,19 @@ impl Proxy {
         host: &Host,
         name: Option<&NodeName>,
         file: &str,
+        is_removal: bool,
     ) -> Result<(Self, Plan), CliError> {
         let lock = lock(host)?;
-        let proxy = Self::find(host, name, file)?.ok_or_else(|| no_node(host, "proxy"))?;
-        let plan = plan_of_change(&proxy.config, lock);
+        let proxy =
+            Self::find(host, name, file, is_removal)?.ok_or_else(|| no_node(host, "proxy"))?;
+        let plan = proxy.begin_change(lock);
         Ok((proxy, plan))
+    }
+
+    pub(super) fn begin_change(&self, lock: Option<Lock>) -> Plan {
+        let mut plan = plan_of_change(&self.config, lock);
+        plan.stand_ins = self.stand_ins.clone();
+        plan
     }
 
     /// The addresses at which users reach the proxies.
@@ -153,6 +160,32 @@ impl Proxy {
     pub(super) fn needs_grant(&self, kind: &str) -> bool {
         !self.spec.policy().unrestricted_kinds().contains(&kind)
     }
+}
+
+/// Returns the main config of the proxy whose shared files a command may change. That config need not be valid.
+pub(super) fn config_with_shared_files(
+    host: &Host,
+    name: Option<&NodeName>,
+) -> Result<Option<PathBuf>, CliError> {
+    let Some(config) = find_config(host, name, "proxy")? else {
+        return Ok(None);
+    };
+    if let Some(SharingRole::Follower(source)) = SharingRole::of(&config) {
+        return Err(only_at_source(&source));
+    }
+    if !config.is_file() || !host.shared_dir().is_dir() {
+        return Err(not_from_setup(host, &config));
+    }
+    Ok(Some(config))
+}
+
+fn not_from_setup(host: &Host, config: &Path) -> CliError {
+    usage(format!(
+        "{} is not the config of a proxy that includes {}, as `mesh setup` writes it: correct --name, or create that \
+         directory and name it in the key include",
+        config.display(),
+        host.shared_dir().display()
+    ))
 }
 
 /// See [`Proxy::addresses`].
@@ -205,9 +238,14 @@ pub(super) fn find_config(
 /// Returns the main configs of all nodes with the role.
 pub(super) fn configs(host: &Host, role: &str) -> Vec<PathBuf> {
     let mut files = config::included_files(&host.config_dir).unwrap_or_default();
+    let line_of_setup = format!("role = \"{role}\"");
     files.retain(|file| {
-        let config = read(file).ok().and_then(|text| toml::from_str(&text).ok());
-        config.is_some_and(|config: serde_json::Value| config["role"] == role)
+        let text = read(file).unwrap_or_default();
+        match toml::from_str::<serde_json::Value>(&text) {
+            Ok(config) => config["role"] == role,
+            // A typo must not make the node seem absent.
+            Err(_) => text.lines().any(|line| line == line_of_setup),
+        }
     });
     files
 }
@@ -252,7 +290,7 @@ pub(super) fn stage(plan: &mut Plan, file: &Path, text: &str) -> Result<Resolved
         .filter(|it| it.kind == WarningKind::SsoBypass && it.is_in(file));
     plan.notices.extend(bypasses.map(ToString::to_string));
     // This command may be what makes it valid again.
-    let Ok(installed) = load(&sources(&plan.config), &ConfigFiles::Disk) else {
+    let Ok(installed) = plan.stand_ins.load(&plan.config) else {
         return Ok(staged);
     };
     let [before, after] = [&installed, &staged].map(unrestricted_kinds);

@@ -5,18 +5,22 @@ use std::path::PathBuf;
 use aws_lc_rs::digest::{SHA256, digest};
 use clap::Args;
 use data_encoding::HEXLOWER;
-use mesh_core::config::{Resolved, is_same_place};
+use mesh_core::config::{ConfigFiles, Resolved, is_same_place};
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
 use toml_edit::{DocumentMut, Item, Table};
 
 use super::execute::execute;
 use super::host::Host;
-use super::node::{ChangeArgs, Proxy, document, grant, stage, values_in};
+use super::node::{
+    ChangeArgs, Proxy, config_with_shared_files, document, grant, lock, no_node, plan_of_change,
+    stage, values_in,
+};
 use super::plan::{Content, Plan, read, read_if_present};
 use super::site::{
-    PLACEHOLDER, check_target, dns_name, file_name, find_proxy, name_and_path, site_path,
+    PLACEHOLDER, check_target, dns_name, file_name, name_and_path, proxy_name, site_path,
 };
+use super::{load, sources};
 use crate::operate::checks::Finding;
 use crate::terminal::error::{CliError, failed, usage};
 
@@ -47,43 +51,49 @@ pub(super) struct PasswordArgs {
 pub(super) fn run(args: &PasswordArgs) -> Result<(), CliError> {
     let site = dns_name(&args.site)? + args.path.as_deref().unwrap_or_default();
     let host = Host::detect(args.change.host.dir.as_deref())?;
-    let (proxy, mut plan) = find_proxy(&host, &args.change, &site)?;
-    if !proxy.file.exists() {
+    let lock = lock(&host)?;
+    let main = config_with_shared_files(&host, proxy_name(&host, &args.change).as_ref())?;
+    let main = main.ok_or_else(|| no_node(&host, "proxy"))?;
+    let mut plan = plan_of_change(&main, lock);
+    let file = host.shared_dir().join(file_name(&site, "toml"));
+    if !file.exists() {
         return Err(usage(format!(
             "{} does not exist: correct the name, or create the site with `mesh setup site` and its option --password",
-            proxy.file.display()
+            file.display()
         )));
     }
-    let mut config = document(&proxy.file, &read(&proxy.file)?)?;
     let mut passwords = Passwords::read(&host, &site)?;
-    let has_sso = !values_in(&proxy.file)?["site"][0]["auth"]["sso"].is_null();
-    passwords.has_sso = has_sso;
+    passwords.has_sso = !values_in(&file)?["site"][0]["auth"]["sso"].is_null();
+    let may_replace = args.change.host.replace;
+    let is_invalid = || load(&sources(&main), &ConfigFiles::Disk).is_err();
     match args.person.as_ref().filter(|_| !args.public) {
         None => {
+            let proxy = Proxy::load(&host, &plan, file, "")?;
+            let mut config = document(&proxy.file, &read(&proxy.file)?)?;
             passwords.unprotect(&proxy, &mut config)?;
             let text = config.to_string();
             let staged = stage(&mut plan, &proxy.file, &text)?;
             plan.file(proxy.file, &text, Content::Changed, host.config_owner);
-            passwords.plan_removal(&mut plan, &staged);
             plan.next = format!("{site} no longer needs a password.\n");
-            if has_sso {
+            if passwords.has_sso {
                 plan.next +=
                     "It still needs a login, which `mesh setup site` removes with --no-sso.\n";
             }
+            passwords.plan_removal(&mut plan, &staged);
         }
         Some(person) if args.change.remove => {
             passwords.remove(&mut plan, person);
-            if let Some(text) = &passwords.text {
-                plan.file(
-                    passwords.path.clone(),
-                    text,
-                    Content::ChangedSecret,
-                    host.config_owner,
-                );
-            }
+            passwords.plan_withdrawal(&mut plan, &host, "other changes wait");
+        }
+        // The previous password may have leaked.
+        Some(person) if may_replace && passwords.has(person) && is_invalid() => {
+            passwords.add(&mut plan, person, true)?;
+            passwords.plan_withdrawal(&mut plan, &host, "the new one does not work yet");
         }
         Some(person) => {
-            passwords.add(&mut plan, person, args.change.host.replace)?;
+            let proxy = Proxy::load(&host, &plan, file, "")?;
+            let mut config = document(&proxy.file, &read(&proxy.file)?)?;
+            passwords.add(&mut plan, person, may_replace)?;
             let (agent, target) = passwords.protect(&proxy, &mut config)?;
             let text = config.to_string();
             passwords.plan_file(&mut plan, &host, &proxy, &text)?;
@@ -185,6 +195,30 @@ impl Passwords {
             );
         }
         self.text = Some(others);
+    }
+
+    /// Plans only this file, because a running proxy applies removals from it even while its config is invalid.
+    /// `delayed` says what it does not apply then.
+    fn plan_withdrawal(&self, plan: &mut Plan, host: &Host, delayed: &str) {
+        if let Some(text) = &self.text {
+            plan.file(
+                self.path.clone(),
+                text,
+                Content::ChangedSecret,
+                host.config_owner,
+            );
+        }
+        plan.while_invalid = Some(Finding::warning(
+            "config",
+            format!(
+                "while the config is invalid, running proxies refuse a removed password, but {delayed}"
+            ),
+            "correct the errors above; until then, this command cannot check the removal",
+        ));
+    }
+
+    fn has(&self, person: &NodeName) -> bool {
+        self.without(person).1
     }
 
     /// Returns the lines of the other people, and whether this person has one.

@@ -20,6 +20,7 @@ pub(super) use self::change::Changes;
 pub(super) use self::ports::PlannedPort;
 use super::checksum;
 use super::host::{Ownership, Unit};
+use super::stand_ins::StandIns;
 use super::verify::Check;
 use crate::operate::checks::Finding;
 use crate::terminal::error::{CliError, failed};
@@ -114,6 +115,10 @@ pub(super) struct Plan {
     pub(super) effects: String,
     /// The resulting settings, for the checks that precede the files.
     pub(super) staged: Option<Settings>,
+    /// For a removal, these replace the files with errors in each trial.
+    pub(super) stand_ins: StandIns,
+    /// What a removal reports if the config stays invalid. Any other change needs a valid one.
+    pub(super) while_invalid: Option<Finding>,
     pub(super) doctor: Doctor,
     pub(super) checks: Vec<Check>,
     /// Warnings that are printed before the files, which a running node applies at once.
@@ -157,6 +162,15 @@ impl Plan {
         });
     }
 
+    /// Marks the plan as a removal that a node applies only with a valid config. `subject` is what it removes.
+    pub(super) fn mark_as_removal(&mut self, subject: &str) {
+        self.while_invalid = Some(Finding::error(
+            "config",
+            format!("{subject} stays in force while the config is invalid"),
+            "correct the errors above; the node then applies the removal",
+        ));
+    }
+
     /// Loads a config as the plan would leave it, and writes nothing. `further` is a file that is not in the plan yet.
     pub(super) fn trial(
         &self,
@@ -166,7 +180,8 @@ impl Plan {
         let is_kept = |file: &PlannedFile| read(&file.path).is_ok_and(|old| file.is_met_by(&old));
         let changed = self.files.iter().filter(|file| !is_kept(file));
         let texts = changed.map(|file| (&*file.path, file.text.as_deref().unwrap_or_default()));
-        super::load(sources, &ConfigFiles::of_texts(texts.chain(further)))
+        let texts = self.stand_ins.texts().chain(texts).chain(further);
+        super::load(sources, &ConfigFiles::of_texts(texts))
     }
 
     /// Compares the files with those that exist. The error names all that are in the way.
@@ -337,7 +352,7 @@ pub(super) fn is_same_identity(path: &Path, existing: &str, new: &str) -> bool {
 }
 
 /// Returns the credentials in a join file, unless it is missing or damaged.
-pub(super) fn installed_credentials(path: &Path) -> Option<Credentials> {
+pub(in crate::install) fn installed_credentials(path: &Path) -> Option<Credentials> {
     Some(parse_join(path, &read(path).ok()?).ok()?.1)
 }
 

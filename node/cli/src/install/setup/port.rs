@@ -72,13 +72,15 @@ pub(super) fn run(args: &PortArgs) -> Result<(), CliError> {
     };
     let host = Host::detect(args.change.host.dir.as_deref())?;
     let file = format!("port-{kind}-{first}{rest}.toml");
-    let (proxy, mut plan) = Proxy::require(&host, args.change.name.as_ref(), &file)?;
+    let (proxy, mut plan) =
+        Proxy::require(&host, args.change.name.as_ref(), &file, args.change.remove)?;
     if args.change.remove || args.change.host.replace && !proxy.file.exists() {
         check_others(&mut plan, &proxy, args)?;
     }
     let (Some(agent), false) = (&args.agent, args.change.remove) else {
         stage(&mut plan, &proxy.file, "")?;
         plan.remove(proxy.file, Content::Config);
+        plan.mark_as_removal(&format!("the {kind} port {first}{rest}"));
         return execute(plan, &host, &args.change.host);
     };
 

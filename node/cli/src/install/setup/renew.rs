@@ -18,6 +18,7 @@ use super::issuer::{Issuer, join_text};
 use super::node::{configs, lock};
 use super::plan::{Content, Plan, parse_join, read};
 use super::signer::Signer;
+use crate::install::certs::trust;
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::program;
 
@@ -109,7 +110,19 @@ fn add(
         );
         return Ok(());
     }
-    let new = renew(issuer, &old, clock.tls_time()).map_err(|error| cannot(error.to_string()))?;
+    let new = renew(issuer, &old, clock.tls_time()).map_err(|error| {
+        let hint = issuer
+            .mismatch
+            .iter()
+            .map(|mismatch| format!("\n{mismatch}"));
+        cannot(error.to_string() + &hint.collect::<String>())
+    })?;
+    if trust::sample(&issuer.authority).is_some_and(|sample| !old.has_authorities_of(&sample)) {
+        plan.notices.push(format!(
+            "{} keeps its CAs, which differ from those in ca.pem: during a rotation, reissue it before the next round",
+            path.display()
+        ));
+    }
     (file.cert, file.key) = (new.cert_pem, new.key_pem);
     plan.file(
         path.to_owned(),
@@ -165,6 +178,7 @@ mod tests {
         let issuer = Issuer {
             authority,
             lifetimes: Lifetimes::default(),
+            mismatch: None,
         };
         let mut plan = Plan::default();
         let unit = Host::in_directory(dir.path()).unit(&name);

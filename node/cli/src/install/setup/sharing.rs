@@ -5,12 +5,10 @@ use std::path::Path;
 use clap::Args;
 use mesh_core::api::admin_api::SharedConfig;
 use mesh_core::config::snapshot::SavedSnapshot;
-use mesh_core::config::{ConfigFiles, ProxySpec, included_files, is_included_name};
+use mesh_core::config::{ConfigFiles, ProxySpec, ReloadPlan, included_files, is_included_name};
 use mesh_core::link::history::ProxyHistory;
-use mesh_core::observe::problems::listed;
 use mesh_io::message::has_pem_key;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedSet;
 use toml_edit::Array;
 
 use super::execute::execute;
@@ -132,7 +130,9 @@ pub(super) fn source(args: &SourceArgs) -> Result<(), CliError> {
             host.config_owner,
         );
     }
-    plan.staged = Some(plan.trial(&sources, None)?.settings);
+    let staged = plan.trial(&sources, None)?.settings;
+    plan.effects = ReloadPlan::access_between(&spec, &*proxy_spec(staged.clone())?);
+    plan.staged = Some(staged);
     let name = &spec.common.name;
     plan.next += &format!(
         "Make all later changes on this host. Run this on the host of each other proxy, also of a former source:\n\
@@ -250,31 +250,38 @@ pub(super) fn follow(args: &FollowArgs) -> Result<(), CliError> {
             "The shared sites, ports, grants and passwords of {source} replace those of this proxy.\n"
         );
     }
-    execute(plan, &host, options)?;
-    if !options.dry_run
-        && let Some(lost) = lost_entrances(&spec, &main.path)
-    {
-        print(&format!(
-            "warning: this proxy no longer serves {lost}: add any that you still need on the host of {source}\n"
-        ))?;
+    // A check can fail after the proxy has taken the new config.
+    let executed = execute(plan, &host, options);
+    if spec.follow.as_ref() != Some(source) {
+        print(&replaced_access(&spec, &main.path, source).unwrap_or_default())?;
     }
+    executed?;
     if options.dry_run || is_used || !directory.exists() {
         return Ok(());
     }
     set_aside(&directory)
 }
 
-/// Names the sites and ports of `before` that a follower lacks. Returns `None` until it has a copy.
-fn lost_entrances(before: &ProxySpec, config: &Path) -> Option<String> {
+/// Describes how the config of `source` changes the access of `before`. Returns `None` if it changes nothing, or if the
+/// proxy does not follow that source, as after a dry run.
+fn replaced_access(before: &ProxySpec, config: &Path, source: &NodeName) -> Option<String> {
     let after = proxy_spec(load(&sources(config), &ConfigFiles::Disk).ok()?.settings).ok()?;
-    let kept = after.sharing.files.is_some().then(|| entrances(&after))?;
-    listed(&Vec::from_iter(entrances(before).difference(&kept)))
-}
-
-fn entrances(spec: &ProxySpec) -> SortedSet<String> {
-    let sites = spec.sites.iter().map(|it| it.label.clone());
-    let ports = spec.ingresses.iter().map(|it| it.range().to_string());
-    sites.chain(ports).collect()
+    if after.follow.as_ref() != Some(source) {
+        return None;
+    }
+    if !followers::has_copy_from(&after, source) {
+        return Some(format!(
+            "warning: cannot list the passwords, tokens and grants that return, because this proxy does not have the \
+             config of {source} yet: repeat on that host each removal that you have made only here\n"
+        ));
+    }
+    let access = ReloadPlan::access_between(before, &after);
+    (!access.is_empty()).then(|| {
+        format!(
+            "warning: the config of {source} differs from the previous one of this proxy: repeat on that host the \
+             removals and additions that you still need\n{access}"
+        )
+    })
 }
 
 /// An unknown name is probably mistyped, and a proxy without a copy would then admit no one.

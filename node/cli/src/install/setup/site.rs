@@ -1,5 +1,6 @@
 //! `mesh setup site`: one more file in the proxy's shared directory, which the proxy reads without a restart.
 
+mod narrowing;
 mod scheme;
 mod sso;
 
@@ -60,7 +61,9 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
     let path = args.path.as_deref().unwrap_or_default();
     let site = format!("{name}{path}");
     let host = Host::detect(args.change.host.dir.as_deref())?;
-    let (proxy, mut plan) = find_proxy(&host, &args.change, &site)?;
+    let proxy_name = proxy_name(&host, &args.change);
+    let file = file_name(&site, "toml");
+    let (proxy, mut plan) = Proxy::require(&host, proxy_name.as_ref(), &file, args.change.remove)?;
     let mut passwords = Passwords::read(&host, &site)?;
     let (Some(agent), Some(target), false) = (&args.agent, &args.target, args.change.remove) else {
         plan_removal(&mut plan, &proxy, passwords, &site)?;
@@ -133,6 +136,9 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
         ));
     }
     plan.file(proxy.file, &text, Content::Config, host.config_owner);
+    let narrowing = login
+        .as_ref()
+        .map(|_| narrowing::steps(&plan, &host, &staged));
     plan.doctor = Doctor::OfChange;
     plan.checks = vec![Check::Name(name.replacen('*', ANY_LABEL, 1))];
     plan.checks
@@ -164,6 +170,7 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
             "A name gets its certificate as soon as {owner} announces {target}, and then appears in public logs of certificates.\n"
         );
     }
+    plan.next.extend(narrowing);
     execute(plan, &host, &args.change.host)
 }
 
@@ -176,6 +183,7 @@ fn plan_removal(
     require_file(proxy, site)?;
     let staged = stage(plan, &proxy.file, "")?;
     plan.remove(proxy.file.clone(), Content::Config);
+    plan.mark_as_removal(&format!("the site {site}"));
     passwords.plan_removal(plan, &staged);
     let (name, path) = name_and_path(site);
     let others = proxy.spec.sites.lookup(name);
@@ -258,15 +266,10 @@ pub(super) fn dns_name(text: &str) -> Result<String, CliError> {
 }
 
 /// On a host with several proxies, the default is the first one of the cluster.
-pub(super) fn find_proxy(
-    host: &Host,
-    args: &ChangeArgs,
-    site: &str,
-) -> Result<(Proxy, Plan), CliError> {
+pub(super) fn proxy_name(host: &Host, args: &ChangeArgs) -> Option<NodeName> {
     let first = FIRST_PROXY.parse().ok();
     let first = first.filter(|name| host.config(name).is_file());
-    let name = args.name.as_ref().or(first.as_ref());
-    Proxy::require(host, name, &file_name(site, "toml"))
+    args.name.clone().or(first)
 }
 
 /// Fails if another file has the site. A site that does not exist is no error, so that a removal can be repeated.

@@ -1,6 +1,7 @@
 //! `mesh setup sso`: the same command configures the signer and the proxy of a host, whichever it has.
 
 mod access;
+mod dropped;
 mod later_keys;
 mod provider;
 mod proxy;
@@ -45,7 +46,8 @@ pub(super) struct SsoArgs {
     /// A further domain of addresses, as of contractors or a subsidiary; may be repeated.
     #[arg(long, value_name = "DOMAIN")]
     other_domain: Vec<Cluster>,
-    /// A file with the client's secret, or - for standard input. Only the signer's host reads it.
+    /// A file with the client's secret, or - for standard input. Only the signer's host reads it. Later runs for
+    /// the same client keep it.
     #[arg(long, value_name = "FILE")]
     client_secret_file: Option<PathBuf>,
     /// The CA of the provider's HTTPS certificate, if the system does not trust it. Only the signer's host reads it.
@@ -68,9 +70,12 @@ pub(super) struct SsoArgs {
     #[arg(long)]
     device: bool,
     /// Give each login an ssh certificate, which machines accept after `mesh setup ssh`. This creates the key of an ssh
-    /// CA on the signer's host, unless it exists.
+    /// CA on the signer's host, unless it exists. Later runs keep it.
     #[arg(long)]
     ssh: bool,
+    /// With --replace: give new logins no ssh certificate. The key of the ssh CA stays.
+    #[arg(long, conflicts_with = "ssh", requires = "replace")]
+    no_ssh: bool,
     /// The contact that refusals name, as in it@example.com.
     #[arg(long, value_name = "TEXT")]
     contact: Option<String>,

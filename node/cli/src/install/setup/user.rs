@@ -1,5 +1,6 @@
 //! `mesh setup user`: the same command writes the grant on a proxy's host, and the join file on the host with the CA key.
 
+pub(super) mod group;
 mod remove;
 
 use certs::Kind;
@@ -7,15 +8,16 @@ use clap::Args;
 use mesh_core::api::sso::{JOB_PREFIX, PERSON_PREFIX};
 use mesh_core::config::Site;
 use mesh_io::message::shell_word;
+use mesh_proto::actor::GROUP_PREFIX;
 use mesh_proto::grant::Permission;
-use mesh_proto::name::{InvalidName, NodeName};
+use mesh_proto::name::{InvalidName, NodeName, UserGroup};
 use mesh_proto::principal::Principal;
 use mesh_proto::target::DialTarget;
 
 use self::remove::{remove, with_revocation};
 use super::execute::{execute, find_node};
 use super::host::{Host, Ownership};
-use super::node::{ChangeArgs, Proxy, find_config, grant, lock, plan_of_change, stage};
+use super::node::{ChangeArgs, Proxy, find_config, grant, lock, stage};
 use super::plan::{Content, Plan, parse_join};
 use super::signer::Signer;
 use super::templates::proxy_addresses;
@@ -33,9 +35,9 @@ const DIALS_MAX: usize = 16;
 #[derive(Debug, Args)]
 pub(super) struct UserArgs {
     /// The name of the user, or the email address of a person with single sign-on. With --remove, the user's
-    /// certificates are revoked too.
-    #[arg(value_name = "USER", value_parser = Account::parse)]
-    user: Account,
+    /// certificates are revoked too. For group:NAME, the command changes only the group's grant.
+    #[arg(value_name = "USER", value_parser = Grantee::parse)]
+    user: Grantee,
     /// An agent that the user may reach, or a pattern such as 'web-*'; may be repeated, or a list with commas.
     #[arg(long, value_delimiter = ',', required_unless_present = "remove")]
     agent: Vec<String>,
@@ -48,6 +50,26 @@ pub(super) struct UserArgs {
     proxy: Vec<String>,
     #[command(flatten)]
     change: ChangeArgs,
+}
+
+#[derive(Debug, Clone)]
+enum Grantee {
+    User(Account),
+    Group(UserGroup),
+}
+
+impl Grantee {
+    fn parse(text: &str) -> Result<Self, String> {
+        match text.strip_prefix(GROUP_PREFIX) {
+            Some(name) => name
+                .parse::<UserGroup>()
+                .map(Self::Group)
+                .map_err(|error| error.to_string()),
+            None => Account::parse(text)
+                .map(Self::User)
+                .map_err(|error| error.to_string()),
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -84,7 +106,11 @@ impl Account {
 pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
     let options = &args.change.host;
     let host = Host::detect(options.dir.as_deref())?;
-    let user = &args.user.name(&host, args.change.name.as_ref())?;
+    let account = match &args.user {
+        Grantee::User(account) => account,
+        Grantee::Group(group) => return group::run(args, group, &host),
+    };
+    let user = &account.name(&host, args.change.name.as_ref())?;
     let lock = lock(&host)?;
     let name = args.change.name.as_ref();
     let signer = if args.change.remove {
@@ -94,7 +120,12 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
     };
     let proxy = match signer {
         Some(_) => Ok(None),
-        None => Proxy::find(&host, name, &format!("user-{user}.toml")),
+        None => Proxy::find(
+            &host,
+            name,
+            &format!("user-{user}.toml"),
+            args.change.remove,
+        ),
     };
     let proxy = proxy.map_err(|error| {
         if args.change.remove {
@@ -103,7 +134,7 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
             error
         }
     })?;
-    let is_sso = matches!(args.user, Account::Address(_)) || is_of_sso(user, &host, proxy.as_ref());
+    let is_sso = matches!(account, Account::Address(_)) || is_of_sso(user, &host, proxy.as_ref());
     let Some(proxy) = proxy else {
         let signer = match signer {
             Some(signer) => signer,
@@ -113,7 +144,7 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
         plan.lock = lock;
         return execute(plan, &host, options);
     };
-    let mut plan = plan_of_change(&proxy.config, lock);
+    let mut plan = proxy.begin_change(lock);
     if args.change.remove {
         if is_sso {
             plan.next += &format!(
@@ -153,7 +184,7 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
         }
     }
     plan.file(proxy.file, &text, Content::Config, host.config_owner);
-    plan.checks = dials(args, user);
+    plan.checks = dials(args, &format!("user:{user}"));
     execute(plan, &host, options)
 }
 
@@ -226,7 +257,7 @@ fn add_join(
 }
 
 /// A pattern of targets has nothing to dial, so only its agent is checked.
-fn dials(args: &UserArgs, user: &NodeName) -> Vec<Check> {
+fn dials(args: &UserArgs, principal: &str) -> Vec<Check> {
     let single = args
         .target
         .iter()
@@ -238,7 +269,7 @@ fn dials(args: &UserArgs, user: &NodeName) -> Vec<Check> {
     let agents = args.agent.iter().filter(|it| !it.starts_with('@'));
     let pairs = agents.flat_map(|agent| targets.iter().map(move |target| (agent, *target)));
     let dial =
-        |(agent, target): (&String, _)| Check::dial(agent, target, Some(format!("user:{user}")));
+        |(agent, target): (&String, _)| Check::dial(agent, target, Some(principal.to_owned()));
     pairs.take(DIALS_MAX).map(dial).collect()
 }
 

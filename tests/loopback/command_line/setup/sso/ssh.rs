@@ -37,7 +37,7 @@ fn the_ssh_ca_is_optional_and_never_replaced() -> Result {
     host.setup("--ssh", 0, WARNING)?;
     host.setup("--ssh --device --replace", 0, WARNING)?;
     host.setup("", 1, "--replace")?;
-    host.setup("--replace", 0, "no ssh certificate")?;
+    host.setup("--no-ssh --replace", 0, "no ssh certificate")?;
 
     let rule = "[[sso.group]]\nname = 'dev'\nclaims = { groups = 'dev' }\n";
     fs::write(&config, fs::read_to_string(&config)? + rule)?;
@@ -53,5 +53,28 @@ fn the_ssh_ca_is_optional_and_never_replaced() -> Result {
 
     fs::remove_file(host.at("proxy-1.toml"))?;
     assert!(!host.setup("--ssh", 0, "setup ssh")?.contains(WARNING));
+    Ok(())
+}
+
+#[test]
+fn only_no_ssh_turns_ssh_certificates_off() -> Result {
+    let host = FirstHost::new(Provider::start()?)?;
+    let config = host.at("signer/sso.toml");
+    let is_on = || fs::read_to_string(&config).is_ok_and(|text| text.contains("ssh_ca_file"));
+    host.add_ingress("")?;
+    host.setup("--ssh", 0, "wrote")?;
+    for options in ["", "--trust-email --replace"] {
+        host.setup(options, 0, "To turn them off, add --no-ssh --replace.")?;
+        assert!(is_on());
+    }
+    host.setup("--trust-email --no-ssh", 2, "--replace")?;
+
+    // An edit and a missing key do not prevent it.
+    let rule = "[[sso.group]]\nname = 'dev'\nclaims = { groups = 'dev' }\n";
+    fs::write(&config, fs::read_to_string(&config)? + rule)?;
+    fs::remove_file(host.at("signer/ssh-ca.key"))?;
+    host.setup("--trust-email", 2, "--no-ssh --replace")?;
+    host.setup("--trust-email --no-ssh --replace", 0, "- ssh_ca_file")?;
+    assert!(!is_on() && fs::read_to_string(&config)?.ends_with(rule));
     Ok(())
 }

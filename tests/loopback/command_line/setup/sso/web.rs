@@ -3,11 +3,13 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
+use std::process::Command;
 use std::thread;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
-use mesh_harness::binary::Process;
+use mesh_harness::binary::{self, Process};
+use mesh_harness::command_line::checked;
 use mesh_harness::sso::Provider;
 use serde_json::{Value, json};
 
@@ -312,6 +314,53 @@ fn grants_that_bypass_the_login_cause_a_warning() -> Result {
         host.check()?
             .contains("every user with a join file can bypass")
     );
+    Ok(())
+}
+
+#[test]
+fn the_printed_commands_narrow_each_grant_that_bypasses_the_login() -> Result {
+    let host = FirstHost::behind_balancer()?;
+    host.setup(WEB, 0, "wrote")?;
+    for grant in [
+        "bob --agent a1,a2 --target service:wiki,service:db",
+        "group:dev --agent a* --target service:*",
+        "group:readers --agent a1 --target service:wiki",
+    ] {
+        host.change(&format!("user {grant}"), 0, "wrote")?;
+    }
+    let output = host.change(&format!("{WIKI} --sso group:ops"), 0, BYPASS)?;
+    let program = binary::command(host.dir.path(), &[])?
+        .get_program()
+        .to_owned();
+    for step in output
+        .lines()
+        .filter_map(|line| line.strip_prefix("next: "))
+    {
+        let (_, arguments) = step.split_once(' ').context("no verb")?;
+        let mut shell = Command::new("sh");
+        shell
+            .arg("-c")
+            .arg(format!("\"$0\" {arguments}"))
+            .arg(&program);
+        checked(&shell.current_dir(host.dir.path()).output()?, 0)?;
+    }
+    ensure!(!host.check()?.contains(BYPASS), "{output}");
+    for (file, agents, targets) in [
+        (
+            "group-ops",
+            r#"["*"]"#,
+            r#"["127.0.0.1:22", "service:ssh"]"#,
+        ),
+        ("user-bob", r#"["a1", "a2"]"#, r#"["service:db"]"#),
+        ("group-dev", r#"["a*"]"#, r#"["service:ssh"]"#),
+    ] {
+        let text = host.text(&format!("shared/{file}.toml"))?;
+        ensure!(
+            text.ends_with(&format!("agents = {agents}\ntargets = {targets}\n")),
+            "{text}"
+        );
+    }
+    ensure!(!host.at("shared/group-readers.toml").exists());
     Ok(())
 }
 

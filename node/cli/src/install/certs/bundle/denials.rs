@@ -1,16 +1,14 @@
 //! The deny entries for a proxy's join file, without which a revoked key could pose as its source.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use mesh_core::config::DenyEntry;
 use mesh_core::config::input::read_text_or_pipe;
-use mesh_core::config::setup_layout::{
-    DENY_FILE, SIGNER_DIR, SIGNER_SUBDIR, STATE_ROOT, STATE_SUBDIR,
-};
+use mesh_core::config::setup_layout::DENY_FILE;
 use mesh_proto::name::Cluster;
 use mesh_proto::sorted::SortedSet;
 
+use crate::install::certs::trust::state_dirs_near;
 use crate::terminal::error::{CliError, usage};
 use crate::terminal::print::remark;
 
@@ -51,15 +49,7 @@ pub(super) fn collect(
 
 /// Returns the signer's list, and those of the proxies that `mesh setup` has put beside the signer.
 fn lists_near(ca_dir: &Path) -> impl Iterator<Item = PathBuf> {
-    let root = if ca_dir == Path::new(SIGNER_DIR) {
-        Some(STATE_ROOT.into())
-    } else {
-        ca_dir
-            .ends_with(SIGNER_SUBDIR)
-            .then(|| ca_dir.with_file_name(STATE_SUBDIR))
-    };
-    let states = root.into_iter().flat_map(fs::read_dir).flatten().flatten();
-    let dirs = states.map(|it| it.path()).chain([ca_dir.to_owned()]);
+    let dirs = state_dirs_near(ca_dir).chain([ca_dir.to_owned()]);
     dirs.map(|dir| dir.join(DENY_FILE))
         .filter(|file| file.is_file())
 }

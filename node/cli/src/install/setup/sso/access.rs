@@ -1,7 +1,5 @@
 //! The grants that logins need, and the effects of logins on the existing grants.
 
-use std::path::Path;
-
 use mesh_core::api::sso::{PERSON_PREFIX, can_match_logins};
 use mesh_core::config::ProxySpec;
 use mesh_core::observe::problems::listed;
@@ -20,7 +18,6 @@ pub(super) fn first_grant(
     plan: &mut Plan,
     spec: &ProxySpec,
     args: &SsoArgs,
-    file: &Path,
     is_first_run: bool,
 ) -> Result<Option<String>, CliError> {
     let (policy, first) = (spec.policy(), &args.group[0].name);
@@ -47,8 +44,8 @@ pub(super) fn first_grant(
         };
         if group == first && is_first_run && !rights.contains(&Permission::Dial) {
             plan.next += &format!(
-                "group:{first} may reach every target that an agent of this cluster allows. To narrow that, edit {}.\n",
-                file.display()
+                "group:{first} may reach every target that an agent of this cluster allows. To narrow that, run \
+                 `mesh setup user group:{first}` with --agent, --target and --replace.\n"
             );
             plan.notices
                 .extend(locked_out(spec, &patterns(spec, |_| true)));

@@ -29,6 +29,7 @@ impl LaterKeys<'_> {
         let (mut old, mut new) = (old.ok()?, new.ok()?);
         let (table, wanted) = (self.table_in(&mut old)?, self.table_in(&mut new)?);
         let mut is_used = false;
+        let mut turns_off = false;
         for key in self.keys {
             let [before, after] = [&*table, &*wanted].map(|it| it.get(key).and_then(Item::as_str));
             is_used |= before.or(after).is_some();
@@ -38,6 +39,7 @@ impl LaterKeys<'_> {
             if before.is_some() && !self.may_replace {
                 return None;
             }
+            turns_off |= after.is_none();
             match wanted.get(key) {
                 Some(value) => table.insert(key, value.clone()),
                 None => table.remove(key),
@@ -46,8 +48,9 @@ impl LaterKeys<'_> {
         let merged = old.to_string();
         let [found, wanted] = [&*merged, text].map(toml::from_str::<Value>);
         let (found, wanted) = (found.ok()?, wanted.ok()?);
-        // Further values may be from options that this run lacks, so they stay only in an edited file without --replace.
-        let keeps_more = !self.may_replace && !checksum::is_unedited(whole);
+        // Further values may be from options that this run lacks, so they stay only in an edited file, and only if
+        // --replace is absent or is needed to turn one of these keys off.
+        let keeps_more = (!self.may_replace || turns_off) && !checksum::is_unedited(whole);
         (is_used && (found == wanted || keeps_more && includes(&found, &wanted))).then_some(merged)
     }
 

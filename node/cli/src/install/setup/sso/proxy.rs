@@ -6,14 +6,14 @@ use mesh_core::observe::problems::listed;
 use mesh_proto::name::NodeName;
 
 use super::later_keys::LaterKeys;
-use super::{SitePort, SsoArgs, access};
+use super::{SitePort, SsoArgs, access, dropped};
 use crate::client::admin::{AdminClient, ClientError};
 use crate::install::setup::host::Host;
-use crate::install::setup::node::Proxy;
+use crate::install::setup::node::{Proxy, config_with_shared_files, plan_of_change, values_in};
 use crate::install::setup::plan::{Content, Plan};
-use crate::install::setup::sources;
 use crate::install::setup::templates::quoted;
 use crate::install::setup::verify::Check;
+use crate::install::setup::{sources, user};
 use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
 
@@ -32,8 +32,12 @@ impl Proxy {
             "[[site]]\nname = \"login.invalid\"\npath = \"{PATH}\"\nagent = \"{DEFAULT_SIGNER}\"\n\
              target = \"service:{SERVICE}\"\nopen = true\nlogin_url = \"https://login.invalid\"\n"
         );
-        Self::find(host, name, SITE_FILE)
-            .or_else(|_| Self::find_with(host, name, SITE_FILE, &placeholder))
+        let Some(config) = config_with_shared_files(host, name)? else {
+            return Ok(None);
+        };
+        let plan = plan_of_change(&config, None);
+        let load_with = |text| Self::load(host, &plan, host.shared_dir().join(SITE_FILE), text);
+        load_with("").or_else(|_| load_with(&placeholder)).map(Some)
     }
 
     /// Checks the config with the new files, and adds them to the plan.
@@ -56,11 +60,17 @@ impl Proxy {
             may_replace: args.host.replace,
         };
         let (site_text, content) = keys.merged(&self.file, site_text, Content::Config);
+        let old = values_in(&self.file)?;
+        plan.notices.extend(dropped::at_proxy(
+            args,
+            old["site"][0]["name"].as_str(),
+            site,
+        ));
         let group = &args.group[0].name;
-        let grant_file = host.shared_dir().join(format!("group-{group}.toml"));
+        let grant_file = host.shared_dir().join(user::group::file_name(group));
         let site_file = host.shared_dir().join(SITE_FILE);
         let is_first_run = !site_file.exists();
-        let grant = access::first_grant(plan, &self.spec, args, &grant_file, is_first_run)?;
+        let grant = access::first_grant(plan, &self.spec, args, is_first_run)?;
 
         // The grant comes first, so that a run after a crash still counts as the first.
         if let Some(grant) = grant {

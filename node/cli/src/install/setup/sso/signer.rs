@@ -1,15 +1,18 @@
 //! The signer's part: its config, the files that this names, and the check of the provider.
 
 use certs::sso::AuthorityPin;
+use mesh_core::config::setup_layout::may_exist;
 use mesh_core::config::{Role, Sources};
 use mesh_proto::name::Cluster;
+use serde_json::Value;
 
 use super::later_keys::LaterKeys;
-use super::{SsoArgs, provider, ssh, web};
+use super::{SsoArgs, dropped, provider, ssh, web};
 use crate::install::certs::serve::SSO_FILE;
-use crate::install::certs::ssh_ca::SSH_CA_FILE;
+use crate::install::setup::checksum;
 use crate::install::setup::host::Host;
-use crate::install::setup::plan::{Content, Plan};
+use crate::install::setup::node::values_in;
+use crate::install::setup::plan::{Content, Plan, read};
 use crate::install::setup::signer::Signer;
 use crate::install::setup::templates::quoted;
 use crate::process::sources::variables;
@@ -18,6 +21,13 @@ use crate::terminal::input::read_input;
 
 const SECRET_FILE: &str = "sso-client-secret";
 const PROVIDER_CA_FILE: &str = "sso-provider-ca.pem";
+
+/// The values of `[sso]` that a run takes from the installed file, unless it has their options.
+struct KeptValues<'a> {
+    client_secret_file: Option<&'a str>,
+    ssh_ca_file: Option<&'a str>,
+    web_lines: String,
+}
 
 impl Signer {
     pub(super) fn pin(&self) -> AuthorityPin {
@@ -47,27 +57,48 @@ impl Signer {
             }
         }
         let (unit, config) = (host.signer_unit(), dir.join(SSO_FILE));
-        ssh::prepare(plan, args, host)?;
-        let web_lines = args.web.signer_lines(plan, host, &args.issuer)?;
+        // The pin and the redirect address are those of this CA.
+        plan.notices.extend(self.issuer.mismatch.clone());
+        let old = &values_in(&config)?["sso"];
+        let kept = KeptValues {
+            client_secret_file: client_secret_file(plan, args, host, old),
+            ssh_ca_file: ssh::prepare(plan, args, host, old)?,
+            web_lines: args.web.signer_lines(plan, host, &args.issuer)?,
+        };
+        // Nothing is appended to an unedited file, so further lines are rules that this run no longer wants.
+        let is_rewritten =
+            args.host.replace && read(&config).is_ok_and(|text| checksum::is_unedited(&text));
+        let content = if is_rewritten {
+            Content::Config
+        } else {
+            Content::Beginning
+        };
         let later_keys = LaterKeys {
             table: "sso",
             keys: &[&[ssh::KEY][..], &web::SIGNER_KEYS].concat(),
             may_replace: args.host.replace,
         };
         let plan_config = |plan: &mut Plan, scopes: &[String]| {
-            let text = self.config(args, proxies, scopes, &web_lines);
-            let (text, content) = later_keys.merged(&config, text, Content::Beginning);
+            let text = self.config(args, proxies, scopes, &kept);
+            let (text, content) = later_keys.merged(&config, text, content);
             plan.file(config.clone(), &text, content, owner);
+            text
         };
         // With the planned files, because the installed config may name a key that was deleted after a theft.
         let installed = plan.trial(&sources(host), None).ok();
-        plan_config(plan, &args.scope);
+        let mut text = plan_config(plan, &args.scope);
         // This covers appended rules. A running signer ignores an invalid one, but would not survive its restart.
         let loaded = plan.trial(&sources(host), None)?;
         if let Some(scope) = provider::check(plan, args, installed.as_ref(), &loaded)? {
             plan.withdraw(&config);
-            plan_config(plan, &[scope.to_owned()]);
+            text = plan_config(plan, &[scope.to_owned()]);
             plan.trial(&sources(host), None)?;
+        }
+        if is_rewritten {
+            let new: Value = toml::from_str(&text).unwrap_or_default();
+            let cluster = self.issuer.authority.cluster();
+            plan.notices
+                .extend(dropped::at_signer(args, cluster, old, &new["sso"]));
         }
 
         if host.unit_has_option(&unit, "--config") {
@@ -103,7 +134,7 @@ impl Signer {
         args: &SsoArgs,
         proxies: &[String],
         further_scopes: &[String],
-        web_lines: &str,
+        kept: &KeptValues<'_>,
     ) -> String {
         let text = |value: Option<&str>| value.map(quoted);
         let flag = |is_set: bool| is_set.then(|| "true".to_owned());
@@ -119,10 +150,7 @@ impl Signer {
         let keys = [
             ("issuer", text(Some(&args.issuer))),
             ("client_id", text(Some(&args.client_id))),
-            (
-                "client_secret_file",
-                text(args.client_secret_file.as_ref().map(|_| SECRET_FILE)),
-            ),
+            ("client_secret_file", text(kept.client_secret_file)),
             (
                 "ca",
                 text(args.provider_ca.as_ref().map(|_| PROVIDER_CA_FILE)),
@@ -145,7 +173,7 @@ impl Signer {
             ("redirect", args.redirect.map(|it| quoted(&it.to_string()))),
             ("device", flag(args.device)),
             ("contact", text(args.contact.as_deref())),
-            (ssh::KEY, text(args.ssh.then_some(SSH_CA_FILE))),
+            (ssh::KEY, text(kept.ssh_ca_file)),
         ];
         let mut config =
             "# The signer applies changes of this file at once. Append further groups and workloads.\n\
@@ -153,7 +181,7 @@ impl Signer {
         for (key, value) in keys {
             config.extend(value.map(|value| format!("{key} = {value}\n")));
         }
-        config += web_lines;
+        config += &kept.web_lines;
         for group in &args.group {
             config += &format!(
                 "\n[[sso.group]]\nname = \"{}\"\nclaims = {{ {} = {} }}\n",
@@ -164,6 +192,29 @@ impl Signer {
         }
         config
     }
+}
+
+/// A client keeps its secret, because the operator has deleted their own file after the first run.
+fn client_secret_file<'a>(
+    plan: &mut Plan,
+    args: &SsoArgs,
+    host: &Host,
+    old: &'a Value,
+) -> Option<&'a str> {
+    if args.client_secret_file.is_some() {
+        return Some(SECRET_FILE);
+    }
+    let is_same_client = old["issuer"] == args.issuer && old["client_id"] == args.client_id;
+    let file = old["client_secret_file"].as_str()?;
+    let path = host.signer_dir.join(file);
+    if !is_same_client || !may_exist(&path) {
+        return None;
+    }
+    plan.next += &format!(
+        "The client keeps its secret. If it no longer has one, delete {} and add --replace.\n",
+        path.display()
+    );
+    Some(file)
 }
 
 /// The signer's sources. Of the environment, only the HTTP proxy counts.

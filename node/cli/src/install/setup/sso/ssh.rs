@@ -1,40 +1,49 @@
-//! `--ssh`: the key of the ssh CA.
+//! The key of the ssh CA. A run without `--ssh` keeps it, because people's shells depend on it.
 
 use certs::ssh::SshKey;
 use mesh_core::config::setup_layout::may_exist;
 use mesh_io::message::shell_word;
+use serde_json::Value;
 
 use super::SsoArgs;
-use crate::install::certs::serve::SSO_FILE;
 use crate::install::certs::ssh_ca::SSH_CA_FILE;
 use crate::install::setup::host::Host;
-use crate::install::setup::node::{find_config, values_in};
+use crate::install::setup::node::find_config;
 use crate::install::setup::plan::{Content, Plan};
-use crate::terminal::error::{CliError, failed};
+use crate::terminal::error::{CliError, failed, usage};
 
 pub(super) const KEY: &str = "ssh_ca_file";
 
-/// Plans the key unless it exists: machines trust it, so no run replaces it.
-pub(super) fn prepare(plan: &mut Plan, args: &SsoArgs, host: &Host) -> Result<(), CliError> {
+/// Returns the value of [`KEY`], and plans the key unless it exists: machines trust it, so no run replaces it. `old` is
+/// the installed table `[sso]`.
+pub(super) fn prepare<'a>(
+    plan: &mut Plan,
+    args: &SsoArgs,
+    host: &Host,
+    old: &'a Value,
+) -> Result<Option<&'a str>, CliError> {
     let path = host.signer_dir.join(SSH_CA_FILE);
-    let (exists, shown) = (may_exist(&path), path.display());
-    let is_enabled =
-        values_in(&host.signer_dir.join(SSO_FILE)).is_ok_and(|old| !old["sso"][KEY].is_null());
+    let exists = may_exist(&path);
+    let shown = path.display();
+    let configured = old[KEY].as_str();
     if (args.ssh || exists) && find_config(host, args.name.as_ref(), "proxy")?.is_some() {
         plan.notices.push(format!(
             "the key of the ssh CA, {shown}, is on the host of a proxy: an intruder on this public host gets a shell on \
              every machine that trusts it; move the signer to a host of its own"
         ));
     }
-    if !args.ssh {
-        if is_enabled {
-            let notice = "new logins get no ssh certificate any more: add --ssh to keep them";
+    if args.no_ssh {
+        if configured.is_some() {
+            let notice = "new logins get no ssh certificate any more, and existing ones work until their login ends";
             plan.notices.push(notice.into());
         }
-        return Ok(());
+        return Ok(None);
+    }
+    if !args.ssh {
+        return configured.map(|file| keep(plan, host, file)).transpose();
     }
     if !exists {
-        if is_enabled {
+        if configured.is_some() {
             plan.notices.push(format!(
                 "{shown} is missing, and no machine trusts a new ssh CA: restore the key from a backup, or repeat \
                  `mesh setup ssh` with --replace on each machine"
@@ -53,5 +62,18 @@ pub(super) fn prepare(plan: &mut Plan, args: &SsoArgs, host: &Host) -> Result<()
          `mesh setup ssh ssh-ca.pub --account ACCOUNT=group:ops` there, with your account and group.\n",
         shell_word(&host.signer_dir)
     );
-    Ok(())
+    Ok(Some(SSH_CA_FILE))
+}
+
+fn keep<'a>(plan: &mut Plan, host: &Host, file: &'a str) -> Result<&'a str, CliError> {
+    let path = host.signer_dir.join(file);
+    if !may_exist(&path) {
+        return Err(usage(format!(
+            "the key of the ssh CA, {}, is missing, so nothing was changed: restore it from a backup, add --ssh for a \
+             new one, or turn ssh certificates off with --no-ssh --replace",
+            path.display()
+        )));
+    }
+    plan.next += "Logins keep their ssh certificates. To turn them off, add --no-ssh --replace.\n";
+    Ok(file)
 }

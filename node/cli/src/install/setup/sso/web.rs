@@ -92,6 +92,11 @@ impl WebArgs {
                 )));
             }
         };
+        if !self.is_given() {
+            plan.next += &format!(
+                "Websites keep the client {id}. To remove it, add --no-web-client --replace.\n"
+            );
+        }
         let web_issuer = self
             .web_issuer
             .as_deref()

@@ -37,6 +37,7 @@ pub(super) fn remove(
     mut plan: Plan,
 ) -> Result<(), CliError> {
     plan.remove(proxy.file.clone(), Content::Config);
+    plan.mark_as_removal(&format!("the grant of {user}"));
     let checked = stage(&mut plan, &proxy.file, "").and_then(|_| plan.changes(false));
     checked.map_err(|error| with_revocation(error, user))?;
     plan.warnings.extend(other_rights(proxy, user));
