@@ -1,6 +1,7 @@
 //! `mesh setup` with `--dir`. The guides test it under systemd.
 
 mod changes;
+mod deny;
 mod follow;
 mod lifetimes;
 mod removals;

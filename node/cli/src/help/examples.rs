@@ -37,6 +37,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh setup allow shop=http://127.0.0.1:8080",
         "mesh setup allow 127.0.0.1:5432 --remove",
     ]),
+    ("mesh setup deny", &["mesh setup deny proxy:proxy-2", "mesh setup deny proxy:proxy-2 --remove"]),
     ("mesh setup site", &[
         "mesh setup site app.example.com --agent a1 --target service:web",
         "mesh setup site app.example.com --agent a2 --target service:web --replace",

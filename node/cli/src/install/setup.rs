@@ -5,6 +5,7 @@ mod allow;
 mod checksum;
 mod cluster;
 mod copies;
+mod deny;
 mod execute;
 mod exposure;
 mod followers;
@@ -66,6 +67,8 @@ enum Verb {
     Follow(sharing::FollowArgs),
     /// Let the agent of this host reach a further target.
     Allow(allow::AllowArgs),
+    /// Let the agent of this host refuse a proxy that you have revoked with `mesh certs deny`.
+    Deny(deny::DenyArgs),
     /// Publish an HTTPS site at the proxy of this host, for all visitors, with a password or with single sign-on.
     Site(site::SiteArgs),
     /// Give a person a password for a site. The first one protects the site.
@@ -120,6 +123,7 @@ pub(crate) fn run(args: &SetupArgs) -> Result<(), CliError> {
         Verb::Source(args) => sharing::source(args),
         Verb::Follow(args) => sharing::follow(args),
         Verb::Allow(args) => allow::run(args),
+        Verb::Deny(args) => deny::run(args),
         Verb::Site(args) => site::run(args),
         Verb::Password(args) => password::run(args),
         Verb::Port(args) => port::run(args),

@@ -3,8 +3,9 @@
 mod delivery;
 mod matches;
 
-use certs::format_utc;
+use certs::{Kind, format_utc};
 use clap::Args;
+use mesh_core::api::admin_api::DenyMatches;
 use mesh_core::config::{DenyEntry, DenyList};
 use mesh_core::user::UserConfig;
 use mesh_io::clock::WallClock;
@@ -13,6 +14,7 @@ pub(crate) use self::delivery::{Denial, how_to_retire};
 use crate::client::admin::{self, AdminArgs};
 use crate::terminal::error::CliError;
 use crate::terminal::print::remark;
+use crate::terminal::program;
 
 /// The time to enter a suggested entry and to deliver it to all proxies.
 const DELIVERY_MARGIN_SECS: i64 = 60;
@@ -52,6 +54,11 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
         for line in matches::describe(&entry, &reports, denial.signer.is_some()) {
             remark(&format!("{line}\n"));
         }
+        if !is_of_other_cluster(&entry, user)
+            && let Some(lines) = step_at_agents(&entry, &text, &reports)
+        {
+            remark(&lines);
+        }
         // The clock is read last, because a thief can renew until every proxy has the entry.
         if let Some(note) = next_step(
             &entry,
@@ -80,6 +87,47 @@ fn check_entry(text: &str, user: Option<&UserConfig>) -> Result<DenyEntry, CliEr
         ));
     }
     Ok(entry)
+}
+
+/// Without an identity, the own cluster is unknown.
+fn is_of_other_cluster(entry: &DenyEntry, user: Option<&UserConfig>) -> bool {
+    let (DenyEntry::Identity(who) | DenyEntry::IssuedBefore(who, _)) = entry else {
+        return false;
+    };
+    user.is_some_and(|user| user.credentials.identity().cluster != who.cluster)
+}
+
+/// Returns what remains to do if the entry may revoke a proxy. Agents dial that proxy themselves, so no other proxy can
+/// keep it from their services.
+fn step_at_agents(
+    entry: &DenyEntry,
+    text: &str,
+    reports: &[Option<&DenyMatches>],
+) -> Option<String> {
+    let matched = || {
+        reports
+            .iter()
+            .flatten()
+            .flat_map(|report| &report.connected)
+    };
+    let proxy_prefix = format!("{}:", Kind::Proxy);
+    let is_serial = matches!(entry, DenyEntry::Serial(_));
+    let beginning = if entry.names_proxy() || matched().any(|who| who.starts_with(&proxy_prefix)) {
+        "warning: the revoked proxy"
+    } else if is_serial && matched().next().is_none() {
+        // Only a connection shows whose certificate has the number.
+        "note: if this is the certificate of a proxy, it"
+    } else {
+        return None;
+    };
+    // A valid entry has no character that a shell would interpret.
+    let words: Vec<&str> = text.split_whitespace().collect();
+    Some(format!(
+        "{beginning} still reaches the services of all agents that lack the entry: add it to the file of tls.deny at each \
+         agent, or run this on the host of each agent from `mesh setup`\nnext: {} setup deny {}\n",
+        program::name(),
+        words.join(" ")
+    ))
 }
 
 /// Returns advice if the entry misses a certificate that was just renewed, or covers a replacement that is issued now.

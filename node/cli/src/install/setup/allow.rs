@@ -10,12 +10,10 @@ use mesh_os::Feature;
 use mesh_os::shell::Shell;
 use mesh_proto::target::{IpProtocol, Target};
 
-use self::config::AgentConfig;
-pub(super) use self::config::with_additions;
+pub(super) use self::config::{AgentConfig, with_additions};
 pub(super) use self::entries::{Entry, ServiceEntry};
 use super::execute::execute;
-use super::host::Host;
-use super::node::{ChangeArgs, find_config, lock, no_node, not_toml, plan_of_change, stage};
+use super::node::{ChangeArgs, begin_agent_change, no_node, not_toml, stage};
 use super::plan::{Content, read};
 use super::verify::Check;
 use super::{load, sources};
@@ -36,12 +34,9 @@ pub(super) struct AllowArgs {
 
 pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
     let given: Vec<Entry> = parse_allow_rules(&args.targets)?;
-    let (options, name) = (&args.change.host, args.change.name.as_ref());
-    let host = Host::of_installed_agent(options.dir.as_deref(), name)?;
-    let lock = lock(&host)?;
-    let path = find_config(&host, name, "agent")?.filter(|path| path.exists());
-    let path = path.ok_or_else(|| no_node(&host, "agent"))?;
-    let mut plan = plan_of_change(&path, lock);
+    let options = &args.change.host;
+    let (host, mut plan) = begin_agent_change(&args.change)?;
+    let path = plan.config.clone();
     let mut config = AgentConfig::parse(&read(&path)?).ok_or_else(|| not_toml(&path))?;
     let targets = Vec::from_iter(given.iter().map(|entry| {
         let service = config.service_named(entry).filter(|_| args.change.remove);

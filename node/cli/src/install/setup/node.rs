@@ -274,6 +274,17 @@ pub(super) fn lock(host: &Host) -> Result<Option<Lock>, CliError> {
     })
 }
 
+/// Finds the agent that a command changes, and begins the plan of the change.
+pub(super) fn begin_agent_change(args: &ChangeArgs) -> Result<(Host, Plan), CliError> {
+    let name = args.name.as_ref();
+    let host = Host::of_installed_agent(args.host.dir.as_deref(), name)?;
+    let lock = lock(&host)?;
+    let config = find_config(&host, name, "agent")?.filter(|config| config.exists());
+    let config = config.ok_or_else(|| no_node(&host, "agent"))?;
+    let plan = plan_of_change(&config, lock);
+    Ok((host, plan))
+}
+
 pub(super) fn plan_of_change(config: &Path, lock: Option<Lock>) -> Plan {
     let mut plan = Plan::default();
     (plan.config, plan.lock, plan.doctor) = (config.to_owned(), lock, Doctor::Skipped);

@@ -1,12 +1,12 @@
-//! The checks at the end of a run: whether what it has made works. Each problem is only a warning, because a later step
-//! on another host may still correct it.
+//! The checks at the end of a run: whether what it has made works. Most problems are only warnings, because a later step
+//! on another host may still correct them.
 
 use std::time::Duration;
 
 use http::Method;
 use mesh_core::api::admin_api::{
-    DetailedExplanation, ExplainRequest, Peer, ProblemKind, SiteList, SiteTls, SiteTlsState,
-    SitesQuery, Status, Step, StepState,
+    DenyMatches, DenyQuery, DetailedExplanation, ExplainRequest, Peer, ProblemKind, SiteList,
+    SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
 };
 use mesh_core::config::CommonSpec;
 use mesh_io::clock::WallClock;
@@ -53,6 +53,8 @@ pub(super) enum Check {
     TargetTls(ExplainRequest),
     /// The proxy has a certificate for this site.
     Certificate(String),
+    /// The node enforces this entry of its deny list.
+    Denies(String),
 }
 
 impl Check {
@@ -218,6 +220,33 @@ impl Running {
         explained(request, &subject, explanation)
     }
 
+    /// Waits until the node has read the entry from its deny list.
+    async fn denial(&self, entry: &str) -> Finding {
+        let name = &self.name;
+        let query = DenyQuery {
+            entry: entry.to_owned(),
+            peers: false,
+        };
+        let path = admin::with_query("/api/v1/deny/matches", &query);
+        let until = Instant::now() + RELOAD_MAX;
+        loop {
+            match self.client.get::<DenyMatches>(&path).await {
+                Ok(found) if found.is_listed => {
+                    return Finding::ok("deny", format!("{name} refuses {entry}"));
+                }
+                Ok(_) if Instant::now() < until => sleep(POLL_INTERVAL).await,
+                Ok(_) => {
+                    return Finding::error(
+                        "deny",
+                        format!("{name} still accepts {entry}"),
+                        "`mesh status` shows why; with reload_on = \"signal\", reload the node",
+                    );
+                }
+                Err(error) => return unchecked(entry, &error.to_string(), "use `mesh status`"),
+            }
+        }
+    }
+
     /// Waits for the first order. Returns `None` for a site without TLS.
     pub(super) async fn certificate(&self, site: &str) -> Option<Finding> {
         let name = Some(site.to_owned());
@@ -370,7 +399,11 @@ pub(super) async fn findings(list: &[Check], node: Option<&Running>) -> Vec<Find
             (Check::Certificate(site), Some(node)) if is_resolved => {
                 findings.extend(node.certificate(site).await);
             }
-            (Check::Dial(_) | Check::TargetTls(_) | Check::Certificate(_), _) => {}
+            (Check::Denies(entry), Some(node)) => findings.push(node.denial(entry).await),
+            (
+                Check::Dial(_) | Check::TargetTls(_) | Check::Certificate(_) | Check::Denies(_),
+                _,
+            ) => {}
         }
     }
     findings

@@ -1,4 +1,4 @@
-//! Adds and removes the rules and services of an agent's config, and keeps its other text.
+//! Adds and removes the rules and services of an agent's config, names its deny list, and keeps its other text.
 
 use mesh_proto::allow::AllowRule;
 use mesh_proto::sorted::SortedSet;
@@ -10,13 +10,13 @@ use crate::install::setup::checksum;
 
 /// The config of an agent, with the record of what setup has added to it.
 #[derive(Default)]
-pub(super) struct AgentConfig {
+pub(in crate::install::setup) struct AgentConfig {
     document: DocumentMut,
     record: Record,
 }
 
 /// Returns the text of a config from `mesh setup agent`, with the entries that were added to `old`, unless the new one has
-/// their names.
+/// their names. It also keeps the deny list of `old`.
 pub(in crate::install::setup) fn with_additions(new: &str, old: &str) -> String {
     let Some(mut config) = AgentConfig::parse(new) else {
         return new.to_owned();
@@ -25,6 +25,12 @@ pub(in crate::install::setup) fn with_additions(new: &str, old: &str) -> String 
     let existing = AgentConfig::parse(old).unwrap_or_default();
     for entry in existing.record.added.iter().flat_map(|it| it.parse()) {
         let _ = config.add(&entry, false);
+    }
+    if let Some(file) = existing
+        .deny_list()
+        .filter(|_| config.deny_list().is_none())
+    {
+        config.set_deny_list(file);
     }
     // Another form of the record is no reason to replace the file.
     let [planned, installed] = [&config, &existing].map(|it| it.document.to_string());
@@ -41,7 +47,7 @@ pub(in crate::install::setup) fn with_additions(new: &str, old: &str) -> String 
 
 impl AgentConfig {
     /// Returns `None` unless the text is TOML.
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(in crate::install::setup) fn parse(text: &str) -> Option<Self> {
         let (mut record, rest) = Record::split(checksum::strip(text));
         let document: DocumentMut = rest.parse().ok()?;
         let all = services(&document);
@@ -62,10 +68,28 @@ impl AgentConfig {
         Some(config)
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(in crate::install::setup) fn text(&self) -> String {
         let mut text = self.document.to_string();
         self.record.append_to(&mut text);
         text
+    }
+
+    /// The value of `tls.deny`.
+    pub(in crate::install::setup) fn deny_list(&self) -> Option<&str> {
+        self.document.get("tls")?.get("deny")?.as_str()
+    }
+
+    /// Without a table `[tls]`, this writes a dotted key. Its place then does not depend on the tables that other
+    /// commands add before or after it, so that [`with_additions`] arrives at the same text.
+    pub(in crate::install::setup) fn set_deny_list(&mut self, file: &str) {
+        let tls = self.document.entry("tls").or_insert_with(|| {
+            let mut table = Table::new();
+            table.set_dotted(true);
+            Item::Table(table)
+        });
+        if let Some(tls) = tls.as_table_like_mut() {
+            tls.insert("deny", value(file));
+        }
     }
 
     /// `mesh setup agent` lists an address once for each of its services, and once more if `--allow` names it.
