@@ -110,8 +110,8 @@ const ACCESS_PART: u16 = 13;
 /// announces such a report.
 const SNAPSHOT_REPORT: u16 = 14;
 
-/// The tag in a [`PeerChanged`] of a part of the entries that a source has adopted from other peers than the receiver,
-/// in the form of [`DENY_PART`].
+/// The tag in a [`PeerChanged`] of a part of the deny entries that a source or a follower does not have from the
+/// receiver, and relays to it, in the form of [`DENY_PART`].
 const RELAYED_PART: u16 = 15;
 
 fn set_part(ext: &mut Ext, tag: u16, text: &str, has_more: bool) {
@@ -240,7 +240,7 @@ impl PeerHello {
 impl PeerChanged {
     digest_accessors!();
 
-    /// Adds a part of the deny entries that the sender passes on to its followers.
+    /// Adds a part of the deny entries that the sender relays to its source or to its followers.
     #[doc(hidden)]
     #[must_use]
     pub fn with_relayed_part(mut self, lines: &str, has_more: bool) -> Self {

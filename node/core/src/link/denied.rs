@@ -12,7 +12,7 @@ use mesh_proto::principal::Principal;
 use rustls_pki_types::CertificateDer;
 
 pub use self::add::{AddEntryError, DenyAdditions};
-pub use self::adopted::AdoptedDenials;
+pub use self::adopted::{AdoptedDenials, AdoptedList};
 pub use self::file::Repetition;
 pub use self::matches::matches;
 use crate::config::{NodeSpec, RoleConfig};

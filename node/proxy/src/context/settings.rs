@@ -7,9 +7,9 @@ mod default_access;
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::Credentials;
+use certs::{Credentials, Identity, Kind};
 use mesh_core::config::secret::Digest;
-use mesh_core::config::{AccessRules, DenyList, ProxySpec, TrustConfig};
+use mesh_core::config::{AccessRules, DenyEntry, DenyList, ProxySpec, TrustConfig};
 use mesh_core::link::connections::TrackedConnection;
 use mesh_core::link::denied;
 use mesh_core::link::denied::DenyAdditions;
@@ -185,13 +185,13 @@ impl ProxySettings {
         self.access_changes.notify();
     }
 
-    /// Adopts the lists of the `connected` peers, or forgets all lists if this proxy adopts none. A follower also
-    /// adopts what its source has `relayed`.
-    pub(crate) fn adopt(&self, connected: &PeerLists, relayed: Arc<DenyList>) {
+    /// Adopts the lists of the `connected` peers, or forgets all lists if this proxy adopts none. Also adopts the
+    /// entries that a follower has `from_source`.
+    pub(crate) fn adopt(&self, connected: &PeerLists, from_source: Arc<DenyList>) {
         let config = self.config();
         let connected =
             (config.adopt_denials || config.serve_config.is_some()).then_some(connected);
-        if self.adoption.update(connected, relayed) {
+        if self.adoption.update(connected, from_source) {
             // Open connections are checked again after each change of the config.
             self.config.edit(|_| {});
             self.access_changes.notify();
@@ -203,6 +203,15 @@ impl ProxySettings {
         let now = self.clock.unix_seconds();
         self.node_metrics.reloaded(result.is_ok(), now);
         self.last_reload.set(result, now);
+    }
+
+    /// Whether `tls.deny` has every certificate of a peer, which therefore cannot return.
+    pub(crate) fn denies_proxy(&self, name: &NodeName) -> bool {
+        self.config().deny.includes(&DenyEntry::Identity(Identity {
+            cluster: self.cluster.clone(),
+            kind: Kind::Proxy,
+            name: name.clone(),
+        }))
     }
 
     /// Checks the peer of a connection against `tls.deny` and the adopted entries. An error is the reason.

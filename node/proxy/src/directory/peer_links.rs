@@ -76,8 +76,8 @@ pub(crate) struct PeerLink {
     /// The digest of the peer's deny list. Earlier versions report none.
     deny_digest: Mutex<Option<Digest>>,
     deny_list: Mutex<PeerDenyList>,
-    /// The entries that the peer has adopted from other proxies, if it is a source.
-    relayed_denials: Mutex<Arc<DenyList>>,
+    /// What the peer has relayed as a source or as a follower: see `peers/adopter.rs`. Version 0.5.0 relays nothing.
+    relayed_denials: Mutex<Option<Arc<DenyList>>>,
     /// The digests of the peer's grants and sites. Earlier versions report none.
     config_digests: Mutex<Option<[Digest; 2]>>,
     /// `None` until the first one has arrived.
@@ -111,7 +111,7 @@ impl PeerLink {
         self.deny_list.lock().clone()
     }
 
-    pub(crate) fn relayed_denials(&self) -> Arc<DenyList> {
+    pub(crate) fn relayed_denials(&self) -> Option<Arc<DenyList>> {
         self.relayed_denials.lock().clone()
     }
 
@@ -247,7 +247,7 @@ impl PeerLinks {
     }
 
     pub(crate) fn set_relayed_denials(&self, link: &PeerLink, list: Arc<DenyList>) {
-        *link.relayed_denials.lock() = list;
+        *link.relayed_denials.lock() = Some(list);
         self.version.notify();
     }
 

@@ -3,108 +3,99 @@
 //! | this proxy | adopts |
 //! |---|---|
 //! | has `proxy.adopt_denials` | the list of each peer |
-//! | is a source | the entries that its followers have, and that it lacks |
-//! | is a follower | the entries that its source has adopted, and relays to it |
+//! | is a source | the entries that its followers have besides its own |
+//! | is a follower | the entries that its source has adopted from other proxies |
+//!
+//! A source and a follower *relay* these last two kinds to each other, apart from their deny lists. Neither relays an
+//! entry that it has only from the other. A follower that was stopped thus cannot bring a lifted entry back, although its
+//! deny list still includes that of its last snapshot.
 
 use std::sync::Arc;
 
-use mesh_core::config::snapshot::SnapshotReport;
 use mesh_core::config::{DenyList, ProxySpec};
+use mesh_core::link::denied::AdoptedList;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 
+use super::Peers;
 use crate::context::settings::{PeerLists, ProxySettings};
 use crate::directory::peer_links::{PeerDenyList, PeerLink};
 
-/// Puts the entries of the connected peers in force. A proxy has one, and calls it after each change on either side.
-#[derive(Default)]
-pub(super) struct Adopter {
-    /// At a source, its connected followers.
-    followers: SortedMap<NodeName, FollowerEntries>,
+/// Puts the entries of the connected peers in force. `lists` has the deny list of each of the `links`.
+pub(super) fn adopt(settings: &ProxySettings, links: &[Arc<PeerLink>], lists: &[PeerDenyList]) {
+    let config = settings.config();
+    // This comes first, so that a new source has the entries of each follower for which it drops these.
+    let from_source = from_source(&config, links)
+        .unwrap_or_else(|| settings.adoption.denials.now().of_source().clone());
+    let mut connected = PeerLists::new();
+    for (link, list) in links.iter().zip(lists) {
+        let adopted = list
+            .clone()
+            .complete()
+            .and_then(|list| from_peer(&config, link, list));
+        connected.extend(adopted.map(|adopted| (link.name.clone(), adopted)));
+    }
+    settings.adopt(&connected, from_source);
 }
 
-/// The entries that a follower has besides those of its source.
+/// Returns `None` while a source does not know whether the peer follows it.
+fn from_peer(config: &ProxySpec, link: &PeerLink, list: Arc<DenyList>) -> Option<AdoptedList> {
+    let is_source = config.serve_config.is_some();
+    if is_source && link.snapshot_report()?.source.as_ref() == Some(&config.common.name) {
+        return Some(from_follower(config, link, &list));
+    }
+    Some(AdoptedList {
+        list: if config.adopt_denials {
+            list
+        } else {
+            Arc::default()
+        },
+        may_relay: true,
+    })
+}
+
+/// A follower of version 0.5.0 relays nothing. Its whole `list` may have entries that the source has lifted since.
+pub(super) fn from_follower(config: &ProxySpec, link: &PeerLink, list: &DenyList) -> AdoptedList {
+    let relayed = link.relayed_denials();
+    let entries = &relayed.as_deref().unwrap_or(list).entries;
+    let further = DenyList {
+        file: None,
+        entries: entries.difference(&config.deny.entries).cloned().collect(),
+    };
+    AdoptedList {
+        list: Arc::new(further),
+        may_relay: relayed.is_some(),
+    }
+}
+
+/// Returns what the source has relayed, or `None` while this proxy must keep the entries that it has:
 ///
-/// The list of a follower includes that of its source. When the source removes an entry, the follower's last list still
-/// has it, and a follower that has just died never sends another. The difference is therefore taken only when the
-/// follower reports a change, which it does for each snapshot.
-struct FollowerEntries {
-    list: Arc<DenyList>,
-    report: Arc<SnapshotReport>,
-    further: Arc<DenyList>,
-}
-
-impl Adopter {
-    /// `lists` has the deny list of each of the `links`.
-    pub(super) fn adopt(
-        &mut self,
-        settings: &ProxySettings,
-        links: &[Arc<PeerLink>],
-        lists: &[PeerDenyList],
-    ) {
-        let config = settings.config();
-        let mut before = std::mem::take(&mut self.followers);
-        let mut connected = PeerLists::new();
-        for (link, list) in links.iter().zip(lists) {
-            let Some(list) = list.clone().complete() else {
-                continue;
-            };
-            let name = link.name.clone();
-            if config.serve_config.is_none() {
-                connected.insert(name, list);
-                continue;
-            }
-            match link.snapshot_report() {
-                // It is still unknown whether the peer follows this proxy.
-                None => {}
-                Some(report) if report.source.as_ref() == Some(&config.common.name) => {
-                    let entries = before
-                        .remove(&name)
-                        .filter(|entries| entries.are_from(&list, &report))
-                        .unwrap_or_else(|| FollowerEntries::new(list, report, &config.deny));
-                    connected.insert(name.clone(), entries.further.clone());
-                    self.followers.insert(name, entries);
-                }
-                Some(_) if config.adopt_denials => drop(connected.insert(name, list)),
-                Some(_) => drop(connected.insert(name, Arc::default())),
-            }
-        }
-        let relayed = relayed_by_source(&config, links)
-            .unwrap_or_else(|| settings.adoption.denials.now().relayed().clone());
-        settings.adopt(&connected, relayed);
-    }
-}
-
-impl FollowerEntries {
-    fn new(list: Arc<DenyList>, report: Arc<SnapshotReport>, of_source: &DenyList) -> Self {
-        let further = DenyList {
-            file: None,
-            entries: list
-                .entries
-                .difference(&of_source.entries)
-                .cloned()
-                .collect(),
-        };
-        Self {
-            list,
-            report,
-            further: Arc::new(further),
-        }
-    }
-
-    fn are_from(&self, list: &Arc<DenyList>, report: &Arc<SnapshotReport>) -> bool {
-        Arc::ptr_eq(&self.list, list) && Arc::ptr_eq(&self.report, report)
-    }
-}
-
-/// Returns `None` while a follower must keep the entries that it has, because its source offers no snapshot. A source
-/// that starts has not met all its followers yet.
-fn relayed_by_source(config: &ProxySpec, links: &[Arc<PeerLink>]) -> Option<Arc<DenyList>> {
+/// - A follower keeps them while its source offers no snapshot, because one that starts has not met all followers yet.
+/// - A follower that has become the source keeps them until the other followers have turned to it.
+fn from_source(config: &ProxySpec, links: &[Arc<PeerLink>]) -> Option<Arc<DenyList>> {
     let Some(source) = &config.follow else {
-        return Some(Arc::default());
+        let follows_another = |link: &Arc<PeerLink>| {
+            let source = link
+                .snapshot_report()
+                .and_then(|report| report.source.clone());
+            source.is_some_and(|source| source != link.name && source != config.common.name)
+        };
+        let awaits_followers = config.serve_config.is_some() && links.iter().any(follows_another);
+        return (!awaits_followers).then(Arc::default);
     };
     let link = links.iter().find(|link| link.name == *source)?;
     // The entries precede the offer on the control stream.
     let is_offered = link.snapshot_report()?.is_offer_of(source);
-    is_offered.then(|| link.relayed_denials())
+    is_offered.then(|| link.relayed_denials().unwrap_or_default())
+}
+
+impl Peers {
+    /// Returns the entries to relay to a peer, or `None` if this proxy is neither a source nor a follower of that peer.
+    /// A source relays to each peer, because it does not know yet whether a new one follows it.
+    pub(super) fn entries_to_relay(&self, peer: &NodeName) -> Option<DenyList> {
+        let config = self.settings.config();
+        if config.serve_config.is_some() {
+            return Some(self.settings.adoption.denials.now().to_relay(peer));
+        }
+        (config.follow.as_ref() == Some(peer)).then(|| self.settings.denials.without_inherited())
+    }
 }

@@ -14,7 +14,7 @@ use mesh_proto::sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::adopter::Adopter;
+use super::adopter::adopt;
 use super::history::History;
 use crate::context::settings::ProxySettings;
 use crate::directory::peer_links::{PeerDenyList, PeerLink, PeerLinks};
@@ -79,12 +79,11 @@ impl Comparison {
     ) {
         let (mut own_changes, mut peer_changes) = (settings.changes(), links.changes());
         let mut summaries = history.summary.changes();
-        let mut adopter = Adopter::default();
         loop {
             let connected = links.all();
             let lists: Vec<_> = connected.iter().map(|link| link.deny_list()).collect();
             // This comes first, because `has_compared` promises that a list is in force.
-            adopter.adopt(&settings, &connected, &lists);
+            adopt(&settings, &connected, &lists);
             self.compare(&settings, &connected, lists, &history.summary.now());
             tokio::select! {
                 biased;

@@ -198,6 +198,7 @@ impl Peers {
         );
         let mut is_config_new = true;
         let mut lists = ListSender::after_hello(sent_digests);
+        let mut relayed_version = None;
         let mut snapshot_changes = self.snapshots.report.changes();
         let mut adopted_changes = self.settings.adoption.denials.changes();
         let mut access_changes = self.history.summary.changes();
@@ -246,11 +247,15 @@ impl Peers {
             }
             // Read first and sent later, so that the peer has the denials of the reported snapshot.
             let snapshot = self.snapshots.report.now();
-            let mut parts = lists.deny_frames(&self.settings.config().deny, &own);
-            if snapshot.is_offer_of(&own.name) {
-                let adopted = self.settings.adoption.denials.now();
-                parts.extend(lists.relayed_frames(&adopted, &link.name, &own));
+            let mut parts = Vec::new();
+            // Comparing the entries themselves would take too long for each turn of this loop.
+            let version = self.settings.config.version() + self.settings.adoption.denials.version();
+            if relayed_version.replace(version) != Some(version)
+                && let Some(entries) = self.entries_to_relay(&link.name)
+            {
+                parts = lists.relayed_frames(entries, &own);
             }
+            parts.extend(lists.deny_frames(&self.settings.config().deny, &own));
             parts.extend(lists.snapshot_frame(&snapshot, &own));
             if is_compared {
                 parts.extend(lists.access_frames(&self.history.summary.now(), &own));

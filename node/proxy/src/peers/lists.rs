@@ -1,4 +1,4 @@
-//! Sends lists to a peer, and receives those of the peer: the deny list, the entries that a source relays, and the summary
+//! Sends lists to a peer, and receives those of the peer: the deny list, the relayed deny entries, and the summary
 //! of the access rules. Each can exceed a frame, so it travels in parts on the control stream. The hello announces the
 //! deny list and the summary with a first part without lines.
 
@@ -7,8 +7,6 @@ use std::sync::Arc;
 
 use mesh_core::config::snapshot::SnapshotReport;
 use mesh_core::config::{AccessSummary, DenyEntry, DenyList};
-use mesh_core::link::denied::AdoptedDenials;
-use mesh_proto::name::NodeName;
 use mesh_proto::wire::{PeerChanged, PeerFrame, Profile};
 
 use super::Peers;
@@ -28,9 +26,7 @@ const SUMMARY_BYTES_MAX: usize = 32 << 20;
 pub(super) struct ListSender {
     /// `None` while the peer waits for the parts that the hello has announced.
     deny: Option<Arc<DenyList>>,
-    relayed: DenyList,
-    /// The adopted entries from which `relayed` was taken.
-    adopted: Option<Arc<AdoptedDenials>>,
+    relayed: Option<DenyList>,
     access: Option<Arc<AccessSummary>>,
     snapshot: Option<Arc<SnapshotReport>>,
 }
@@ -39,8 +35,7 @@ impl ListSender {
     pub(super) fn after_hello(announced: OwnDigests) -> Self {
         Self {
             deny: (!announced.has_denials()).then(Arc::default),
-            relayed: DenyList::default(),
-            adopted: None,
+            relayed: None,
             access: None,
             snapshot: (!announced.shares_config).then(Arc::default),
         }
@@ -59,28 +54,17 @@ impl ListSender {
         parts(&list.to_text(), profile, PeerChanged::with_deny_part)
     }
 
-    /// Returns the frames of the entries that a source has `adopted` from other proxies than `peer`, unless the peer
-    /// has them. Each peer gets them, because the source does not know yet whether a new one follows it.
-    pub(super) fn relayed_frames(
-        &mut self,
-        adopted: &Arc<AdoptedDenials>,
-        peer: &NodeName,
-        profile: &Profile,
-    ) -> Vec<PeerFrame> {
-        let before = self.adopted.replace(adopted.clone());
-        if before.is_some_and(|before| Arc::ptr_eq(&before, adopted)) {
+    /// Like [`Self::deny_frames`], for the entries that this proxy relays.
+    pub(super) fn relayed_frames(&mut self, list: DenyList, profile: &Profile) -> Vec<PeerFrame> {
+        if self
+            .relayed
+            .as_ref()
+            .is_some_and(|sent| sent.entries == list.entries)
+        {
             return Vec::new();
         }
-        let list = adopted.to_relay(peer);
-        if list.entries == self.relayed.entries {
-            return Vec::new();
-        }
-        self.relayed = list;
-        parts(
-            &self.relayed.to_text(),
-            profile,
-            PeerChanged::with_relayed_part,
-        )
+        let text = self.relayed.insert(list).to_text();
+        parts(&text, profile, PeerChanged::with_relayed_part)
     }
 
     /// Returns the frame of `report`, unless the peer has it.
@@ -185,7 +169,7 @@ impl Peers {
         self.links.set_deny_list(link, PeerDenyList::Complete(list));
     }
 
-    /// Like [`Self::receive_deny_part`], for the entries that a source relays.
+    /// Like [`Self::receive_deny_part`], for the entries that the peer relays.
     pub(super) fn receive_relayed_part(
         &self,
         link: &PeerLink,

@@ -23,7 +23,7 @@ async fn restore(hosts: &mut Hosts<'_>) -> Result {
     hosts.write(0, "shared/web.tokens", &tokens(&["ann", "bob"]))
 }
 
-fn write_copy(hosts: &Hosts<'_>, index: usize, file: &std::path::Path) -> Result {
+pub(super) fn write_copy(hosts: &Hosts<'_>, index: usize, file: &std::path::Path) -> Result {
     let copy = SavedSnapshot::read(file)?
         .and_then(|it| it.copy)
         .context("no copy")?;

@@ -7,7 +7,8 @@ use certs::Inspection;
 use mesh_harness::Result;
 use mesh_harness::sim::run;
 
-use super::hosts::Hosts;
+use super::hosts::{Hosts, SOURCE};
+use super::recovery::write_copy;
 use crate::mesh::support::SECOND;
 
 const ALL: &str = "ann bob alice";
@@ -31,7 +32,7 @@ fn a_denial_while_the_source_is_down_reaches_a_later_follower() -> Result {
             assert_eq!(hosts.admitted(2).await?, WITHOUT_ALICE);
             // Followers of version 0.5.0 would enforce an entry of the snapshot against proxies too.
             let snapshot = fs::read_to_string(hosts.saved(2)?)?;
-            ensure!(snapshot.contains(r#""deny":"""#), "{snapshot}");
+            ensure!(snapshot.contains(r#""deny": """#), "{snapshot}");
             assert_eq!(fs::read_to_string(hosts.path(2, "denied"))?, "");
 
             hosts.change(1, "denied", "").await?;
@@ -91,6 +92,50 @@ fn a_follower_that_has_just_died_does_not_hold_a_lifted_denial() -> Result {
             for index in [0, 1] {
                 assert_eq!(hosts.admitted(index).await?, ALL, "{index}");
             }
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn a_follower_that_returns_with_a_lifted_denial_disconnects_no_one() -> Result {
+    run(
+        "a_follower_that_returns_with_a_lifted_denial_disconnects_no_one",
+        async |world| {
+            let mut hosts = Hosts::start(world, 3).await?;
+            hosts.change(0, "denied", "agent:a-1\n").await?;
+            hosts.stop(1).await?;
+            hosts.change(0, "denied", "").await?;
+            hosts.world.run_for(120 * SECOND).await;
+
+            hosts.restart(1).await?;
+            hosts.world.run_for(20 * SECOND).await;
+            for index in [0, 2] {
+                let proxy = hosts.world.proxy(hosts.proxies[index])?;
+                let age = proxy.agent_connections()[0].since.elapsed();
+                ensure!(age > 20 * SECOND, "{index}: {age:?}");
+            }
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn a_new_source_keeps_relayed_entries_until_the_others_follow_it() -> Result {
+    run(
+        "a_new_source_keeps_relayed_entries_until_the_others_follow_it",
+        async |world| {
+            let mut hosts = Hosts::start(world, 3).await?;
+            hosts.change(1, "denied", "user:alice\n").await?;
+            hosts.stop(0).await?;
+            let saved = hosts.saved(2)?;
+            write_copy(&hosts, 2, &saved)?;
+            hosts.reconfigure(2, SOURCE).await?;
+            assert_eq!(hosts.admitted(2).await?, WITHOUT_ALICE);
+            hosts.reconfigure(1, "follow = 'proxy-3'").await?;
+            assert_eq!(hosts.admitted(2).await?, WITHOUT_ALICE);
+            hosts.change(1, "denied", "").await?;
+            assert_eq!(hosts.admitted(2).await?, ALL);
             Ok(())
         },
     )

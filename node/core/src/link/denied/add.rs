@@ -150,6 +150,17 @@ impl DenyAdditions {
         }
     }
 
+    /// Returns the entries in force that a follower does not have from its source.
+    pub fn without_inherited(&self) -> DenyList {
+        let lists = self.lists.lock();
+        let own = lists.loaded.entries.iter().chain(lists.pending.keys());
+        let further = own.filter(|entry| !lists.inherited.includes(entry));
+        DenyList {
+            file: None,
+            entries: further.cloned().collect(),
+        }
+    }
+
     /// Adds the entries of another proxy's list to the own one, for [`Self::save`] to write.
     pub fn merge(&self, list: &DenyList, enforce: impl FnOnce(Arc<DenyList>)) {
         let mut lists = self.lists.lock();

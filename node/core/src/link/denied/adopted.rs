@@ -13,22 +13,30 @@ use crate::config::DenyList;
 
 /// The entries of other proxies' deny lists that are in force at this one.
 ///
-/// They have two origins. A source, or a proxy with `proxy.adopt_denials`, takes them from the lists of its peers. A
-/// follower also gets those that its source has adopted, which are *relayed*. Only a source relays entries, and never
-/// to the peer that they came from. An entry therefore cannot circulate: it ends when the last list that has it drops it.
+/// They have two origins. A source, or a proxy with `proxy.adopt_denials`, takes them from its peers. A follower also
+/// gets those that its source has adopted. Only a source passes adopted entries on, and never to the peer that they came
+/// from. An entry therefore cannot circulate: it ends when the last list that has it drops it.
 #[derive(Debug, Default)]
 pub struct AdoptedDenials {
-    /// The last complete deny list of each peer.
-    by_peer: SortedMap<NodeName, Arc<DenyList>>,
-    /// What the source of this follower has relayed.
-    relayed: Arc<DenyList>,
+    by_peer: SortedMap<NodeName, AdoptedList>,
+    /// What the source of this follower has passed on.
+    of_source: Arc<DenyList>,
     /// The entries of all of them, so that a check does not take longer with more peers.
     merged: DenyList,
 }
 
+/// The entries that a proxy has adopted from the last complete list of one peer.
+#[derive(Debug, Clone)]
+pub struct AdoptedList {
+    pub list: Arc<DenyList>,
+    /// Whether a source passes them on to its followers.
+    pub may_relay: bool,
+}
+
 impl AdoptedDenials {
-    pub fn new(by_peer: SortedMap<NodeName, Arc<DenyList>>, relayed: Arc<DenyList>) -> Self {
-        let mut lists: Vec<_> = by_peer.values().chain([&relayed]).collect();
+    pub fn new(by_peer: SortedMap<NodeName, AdoptedList>, of_source: Arc<DenyList>) -> Self {
+        let of_peers = by_peer.values().map(|adopted| &adopted.list);
+        let mut lists: Vec<_> = of_peers.chain([&of_source]).collect();
         // Most peers share one list.
         lists.dedup_by(|a, b| Arc::ptr_eq(a, b));
         let entries = lists.into_iter().flat_map(|list| &list.entries);
@@ -38,24 +46,29 @@ impl AdoptedDenials {
         };
         Self {
             by_peer,
-            relayed,
+            of_source,
             merged,
         }
     }
 
-    pub fn by_peer(&self) -> &SortedMap<NodeName, Arc<DenyList>> {
+    pub fn by_peer(&self) -> &SortedMap<NodeName, AdoptedList> {
         &self.by_peer
     }
 
-    pub fn relayed(&self) -> &Arc<DenyList> {
-        &self.relayed
+    pub fn of_source(&self) -> &Arc<DenyList> {
+        &self.of_source
     }
 
-    /// Returns the entries that a source relays to `follower`: those that it has from any other peer.
+    /// Returns the entries that a source passes on to `follower`: those that it has from any other peer.
     pub fn to_relay(&self, follower: &NodeName) -> DenyList {
-        let others = || self.by_peer.iter().filter(|(peer, _)| *peer != follower);
+        let others: Vec<&DenyList> = self
+            .by_peer
+            .iter()
+            .filter(|(peer, adopted)| *peer != follower && adopted.may_relay)
+            .map(|(_, adopted)| &*adopted.list)
+            .collect();
         let mut entries = self.merged.entries.clone();
-        entries.retain(|entry| others().any(|(_, list)| list.entries.contains(entry)));
+        entries.retain(|entry| others.iter().any(|list| list.entries.contains(entry)));
         DenyList {
             file: None,
             entries,
@@ -111,7 +124,11 @@ impl AdoptedDenials {
 
     /// Returns the reason for refusing a subject that `merged` denies. It names the first peer whose list `denies` it.
     fn reason(&self, own: &NodeName, subject: &str, denies: impl Fn(&DenyList) -> bool) -> String {
-        match self.by_peer.iter().find(|(_, list)| denies(list)) {
+        match self
+            .by_peer
+            .iter()
+            .find(|(_, adopted)| denies(&adopted.list))
+        {
             Some((peer, _)) => format!(
                 "{subject} is denied by {own} (tls.deny of its peer {peer}, through proxy.adopt_denials or proxy.serve_config)"
             ),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mesh_core::api::admin_api::DenyMatches;
 use mesh_core::config::DenyList;
-use mesh_core::link::denied::AdoptedDenials;
+use mesh_core::link::denied::{AdoptedDenials, AdoptedList};
 use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
 use mesh_proto::sorted::SortedMap;
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 const REJECTED_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The deny lists of peers, by their names.
-pub(crate) type PeerLists = SortedMap<NodeName, Arc<DenyList>>;
+pub(crate) type PeerLists = SortedMap<NodeName, AdoptedList>;
 
 /// The adopted entries of a proxy. They are not part of its config, so that it never stores them, and never
 /// sends them as its own.
@@ -60,9 +60,9 @@ impl Adoption {
         self.learned.cancel();
     }
 
-    /// Replaces the lists of the `connected` peers, or forgets all lists for `None`. Also replaces the entries that the
-    /// source has `relayed`. Returns whether the adopted entries have changed. Only one task may call it.
-    pub(super) fn update(&self, connected: Option<&PeerLists>, relayed: Arc<DenyList>) -> bool {
+    /// Replaces the lists of the `connected` peers, or forgets all lists for `None`. Also replaces the entries that a
+    /// follower has `from_source`. Returns whether the adopted entries have changed. Only one task may call it.
+    pub(super) fn update(&self, connected: Option<&PeerLists>, from_source: Arc<DenyList>) -> bool {
         let before = self.denials.now();
         let mut lists = PeerLists::new();
         if let Some(connected) = connected {
@@ -72,18 +72,18 @@ impl Adoption {
                 .filter(|(peer, _)| !connected.contains_key(*peer));
             let all = connected.iter().chain(absent);
             let all = all
-                .filter(|(_, list)| !list.entries.is_empty())
+                .filter(|(_, adopted)| !adopted.list.entries.is_empty())
                 .take(MEMBERS_MAX);
             lists.extend(all.map(|(peer, list)| (peer.clone(), list.clone())));
         }
         let mut pairs = lists.iter().zip(before.by_peer());
         if lists.len() == before.by_peer().len()
-            && pairs.all(|(a, b)| a.0 == b.0 && Arc::ptr_eq(a.1, b.1))
-            && is_same_list(&relayed, before.relayed())
+            && pairs.all(|(new, old)| new.0 == old.0 && is_same(new.1, old.1))
+            && is_same_list(&from_source, before.of_source())
         {
             return false;
         }
-        let after = AdoptedDenials::new(lists, relayed);
+        let after = AdoptedDenials::new(lists, from_source);
         let (old, new) = (&before.merged().entries, &after.merged().entries);
         let (added, removed) = (new.difference(old).count(), old.difference(new).count());
         let is_changed = added + removed > 0;
@@ -114,6 +114,10 @@ impl Adoption {
             .filter(|(at, _)| at.elapsed() < REJECTED_AGE_MAX);
         recent.map(|(_, certificate)| certificate.clone()).collect()
     }
+}
+
+fn is_same(one: &AdoptedList, other: &AdoptedList) -> bool {
+    one.may_relay == other.may_relay && is_same_list(&one.list, &other.list)
 }
 
 fn is_same_list(one: &Arc<DenyList>, other: &Arc<DenyList>) -> bool {

@@ -38,7 +38,8 @@ impl Snapshots {
 
     /// Whether the entries that the source has relayed are in force. Another task adopts them.
     fn has_adopted_relayed(&self, source: &PeerLink) -> bool {
-        self.settings.adoption.denials.now().relayed().entries == source.relayed_denials().entries
+        let relayed = source.relayed_denials().unwrap_or_default();
+        self.settings.adoption.denials.now().of_source().entries == relayed.entries
     }
 
     pub(super) fn end_following(&self, state: &mut State) {

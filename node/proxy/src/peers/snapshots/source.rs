@@ -13,6 +13,7 @@ use mesh_proto::wire::MEMBERS_MAX;
 
 use super::{LOG_TARGET, Reports, Snapshots, State};
 use crate::context::lifecycle::Closure;
+use crate::peers::adopter::from_follower;
 
 pub(super) const NO_SOURCE: &str =
     "this proxy is no source: run the command at the one with proxy.serve_config";
@@ -112,15 +113,16 @@ impl Snapshots {
 
     /// Whether the denials of a follower are in force here. Another task adopts them.
     fn has_adopted(&self, peer: &NodeName) -> bool {
-        let (config, adopted) = (self.settings.config(), self.settings.adoption.denials.now());
-        let list = self
-            .links
-            .best(peer)
-            .and_then(|link| link.deny_list().complete());
-        list.is_some_and(|list| {
-            let mut further = list.entries.difference(&config.deny.entries);
-            further.all(|it| it.names_proxy() || adopted.merged().includes(it))
-        })
+        let Some(link) = self.links.best(peer) else {
+            return false;
+        };
+        let Some(list) = link.deny_list().complete() else {
+            return false;
+        };
+        let further = from_follower(&self.settings.config(), &link, &list).list;
+        let adopted = self.settings.adoption.denials.now();
+        let mut entries = further.entries.iter();
+        entries.all(|entry| entry.names_proxy() || adopted.merged().includes(entry))
     }
 
     /// A former follower continues the lineage of its copy, and keeps the denials of its former source.
