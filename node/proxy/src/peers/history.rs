@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::{Identity, Kind};
-use mesh_core::config::{AccessSummary, DenyEntry};
+use mesh_core::config::AccessSummary;
 use mesh_core::link::history::{PastPeer, ProxyHistory};
 use mesh_io::changes::Changes;
 use mesh_io::live::Live;
@@ -120,17 +119,11 @@ impl History {
                 name: profile.name.clone(),
             }
         }));
-        let (config, mut known) = (settings.config(), self.known.lock());
+        let mut known = self.known.lock();
         known.record_peers(current);
-        // A denied proxy cannot return.
-        known.peers.retain(|peer| {
-            let (cluster, name) = (settings.cluster.clone(), peer.name.clone());
-            !config.deny.includes(&DenyEntry::Identity(Identity {
-                cluster,
-                kind: Kind::Proxy,
-                name,
-            }))
-        });
+        known
+            .peers
+            .retain(|peer| !settings.denies_proxy(&peer.name));
         if known.peers != before {
             self.changes.notify();
         }

@@ -18,11 +18,14 @@ use crate::context::member_state::is_active;
 use crate::router::DialEntry;
 
 impl Observer {
-    /// The nodes that need a new entry. A proxy that is down for this one may still serve clients.
+    /// The nodes that need a new entry. A proxy that is down for this one may still serve clients. One whose name
+    /// is denied is left out, because its host may be stolen and must get neither an entry nor a file.
     pub fn deny_scope(&self) -> DenyScope {
         let signer = self.settings.config().renewal.signer.clone();
         let members = self.mesh.members().into_iter();
-        let members = members.filter(|member| member.state != MemberState::Left);
+        let members = members.filter(|member| {
+            member.state != MemberState::Left && !self.settings.denies_proxy(&member.profile.name)
+        });
         let proxies = BTreeMap::from_iter(
             members.map(|it| (it.profile.name.to_string(), it.profile.addresses.clone())),
         );

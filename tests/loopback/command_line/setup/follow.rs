@@ -224,6 +224,19 @@ async fn passwords_and_users_are_removed_beside_a_typo() -> Result {
 }
 
 #[tokio::test]
+async fn a_revoked_follower_is_offered_no_copy_of_the_passwords() -> Result {
+    let (hosts, [mut first, _second], _) = Hosts::running().await?;
+    fs::write(
+        hosts.path("first/state/proxy-1/denied.txt"),
+        "proxy:proxy-2\n",
+    )?;
+    first.wait_for_log("disconnected from a peer")?;
+    let output = hosts.change("password app.localhost carol", 0, "password: ")?;
+    ensure!(!output.contains("proxy-2"), "{output}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_rejection_fails_the_change_and_the_promotion_but_passwords_still_go() -> Result {
     let (hosts, [first, _second], bob) = Hosts::running().await?;
     // The source takes the port of this host first.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use http::Method;
 use mesh_core::api::admin_api::{
-    DenyMatches, DenyQuery, DetailedExplanation, ExplainRequest, Peer, ProblemKind, SiteList,
-    SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
+    DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, Peer, ProblemKind,
+    SiteList, SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
 };
 use mesh_core::config::CommonSpec;
 use mesh_io::clock::WallClock;
@@ -180,8 +180,13 @@ impl Running {
                 findings.push(Finding::warning("config", problem.what, problem.remedy));
             }
         }
+        // A revoked proxy is down too, and must stay so.
+        let scope = self.client.get::<DenyScope>("/api/v1/deny").await.ok();
         for peer in self.peers().await {
-            if matches!(&*peer.state, "suspect" | "down") {
+            let is_expected = scope
+                .as_ref()
+                .is_none_or(|scope| scope.proxies.contains_key(&peer.name));
+            if is_expected && matches!(&*peer.state, "suspect" | "down") {
                 findings.push(Finding::warning(
                     "peers",
                     format!("the proxy {} is {}", peer.name, peer.state),

@@ -11,7 +11,7 @@ use utoipa::{IntoParams, ToSchema};
 pub struct DenyScope {
     /// The name of this node.
     pub node: String,
-    /// The other proxies that have not left the cluster, with their advertised addresses. Empty at an agent.
+    /// The other proxies that have not left the cluster and are not denied, with their advertised addresses. Empty at an agent.
     pub proxies: BTreeMap<String, Vec<String>>,
     /// The proxies that have stopped or have long been down, and are neither denied nor forgotten, with their addresses for peers.
     #[serde(default)]
