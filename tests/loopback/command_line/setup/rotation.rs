@@ -15,12 +15,12 @@ const MANUAL: &str = include_str!("../../../../docs/reference/certificates.md");
 const MISMATCH: &str = "the cluster does not use the CA in";
 const NEW_CA: &str = "certs init --cluster example.com --dir new";
 
-/// Runs the manual's commands for a round, with the signer's directory of `--dir first`.
-fn run_round(dir: &Path, round: u8) -> Result {
-    let block = MANUAL.split(&format!("# Round {round}\n")).nth(1);
+/// Runs the manual's commands below a comment, with the signer's directory of `--dir first`.
+fn run_block(dir: &Path, comment: &str) -> Result {
+    let block = MANUAL.split(&format!("# {comment}\n")).nth(1);
     let (script, _) = block
         .and_then(|rest| rest.split_once("```"))
-        .context("no such round")?;
+        .context("no such block")?;
     let script = script.replace("/var/lib/mesh-signer", "first/signer");
     checked(
         &Command::new("sh")
@@ -40,8 +40,9 @@ fn each_round_of_the_manual_issues_files_that_the_proxy_accepts() -> Result {
     expect(dir, &first_host, 0, "wrote")?;
     expect(dir, NEW_CA, 0, "wrote")?;
     let key = fs::read(dir.join("new/ca.key"))?;
+    run_block(dir, "Once, before the first round")?;
     for round in 1..=3 {
-        run_round(dir, round)?;
+        run_block(dir, &format!("Round {round}"))?;
         let output = expect(dir, &format!("{first_host} --replace"), 0, "")?;
         assert_eq!(
             output.matches("\nreplaced ").count() + usize::from(output.starts_with("replaced ")),
@@ -55,6 +56,12 @@ fn each_round_of_the_manual_issues_files_that_the_proxy_accepts() -> Result {
             "wrote",
         )?;
     }
+    // Without the directory `new`, a round fails, and must not empty the files.
+    let ca = fs::read(dir.join("first/signer/ca.pem"))?;
+    for round in 1..=3 {
+        ensure!(run_block(dir, &format!("Round {round}")).is_err());
+    }
+    ensure!(fs::read(dir.join("first/signer/ca.pem"))? == ca);
     ensure!(fs::read(dir.join("first/signer/ca.key"))? == key);
 
     let mut proxy = Process::start(dir, &["--config", "first/proxy-1.toml"])?;
