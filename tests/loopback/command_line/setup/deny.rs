@@ -60,7 +60,7 @@ fn the_printed_step_makes_a_running_agent_leave_the_revoked_proxy() -> Result {
     agent.wait_for_log("rejected the proxy at")?;
     // The agent applies its list beside a typo.
     let config = fs::read_to_string(dir.join(CONFIG))?;
-    fs::write(dir.join(CONFIG), format!("typo = 1\n{config}"))?;
+    fs::write(dir.join(CONFIG), format!("{config}[admin\n"))?;
     expect(
         dir,
         "setup deny proxy:proxy-2 --dir agent",

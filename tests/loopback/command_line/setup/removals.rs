@@ -247,6 +247,35 @@ fn a_removal_beside_a_typo_is_written_and_says_what_stays_in_force() -> Result {
 }
 
 #[test]
+fn a_removal_keeps_the_passwords_that_a_file_with_a_typo_uses() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    set_up_proxy(dir)?;
+    let shared = dir.join("first/shared");
+    for name in ["a", "b"] {
+        let line = format!(
+            "setup site {name}.localhost --agent a1 --target service:web --password bob --dir first"
+        );
+        expect(dir, &line, 0, "wrote")?;
+    }
+    fs::write(
+        shared.join("own.toml"),
+        "[[site]\nauth.tokens_file = 'site-a.localhost.tokens'\n",
+    )?;
+    for (name, is_kept) in [("a", true), ("b", false)] {
+        let line = format!("setup site {name}.localhost --remove --dir first");
+        expect(dir, &line, 1, "stays in force")?;
+        assert_eq!(
+            shared
+                .join(format!("site-{name}.localhost.tokens"))
+                .exists(),
+            is_kept
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn an_old_copy_of_the_shared_files_names_the_access_that_returns() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();

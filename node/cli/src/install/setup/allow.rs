@@ -13,7 +13,7 @@ use mesh_proto::target::{IpProtocol, Target};
 pub(super) use self::config::{AgentConfig, with_additions};
 pub(super) use self::entries::{Entry, ServiceEntry};
 use super::execute::execute;
-use super::node::{ChangeArgs, begin_agent_change, no_node, not_toml, stage};
+use super::node::{ChangeArgs, begin_agent_change, no_node, not_toml, stage, stays_in_force};
 use super::plan::{Content, read};
 use super::verify::Check;
 use super::{load, sources};
@@ -37,7 +37,14 @@ pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
     let options = &args.change.host;
     let (host, mut plan) = begin_agent_change(&args.change)?;
     let path = plan.config.clone();
-    let mut config = AgentConfig::parse(&read(&path)?).ok_or_else(|| not_toml(&path))?;
+    let subject = format!("the rule for {}", args.targets.join(", "));
+    let mut config = AgentConfig::parse(&read(&path)?).ok_or_else(|| {
+        if args.change.remove {
+            stays_in_force(&subject, &path)
+        } else {
+            not_toml(&path)
+        }
+    })?;
     let targets = Vec::from_iter(given.iter().map(|entry| {
         let service = config.service_named(entry).filter(|_| args.change.remove);
         service.map_or_else(|| entry.clone(), Entry::Service)
@@ -59,7 +66,7 @@ pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
     let staged = match stage(&mut plan, &path, &text) {
         Err(_) if args.change.remove && was_invalid() => {
             plan.file(path, &text, Content::Changed, host.config_owner);
-            plan.mark_as_removal(&format!("the rule for {}", args.targets.join(", ")));
+            plan.mark_as_removal(&subject);
             return execute(plan, &host, options);
         }
         staged => staged?,

@@ -8,7 +8,7 @@ use mesh_proto::name::{Cluster, NodeName};
 
 use super::allow::AgentConfig;
 use super::execute::execute;
-use super::node::{ChangeArgs, begin_agent_change, no_node, not_toml};
+use super::node::{ChangeArgs, begin_agent_change, no_node, stays_in_force};
 use super::plan::{Content, read, read_if_present};
 use super::stand_ins::StandIns;
 use super::verify::Check;
@@ -27,8 +27,8 @@ pub(super) struct DenyArgs {
 pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
     let (host, mut plan) = begin_agent_change(&args.change)?;
     let main_file = plan.config.clone();
-    let mut config = AgentConfig::parse(&read(&main_file)?).ok_or_else(|| not_toml(&main_file))?;
     // An agent reads its deny list again even while its config has errors.
+    let config = AgentConfig::parse(&read(&main_file)?);
     let installed = StandIns::find(&main_file, None).load(&main_file)?;
     let RoleSpec::Agent(spec) = installed.settings.0.into_role() else {
         return Err(no_node(&host, "agent"));
@@ -41,7 +41,8 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
 
     // A config whose list is missing does not load with that key.
     let named = config
-        .deny_list()
+        .as_ref()
+        .and_then(AgentConfig::deny_list)
         .map(|file| main_file.with_file_name(file));
     let existing = spec.deny.file.clone().or(named);
     let node = node_of(&main_file).unwrap_or_else(|| spec.common.name.clone());
@@ -67,13 +68,21 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
         with_line(old, &line)
     };
     plan.file(list.clone(), &new, Content::Changed, host.state_owner);
+    let subject = format!("the access of {line}");
     if existing.is_some() {
+        if !list.exists() {
+            plan.notices.push(format!(
+                "{} is missing, so the proxies that it has denied are accepted again: repeat this command for each",
+                list.display()
+            ));
+        }
         plan.while_invalid = Some(Finding::warning(
             "config",
             "the config is invalid, so the agent applies only its deny list",
             "correct the errors above",
         ));
     } else {
+        let mut config = config.ok_or_else(|| stays_in_force(&subject, &main_file))?;
         plan.dirs.push((host.state_dir(&node), host.state_owner));
         config.set_deny_list(&list.to_string_lossy());
         plan.file(
@@ -82,7 +91,7 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
             Content::Changed,
             host.config_owner,
         );
-        plan.mark_as_removal(&format!("the access of {line}"));
+        plan.mark_as_removal(&subject);
     }
     plan.checks.push(Check::Denies(line));
     execute(plan, &host, &args.change.host)

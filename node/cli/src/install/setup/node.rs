@@ -342,6 +342,14 @@ pub(super) fn not_toml(path: &Path) -> CliError {
     ))
 }
 
+/// The error of a removal that would have to edit a file which is not TOML.
+pub(super) fn stays_in_force(subject: &str, path: &Path) -> CliError {
+    usage(format!(
+        "{subject} stays in force, because {}",
+        not_toml(path)
+    ))
+}
+
 /// Returns the text of a grant of `dial`. Without targets, it covers all.
 pub(super) fn grant(who: &str, agents: &[impl AsRef<str>], targets: &[impl AsRef<str>]) -> String {
     fn list(items: &[impl AsRef<str>]) -> toml::Value {

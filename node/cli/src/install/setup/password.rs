@@ -340,11 +340,11 @@ impl Passwords {
 
     /// The file stays if another site of the `staged` config uses it.
     pub(super) fn plan_removal(self, plan: &mut Plan, staged: &Resolved) {
-        if !staged
+        let is_used = staged
             .files
             .iter()
-            .any(|file| is_same_place(file, &self.path))
-        {
+            .any(|file| is_same_place(file, &self.path));
+        if !is_used && !plan.stand_ins.may_hide(&self.file_name()) {
             plan.remove(self.path, Content::ChangedSecret);
         }
     }

@@ -43,6 +43,12 @@ impl StandIns {
             .map(|(file, text)| (file.as_path(), text.as_str()))
     }
 
+    /// Whether a file with errors has this text, and so may use a file that the valid part does not.
+    pub(super) fn may_hide(&self, text: &str) -> bool {
+        let mut files = self.0.keys();
+        files.any(|file| read(file).is_ok_and(|content| content.contains(text)))
+    }
+
     /// Loads the installed config with these texts.
     pub(super) fn load(&self, config: &Path) -> Result<Resolved, CliError> {
         load(&sources(config), &ConfigFiles::of_texts(self.texts()))

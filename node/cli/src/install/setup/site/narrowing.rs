@@ -53,10 +53,13 @@ fn step(plan: &Plan, host: &Host, place: &Place) -> Option<String> {
     }
     let targets = written.safe_targets(plan, path);
     let (advice, options) = if targets.is_empty() {
-        (
-            "remove its grant, which has no target that is safe to keep",
-            "--remove".to_owned(),
-        )
+        let advice = if who.starts_with("user:") {
+            "remove the user, whose grant has no target that is safe to keep. That also revokes the user's certificates; \
+             to keep them, give the command --agent, another --target and --replace instead"
+        } else {
+            "remove its grant, which has no target that is safe to keep"
+        };
+        (advice, "--remove".to_owned())
     } else {
         let agents = shell_word(written.agents.join(","));
         let targets = shell_word(targets.join(","));
