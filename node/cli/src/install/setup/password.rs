@@ -198,7 +198,7 @@ impl Passwords {
     }
 
     /// Plans only this file, because a running proxy applies removals from it even while its config is invalid.
-    /// `delayed` says what it does not apply then.
+    /// `delayed` describes the changes that it does not apply then.
     fn plan_withdrawal(&self, plan: &mut Plan, host: &Host, delayed: &str) {
         if let Some(text) = &self.text {
             plan.file(

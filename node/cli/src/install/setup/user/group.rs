@@ -23,7 +23,7 @@ pub(super) fn run(args: &UserArgs, group: &UserGroup, host: &Host) -> Result<(),
     let (proxy, mut plan) =
         Proxy::require(host, change.name.as_ref(), &file_name(group), change.remove)?;
     let who = format!("group:{group}");
-    // The checks need a user, who stands for any member.
+    // The checks need a user, so this one represents any member.
     let member = Principal::User(format!("{PERSON_PREFIX}member").parse().map_err(failed)?);
     let attributes = UserAttributes::new(vec![group.clone()], true);
     if !proxy
