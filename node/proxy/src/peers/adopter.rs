@@ -24,8 +24,8 @@ use crate::directory::peer_links::{PeerDenyList, PeerLink};
 pub(super) fn adopt(settings: &ProxySettings, links: &[Arc<PeerLink>], lists: &[PeerDenyList]) {
     let config = settings.config();
     // This comes first, so that a new source has the entries of each follower for which it drops these.
-    let from_source = from_source(&config, links)
-        .unwrap_or_else(|| settings.adoption.denials.now().of_source().clone());
+    let before = settings.adoption.denials.now().of_source().clone();
+    let from_source = from_source(&config, links, &before).unwrap_or(before);
     let mut connected = PeerLists::new();
     for (link, list) in links.iter().zip(lists) {
         let adopted = list
@@ -67,11 +67,15 @@ pub(super) fn from_follower(config: &ProxySpec, link: &PeerLink, list: &DenyList
     }
 }
 
-/// Returns what the source has relayed, or `None` while this proxy must keep the entries that it has:
+/// Returns what the source has relayed, or `None` while this proxy must keep the entries that it had `before`:
 ///
 /// - A follower keeps them while its source offers no snapshot, because one that starts has not met all followers yet.
 /// - A follower that has become the source keeps them until the other followers have turned to it.
-fn from_source(config: &ProxySpec, links: &[Arc<PeerLink>]) -> Option<Arc<DenyList>> {
+fn from_source(
+    config: &ProxySpec,
+    links: &[Arc<PeerLink>],
+    before: &DenyList,
+) -> Option<Arc<DenyList>> {
     let Some(source) = &config.follow else {
         let follows_another = |link: &Arc<PeerLink>| {
             let source = link
@@ -84,8 +88,16 @@ fn from_source(config: &ProxySpec, links: &[Arc<PeerLink>]) -> Option<Arc<DenyLi
     };
     let link = links.iter().find(|link| link.name == *source)?;
     // The entries precede the offer on the control stream.
-    let is_offered = link.snapshot_report()?.is_offer_of(source);
-    is_offered.then(|| link.relayed_denials().unwrap_or_default())
+    if !link.snapshot_report()?.is_offer_of(source) {
+        return None;
+    }
+    let mut relayed = link.relayed_denials().unwrap_or_default();
+    // A source stops relaying an entry when it has that entry itself, but its snapshot arrives later.
+    let listed = link.deny_list().complete()?;
+    for entry in before.entries.iter().filter(|entry| listed.includes(entry)) {
+        Arc::make_mut(&mut relayed).entries.insert(entry.clone());
+    }
+    Some(relayed)
 }
 
 impl Peers {

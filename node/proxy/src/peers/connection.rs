@@ -247,15 +247,17 @@ impl Peers {
             }
             // Read first and sent later, so that the peer has the denials of the reported snapshot.
             let snapshot = self.snapshots.report.now();
-            let mut parts = Vec::new();
             // Comparing the entries themselves would take too long for each turn of this loop.
             let version = self.settings.config.version() + self.settings.adoption.denials.version();
-            if relayed_version.replace(version) != Some(version)
-                && let Some(entries) = self.entries_to_relay(&link.name)
-            {
-                parts = lists.relayed_frames(entries, &own);
+            let may_differ = relayed_version.replace(version) != Some(version);
+            // Also read first and sent later, so that the peer has the deny list to which an entry may have moved.
+            let relayed = may_differ
+                .then(|| self.entries_to_relay(&link.name))
+                .flatten();
+            let mut parts = lists.deny_frames(&self.settings.config().deny, &own);
+            if let Some(entries) = relayed {
+                parts.extend(lists.relayed_frames(entries, &own));
             }
-            parts.extend(lists.deny_frames(&self.settings.config().deny, &own));
             parts.extend(lists.snapshot_frame(&snapshot, &own));
             if is_compared {
                 parts.extend(lists.access_frames(&self.history.summary.now(), &own));

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::ensure;
 use certs::Inspection;
 use mesh_harness::Result;
-use mesh_harness::sim::run;
+use mesh_harness::sim::{Link, run};
 
 use super::hosts::{Hosts, SOURCE};
 use super::recovery::write_copy;
@@ -58,6 +58,33 @@ fn a_follower_keeps_a_relayed_entry_until_its_source_offers_another_list() -> Re
             ensure!(hosts.shared(2)?.peers.contains_key("proxy-1"));
             assert_eq!(hosts.admitted(2).await?, WITHOUT_ALICE);
             Ok(())
+        },
+    )
+}
+
+#[test]
+fn an_entry_that_is_added_at_the_source_applies_without_a_gap() -> Result {
+    run(
+        "an_entry_that_is_added_at_the_source_applies_without_a_gap",
+        async |world| {
+            let hosts = Hosts::start(world, 3).await?;
+            let latency = 2 * SECOND / 5;
+            hosts
+                .world
+                .net()
+                .set_path(hosts.proxies[0], hosts.proxies[2], Link::latency(latency));
+            hosts.change(1, "denied", "user:alice\n").await?;
+            hosts.world.run_for(60 * SECOND).await;
+
+            hosts.write(0, "denied", "user:alice\n")?;
+            hosts.reload(0)?;
+            // The source has stopped relaying the entry, and its snapshot needs a further round trip.
+            hosts.world.run_for(latency).await;
+            assert_eq!(hosts.admitted(2).await?, WITHOUT_ALICE);
+
+            hosts.change(1, "denied", "").await?;
+            hosts.change(0, "denied", "").await?;
+            hosts.all_admit(ALL).await
         },
     )
 }

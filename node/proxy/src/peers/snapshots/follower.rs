@@ -39,7 +39,8 @@ impl Snapshots {
     /// Whether the entries that the source has relayed are in force. Another task adopts them.
     fn has_adopted_relayed(&self, source: &PeerLink) -> bool {
         let relayed = source.relayed_denials().unwrap_or_default();
-        self.settings.adoption.denials.now().of_source().entries == relayed.entries
+        let adopted = self.settings.adoption.denials.now();
+        relayed.entries.is_subset(&adopted.of_source().entries)
     }
 
     pub(super) fn end_following(&self, state: &mut State) {
