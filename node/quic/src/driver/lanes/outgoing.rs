@@ -20,7 +20,7 @@ pub(in crate::driver) struct OutgoingLanes {
     writers: PerStream<LaneWriter>,
     /// The stream of each lane.
     streams: PerStream<StreamId>,
-    /// Streams with a full window and an unused permit, with their offsets. The first has waited longest.
+    /// Streams with a full window and an unused permit, with their offsets.
     full: VecDeque<(StreamId, u64)>,
 }
 
@@ -31,6 +31,8 @@ struct LaneWriter {
     permitted: u64,
     permitted_at: Instant,
     opened: u64,
+    /// When the last lane was opened.
+    opened_at: Option<Instant>,
     /// The offset of the last lane.
     last_offset: Option<u64>,
     /// The lanes that have not arrived completely. The last one takes further bytes.
@@ -77,6 +79,7 @@ impl OutgoingLanes {
                 permitted: lanes,
                 permitted_at: now,
                 opened: 0,
+                opened_at: None,
                 last_offset: None,
                 unacknowledged: Vec::new(),
                 is_finished: false,
@@ -118,13 +121,24 @@ impl OutgoingLanes {
         !self.full.is_empty()
     }
 
-    /// Opens a lane for the stream that has waited longest, and returns that stream.
+    /// Removes the request of the stream that has been without a new lane for the longest time.
+    ///
+    /// The order of the requests would be unfair. A stream that has only its own window writes whenever that moves, and
+    /// so renews its request many times while a stream with lanes keeps its place.
+    fn take_request(&mut self) -> Option<(StreamId, u64)> {
+        let opened_at = |stream| self.writers.get(stream)?.opened_at;
+        let requests = self.full.iter().enumerate();
+        let (index, _) = requests.min_by_key(|(_, (stream, _))| opened_at(stream))?;
+        self.full.remove(index)
+    }
+
+    /// Opens a lane for the stream whose turn it is, and returns that stream.
     pub(in crate::driver) fn open(
         &mut self,
         proto: &mut Connection,
         now: Instant,
     ) -> Option<StreamId> {
-        while let Some((stream, offset)) = self.full.pop_front() {
+        while let Some((stream, offset)) = self.take_request() {
             let writer = self.writers.get_mut(&stream);
             let Some(writer) = writer.filter(|writer| writer.may_open(now)) else {
                 continue;
@@ -139,6 +153,7 @@ impl OutgoingLanes {
                 let _ = proto.send_stream(*previous).finish();
             }
             writer.opened += 1;
+            writer.opened_at = Some(now);
             writer.last_offset = Some(offset);
             writer.unacknowledged.push(lane);
             self.streams.insert(lane, stream);
