@@ -97,6 +97,13 @@ pub(super) fn set_yielding(controller: &dyn Controller, small_writes: u8) {
     }
 }
 
+/// Sets whether the peer sends bulk data, behind which its acknowledgements wait.
+pub(super) fn set_peer_sending(controller: &dyn Controller, is_sending: bool) {
+    if let Some(signals) = signals(controller) {
+        signals.is_peer_sending.store(is_sending, Ordering::Relaxed);
+    }
+}
+
 /// Returns how many ACK frames have acknowledged new packets, or `None` for [`Unlimited`].
 pub(super) fn acknowledgements(controller: &dyn Controller) -> Option<u64> {
     signals(controller).map(|signals| signals.acknowledgements.load(Ordering::Relaxed))
@@ -134,9 +141,10 @@ pub(super) fn link_quality(controller: &dyn Controller, now: Instant) -> LinkQua
 }
 
 /// What the driver and a controller report to each other. quinn-proto gives access only to clones, which share this.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Signals {
     is_lifted: AtomicBool,
+    is_peer_sending: AtomicBool,
     small_writes: AtomicU8,
     acknowledgements: AtomicU64,
     /// The bytes in flight at the last ACK frame, and all that were sent since.
@@ -197,10 +205,11 @@ struct GovernorConfig {
 
 impl ControllerFactory for GovernorConfig {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
+        let signals = Arc::<Signals>::default();
         let inner: Box<dyn Controller> = if self.is_cubic {
             Arc::new(CubicConfig::default()).build(now, current_mtu)
         } else {
-            Box::new(Bbr::new(now, current_mtu.into()))
+            Box::new(Bbr::new(now, current_mtu.into(), signals.clone()))
         };
         Box::new(Governor {
             inner,
@@ -209,7 +218,7 @@ impl ControllerFactory for GovernorConfig {
             is_cubic: self.is_cubic,
             rate: DeliveryRate::new(now),
             quality: QualityMeter::new(now),
-            signals: Arc::default(),
+            signals,
         })
     }
 }

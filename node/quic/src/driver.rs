@@ -30,6 +30,7 @@ mod flows;
 mod lanes;
 mod order;
 mod pacer;
+mod peer_load;
 mod queue;
 mod recv;
 mod room;

@@ -23,6 +23,8 @@ mod path;
 mod round;
 
 use std::any::Any;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quinn::congestion::{Controller, ControllerMetrics};
@@ -31,6 +33,7 @@ use quinn_proto::RttEstimator;
 use self::ceiling::Ceiling;
 use self::path::PathModel;
 use self::round::{Ack, Round};
+use super::Signals;
 
 /// RFC 9002, section 7.2.
 const INITIAL_WINDOW_BYTES: u64 = 14_720;
@@ -102,8 +105,9 @@ const OUTDATED_AFTER: Duration = Duration::from_millis(800);
 const OUTDATED_AFTER_RTTS: u32 = 3;
 
 /// The controller. All sizes are in bytes.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct Bbr {
+    signals: Arc<Signals>,
     mtu: f64,
     /// The window, and what it would be without a drain.
     window: u64,
@@ -157,8 +161,9 @@ impl Search {
 }
 
 impl Bbr {
-    pub(super) fn new(now: Instant, mtu: f64) -> Self {
+    pub(super) fn new(now: Instant, mtu: f64, signals: Arc<Signals>) -> Self {
         Self {
+            signals,
             mtu,
             window: INITIAL_WINDOW_BYTES,
             full_window: INITIAL_WINDOW_BYTES as f64,
@@ -374,6 +379,11 @@ impl Bbr {
         if self.is_noisy() {
             // With room for a probe, or the rate could not rise.
             self.ceiling.raise_to(PROBING_GAIN * self.capacity());
+            // The queue may be that of the peer's data. A lower window would not shorten it, and would lower the rate,
+            // and with that the next ceiling.
+            if self.signals.is_peer_sending.load(Ordering::Relaxed) {
+                self.ceiling.raise_to(self.steady_window());
+            }
         }
         if is_heavy || is_marked || has_overflowed {
             (self.backed_off_at, self.calm_rounds) = (now, 0);
@@ -451,7 +461,7 @@ impl Controller for Bbr {
     ) {
         if is_persistent_congestion {
             // After an outage, it may be another path.
-            *self = Self::new(now, self.mtu);
+            *self = Self::new(now, self.mtu, self.signals.clone());
         } else if sent >= self.backed_off_at {
             self.round.lost += lost_bytes;
             self.round.is_marked |= lost_bytes == 0;
@@ -471,7 +481,7 @@ impl Controller for Bbr {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(*self)
+        Box::new(self.clone())
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {

@@ -26,6 +26,7 @@ use super::flows::Flows;
 use super::lanes::Lanes;
 use super::order::Sequencer;
 use super::pacer::Pacer;
+use super::peer_load::PeerLoad;
 use super::queue::{Queue, Queued};
 use super::room::{BlockedWriter, SendRoom};
 use super::schedule::SendSchedule;
@@ -88,6 +89,7 @@ pub(super) struct State {
     /// Limits for unacknowledged data. Until they are set, quinn's own limit applies.
     pub(super) room: Option<SendRoom>,
     pub(super) schedule: SendSchedule,
+    pub(super) peer_load: PeerLoad,
     pub(super) pacer: Pacer,
     numbers: Arc<PacketNumbers>,
     pub(super) order: Sequencer<ConnectionEvent>,
@@ -135,6 +137,7 @@ impl ConnectionInner {
                 stopped: HashMap::default(),
                 room: None,
                 schedule: SendSchedule::new(runtime.now()),
+                peer_load: PeerLoad::new(runtime.now()),
                 pacer: Pacer::new(runtime.now()),
                 numbers,
                 order: Sequencer::new(),

@@ -9,6 +9,7 @@ use quinn_proto::Transmit;
 use super::connection::State;
 use super::drive::LOG_TARGET;
 use super::pacer::Pace;
+use super::peer_load::Totals;
 use crate::congestion::{self, SendWindow};
 
 /// Maximum bytes in one send call: the size of a UDP datagram, less some space for IP options.
@@ -54,6 +55,16 @@ pub(super) fn send(
     }
     if let Some(small_writes) = state.schedule.begin_turn(now, state.proto.min_rtt()) {
         congestion::set_yielding(state.proto.congestion_state(), small_writes);
+    }
+    let totals = || {
+        let stats = state.proto.stats();
+        Totals {
+            sent: stats.udp_tx.bytes,
+            received: stats.udp_rx.bytes,
+        }
+    };
+    if let Some(is_sending) = state.peer_load.update(now, totals) {
+        congestion::set_peer_sending(state.proto.congestion_state(), is_sending);
     }
     let lanes = state.lanes.as_ref();
     let has_requests = lanes.is_some_and(|lanes| lanes.outgoing.has_requests());

@@ -42,7 +42,7 @@ fn send(bbr: &mut Bbr, now: &mut Instant, packets: u64, is_app_limited: bool) ->
 /// Returns a controller that has found the path's rate, and the time.
 fn settled() -> (Bbr, Instant) {
     let mut now = tokio::time::Instant::now().into_std();
-    let (mut bbr, mut window) = (Bbr::new(now, MTU as f64), 10);
+    let (mut bbr, mut window) = (Bbr::new(now, MTU as f64, Arc::default()), 10);
     for _ in 0..30 {
         window = send(&mut bbr, &mut now, window, false);
     }
@@ -54,7 +54,7 @@ fn settled() -> (Bbr, Instant) {
 fn only_the_first_losses_of_a_small_search_may_be_late_packets() {
     for (packets, expected) in [(20, [true, true, true, false]), (200, [false; 4])] {
         let mut now = tokio::time::Instant::now().into_std();
-        let mut bbr = Bbr::new(now, MTU as f64);
+        let mut bbr = Bbr::new(now, MTU as f64, Arc::default());
         let searches = [1, 2, 3, 4].map(|step| {
             let (sent, delivered) = (now, step * packets / 2 * MTU);
             now += RTT;
@@ -114,7 +114,7 @@ fn lost_keepalives_set_no_ceiling() {
 #[test]
 fn a_mark_in_the_handshake_does_not_end_the_search() {
     let mut now = tokio::time::Instant::now().into_std();
-    let mut bbr = Bbr::new(now, MTU as f64);
+    let mut bbr = Bbr::new(now, MTU as f64, Arc::default());
     bbr.on_congestion_event(now, now, false, 0);
     for _ in 0..3 {
         send(&mut bbr, &mut now, 1, true);
