@@ -122,7 +122,13 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
     if spec.serve_config.is_none() {
         return Propagation::default();
     }
+    let name = &spec.common.name;
+    // A follower that is made the source may first load its old config once more, for a snapshot or its deny list.
+    let is_source = |state: &SharedConfig| state.source.as_deref() == Some(name.as_str());
     let is_settled = |state: &SharedConfig| {
+        if !is_source(state) {
+            return false;
+        }
         let has = |wanted| state.followers.iter().any(|it| it.state == wanted);
         let may_change = state.closed.is_some()
             || has(FollowerState::Pending)
@@ -146,8 +152,8 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
             };
         }
     };
-    let name = &spec.common.name;
     let cause = match &state.closed {
+        _ if !is_source(&state) => Some(format!("{name} is not the source yet")),
         _ if state.followers.is_empty() => None,
         Some(why) => Some(why.clone()),
         None if is_settled || has_files(&state, sources) => None,

@@ -9,6 +9,7 @@ use mesh_core::config::{ConfigFiles, ProxySpec, ReloadPlan, included_files, is_i
 use mesh_core::link::history::ProxyHistory;
 use mesh_io::message::has_pem_key;
 use mesh_proto::name::NodeName;
+use tokio::time::Instant;
 use toml_edit::Array;
 
 use super::execute::execute;
@@ -18,7 +19,7 @@ use super::node::{configs, find_config, lock, no_node, plan_of_change, proxy_spe
 use super::plan::{Content, Plan};
 use super::templates::{add_low_ports, add_unit, proxy_addresses};
 use super::unpack::{Unpacking, read_snapshot};
-use super::verify::Running;
+use super::verify::{QUIET_WAIT, Running};
 use super::{HostArgs, followers, load, sources};
 use crate::operate::checks::Finding;
 use crate::process::runtime::block_on;
@@ -161,7 +162,13 @@ fn running_state(
 /// the source cannot be connected yet.
 fn check_source(args: &FollowArgs, spec: &ProxySpec) -> Result<(), CliError> {
     let (source, has_address) = (args.source.as_str(), !args.proxy.is_empty());
-    let state = running_state(spec, &|it| has_address || it.peers.contains_key(source))?;
+    let started = Instant::now();
+    let is_known = |state: &SharedConfig| match state.peers.get(source) {
+        // The offer of a new source may still be on its way.
+        Some(&offers) => offers || started.elapsed() >= QUIET_WAIT,
+        None => has_address,
+    };
+    let state = running_state(spec, &is_known)?;
     let (problem, remedy) = match state.map(|it| it.peers.get(source).copied()) {
         Some(Some(false)) => (
             "offers no config",
