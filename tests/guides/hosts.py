@@ -58,14 +58,14 @@ class Process(ProcessGroup):
 class Host:
     """A system with its own systemd. It ends with the PID namespace of this process."""
 
-    def __init__(self, work: Path, name: str) -> None:
+    def __init__(self, work: Path, name: str, package: Path | None) -> None:
         self.work = work
         self.name = name
         self.user = USERS.get(name, "root")
         self.background: list[Process] = []
         (work / name).mkdir()
         script = (REPOSITORY / "tests/harness/src/machine/boot.sh").read_text()
-        arguments = [str(work / name), f"{work.name}-{name}", str(work / "fixtures")]
+        arguments = [str(work / name), f"{work.name}-{name}", str(work / "fixtures"), str(package or "")]
         init = Process(work, ["env", f"BOOT={script}", "unshare", "--mount", "sh", "-c", script, "outside", *arguments])
         self.pid = eventually(lambda: systemd_pid(init), PATIENCE, pause_seconds=0.02, retry_on=(NotYet,))
 
@@ -105,7 +105,8 @@ class Host:
         return "" if journal.wait() else journal.output()
 
 
-def boot(work: Path, binary: Path, names: list[str], aliases: dict[str, str]) -> dict[str, Host]:
+def boot(work: Path, binary: Path, names: list[str], aliases: dict[str, str], *, installed: bool) -> dict[str, Host]:
+    """If `installed` is set, the hosts have the package of the mesh from their start."""
     if os.getpid() != 1:
         raise PageError("not in namespaces of its own: start this with tests/guides/run")
     os.umask(0o022)
@@ -116,11 +117,25 @@ def boot(work: Path, binary: Path, names: list[str], aliases: dict[str, str]) ->
     (fixtures / "scripts").mkdir()
     (fixtures / "hosts").write_text("".join(f"{ADDRESSES[aliases.get(name, name)]} {name}\n" for name in ADDRESSES))
     network = Process(work, ["bash", str(HERE / "network.sh"), str(fixtures)])
+    package = unpack(work, binary) if installed else None
     with ThreadPoolExecutor() as pool:
-        hosts = list(pool.map(lambda name: Host(work, name), names))
+        hosts = list(pool.map(lambda name: Host(work, name, package), names))
         network.must()
         list(pool.map(Host.connect, hosts))
+    if installed:
+        for process in [host.as_root("sh", "/fixtures/repository/deploy/debian/postinst", "configure") for host in hosts]:
+            process.must()
     return {host.name: host for host in hosts}
+
+
+def unpack(work: Path, binary: Path) -> Path:
+    """Installs the files of the package once, in a directory that all hosts share."""
+    package = work / "package"
+    package.mkdir()
+    # The layers of an overlay must not contain each other, and the other layer is the root.
+    Process(work, ["mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", str(package)]).must()
+    Process(work, ["env", f"DESTDIR={package}", str(REPOSITORY / "deploy/install"), str(binary.resolve())]).must()
+    return package
 
 
 def systemd_pid(init: Process) -> int:

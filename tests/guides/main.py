@@ -36,8 +36,10 @@ def main() -> None:
         if not set(step.hosts) <= ADDRESSES.keys():
             raise PageError(f"{step.location}: unknown host in {step.hosts}: use {', '.join(ADDRESSES)}")
     print(f"{arguments.page}: {len(steps)} steps")
-    if arguments.check or not steps:
+    if arguments.check:
         return
+    if not any(step.action == "run" for step in steps):
+        raise PageError(f"{arguments.page}: no command runs, so the page would pass with any program")
 
     is_guide = arguments.page.resolve().parent.parts[-2:] in (("docs", "guides"), ("docs", "operate"))
     start_page, aliases = STARTS[arguments.start]
@@ -46,13 +48,10 @@ def main() -> None:
         step.hosts = list(dict.fromkeys(aliases.get(name, name) for name in step.hosts))
     binary = Path(os.environ.get("MESH_TEST_NODE", REPOSITORY / "target/debug/mesh"))
     started = time.monotonic()
-    hosts = boot(arguments.work, binary, sorted({name for step in setup + steps for name in step.hosts}), aliases)
-    if setup:
-        # On all hosts, also those that only this page uses.
-        install = next(step for step in setup if "apt-get install" in step.text)
-        setup.remove(install)
-        for process in [host.shell(install.text) for host in hosts.values()]:
-            process.must()
+    names = sorted({name for step in setup + steps for name in step.hosts})
+    hosts = boot(arguments.work, binary, names, aliases, installed=is_guide)
+    # The tests of the start pages run this step.
+    setup = [step for step in setup if "apt-get install" not in step.text]
 
     failures = []
     for step in setup + steps:
@@ -110,7 +109,6 @@ def perform(step: Step, host: Host, timeout: int) -> str:
 
 
 def run(step: Step, script: str, host: Host, timeout: int) -> str:
-    repeat = (step.expected or "retry" in step.options) and "once" not in step.options
     first_failure = ""
 
     def attempt() -> str:
@@ -126,7 +124,7 @@ def run(step: Step, script: str, host: Host, timeout: int) -> str:
         first_failure = first_failure or failure
         raise NotYet(failure if failure == first_failure else f"{first_failure}\nlast attempt: {failure}")
 
-    return eventually(attempt, timeout if repeat else 0, retry_on=(NotYet,))
+    return eventually(attempt, timeout if "retry" in step.options else 0, retry_on=(NotYet,))
 
 
 def start(step: Step, script: str, host: Host, timeout: int) -> str:

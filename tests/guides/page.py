@@ -14,7 +14,9 @@ ELEMENT = re.compile(
 )
 HOST_LINE = re.compile(
     r"# On (?P<hosts>.+?)"
-    r"(?:, (?P<terminal>in [a-z ]+ terminal)|, (?P<action>write|add to|change in) (?P<path>\S+))?"
+    r"(?:, (?P<terminal>in [a-z ]+ terminal)"
+    r"|, (?P<wait>after a few seconds)"
+    r"|, (?P<action>write|add to|change in) (?P<path>\S+))?"
 )
 NUMBER = re.compile(r"\b[a-f]*\d[\w.]*(?: (?:[KMG]?i?B|[mµ]?s)\b)?")
 
@@ -37,8 +39,10 @@ class Step:
     def add_options(self, text: str) -> None:
         for option in filter(None, text.split("; ")):
             name, _, value = option.partition(" ")
-            if option in ("fails", "retry", "once", "background", "numbers vary"):
+            if option in ("fails", "background", "numbers vary"):
                 self.options.add(option)
+            elif option == "retry":
+                raise PageError(f"{self.location}: a visible block is repeated only with `# On HOST, after a few seconds`")
             elif name == "timeout" and value.isdigit():
                 self.timeout = int(value)
             else:
@@ -113,7 +117,11 @@ def visible_step(location: str, language: str, block: str) -> Step:
             f"{location}: begin the block with `# On HOST` or `# On HOST, write FILE`, "
             "or put `<!-- test: skip: REASON -->` before it"
         )
-    options = {"background"} if line["terminal"] else set()
+    options: set[str] = set()
+    if line["terminal"]:
+        options.add("background")
+    if line["wait"]:
+        options.add("retry")
     return Step(location, split_hosts(line["hosts"]), line["action"] or "run", line["path"] or "", text, options)
 
 
@@ -122,7 +130,11 @@ def hidden_step(location: str, comment: str) -> Step:
     subject, _, options = first.strip().partition("; ")
     verb, _, hosts = subject.partition(" ")
     step = Step(location, split_hosts(hosts), "stop" if verb == "stop" else "run", text=textwrap.dedent(text))
-    step.add_options(options)
+    # Only here, because the reader must see where a visible block needs a wait.
+    others = [option for option in options.split("; ") if option != "retry"]
+    if "retry" in options.split("; "):
+        step.options.add("retry")
+    step.add_options("; ".join(others))
     return step
 
 

@@ -19,6 +19,8 @@ const FIRST_GUIDES: [&str; 3] = [
 /// The pages in these directories continue from an installation.
 const GUIDE_DIRS: [&str; 2] = ["docs/guides", "docs/operate"];
 
+const KUBERNETES: &str = "docs/guides/kubernetes.md";
+
 macro_rules! pages {
     ($($name:ident: $page:literal,)*) => {
         const PAGES: &[&str] = &[$($page),*];
@@ -40,7 +42,6 @@ pages! {
     clusters: "docs/guides/clusters.md",
     high_availability: "docs/guides/high-availability.md",
     intercepts: "docs/guides/intercepts.md",
-    kubernetes: "docs/guides/kubernetes.md",
     sessions: "docs/guides/sessions.md",
     ssh_and_ports: "docs/guides/ssh-and-ports.md",
     sso: "docs/guides/sso.md",
@@ -54,16 +55,21 @@ pages! {
 
 #[test]
 fn every_guide_has_a_test() -> Result {
-    // These hosts have no PowerShell. `tests/windows/runner.ps1` tests what this page describes.
-    const ON_WINDOWS: &str = "docs/guides/windows.md";
+    // These hosts have no PowerShell and no cluster. `tests/windows/runner.ps1` and `tests/kubernetes` test these pages.
+    const ELSEWHERE: [&str; 2] = ["docs/guides/windows.md", KUBERNETES];
     for dir in GUIDE_DIRS {
         for entry in fs::read_dir(Path::new(ROOT).join(dir))? {
             let page = format!("{dir}/{}", entry?.file_name().to_string_lossy());
-            let is_tested = PAGES.contains(&page.as_str()) || page == ON_WINDOWS;
+            let is_tested = PAGES.contains(&page.as_str()) || ELSEWHERE.contains(&page.as_str());
             ensure!(is_tested, "add {page} to `pages!`");
         }
     }
-    Ok(())
+    // Each of its blocks must name the test that runs it.
+    run(command("bash")?
+        .current_dir(ROOT)
+        .args(["tests/guides/run", "--check", KUBERNETES]))?
+    .must()
+    .map(drop)
 }
 
 #[test]
@@ -90,9 +96,26 @@ fn wrong_pages_fail() -> Result {
         ("```sh\n# On a9\n```", "unknown host"),
         ("```sh\n# On a1\nfalse\ntrue\n```", "exit status 1"),
         ("```sh\n# On a1\necho ab\n```\n```text\na\n```", "no line"),
+        (
+            "<!-- test: skip: a reason -->\n```sh\ntrue\n```",
+            "no command runs",
+        ),
+        (
+            "<!-- test: retry -->\n```sh\n# On a1\ntrue\n```",
+            "after a few seconds",
+        ),
+        // Only a second run would print the text.
+        (
+            "```sh\n# On a1\nls /run/seen || touch /run/seen\n```\n```text\n/run/seen\n```",
+            "no line",
+        ),
+        (
+            "```sh\n# On a1\nsystemd-run --unit mesh-dead --wait false || true\n```",
+            "mesh-dead.service is failed",
+        ),
     ] {
         fs::write(page.path(), text)?;
-        let finished = run_page(page.path(), "production", 0)?;
+        let finished = run_page(page.path(), "production", 2)?;
         let output = finished.text() + &finished.stderr;
         ensure!(!finished.status.success(), "{text}\n{output}");
         ensure!(output.contains(reason), "{text}\n{output}");

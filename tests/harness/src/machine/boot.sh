@@ -1,5 +1,6 @@
 # Boots systemd in new namespaces, on an overlay of this host's files. $1 is a directory for mounts, $2 the name of a
-# new control group, and $3 the directory to mount at /root/mesh.
+# new control group, and $3 the directory to mount at /root/mesh. The files in the optional directory $4 cover those
+# of the host.
 set -eu
 case $0 in
 outside)
@@ -17,7 +18,7 @@ esac
 
 mount -t tmpfs tmpfs "$1"
 mkdir "$1/changed" "$1/work" "$1/root"
-mount -t overlay overlay -o "lowerdir=/,upperdir=$1/changed,workdir=$1/work" "$1/root"
+mount -t overlay overlay -o "lowerdir=${4:+$4:}/,upperdir=$1/changed,workdir=$1/work" "$1/root"
 mkdir -p "$1/root/root/mesh"
 mount --bind "$3" "$1/root/root/mesh"
 cd "$1/root"
@@ -46,6 +47,8 @@ mount -t tmpfs -o mode=1777 tmpfs tmp
 
 # Start none of the host's services, and ignore its configs of the mesh.
 rm -rf etc/systemd/system/*.wants etc/mesh
+# These translate the disks, terminals and init scripts of the host, again at each reload of systemd.
+rm -rf usr/lib/systemd/system-generators
 # Kernel modules also belong to the host.
 ln -sf /dev/null etc/systemd/system/systemd-modules-load.service
 ip link set lo up
