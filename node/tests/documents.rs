@@ -1,5 +1,5 @@
 //! Checks of the documents: their config files load, their links have targets, and the tests that they name exist.
-//! `tests/system/real_prometheus` compares their table of metrics with the metrics that the binary serves.
+//! `tests/system/monitoring` compares their table of metrics with the metrics that the binary serves.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,6 +1,6 @@
 //! The build profiles of the workspace.
 
-/// `quick` inherits from `release`, and an optimized crate would make the demo wait.
+/// `quick` inherits from `release`, and an optimized crate would lengthen the trial of a package.
 #[test]
 fn the_quick_profile_optimizes_no_crate() {
     let workspace: toml::Table = include_str!("../../Cargo.toml").parse().unwrap();

@@ -86,6 +86,8 @@ class Running(test_owners.Case):
             session.wait_for("connected\n")
             owners.kube_install("running", f"{OPTIONS} --pod-ports 6433")
             session.wait_for("cut\n")
+        # The new pod of the agent would have cut any connection, so the port must also be closed now. That is curl's 7.
+        eventually(lambda: self.assertEqual(test_owners.attempt("running/ticker -- curl localhost:6432").returncode, 7))
 
     def test_any_name_has_sessions_and_intercepts(self):
         name = f"review-{'long-' * 12}v1.2"

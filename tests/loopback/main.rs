@@ -8,7 +8,7 @@ mod clusters;
 mod command_line;
 mod grants;
 mod http_bad_input;
-mod real_mesh;
+mod mesh;
 mod reload;
 mod resume;
 mod sso;

@@ -6,6 +6,7 @@ mod cut;
 mod drain;
 mod duplex;
 mod early;
+mod limits;
 mod pool;
 mod pressure;
 mod refusals;

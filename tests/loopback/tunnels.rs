@@ -1,5 +1,4 @@
-//! Tunnel resources at a proxy: watching the store, changes by command and API, grants, and the tunnels that the
-//! proxy passes to its `TunnelRunner`.
+//! Tunnel resources at a proxy: changes by command and API, and the grants for them.
 
 #![expect(clippy::disallowed_methods, reason = "real programs run in real time")]
 
@@ -7,4 +6,3 @@ mod changes;
 mod remote;
 mod support;
 mod verbs;
-mod watch;

@@ -13,6 +13,7 @@ mod agents;
 mod datagrams;
 mod floods;
 mod limits;
+mod packets;
 mod proxies;
 mod support;
 

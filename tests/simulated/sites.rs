@@ -1,7 +1,14 @@
-//! The choice among the agents of a site, limits of bandwidth, and the times of requests.
+//! Sites: the choice among their agents, their limits, and all that depends on timers.
 
 mod balance;
 mod bandwidth;
+mod errors;
+mod expiry;
+mod grpc;
+mod hung;
+mod idle;
+mod monitoring;
 mod ranking;
 mod replicas;
+mod support;
 mod timing;

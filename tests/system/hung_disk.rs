@@ -5,8 +5,9 @@ use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::command_line::{agent_config, exits, proxy_config};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, http, probe, programs};
 
@@ -141,10 +142,8 @@ impl NodeOnDisk {
             "{status}"
         );
         for _ in 0..5 {
-            let reloads = self.process.log().matches("reloaded the config").count();
-            self.process.signal("HUP")?;
             self.process
-                .wait_for_logs("reloaded the config", reloads + 1)?;
+                .logs_after("reloaded the config", || self.process.signal("HUP"))?;
         }
         probe::eventually("few threads wait for the disk", || async {
             let blocked = self.blocked_threads()?;

@@ -2,6 +2,7 @@
 
 mod balancer;
 mod defaults;
+mod ends;
 mod files;
 mod kube;
 mod renewal;

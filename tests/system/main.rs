@@ -1,39 +1,36 @@
-//! Tests that need installed programs or root. `tests/run` provides both.
+//! Tests that need installed programs or root. `tests/run --system` installs the programs.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod agents;
 mod api_document;
+mod clusters;
 mod config_schema;
 mod cost;
 mod develop;
+mod forward;
 mod guides;
 mod hung_disk;
 mod login;
 mod memory_limit;
+mod monitoring;
 mod packages;
 mod page;
 mod ports;
 mod readme;
-mod real_clusters;
-mod real_curl;
-mod real_forward;
-mod real_iperf;
-mod real_network;
-mod real_nginx;
-mod real_prometheus;
-mod real_resume;
-mod real_ssh;
 #[cfg_attr(
     not(feature = "release"),
     expect(dead_code, reason = "tests/release/run runs these")
 )]
 mod release;
 mod renewal;
-mod signer;
+mod resume;
+mod runner;
 mod sites;
 mod socks;
 mod state_directory;
 mod store;
+mod streams;
 mod udp;
 mod websocket;
 mod week;

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::command_line::{agent_config, checked, proxy_config};
+use mesh_harness::ports::{free_port, shrink_tcp_buffers};
 use mesh_harness::processes::Fleet;
 use mesh_harness::services::{self, Service};
 use mesh_harness::{Result, probe, programs};
@@ -80,6 +81,8 @@ impl Drop for Cgroup {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_roles_survive_a_burst_of_stalled_streams() -> Result {
+    // The streams stall only when the kernel has no more room for their bytes.
+    shrink_tcp_buffers()?;
     let fleet = Fleet::new(1, 1)?;
     let targets = [
         Service::source(u64::MAX).await?,

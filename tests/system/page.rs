@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::free_port;
 use mesh_harness::browser::{Browser, pictures_directory};
 use mesh_harness::fleet::{
     Node, Pair, agent_config, any_port, http_ingress, proxy_config, service,
 };
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, depth, http, probe};
 use node::Agent;

@@ -4,23 +4,19 @@
 //! the trial are directories here, each with an sshd whose sessions start in it.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, bail, ensure};
 use mesh_harness::Result;
-use mesh_harness::binary::{self, Process, free_port};
-use mesh_harness::probe;
+use mesh_harness::binary::{self, Process};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{Daemon, Finished, command, find, run, run_fed};
 use mesh_harness::sshd::Sshd;
 use tempfile::TempDir;
-use tokio::sync::Mutex;
-
-/// Serializes the tests of this file, because the demo has fixed ports.
-static DEMO_LOCK: Mutex<()> = Mutex::const_new(());
 
 fn document(path: &str) -> Result<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -207,9 +203,8 @@ impl Machines {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readme_example_with_two_machines() -> Result {
-    let _one = DEMO_LOCK.lock().await;
+#[test]
+fn readme_example_with_two_machines() -> Result {
     first_real_use(&binary::path()?)
 }
 
@@ -305,23 +300,10 @@ pub(crate) fn first_real_use(mesh: &Path) -> Result {
     Ok(())
 }
 
-/// Waits for the demo's ports, which another demo on this machine may use for a while.
-async fn start_demo(dir: &Path) -> Result<Process> {
-    let start = || async {
-        for port in 8123..=8126 {
-            TcpListener::bind(("127.0.0.1", port)).with_context(|| format!("port {port}"))?;
-        }
-        let mut demo = Process::start(dir, &["demo"])?;
-        demo.wait_for_log("Ctrl-C ends it.")?;
-        Ok(demo)
-    };
-    let mut started = probe::eventually("the ports of the demo are free", start).await;
-    for _ in 0..4 {
-        if started.is_err() {
-            started = probe::eventually("the ports of the demo are free", start).await;
-        }
-    }
-    started
+fn start_demo(dir: &Path) -> Result<Process> {
+    let mut demo = Process::start(dir, &["demo"])?;
+    demo.wait_for_log("Ctrl-C ends it.")?;
+    Ok(demo)
 }
 
 /// Checks that the demo exits successfully after `signal`, and removes its files.
@@ -340,9 +322,8 @@ fn stop_demo(mut demo: Process, signal: &str) -> Result {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn demo_matches_readme() -> Result {
-    let _one = DEMO_LOCK.lock().await;
+#[test]
+fn demo_matches_readme() -> Result {
     let readme = document("README.md")?;
     let blocks = blocks(section(&readme, "## Try it")?);
     let commands: Vec<_> = blocks.iter().map(Block::commands).collect();
@@ -357,15 +338,11 @@ async fn demo_matches_readme() -> Result {
     let config: toml::Table = toml::from_str(&document(".cargo/config.toml")?)?;
     let alias = config["alias"]["demo"].as_array().context("no alias")?;
     let alias: Vec<_> = alias.iter().filter_map(toml::Value::as_str).collect();
-    // The alias builds the same program with another profile.
-    assert_eq!(
-        alias.join(" "),
-        "run --locked --package node --profile quick -- demo"
-    );
+    assert_eq!(alias.join(" "), "run --locked --package node -- demo");
     assert_eq!(tests[..], ["cargo test"]);
 
     let dir = tempfile::tempdir()?;
-    let demo = start_demo(dir.path()).await?;
+    let demo = start_demo(dir.path())?;
     let shown = demo.log();
     let printed: Vec<_> = shown
         .lines()
@@ -432,30 +409,14 @@ async fn demo_matches_readme() -> Result {
     stop_demo(demo, "INT")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn demo_removes_its_files_after_sigterm() -> Result {
-    let _one = DEMO_LOCK.lock().await;
+#[test]
+fn demo_removes_its_files_after_sigterm() -> Result {
     let dir = tempfile::tempdir()?;
-    stop_demo(start_demo(dir.path()).await?, "TERM")
+    stop_demo(start_demo(dir.path())?, "TERM")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn demo_check_succeeds() -> Result {
-    let _one = DEMO_LOCK.lock().await;
-    assert!(document("docs/start/demo.md")?.contains("`mesh demo --check`"));
-    let dir = tempfile::tempdir()?;
-    let output = binary::must(dir.path(), &["demo", "--check"])?;
-    assert!(
-        output.lines().all(|line| line.starts_with("ok    ")),
-        "{output}"
-    );
-    assert_eq!(output.lines().count(), 10, "{output}");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificate_commands_of_operations() -> Result {
-    let _one = DEMO_LOCK.lock().await;
+#[test]
+fn certificate_commands_of_operations() -> Result {
     let page = document("docs/reference/certificates.md")?;
     let machines = Machines::new()?;
     machines.must("own", "mesh certs init --cluster example.com --dir certs")?;
@@ -481,9 +442,8 @@ async fn certificate_commands_of_operations() -> Result {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agent_without_config_file() -> Result {
-    let _one = DEMO_LOCK.lock().await;
+#[test]
+fn agent_without_config_file() -> Result {
     let config = document("docs/reference/config.md")?;
     let layers = section(&config, "## Layers")?;
     let [block] = &blocks(layers)[..] else {

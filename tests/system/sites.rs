@@ -15,8 +15,6 @@ mod forwarded;
 mod grpc;
 mod headers;
 mod health;
-mod hung;
-mod idle;
 mod ingress_reloads;
 mod login;
 mod malformed;

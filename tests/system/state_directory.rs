@@ -1,8 +1,9 @@
 //! Proxies whose state directory cannot be written: they run, and report it.
 
 use anyhow::ensure;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::command_line::{exits, proxy_config};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, http as client, probe, programs};
 

@@ -3,11 +3,8 @@
 #![expect(clippy::disallowed_methods, reason = "it runs in real time")]
 
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix;
+use std::net::SocketAddr;
 use std::os::unix::fs::FileExt as _;
-use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Output, Stdio};
 use std::sync::OnceLock;
@@ -17,7 +14,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use parking_lot::Mutex;
 
 use crate::Result;
 use crate::netns::Namespace;
@@ -55,7 +51,7 @@ fn build() -> Result<PathBuf> {
     // With a test among its targets, the build has the features of `cargo test`, and reuses its crates.
     command
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
-        .args(["build", "--quiet", "--bins", "--test", "loopback"]);
+        .args(["build", "--quiet", "--bins", "--test", "smoke"]);
     if release {
         command.arg("--release");
     }
@@ -77,6 +73,7 @@ pub const NO_CONFIG_HOME: &str = "/dev/null/config";
 pub fn program() -> Result<Command> {
     let mut command = Command::new(path()?);
     command.env("XDG_CONFIG_HOME", NO_CONFIG_HOME);
+    crate::wall_clock::apply(&mut command);
     Ok(command)
 }
 
@@ -117,43 +114,6 @@ pub fn must(dir: &Path, args: &[&str]) -> Result<String> {
         );
     }
     Ok(String::from_utf8(output.stdout)?)
-}
-
-/// Returns a loopback address with a port that is free for TCP and UDP. No other test gets the same port, in this
-/// process or another one, until this process exits.
-///
-/// # Errors
-/// If no port is free.
-pub fn free_port() -> Result<SocketAddr> {
-    Ok((Ipv4Addr::LOCALHOST, free_range(1)?).into())
-}
-
-/// Like [`free_port`], but returns the first of `count` consecutive ports.
-///
-/// # Errors
-/// If no such range is free.
-pub fn free_range(count: u16) -> Result<u16> {
-    // A bound name in the abstract namespace reserves a port. Like ports, these names are unique in a network
-    // namespace, and the kernel releases them when the process exits.
-    static RESERVED: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
-    let mut range = Vec::new();
-    // These ports are below those that the kernel assigns to clients (net.ipv4.ip_local_port_range), so that no
-    // connection uses them first, and above those of the demo and those that browsers refuse, which end with 10080.
-    for port in 10_081..32_000 {
-        let name = format!("mesh-tests/port/{port}");
-        let name = unix::net::SocketAddr::from_abstract_name(name)?;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let is_free = || TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok();
-        match UnixListener::bind_addr(&name) {
-            Ok(reserved) if is_free() => range.push(reserved),
-            Ok(_) | Err(_) => range.clear(),
-        }
-        if range.len() == usize::from(count) {
-            RESERVED.lock().append(&mut range);
-            return Ok(port + 1 - count);
-        }
-    }
-    bail!("no port is free")
 }
 
 /// A running process of the `mesh` binary or of another program. It is killed when this is dropped.
@@ -260,6 +220,31 @@ impl Process {
             }
             thread::sleep(Duration::from_millis(20));
         }
+    }
+
+    /// Runs `action`, and waits until the log has `text` once more than before.
+    ///
+    /// # Errors
+    /// That of `action`, or after [`PATIENCE`]. The latter contains the log.
+    pub fn logs_after(&self, text: &str, action: impl FnOnce() -> Result) -> Result {
+        let before = self.log().matches(text).count();
+        action()?;
+        let started = Instant::now();
+        while self.log().matches(text).count() == before {
+            if started.elapsed() > PATIENCE {
+                bail!("the process did not log `{text}` again:\n{}", self.log());
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+        Ok(())
+    }
+
+    /// Runs `change`, which edits files of this node, and waits until the node has noticed and applied that.
+    ///
+    /// # Errors
+    /// As [`Self::logs_after`].
+    pub fn reloads_after(&self, change: impl FnOnce() -> Result) -> Result {
+        self.logs_after(": changed: ", change)
     }
 
     /// Sends a signal. `name` is as for kill(1).

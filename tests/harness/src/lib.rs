@@ -4,7 +4,8 @@
 //! |---|---|
 //! | [`pki`] | a temporary certificate authority and its identities |
 //! | [`fleet`] | proxies and agents in the test process, on free ports |
-//! | [`binary`] | the `mesh` binary, its processes, and free ports |
+//! | [`binary`] | the `mesh` binary and its processes |
+//! | [`ports`] | ports that belong to one test |
 //! | [`processes`] | a fleet of processes of the binary |
 //! | [`command_line`] | configs that tests edit as text, and checks of exit codes |
 //! | [`clusters`] | trust and tunnels between two clusters |
@@ -27,6 +28,7 @@
 //! | [`sim`] | a fleet in virtual time, on a simulated network |
 //! | [`week`] | random changes and faults on three proxies, and a model of who should get in |
 //! | [`probe`] | waits for conditions, and reads metrics |
+//! | [`wall_clock`] | moves the time of day of real processes |
 //! | [`logs`] | captures the log of nodes in the test process |
 //! | [`netns`] | network namespaces |
 
@@ -44,6 +46,7 @@ pub mod machine;
 pub mod netns;
 pub mod network;
 pub mod pki;
+pub mod ports;
 pub mod probe;
 pub mod processes;
 pub mod programs;
@@ -55,6 +58,7 @@ pub mod sim;
 pub mod sshd;
 pub mod sso;
 pub mod store;
+pub mod wall_clock;
 pub mod web;
 pub mod week;
 

@@ -62,26 +62,6 @@ pub async fn until(what: &str, mut check: impl FnMut() -> bool) -> Result {
     .await
 }
 
-/// The number of successive checks at which a value must be unchanged for [`plateau`].
-const PLATEAU_CHECKS: u32 = 25;
-
-/// Waits until `value` has stopped changing, and returns it.
-///
-/// # Errors
-/// After [`PATIENCE`].
-pub async fn plateau<T: PartialEq + Copy>(what: &str, mut value: impl FnMut() -> T) -> Result<T> {
-    let mut last = value();
-    let mut same = 0;
-    until(what, || {
-        let now = value();
-        same = if now == last { same + 1 } else { 0 };
-        last = now;
-        same >= PLATEAU_CHECKS
-    })
-    .await?;
-    Ok(last)
-}
-
 /// The metrics of a node. Series have the names of Prometheus' text format: `name{label="value"}`.
 #[derive(Debug, Clone)]
 pub struct Metrics(Source);

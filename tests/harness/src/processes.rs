@@ -30,14 +30,15 @@ use tempfile::{NamedTempFile, TempDir};
 pub use self::mesh::SHORT_TIMERS;
 pub use self::node::NodeBuilder;
 pub use self::pair::tcp_ingress;
-use crate::binary::{Process, free_port};
+use crate::binary::Process;
 use crate::pki::{DAYS, Pki};
+use crate::ports::free_port;
 use crate::{Result, command_line};
 
 /// The cluster of a fleet, unless the test brings its own authority.
 pub const CLUSTER: &str = "test.example.com";
 
-/// A proxy, running or not. Its ports are reserved, and its config may use any of them.
+/// A proxy, running or not. Its config may use any of its ports.
 pub struct Proxy {
     /// The proxy's name.
     pub name: String,
@@ -81,7 +82,7 @@ pub struct Fleet {
     pub agents: Vec<Agent>,
     /// All proxies, running or not.
     pub proxies: Vec<Proxy>,
-    /// A reserved address for the metrics of each agent that has a certificate from the start.
+    /// An address for the metrics of each agent that has a certificate from the start.
     pub agent_metrics: Vec<SocketAddr>,
     /// The authority, whose files are `ca.pem` and `ca.key`.
     pub pki: Pki,
@@ -93,7 +94,7 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Issues certificates for `proxy-1`, `a1` and so on, and reserves their ports. Starts no node.
+    /// Issues certificates for `proxy-1`, `a1` and so on, and chooses their ports. Starts no node.
     pub fn new(proxies: usize, agents: usize) -> Result<Self> {
         Self::of(Pki::new(CLUSTER)?)?.with_nodes(proxies, agents)
     }

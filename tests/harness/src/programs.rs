@@ -56,8 +56,10 @@ const BASE_PROGRAMS: [&str; 3] = ["bash", "script", "sh"];
 /// # Errors
 /// If it is not installed. The error names the command that installs it.
 pub fn find(program: &str) -> Result<PathBuf> {
-    if matches!(&*crate::suite(), "loopback" | "simulated") && !BASE_PROGRAMS.contains(&program) {
-        bail!("`cargo test` must work without `{program}`: move this test to tests/system");
+    if matches!(&*crate::suite(), "smoke" | "simulated" | "loopback")
+        && !BASE_PROGRAMS.contains(&program)
+    {
+        bail!("this suite must work without `{program}`: move the test to tests/system");
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
     // Debian installs sshd and nginx here, which is not in the PATH of all users.
@@ -65,7 +67,9 @@ pub fn find(program: &str) -> Result<PathBuf> {
         .chain([PathBuf::from("/usr/sbin"), PathBuf::from("/usr/local/sbin")])
         .map(|dir| dir.join(program))
         .find(|candidate| candidate.is_file())
-        .with_context(|| format!("`{program}` is not installed: run tests/run, which installs it"))
+        .with_context(|| {
+            format!("`{program}` is not installed: run tests/run --system, which installs it")
+        })
 }
 
 /// Returns a command for an installed program, without the proxies and certificates in this environment.

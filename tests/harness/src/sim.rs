@@ -72,7 +72,7 @@ pub use link::{Arrivals, Bandwidth, HEADER_BYTES, Link, LinkState};
 pub use nat::{Mapping, NatConfig};
 pub use network::{Datagrams, HostNetwork, SimNet};
 pub use profile::Profile;
-pub use run::{run, run_seeded, seeds, seeds_up_to};
+pub use run::{Bounds, measure, run, run_seeded, seeds, seeds_up_to};
 pub use services::{Running, Service, Stats, echoes};
 pub use state::{BalancerId, HostId, NatId};
 pub use trace::{Action, Record, Transport};

@@ -9,8 +9,8 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::Result;
-use crate::binary::free_port;
 use crate::netns::Namespace;
+use crate::ports::free_port;
 use crate::programs::{Daemon, command, run};
 
 /// The path in Debian of the program that sshd runs for scp.

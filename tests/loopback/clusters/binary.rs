@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use certs::Kind;
-use mesh_harness::binary::{free_port, metrics};
+use mesh_harness::binary::metrics;
 use mesh_harness::clusters::{A, B, trust, tunnel};
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe};

@@ -6,8 +6,9 @@ use anyhow::ensure;
 use mesh_harness::clusters::{A, B, trust, tunnel};
 use mesh_harness::http::get;
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::services::{Service, pattern};
-use mesh_harness::{Result, binary, logs, probe, web};
+use mesh_harness::{Result, logs, probe, web};
 use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::refusal::Reason;
 use node::config::ProxyConfig;
@@ -89,7 +90,7 @@ async fn across_with_a_hop_on_each_side() -> Result {
 #[tokio::test]
 async fn refusals_are_typed_and_say_who_refused() -> Result {
     let (echo, other) = (Service::echo().await?, Service::echo().await?);
-    let closed = binary::free_port()?.to_string();
+    let closed = free_port()?.to_string();
     let (a_pki, b_pki) = (Arc::new(Pki::new(A)?), Arc::new(Pki::new(B)?));
     let a = ClusterNodes::start(&a_pki, 2, |_, config| {
         config.trust = vec![trust(&b_pki, &[])?];

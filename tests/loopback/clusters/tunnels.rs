@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use mesh_harness::clusters::{A, B, ping, trust, tunnel};
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe};
 use node::config::DuplicateNames;
@@ -174,7 +175,7 @@ async fn tunnel_moves_without_cutting_streams() -> Result {
         .await?;
     ping(&mut stream).await?;
 
-    let nowhere = mesh_harness::binary::free_port()?;
+    let nowhere = free_port()?;
     b.apply(&[tunnel(A, &[nowhere], 0)?])?;
     probe::eventually(
         "the new addresses fail, and the former connection stays",
@@ -290,7 +291,7 @@ async fn a_connection_of_a_tunnel_carries_many_streams() -> Result {
 async fn joining_proxy_keeps_no_tunnel() -> Result {
     let echo = Service::echo().await?;
     let (a, mut b) = sites(&echo, 1, 0, true).await?;
-    let (trusted, dead) = (trust(&a.pki, &[])?, mesh_harness::binary::free_port()?);
+    let (trusted, dead) = (trust(&a.pki, &[])?, free_port()?);
     let joining = ClusterNodes::start(&b.pki, 1, |_, config| {
         config.trust = vec![trusted.clone()];
         config.peers = vec![dead.to_string()];

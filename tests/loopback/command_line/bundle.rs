@@ -7,8 +7,9 @@ use http::Request;
 use http_body_util::Full;
 use mesh_harness::command_line::{agent_config, exits, mode, proxy_config};
 use mesh_harness::http::Client;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
-use mesh_harness::{Result, binary, web};
+use mesh_harness::{Result, web};
 
 #[tokio::test]
 async fn the_bundle_has_everything_but_secrets() -> Result {
@@ -17,7 +18,7 @@ async fn the_bundle_has_everything_but_secrets() -> Result {
     const PASSED: &str = "of-the-query";
     let fleet = Fleet::new(1, 1)?;
     let web = web::start().await?;
-    let admin = binary::free_port()?;
+    let admin = free_port()?;
     std::fs::write(fleet.dir().join("tokens"), format!("ci:{TOKEN}\n"))?;
     let more = format!(
         "auth = {{ tokens_file = \"tokens\" }}\n[admin]\nlisten = \"{admin}\"\n\

@@ -2,8 +2,9 @@
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
-use mesh_harness::binary::{self, free_port};
+use mesh_harness::binary;
 use mesh_harness::command_line::{agent_config, exits, proxy_config};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::{CLUSTER, Fleet};
 use mesh_harness::services::Service;
 use node::doctor::{Examination, Finding, Health};

@@ -8,6 +8,7 @@ use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::binary::{self, Process};
 use mesh_harness::command_line::{checked, exits, proxy_config};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 
 /// Runs a script of bash in which `mesh` is the binary, and checks that its output is short and has `expected`.
@@ -54,7 +55,7 @@ fn pipes_with_a_writer_are_read() -> Result {
 #[test]
 fn pipes_without_a_writer_are_refused() -> Result {
     let fleet = site_with_proxy("")?;
-    let unused = binary::free_port()?;
+    let unused = free_port()?;
     let refusal = "is a pipe without a writer";
     let identity = format!("mkfifo pipe; mesh status --proxy {unused} --identity pipe");
     prints(&fleet, &identity, 2, refusal)?;

@@ -4,13 +4,14 @@ use std::process::Stdio;
 
 use anyhow::ensure;
 use mesh_harness::command_line::{checked, proxy_config};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, binary};
 
 #[test]
 fn a_closed_pipe_ends_every_command_quietly() -> Result {
     let fleet = Fleet::new(1, 1)?;
-    let admin = binary::free_port()?;
+    let admin = free_port()?;
     let more = format!("[admin]\nlisten = \"{admin}\"\n");
     let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "0s", "5s", &more))?;
     proxy.wait_for_log("proxy started")?;
@@ -59,7 +60,7 @@ fn a_closed_pipe_ends_every_command_quietly() -> Result {
 
 #[test]
 fn watching_as_json_reports_each_failure_and_continues() -> Result {
-    let admin = binary::free_port()?;
+    let admin = free_port()?;
     let url = format!("http://{admin}");
     let args = ["status", "--watch", "--json", "--admin", &url];
     let mut watching = binary::Process::start(".".as_ref(), &args)?;

@@ -16,8 +16,9 @@ use std::path::Path;
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::command_line::{checked, exits, mode};
+use mesh_harness::ports::free_port;
 
 fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()

@@ -4,8 +4,8 @@ use std::net::{TcpListener, UdpSocket};
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
 use mesh_harness::command_line::{exits, proxy_config};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 
 /// If a port is in use, the exit code is 1, and the error names the config key and the address.
@@ -68,21 +68,5 @@ fn unusable_files_are_named() -> Result {
     );
     let (_, error) = exits(fleet.dir(), &["--config", "missing.toml"], 2)?;
     ensure!(error.contains("missing.toml"), "{error}");
-    Ok(())
-}
-
-/// The demo's own check, on free ports.
-#[test]
-fn demo_checks_itself() -> Result {
-    let dir = tempfile::tempdir()?;
-    let (printed, _) = exits(dir.path(), &["demo", "--check"], 0)?;
-    ensure!(
-        printed.lines().count() >= 9 && printed.lines().all(|line| line.starts_with("ok ")),
-        "{printed}"
-    );
-    ensure!(
-        std::fs::read_dir(dir.path())?.count() == 0,
-        "the demo left files"
-    );
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use mesh_harness::command_line::{checked, proxy_config};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, binary};
 
@@ -9,7 +10,7 @@ use mesh_harness::{Result, binary};
 fn clients_accept_the_tokens_file_of_the_node() -> Result {
     const TOKEN: &str = "an-admin-token-of-some-length";
     let fleet = Fleet::new(1, 1)?;
-    let admin = binary::free_port()?;
+    let admin = free_port()?;
     // The last token contains a colon and is sent as a whole.
     let tokens = format!("# who\nroot:{TOKEN}\ncolon:{TOKEN}:{TOKEN}\n");
     std::fs::write(fleet.dir().join("tokens"), &tokens)?;

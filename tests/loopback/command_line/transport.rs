@@ -4,8 +4,9 @@ use std::net::TcpListener;
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::command_line::{agent_config, proxy_config};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use node::doctor::Health;
 

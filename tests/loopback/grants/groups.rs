@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use certs::Kind;
-use mesh_harness::binary::{self, free_port};
+use mesh_harness::binary;
 use mesh_harness::fleet::{Node, proxy_config};
 use mesh_harness::hostile::{self, careless_tls};
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe, quic, web};

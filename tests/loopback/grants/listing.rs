@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, probe, quic, web};
 use mesh_proto::grant::{DialScope, OfferedAgents, Policy};

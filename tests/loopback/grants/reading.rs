@@ -3,7 +3,8 @@
 use std::fs;
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, http, probe};

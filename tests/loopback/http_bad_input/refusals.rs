@@ -9,6 +9,7 @@ use http::{Method, Request};
 use http_body_util::Full;
 use mesh_harness::fleet::{Pair, http_ingress};
 use mesh_harness::http::{self as client, Client};
+use mesh_harness::ports::free_port;
 use mesh_harness::scripted::{Fate, ScriptedNetwork};
 use mesh_harness::services::Service;
 use mesh_harness::{Result, web};
@@ -123,7 +124,7 @@ async fn unreachable_targets_have_typed_errors() -> Result {
     network.fate("10.1.2.3:80".parse()?, Fate::Unreachable);
     network.fate("10.1.2.4:80".parse()?, Fate::Silence);
     network.name("meta.svc.local", &[&["169.254.169.254"]]);
-    let closed = mesh_harness::binary::free_port()?;
+    let closed = free_port()?;
     let not_http = Service::start(|mut stream, _| async move {
         tokio::io::AsyncWriteExt::write_all(&mut stream, b"220 mail.example.com ESMTP\r\n").await?;
         std::future::pending().await

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use anyhow::ensure;
 use certs::Kind;
-use mesh_harness::binary::free_port;
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, http, probe};
 
 use super::support::{Reloading, agent};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use certs::Kind;
-use mesh_harness::binary::free_port;
 use mesh_harness::hostile::{self, careless_tls};
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::services::{self, Service};
 use mesh_harness::{Result, probe, quic};
 use mesh_proto::wire::ALPN_USER;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use anyhow::ensure;
 use certs::{BACKDATED_SECS, Credentials, Inspection, Kind, Validity, format_utc};
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::hostile::{self, careless_tls};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe, quic};

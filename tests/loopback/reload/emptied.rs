@@ -8,9 +8,10 @@ use bytes::Bytes;
 use certs::Kind;
 use http::Request;
 use http_body_util::Full;
-use mesh_harness::binary::{self, free_port};
+use mesh_harness::binary;
 use mesh_harness::http::Client;
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, probe};
 
 use super::support::{RELOADED, Reloading, proxy};

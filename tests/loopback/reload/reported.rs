@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 
 use anyhow::ensure;
 use certs::Kind;
-use mesh_harness::binary::{self, free_port};
+use mesh_harness::binary;
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, probe};
 use node::admin_api::{Agents, ProblemKind, Status};
 

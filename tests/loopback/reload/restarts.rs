@@ -3,8 +3,9 @@
 use anyhow::ensure;
 use certs::Kind;
 use mesh_harness::Result;
-use mesh_harness::binary::{self, free_port};
+use mesh_harness::binary;
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 
 use crate::reload::support::{RELOADED, Reloading, agent, proxy};
 

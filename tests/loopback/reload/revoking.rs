@@ -10,8 +10,9 @@ use std::net::SocketAddr;
 use anyhow::{Context as _, ensure};
 use certs::Kind;
 use futures_util::future::try_join_all;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, probe};
 use tokio::sync::Mutex;
 

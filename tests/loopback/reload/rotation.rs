@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use certs::{Credentials, Kind, Request, Validity};
-use mesh_harness::binary::free_port;
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::services::{self, Service};
 use mesh_harness::{Result, probe, quic};
 use mesh_proto::wire::ALPN_AGENT;

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use certs::{Kind, Request, Validity};
-use mesh_harness::binary::{Process, free_port, metrics};
+use mesh_harness::binary::{Process, metrics};
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::{Fleet, NodeBuilder};
 use mesh_harness::{Result, probe};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -7,9 +7,10 @@ use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::fleet::{Node, Pair, agent_config, http_ingress, proxy_config, tcp_ingress};
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::probe::Metrics;
 use mesh_harness::services::Service;
-use mesh_harness::{binary, http, probe, quic};
+use mesh_harness::{http, probe, quic};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_USER, Answer, Dial, Open};
@@ -221,9 +222,9 @@ async fn dropped_nodes_release_everything() -> Result {
         config.common.drain_deadline = Duration::from_millis(20);
         config.ingresses = vec![http_ingress(), tcp_ingress("a1", &endless.rule())?];
         // The kernel could give a port of its own choice to another test as soon as it is free.
-        config.common.quic.listen = binary::free_port()?;
+        config.common.quic.listen = free_port()?;
         for ingress in &mut config.ingresses {
-            ingress.listen = binary::free_port()?;
+            ingress.listen = free_port()?;
         }
         let proxy = Node::proxy(config).await?;
         let quic = proxy.quic_addr()?;
@@ -279,7 +280,7 @@ async fn restarted_proxy_is_found_again() -> Result {
     let echo = Service::echo().await?;
     let pki = Pki::new("test.example.com")?;
     let state = tempfile::tempdir()?;
-    let listen = binary::free_port()?;
+    let listen = free_port()?;
     let ingress = tcp_ingress("a1", &echo.rule())?;
     let start = || async {
         let mut config = proxy_config(&pki, "proxy-1")?;

@@ -74,16 +74,18 @@ async fn early_bytes_arrive_exactly_once() -> Result {
                 Ok(write.shutdown().await?)
             };
             let answer = async {
-                let early = probe::plateau("the early bytes are read", || network.read()).await?;
+                probe::until("the dial has reached the agent", || {
+                    open.receiver_count() > 1
+                })
+                .await?;
+                let all = window as usize > EARLY_BYTES_MAX + 1024;
+                let least = if all { taken as u64 } else { 1 };
+                probe::until("the early bytes are read", || network.read() >= least).await?;
+                let early = network.read();
                 // A block may be read and not yet sent while the window is full.
                 ensure!(
                     early <= taken as u64,
                     "{early} bytes were read before the answer"
-                );
-                let all = window as usize > EARLY_BYTES_MAX + 1024;
-                ensure!(
-                    !all || early == taken as u64,
-                    "only {early} bytes were read"
                 );
                 ensure!(sink.accepted() == 0, "the agent did not wait");
                 open.send_replace(true);

@@ -6,8 +6,9 @@ use anyhow::{Context as _, bail, ensure};
 use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::fleet::{Node, http_ingress, service, tcp_ingress};
+use mesh_harness::ports::free_port;
 use mesh_harness::services::Service;
-use mesh_harness::{binary, http, probe, quic};
+use mesh_harness::{http, probe, quic};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_USER, Answer, Dial, Open};
@@ -36,7 +37,7 @@ fn dials(node: &Node, path: &str, reason: Reason) -> Result<f64> {
 #[tokio::test]
 async fn refused_dial_reaches_caller() -> Result {
     let echo = Service::echo().await?;
-    let closed = binary::free_port()?;
+    let closed = free_port()?;
     let forbidden = Service::echo().await?;
     let allow = [
         echo.rule(),

@@ -204,13 +204,6 @@ pub(crate) fn sent(node: &mesh_harness::fleet::Node) -> Result<u64> {
         .get(r#"mesh_stream_bytes_total{direction="sent"}"#)? as u64)
 }
 
-/// Payload bytes that a node has read from QUIC.
-pub(crate) fn received(node: &mesh_harness::fleet::Node) -> Result<u64> {
-    Ok(node
-        .metrics()?
-        .get(r#"mesh_stream_bytes_total{direction="received"}"#)? as u64)
-}
-
 /// The number of open streams of a node.
 pub(crate) fn streams_open(node: &mesh_harness::fleet::Node) -> Result<u64> {
     Ok(node.metrics()?.get("mesh_streams_open")? as u64)

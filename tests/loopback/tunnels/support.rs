@@ -1,90 +1,16 @@
-//! A `TunnelRunner` for the tests, and proxies that run the real binary.
+//! A proxy that runs the real binary, and the commands that manage its tunnels.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Output;
-use std::sync::Arc;
 
 use anyhow::ensure;
 use certs::Kind;
 use mesh_harness::Result;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::{Fleet, NodeBuilder};
-use mesh_proto::name::Cluster;
-use mesh_proto::tunnel::{Draft, Tunnel};
-use node::proxy::tunnels::{TunnelRunner, TunnelState};
-use parking_lot::{Mutex, MutexGuard};
-
-/// Records the tunnels that the proxy applies, and reports the states that the test sets.
-#[derive(Debug, Default)]
-pub(crate) struct Runner {
-    applied: Mutex<Vec<Vec<Tunnel>>>,
-    states: Mutex<BTreeMap<Cluster, TunnelState>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
-impl TunnelRunner for Runner {
-    fn apply(&self, wanted: Vec<Tunnel>) {
-        lock(&self.applied).push(wanted);
-    }
-
-    fn states(&self) -> Vec<(Cluster, TunnelState)> {
-        let states = lock(&self.states);
-        states
-            .iter()
-            .map(|(cluster, state)| (cluster.clone(), state.clone()))
-            .collect()
-    }
-}
-
-impl Runner {
-    /// The number of calls of `apply`.
-    pub(crate) fn times(&self) -> usize {
-        lock(&self.applied).len()
-    }
-
-    /// The tunnels of the last call of `apply`, each as in [`form`]. `None` before the first call.
-    pub(crate) fn wanted(&self) -> Option<Vec<String>> {
-        let applied = lock(&self.applied);
-        let wanted = applied.last()?;
-        Some(wanted.iter().map(form).collect())
-    }
-
-    /// Sets the state that the runner reports for a tunnel.
-    pub(crate) fn set_state(&self, cluster: &str, state: TunnelState) -> Result {
-        lock(&self.states).insert(cluster.parse()?, state);
-        Ok(())
-    }
-}
-
-/// Formats the cluster, the addresses and the number of connections of a tunnel.
-pub(crate) fn form(tunnel: &Tunnel) -> String {
-    let addresses: Vec<String> = tunnel.addresses().iter().map(ToString::to_string).collect();
-    format!(
-        "{} {} {}",
-        tunnel.cluster(),
-        addresses.join(","),
-        tunnel.connections()
-    )
-}
-
-/// A tunnel that does not expire.
-pub(crate) fn tunnel(cluster: &str, addresses: &[&str]) -> Result<Tunnel> {
-    let draft = Draft {
-        cluster: cluster.to_owned(),
-        addresses: addresses
-            .iter()
-            .map(|&address| address.to_owned())
-            .collect(),
-        ..Draft::default()
-    };
-    Ok(draft.check()?)
-}
 
 /// A proxy, running or not, and the commands with which operators and users manage its tunnels.
 pub(crate) struct TunnelAdmin {
@@ -185,10 +111,4 @@ impl TunnelAdmin {
         command.envs(env.iter().copied());
         Ok(command.output()?)
     }
-}
-
-/// Returns the same runner twice: for the test, and for the proxy's hooks.
-pub(crate) fn runner() -> (Arc<Runner>, Arc<dyn TunnelRunner>) {
-    let runner = Arc::new(Runner::default());
-    (runner.clone(), runner)
 }

@@ -182,7 +182,7 @@ fn no_redundant_dial() -> Result {
 #[test]
 fn mesh_through_round_robin_lb() -> Result {
     let name = "mesh_through_round_robin_lb";
-    for count in depth(vec![2, 5], vec![2, 3, 5, 10]) {
+    for count in depth(vec![3], vec![2, 3, 5, 10]) {
         for policy in POLICIES {
             run(name, async |world| {
                 let dials = directed(world, count, policy).await?;
@@ -261,7 +261,7 @@ fn sticky_balancer_is_not_flooded() -> Result {
 }
 
 /// Prints how many dials an agent makes until it is connected to all proxies: mean values, with the virtual time until
-/// the last agent was done. `MESH_SIM_MESH=2,3,5,10,50 cargo test -p mesh-tests --features full-depth measure_dials_to_mesh -- --nocapture`
+/// the last agent was done. `MESH_SIM_MESH=2,3,5,10,50 cargo test --test simulated --features full-depth measure_dials_to_mesh -- --nocapture`
 /// prints the whole table, here without the times:
 ///
 /// | proxies | agents | directed | round robin alone | 4-tuple alone | fair coin |

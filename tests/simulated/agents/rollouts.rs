@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use mesh_harness::Result;
 use mesh_harness::sim::{Link, NodeId, World, run};
+use mesh_harness::{Result, depth};
 use mesh_proto::Generation;
 use tokio::task::JoinHandle;
 
@@ -15,8 +15,11 @@ const DRAIN_DEADLINE: Duration = Duration::from_secs(30);
 /// Time that a node needs to close its connections after the drain.
 const GOODBYE: Duration = Duration::from_secs(3);
 
-/// Connection counts of the agents; 0 means a connection to every proxy.
-const COUNTS: [u32; 3] = [0, 1, 2];
+/// Returns the connection counts of the agents; 0 means a connection to every proxy. `pool_model::rollout` in `mesh-proto`
+/// has all counts at each depth.
+fn counts() -> Vec<u32> {
+    depth(vec![2], vec![0, 1, 2])
+}
 
 /// Connections that an agent with this count keeps to this number of proxies.
 fn wanted(count: u32, proxies: usize) -> usize {
@@ -129,7 +132,7 @@ fn all_finished(leaving: &[JoinHandle<u64>]) -> bool {
 #[test]
 fn new_generation_drains_the_old() -> Result {
     let name = "new_generation_drains_the_old";
-    for count in COUNTS {
+    for count in counts() {
         run(name, async |world| new_runs_beside_old(world, count).await)?;
         run(name, async |world| old_drain_at_once(world, count).await)?;
         run(name, async |world| one_by_one(world, count).await)?;
@@ -244,7 +247,7 @@ async fn one_by_one(world: &mut World, count: u32) -> Result {
 #[test]
 fn canary_generation_keeps_the_old() -> Result {
     let name = "canary_generation_keeps_the_old";
-    for count in COUNTS {
+    for count in counts() {
         run(name, async |world| canary(world, count, false).await)?;
         run(name, async |world| canary(world, count, true).await)?;
     }

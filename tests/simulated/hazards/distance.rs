@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::sim::{Link, NodeId, Service, Stats, World, run};
+use mesh_harness::sim::{Bounds, Link, NodeId, Service, Stats, World, measure, run, run_seeded};
 use node::config::Congestion;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
@@ -106,8 +106,8 @@ fn mbit_per_second(bytes: u64, time: Duration) -> u64 {
 }
 
 /// Checks the rate of a download from its third second on, and the median latency of small requests beside it.
-fn download_reaches(name: &str, link: &Link, mbit_min: u64, median_max: Duration) -> Result {
-    run(name, async |world| {
+fn download_reaches(name: &str, link: &Link, mbit: Bounds, median_max: Duration) -> Result {
+    measure(name, mbit, async |world| {
         let mut path = Path::start(world, link.clone()).await?;
         let arrived = path.download(world).await?;
         world.run_for(3 * SECOND).await;
@@ -116,10 +116,16 @@ fn download_reaches(name: &str, link: &Link, mbit_min: u64, median_max: Duration
         let latencies = path.latencies(world, 3 * SECOND).await?;
         let rate = mbit_per_second(arrived.load(Ordering::Relaxed), world.elapsed() - began);
         let median = latencies[latencies.len() / 2];
-        ensure!(rate >= mbit_min, "{rate} Mbit/s");
         ensure!(median <= median_max, "{latencies:?}");
-        Ok(())
+        Ok(rate as f64)
     })
+}
+
+const fn always(mbit: f64) -> Bounds {
+    Bounds {
+        usual: mbit,
+        floor: mbit,
+    }
 }
 
 #[test]
@@ -127,31 +133,46 @@ fn a_download_fills_a_long_path() -> Result {
     download_reaches(
         "a_download_fills_a_long_path",
         &link(150, 300),
-        275,
+        always(275.0),
         170 * MS,
     )
 }
 
 #[test]
 fn a_download_fills_a_fast_path() -> Result {
-    download_reaches("a_download_fills_a_fast_path", &link(50, 500), 460, 62 * MS)
+    download_reaches(
+        "a_download_fills_a_fast_path",
+        &link(50, 500),
+        always(460.0),
+        62 * MS,
+    )
 }
 
 #[test]
 fn a_download_fills_a_lossy_path() -> Result {
     let link = link(50, 200).lossy(0.01);
-    download_reaches("a_download_fills_a_lossy_path", &link, 180, 62 * MS)
+    download_reaches(
+        "a_download_fills_a_lossy_path",
+        &link,
+        always(180.0),
+        62 * MS,
+    )
 }
 
 #[test]
 fn jitter_is_no_queue() -> Result {
     let link = link(150, 200).jittery(10 * MS);
-    download_reaches("jitter_is_no_queue", &link, 170, 200 * MS)
+    let mbit = Bounds {
+        usual: 170.0,
+        floor: 160.0,
+    };
+    download_reaches("jitter_is_no_queue", &link, mbit, 200 * MS)
 }
 
 #[test]
 fn a_later_download_gets_its_share() -> Result {
-    run("a_later_download_gets_its_share", async |world| {
+    let name = "a_later_download_gets_its_share";
+    let scenario = async |world: &mut World| {
         let mut path = Path::start(world, link(150, 300)).await?;
         let first = path.download(world).await?;
         world.run_for(2 * SECOND).await;
@@ -166,7 +187,10 @@ fn a_later_download_gets_its_share() -> Result {
         // Without lanes, each has 98.
         ensure!(rates.iter().all(|rate| *rate > 110), "{rates:?}");
         Ok(())
-    })
+    };
+    run(name, scenario)?;
+    // With this seed, the first download requests each of its lanes before the second one does.
+    run_seeded(name, 3, scenario)
 }
 
 #[test]

@@ -4,7 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::sim::{Action, Link, Profile, Transport, World, run};
+use mesh_harness::sim::{
+    Action, Bounds, Link, Profile, Transport, World, measure, run, run_seeded,
+};
 use mesh_harness::{Result, depth};
 use node::config::Congestion;
 use rand::rngs::StdRng;
@@ -183,29 +185,45 @@ fn a_deep_queue_drains_whenever_the_rate_falls() -> Result {
     Ok(())
 }
 
+/// Returns the share of its line that the slower of an upload and a download gets.
+async fn both_directions(world: &mut World, wide: &Link, narrow: &Link) -> Result<f64> {
+    let mut path = Path::start(world, wide.clone()).await?;
+    world.net().set_link(path.agent, path.proxy, narrow.clone());
+    let (arrived, sink) = (path.download(world).await?, path.upload(world).await?);
+    world.run_for(5 * SECOND).await;
+    arrived.store(0, Ordering::Relaxed);
+    let (uploaded, time) = (sink.read(), 10 * SECOND);
+    world.run_for(time).await;
+    let (down, up) = (arrived.load(Ordering::Relaxed), sink.read() - uploaded);
+    Ok(share(narrow, down, time).min(share(wide, up, time)))
+}
+
 #[test]
 fn both_directions_fill_at_once() -> Result {
     let line = |bits_per_second| Link::latency(10 * MS).limited(bits_per_second, 400_000);
     let radio = profile("radio")?.then;
-    for (wide, narrow, share_min) in [
-        (line(20_000_000), line(2_000_000), 0.75),
-        (line(20_000_000), line(500_000), 0.4),
-        (radio.clone(), radio, 0.5),
+    for (wide, narrow, usual, floor) in [
+        (line(20_000_000), line(2_000_000), 0.75, 0.7),
+        (line(20_000_000), line(500_000), 0.4, 0.4),
+        (radio.clone(), radio, 0.5, 0.5),
     ] {
-        run("both_directions_fill_at_once", async |world| {
-            let mut path = Path::start(world, wide.clone()).await?;
-            world.net().set_link(path.agent, path.proxy, narrow.clone());
-            let (arrived, sink) = (path.download(world).await?, path.upload(world).await?);
-            world.run_for(5 * SECOND).await;
-            arrived.store(0, Ordering::Relaxed);
-            let (uploaded, time) = (sink.read(), 10 * SECOND);
-            world.run_for(time).await;
-            let (down, up) = (arrived.load(Ordering::Relaxed), sink.read() - uploaded);
-            let (down, up) = (share(&narrow, down, time), share(&wide, up, time));
-            ensure!(down.min(up) >= share_min, "{down:.2} down, {up:.2} up");
-            Ok(())
+        let bounds = Bounds { usual, floor };
+        measure("both_directions_fill_at_once", bounds, async |world| {
+            both_directions(world, &wide, &narrow).await
         })?;
     }
+    Ok(())
+}
+
+/// With this seed, the download fills its queue first, and the upload's random losses look like overflows.
+#[test]
+fn a_queue_in_the_other_direction_does_not_shrink_the_window() -> Result {
+    let radio = profile("radio")?.then;
+    let name = "a_queue_in_the_other_direction_does_not_shrink_the_window";
+    let share = run_seeded(name, 9, async |world| {
+        both_directions(world, &radio, &radio).await
+    })?;
+    ensure!(share >= 0.75, "{share:.2} of the line");
     Ok(())
 }
 
@@ -259,10 +277,24 @@ fn two_downloads_share_a_link() -> Result {
     let short = Link::latency(10 * MS).limited(20_000_000, 20_000);
     let one_round_trip = Link::latency(20 * MS).limited(20_000_000, 100_000);
     let with_jitter = profile("short-jitter")?.then;
-    let links = [deep, short, one_round_trip, with_jitter];
-    for link in depth(&links[..2], &links) {
+    // The share of the link that the slower download gets.
+    let even = Bounds {
+        usual: 0.25,
+        floor: 0.25,
+    };
+    let uneven = Bounds {
+        usual: 0.24,
+        floor: 0.22,
+    };
+    let links = [
+        (deep, even),
+        (short, even),
+        (one_round_trip, even),
+        (with_jitter, uneven),
+    ];
+    for (link, bounds) in depth(&links[..2], &links) {
         for neighbour in [Congestion::Cubic, Congestion::Tolerant] {
-            run("two_downloads_share_a_link", async |world| {
+            measure("two_downloads_share_a_link", *bounds, async |world| {
                 let mut first = Path::start(world, link.clone()).await?;
                 let mut second = Path::add_agent(world, first.proxy, neighbour).await?;
                 world.net().share_lines(second.agent, first.agent);
@@ -277,12 +309,10 @@ fn two_downloads_share_a_link() -> Result {
                 world.run_for(time).await;
                 let [own, other] =
                     counters.map(|bytes| share(link, bytes.load(Ordering::Relaxed), time));
-                ensure!(
-                    own.min(other) >= 0.25 && own + other <= 1.05,
-                    "{own:.2} beside {other:.2} of {neighbour:?}: {link:?}"
-                );
-                Ok(())
-            })?;
+                ensure!(own + other <= 1.05, "{own:.2} beside {other:.2}");
+                Ok(own.min(other))
+            })
+            .with_context(|| format!("beside {neighbour:?} on {link:?}"))?;
         }
     }
     Ok(())

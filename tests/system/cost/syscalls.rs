@@ -5,7 +5,8 @@
 use std::time::{Duration, Instant};
 
 use certs::Kind;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::{Fleet, NodeBuilder, tcp_ingress};
 use mesh_harness::{Result, programs};
 use node::Agent;

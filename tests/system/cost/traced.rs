@@ -35,8 +35,9 @@ impl Traced {
             .args(["--config", &format!("{name}.toml")])
             .current_dir(dir)
             .env_remove("RUST_LOG");
-        let mut process = Process::spawn(command)
-            .context("strace is needed (Debian's package `strace`; tests/run installs it)")?;
+        let mut process = Process::spawn(command).context(
+            "strace is needed (Debian's package `strace`; tests/run --system installs it)",
+        )?;
         process.wait_for_log(ready)?;
         Ok(Self { process, trace })
     }

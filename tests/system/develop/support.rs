@@ -266,16 +266,10 @@ impl Office {
 
     /// Replaces a text in the agent's config, and waits for the reload.
     pub(super) fn reconfigure(&mut self, old: &str, new: &str) -> Result {
-        let (path, reloads) = (
-            self.shared.dir().join("a1.toml"),
-            self.agent.log().matches("changed: ").count(),
-        );
-        fs::write(
-            path.with_extension("new"),
-            fs::read_to_string(&path)?.replace(old, new),
-        )?;
-        fs::rename(path.with_extension("new"), path)?;
-        self.agent.wait_for_logs("changed: ", reloads + 1)
+        let path = self.shared.dir().join("a1.toml");
+        let new_path = path.with_extension("new");
+        fs::write(&new_path, fs::read_to_string(&path)?.replace(old, new))?;
+        self.agent.reloads_after(|| Ok(fs::rename(new_path, path)?))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::{Daemon, command};
 use mesh_harness::sso::{Laptop, SsoFleet};
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use certs::{Authority, Kind, Request, Validity};
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, binary, programs};
 
 use super::support::{Account, CLUSTER, bundle, cluster, join_file, overdue};
@@ -163,7 +164,7 @@ fn an_older_file_brings_authorities_but_only_an_accepted_one_replaces_a_key() ->
     account.login(&bundle(&fleet, "user", "alice")?)?;
     let stored = account.login_text()?;
     account.write("new.join", bundle(&fleet, "user", "alice")?)?;
-    let dead = binary::free_port()?;
+    let dead = free_port()?;
     account.mesh(
         &format!("login new.join --proxy {dead}"),
         1,

@@ -7,10 +7,12 @@ use std::process::{ChildStdin, Command};
 
 use anyhow::{Context as _, ensure};
 use certs::{Authority, Kind, Request, Validity};
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::curl::curl;
 use mesh_harness::pki::issue_aged;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
+use mesh_harness::wall_clock::MovableClock;
 use mesh_harness::{Result, programs};
 use node::config::join::JoinFile;
 use serde_json::{Value, json};
@@ -173,10 +175,13 @@ fn kubernetes_streams_end_with_the_right_to_them() -> Result {
 
 #[test]
 fn kubernetes_streams_end_at_the_expiry() -> Result {
+    let clock = MovableClock::new()?;
     let mut kube = Kube::start()?;
-    let day = Validity::days(1)?;
-    let brief = Validity::between(day.not_before(), day.not_after() - 86_400 + 10)?;
-    kube.write_user(&Authority::load(kube.fleet.dir())?, "brief", brief)?;
+    kube.write_user(
+        &Authority::load(kube.fleet.dir())?,
+        "brief",
+        Validity::days(1)?,
+    )?;
     let (mut exec, _input) = kube.open("brief", Some("websocket"))?;
     let proxy = kube.fleet.proxies[0].quic;
     let line = format!("forward --identity brief.pem --proxy {proxy} --stdio prod/service:kube");
@@ -184,6 +189,7 @@ fn kubernetes_streams_end_at_the_expiry() -> Result {
     let (mut watch, mut input) = Process::spawn_with_input(forward)?;
     input.write_all(b"GET /pods?watch=true HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
     watch.wait_for_log("ADDED")?;
+    clock.set_ahead(2 * 86_400)?;
     exec.wait()?;
     watch.wait()?;
     kube.proxy()?.wait_for_logs("uses service:kube expired", 2)

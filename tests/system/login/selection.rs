@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, binary};
 
@@ -86,7 +87,7 @@ fn each_cluster_has_a_login() -> Result {
     let (fleet, account) = (cluster("")?, Account::new()?);
     account.login(&bundle(&fleet, "user", "alice")?)?;
     account.mesh("certs init --cluster other.example.com", 0, "wrote")?;
-    let nowhere = binary::free_port()?;
+    let nowhere = free_port()?;
     let bundle = format!("certs bundle user bob --proxy {nowhere} --output bob.join");
     account.mesh(&bundle, 0, "mesh login bob.join")?;
     account.mesh("login bob.join", 0, "no proxy has confirmed")?;

@@ -1,6 +1,7 @@
 //! The ssh certificates of single sign-on, with real ssh and sshd. `ssh_certificates.sh` has the steps.
 
-use mesh_harness::binary::{self, free_port};
+use mesh_harness::binary;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::CLUSTER;
 use mesh_harness::sso::{Laptop, SsoFleet};
 use mesh_harness::{Result, programs};

@@ -53,6 +53,8 @@ fn release_without_a_rust_target_fails_and_leaves_no_files() -> Result {
     ] {
         manual::program(&bin.join(program), "#!/bin/sh\nexit 1\n")?;
     }
+    // A clone without changes, whatever the state of this one.
+    manual::program(&bin.join("git"), "#!/bin/sh\n")?;
     fs::create_dir_all(target.join("dist"))?;
     fs::write(target.join("dist/SHA256SUMS"), "of an earlier run")?;
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/release");

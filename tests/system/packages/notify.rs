@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use certs::Kind;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
+use mesh_harness::ports::free_port;
 use mesh_harness::probe::PATIENCE;
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, http};

@@ -1,8 +1,8 @@
 //! The chart, the busiest names, the ports and the access, on a phone and on a desktop.
 
 use anyhow::ensure;
-use mesh_harness::binary::free_port;
 use mesh_harness::browser::Browser;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, web};
 use tokio::net::{TcpListener, TcpStream};
 

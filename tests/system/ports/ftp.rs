@@ -3,8 +3,8 @@
 use std::fs;
 
 use mesh_harness::Result;
-use mesh_harness::binary::free_range;
 use mesh_harness::curl::curled;
+use mesh_harness::ports::free_range;
 use mesh_harness::programs::{self, Daemon};
 
 use super::support::{PortIngresses, ingress, local, range};

@@ -2,7 +2,8 @@
 
 use std::any::Any;
 
-use mesh_harness::binary::{self, Process, free_range};
+use mesh_harness::binary::{self, Process};
+use mesh_harness::ports::free_range;
 use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, probe};
 use tokio::io::AsyncWriteExt as _;

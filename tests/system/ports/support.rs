@@ -3,8 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::{self, Process, free_range};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::curl::curled;
+use mesh_harness::ports::free_range;
 use mesh_harness::probe::{self, PATIENCE};
 use mesh_harness::processes::{Fleet, NodeBuilder};
 use mesh_harness::{Result, programs};
@@ -76,10 +77,10 @@ impl PortIngresses {
 
     /// Replaces the ingresses, and waits for another `logged` in the log.
     pub(super) fn reload(&mut self, ingresses: &str, logged: &str) -> Result {
-        let before = self.proxy.log().matches(logged).count();
-        entry(&self.fleet, ingresses).write()?;
-        self.proxy.signal("HUP")?;
-        self.proxy.wait_for_logs(logged, before + 1)
+        self.proxy.logs_after(logged, || {
+            entry(&self.fleet, ingresses).write()?;
+            self.proxy.signal("HUP")
+        })
     }
 
     /// Waits until a series of `proxy-1` has `value`.

@@ -1,7 +1,7 @@
 //! The example of `docs/reference/http.md` with oauth2-proxy.
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::{Daemon, command};
 use mesh_harness::{Result, probe, web};
 

@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::{command, must_finish, run};
 use mesh_harness::services::echoes;
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use mesh_harness::Result;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
+use mesh_harness::ports::free_port;
 use mesh_harness::services::Service;
 use tempfile::TempDir;
 

@@ -6,7 +6,7 @@ use certs::Kind;
 use mesh_harness::{Result, web};
 
 use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_auth_of_a_site_replaces_that_of_the_ingress() -> Result {

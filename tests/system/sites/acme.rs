@@ -12,9 +12,10 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
-use mesh_harness::binary::{self, free_port};
+use mesh_harness::binary;
 use mesh_harness::browser::Browser;
 use mesh_harness::command_line::exits;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::{Daemon, command, run};
 use mesh_harness::{Result, probe, web};
 use serde_json::{Value, json};

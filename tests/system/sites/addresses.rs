@@ -1,12 +1,12 @@
 //! `allow_from` and `deny_from`. curl chooses its address with `--interface`.
 
 use anyhow::ensure;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, probe, web};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::support::{TLS, Websites, ingress, site, tcp_port};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 const OFFICE: &str = "allow_from = ['127.0.0.8/30', '192.0.2.0/24']";
 

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
 use mesh_harness::curl::curl;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::{Daemon, command, run};
 use tempfile::TempDir;
 
 use super::support::{Websites, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 /// Publishes `/app` of a target as `/outer`.
 const MAPPED: &str = "path = '/outer'\ntarget_path = '/app'";

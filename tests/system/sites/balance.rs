@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use mesh_harness::binary::{self, free_port};
+use mesh_harness::binary;
 use mesh_harness::curl::curled;
+use mesh_harness::ports::free_port;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};

@@ -7,15 +7,15 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::BASE64;
-use mesh_harness::binary::free_port;
 use mesh_harness::browser::Browser;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::{Daemon, Sha256, command};
 use mesh_harness::{Result, probe, web};
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::json;
 
 use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 /// Starts a browser that trusts the certificate of the sites and resolves only their names.
 pub(super) async fn start_browser(mesh: &Websites) -> Result<Browser> {

@@ -2,10 +2,10 @@
 
 use certs::Kind;
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 
 use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 /// The `Cache-Control` of the application, and what it becomes for a client with a credential.
 const SHARED: &str = "public, max-age=60, s-maxage=600";

@@ -1,22 +1,20 @@
 //! The connections of a site: which requests share one, and when one ends.
 
-use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use http::{Request, Response};
-use http_body_util::{BodyExt as _, Empty, StreamBody};
-use hyper::body::{Frame, Incoming};
-use hyper::client::conn::http2;
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use mesh_harness::Result;
 use mesh_harness::services::Service;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::support::{TOKEN_AUTH, Websites, site};
 
@@ -35,33 +33,6 @@ pub(super) async fn connection_echo() -> Result<Service> {
         Ok(())
     })
     .await
-}
-
-#[tokio::test]
-async fn a_connection_carries_at_most_100_grpc_calls() -> Result {
-    let service = connection_echo().await?;
-    let mesh = Websites::serving(&[site("api", service.addr, "")])?;
-    let io = TokioIo::new(TcpStream::connect(mesh.plain).await?);
-    let (mut client, connection) = http2::handshake(TokioExecutor::new(), io).await?;
-    let mut tasks = JoinSet::new();
-    tasks.spawn(connection);
-    let calls = (0..230).map(|_| {
-        let endless =
-            futures_util::stream::pending::<std::result::Result<Frame<Bytes>, Infallible>>();
-        let request = Request::post(mesh.http("api", "/Echo/Stream"))
-            .header("content-type", "application/grpc");
-        client.send_request(request.body(StreamBody::new(endless)).unwrap())
-    });
-    let mut counts = BTreeMap::new();
-    for response in try_join_all(calls).await? {
-        *counts
-            .entry(response.headers()["x-connection"].clone())
-            .or_insert(0) += 1;
-    }
-    let mut counts: Vec<u32> = counts.into_values().collect();
-    counts.sort_unstable();
-    assert_eq!(counts, [30, 100, 100]);
-    Ok(())
 }
 
 #[tokio::test]
@@ -149,4 +120,24 @@ async fn a_misplaced_http_url_gets_a_remedy() -> Result {
     let wrong = site("blog", service.addr, "").replace("target = '", "target = 'http://");
     mesh.write("conf.d/blog.toml", &wrong)?;
     mesh.nodes[0].wait_for_log("it is a URL; write host:port")
+}
+
+/// With real sockets, because simulated ones report a reset only to a read or a write.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_ends_a_blocked_upload() -> Result {
+    let target = TcpListener::bind("127.0.0.1:0").await?;
+    let mut mesh = Websites::serving(&[site("hung", target.local_addr()?, "")])?;
+    let mut upload = TcpStream::connect(mesh.plain).await?;
+    let head =
+        "PUT / HTTP/1.1\r\nContent-Length: 999999999\r\nHost: hung.example.localhost\r\n\r\n";
+    upload.write_all(head.as_bytes()).await?;
+    let _unread = target.accept().await?;
+    // A pause that only looks like a full path makes the case easier, and cannot fail the test.
+    let piece = vec![0; 1 << 16];
+    while let Ok(written) = timeout(Duration::from_secs(1), upload.write_all(&piece)).await {
+        written?;
+    }
+    upload.set_zero_linger()?;
+    drop(upload);
+    mesh.nodes[0].wait_for_log("method=PUT")
 }

@@ -1,4 +1,4 @@
-//! The final end of a user's certificate cuts its connections, with real processes and the system's clock.
+//! The final end of a user's certificate cuts its connections, with real processes.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use anyhow::ensure;
 use certs::{Credentials, Kind, format_utc};
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
 use mesh_harness::curl::curl;
 use mesh_harness::hostile::{self, careless_tls};
+use mesh_harness::ports::free_port;
 use mesh_harness::services::Service;
+use mesh_harness::wall_clock::MovableClock;
 use mesh_harness::{Result, probe};
 use node::clock::WallClock;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -20,6 +22,7 @@ use tokio_rustls::client::TlsStream;
 use super::support::{TLS, Websites, ingress, site, tcp_port};
 
 const CLIENT_CA: &str = "auth = { client_ca = 'ca.pem' }";
+const LIFETIME_SECS: i64 = 3600;
 const HOST: &str = "app.example.localhost";
 
 /// Starts a target whose responses begin with `~` and never end.
@@ -70,12 +73,8 @@ struct Guest {
 
 impl Guest {
     /// `workloads` leads to the agent's workload API with another certificate of the same user.
-    async fn connect(
-        mesh: &Websites,
-        [target, tcp, workloads]: [SocketAddr; 3],
-        life_secs: u64,
-    ) -> Result<Self> {
-        let until = i64::try_from(WallClock::system().unix_seconds() + life_secs)?;
+    async fn connect(mesh: &Websites, [target, tcp, workloads]: [SocketAddr; 3]) -> Result<Self> {
+        let until = WallClock::system().unix_time() + LIFETIME_SECS;
         let issued = mesh.fleet.pki.issue_until(Kind::User, "alice", until)?;
         mesh.write("guest.pem", &issued.cert_pem)?;
         mesh.write("guest.key", &issued.key_pem)?;
@@ -121,6 +120,7 @@ impl Guest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_final_end_cuts_users_of_ingresses_forwards_and_workloads() -> Result {
+    let clock = MovableClock::new()?;
     let (target, tcp) = (endless_target().await?, free_port()?);
     let mut mesh = Websites::new()?;
     mesh.fleet.issue(Kind::User, "alice")?;
@@ -134,22 +134,14 @@ async fn a_final_end_cuts_users_of_ingresses_forwards_and_workloads() -> Result 
     mesh.start_agent("a1", &[patient, workload].concat())?;
     let (_outer, workloads) = forward(&mesh, "alice", "service:workloads")?;
 
-    // On a busy host, the certificate may end before all connections are open.
-    let addresses = [target.addr, tcp, workloads];
-    let mut guest = Guest::connect(&mesh, addresses, 3).await;
-    for life_secs in [8, 20] {
-        if guest.is_err() {
-            guest = Guest::connect(&mesh, addresses, life_secs).await;
-        }
-    }
-    let mut guest = guest?;
+    let mut guest = Guest::connect(&mesh, [target.addr, tcp, workloads]).await?;
+    clock.set_ahead(2 * LIFETIME_SECS)?;
 
     for (index, stream) in guest.streams.iter_mut().enumerate() {
         let read =
             tokio::time::timeout(probe::PATIENCE, stream.read_to_end(&mut Vec::new())).await?;
         let kind = read.map_err(|error| error.kind());
         ensure!(kind == Err(ErrorKind::ConnectionReset), "{index}: {kind:?}");
-        ensure!(WallClock::system().unix_seconds().cast_signed() > guest.until);
     }
     ensure!(!guest.http2.wait()?.success(), "{}", guest.http2.log());
     let reason = format!("final end (--until) at {}", format_utc(guest.until));

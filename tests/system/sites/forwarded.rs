@@ -4,7 +4,7 @@ use mesh_harness::{Result, web};
 use serde_json::json;
 
 use super::support::{Websites, ingress, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 const TRUSTED: &str = "trusted_proxies = ['127.0.0.2/32']";
 

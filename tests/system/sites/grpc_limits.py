@@ -55,16 +55,17 @@ def check_stream_limit(channel):
 
 def upload(channel, message, count, enough):
     """Returns the call when the client has sent `enough` messages."""
-    has_sent = threading.Event()
+    sent = threading.Semaphore(0)
 
     def messages():
-        for number in range(count):
-            if number == enough:
-                has_sent.set()
+        for _ in range(count):
+            sent.release()
             yield message
 
-    call = channel.stream_unary("/Test/ReadLate").future(messages(), 2 * PATIENCE_SECONDS)
-    assert has_sent.wait(PATIENCE_SECONDS), call
+    # The call has no deadline, because its duration depends on the machine. Each message has one.
+    call = channel.stream_unary("/Test/ReadLate").future(messages())
+    for _ in range(enough + 1):
+        assert sent.acquire(timeout=PATIENCE_SECONDS), call
     return call
 
 

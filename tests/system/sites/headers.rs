@@ -1,11 +1,12 @@
 //! Header fields that a site sets, removes or leaves out.
 
-use mesh_harness::binary::{self, free_port};
+use mesh_harness::binary;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, web};
 use serde_json::json;
 
 use super::support::{Websites, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fields_are_set_and_removed() -> Result {

@@ -1,10 +1,10 @@
 //! The host and the statuses of health checks, with nginx as the service.
 
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 
 use super::support::Websites;
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 #[test]
 fn a_check_sends_its_host_and_accepts_its_statuses() -> Result {

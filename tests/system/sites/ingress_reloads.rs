@@ -50,10 +50,7 @@ fn start(ingress: impl FnOnce(&Websites) -> String) -> Result<Websites> {
 
 /// Replaces a file, and waits until the proxy has applied it.
 pub(super) fn reload(mesh: &mut Websites, file: &str, text: &str) -> Result {
-    const RELOADED: &str = "reloaded the config: changed";
-    let count = mesh.nodes[0].log().matches(RELOADED).count();
-    mesh.write(file, text)?;
-    mesh.nodes[0].wait_for_logs(RELOADED, count + 1)
+    mesh.nodes[0].reloads_after(|| mesh.write(file, text))
 }
 
 pub(super) async fn connect_tls(mesh: &Websites, as_alice: bool) -> Result<TlsStream<TcpStream>> {

@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, web};
 use serde_json::json;
 
 use super::support::{TLS, TOKEN, Websites, ingress, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 const ALICE: &str = "-ualice:secret";
 

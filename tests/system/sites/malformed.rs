@@ -1,7 +1,7 @@
 //! Requests that h2 resets. The proxy finds them by the texts of h2's events, which an update of h2 can change.
 
 use anyhow::ensure;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, probe};
 
 use super::support::{Websites, site};

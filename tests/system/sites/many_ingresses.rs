@@ -1,6 +1,7 @@
 //! A proxy with more ingresses than can be listed one by one.
 
 use mesh_harness::binary::{self, Process};
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, programs};
 
 use super::support::{TLS, Websites};
@@ -14,7 +15,7 @@ fn ingresses() -> String {
 #[tokio::test]
 async fn reports_do_not_repeat_themselves_for_each_ingress() -> Result {
     let mut mesh = Websites::new()?;
-    let admin = binary::free_port()?.to_string();
+    let admin = free_port()?.to_string();
     mesh.start_proxy(&format!("[admin]\nlisten = '{admin}'\n{}", ingresses()))?;
     let page = mesh_harness::http::get(mesh.metrics, "/metrics")
         .await?

@@ -1,15 +1,13 @@
 //! How verbs, metrics and the page name a broken site, a failing health check and a missing agent.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use anyhow::ensure;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::browser::Browser;
 use mesh_harness::curl::curl;
-use mesh_harness::sim::{self, Service, settings};
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, http, probe, web};
-use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 
 use super::support::{Websites, ingress, site};
@@ -172,41 +170,4 @@ async fn hanging_and_absent_applications_are_problems_unless_they_are_personal()
         "hangs.example.localhost/ (3 of 3)",
     ];
     wait_for_status(admin, 1, &problems).await
-}
-
-#[test]
-fn requests_that_wait_for_a_minute_are_failures() -> Result {
-    sim::run(
-        "requests_that_wait_for_a_minute_are_failures",
-        async |world| {
-            let config = "role = 'proxy'\n[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:80'\nopen = true\n\
-                      [[site]]\nname = 'hangs'\nagent = 'a-1'\ntarget = '127.0.0.1:7'";
-            let config = settings(world, certs::Kind::Proxy, config)?;
-            let fleet = sim::Fleet::builder(1, 1)
-                .proxy_settings(config)
-                .allow("127.0.0.1:7")
-                .connected(1)
-                .start(world)
-                .await?;
-            let _target = world.serve_loopback(fleet.agents[0], 7, Service::Sink)?;
-            let (proxy, client, mut waiting) = (fleet.proxies[0], fleet.client, Vec::new());
-            let failing_seconds = |world: &sim::World| {
-                anyhow::Ok(world.metrics(proxy)?.sum("mesh_site_failing_seconds"))
-            };
-            for _ in 0..3 {
-                let mut stream = world
-                    .connect(client, SocketAddr::new(world.net().ip(proxy), 80))
-                    .await?;
-                stream
-                    .write_all(b"GET / HTTP/1.1\r\nHost: hangs\r\n\r\n")
-                    .await?;
-                waiting.push(stream);
-                world.run_for(Duration::from_secs(15)).await;
-            }
-            ensure!(failing_seconds(world)? == 0.0);
-            world.run_for(Duration::from_secs(60)).await;
-            ensure!(failing_seconds(world)? == 30.0);
-            Ok(())
-        },
-    )
 }

@@ -3,13 +3,13 @@
 use std::fs;
 
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use serde_json::json;
 
 use super::browsers::start_browser;
 use super::ingress_reloads::reload;
 use super::support::{TOKEN_AUTH, Websites, ingress, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 const HTML: &str = "-HAccept: text/html,*/*;q=0.8";
 const REMOTE: &str = "-HX-Forwarded-For: 192.0.2.1";

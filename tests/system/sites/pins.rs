@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::{command, run};
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe};
@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
 use super::support::{Websites, ingress, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 const OTHER_PIN: &str = "sha256//47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=";
 const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";

@@ -3,13 +3,14 @@
 use std::fs;
 use std::net::SocketAddr;
 
-use mesh_harness::binary::{self, free_port};
+use mesh_harness::binary;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, probe, web};
 use serde_json::json;
 
 use super::ingress_reloads::{self, INGRESS_FILE};
 use super::support::{Reply, TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 const TRUSTED: &str = "trusted_proxies = ['127.0.0.2']";
 

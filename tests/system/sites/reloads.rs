@@ -23,12 +23,9 @@ const AGENT: Node = (1, "a1.toml");
 
 /// Replaces a text in a config, and waits for the reload.
 fn edit(mesh: &mut Websites, (index, file): Node, old: &str, new: &str) -> Result {
-    const RELOADED: &str = "reloaded the config: changed";
-    let count = mesh.nodes[index].log().matches(RELOADED).count();
     let config = fs::read_to_string(mesh.dir().join(file))?;
     ensure!(config.contains(old), "{config}");
-    mesh.write(file, &config.replace(old, new))?;
-    mesh.nodes[index].wait_for_logs(RELOADED, count + 1)
+    mesh.nodes[index].reloads_after(|| mesh.write(file, &config.replace(old, new)))
 }
 
 /// Checks that a login at a site of `agent` survives unrelated reloads, and that the edit leads to `status`.

@@ -1,13 +1,13 @@
 //! Which sites share the idle connections to a target.
 
 use anyhow::ensure;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, probe};
 use serde_json::Value;
 
 use super::monitoring::verb;
 use super::support::{TOKEN, TOKEN_AUTH, Websites, ingress, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sites_share_a_connection_if_principal_and_settings_are_equal() -> Result {

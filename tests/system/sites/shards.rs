@@ -11,6 +11,7 @@ use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use mesh_harness::binary::{self, Process};
 use mesh_harness::http::Client;
+use mesh_harness::ports::free_port;
 use mesh_harness::services::{Service, pattern};
 use mesh_harness::{Result, probe, web};
 use tokio::time::{Instant, sleep, timeout};
@@ -180,7 +181,7 @@ async fn a_drain_waits_for_the_responses_of_all_shards() -> Result {
 #[test]
 fn a_second_proxy_cannot_share_the_udp_port() -> Result {
     let mesh = start(|_| String::new())?;
-    let metrics = format!("metrics.listen={}", binary::free_port()?);
+    let metrics = format!("metrics.listen={}", free_port()?);
     let args = [
         "--config",
         "proxy-1.toml",

@@ -8,8 +8,9 @@ use std::io::{Read as _, Write as _};
 
 use anyhow::Context as _;
 use certs::Credentials;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::curl::{curled, download, upload};
+use mesh_harness::ports::free_port;
 use mesh_harness::probe::PATIENCE;
 use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{self, Daemon};

@@ -4,8 +4,8 @@ use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::free_port;
 use mesh_harness::browser::Browser;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::{Daemon, command};
 use mesh_harness::sso::{CONTACT, SsoWebsites, WEB_DOMAIN};
 use mesh_harness::{Result, probe, web};

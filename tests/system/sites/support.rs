@@ -8,8 +8,9 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use mesh_harness::Result;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::curl::curl;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::programs::run;
 use serde_json::Value;

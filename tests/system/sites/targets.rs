@@ -3,7 +3,7 @@
 use mesh_harness::{Result, web};
 
 use super::support::{TLS, Websites, ingress, site};
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 #[test]
 fn a_target_may_have_a_certificate_for_another_name() -> Result {

@@ -1,6 +1,6 @@
 //! Why a site is slow: `mesh explain` and `mesh agents NAME`.
 
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, web};
 
 use super::monitoring::verb;

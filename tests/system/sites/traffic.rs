@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 
 use anyhow::ensure;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::curl::curl;
+use mesh_harness::ports::free_port;
 use mesh_harness::services::{Service, echoes};
 use mesh_harness::{Result, probe, web};
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! WebDAV with Apache, which checks the scheme, host and port of each URL.
 
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 
 use super::applications::Apache;
 use super::support::{TLS, TOKEN, TOKEN_AUTH, Websites, ingress, site};

@@ -5,6 +5,7 @@ use std::fs;
 use mesh_harness::Result;
 use mesh_harness::binary::{self, Process};
 use mesh_harness::curl::curl;
+use mesh_harness::ports::free_port;
 use mesh_harness::probe;
 use mesh_harness::services::Service;
 
@@ -82,10 +83,7 @@ async fn removing_a_token_ends_its_tunnels_at_an_ingress_that_has_moved() -> Res
     let open = tunnels(&mesh, TOKEN, echo.addr)?;
     let mut config = std::fs::read_to_string(mesh.dir().join("proxy-1.toml"))?;
     for port in [mesh.socks, mesh.connect] {
-        config = config.replace(
-            &port.to_string(),
-            &mesh_harness::binary::free_port()?.to_string(),
-        );
+        config = config.replace(&port.to_string(), &free_port()?.to_string());
     }
     mesh.reload("proxy-1.toml", &config, "ingress[0]")?;
     for mut tunnel in &open {

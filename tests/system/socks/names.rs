@@ -3,8 +3,8 @@
 use std::net::{SocketAddr, TcpStream};
 
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
 use mesh_harness::netns::Namespace;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::programs::run;
 use socket2::{Domain, Socket, Type};

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::{Daemon, Sha256, run};
 use mesh_harness::services::pattern;
 use mesh_harness::sshd::Sshd;

@@ -7,8 +7,9 @@ use std::process::Command;
 
 use anyhow::Context as _;
 use certs::Kind;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
 use mesh_harness::curl::curl;
+use mesh_harness::ports::free_port;
 use mesh_harness::probe::PATIENCE;
 use mesh_harness::processes::{Fleet, NodeBuilder};
 use mesh_harness::programs::{Finished, command, run};

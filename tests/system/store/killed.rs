@@ -45,9 +45,12 @@ fn state(done: u64) -> Vec<(String, Bytes, Revision)> {
     entries.into_values().collect()
 }
 
-/// `MESH_STORE_KILLS` sets the number of kills.
+/// `MESH_STORE_KILLS` sets the number of kills. The writers are further processes of this test.
 #[tokio::test]
 async fn every_acknowledged_write_survives_a_kill() -> Result {
+    if let Some(path) = std::env::var_os(PATH) {
+        return write_until_killed(Path::new(&path)).await;
+    }
     let kills = match std::env::var("MESH_STORE_KILLS") {
         Ok(kills) => kills.parse()?,
         Err(_) => depth(50, 200),
@@ -125,7 +128,12 @@ async fn check_history(store: &RedbStore, done: u64, now: u64) -> Result {
 /// Starts a writer and kills it at a random time. Returns the number of the last change that it acknowledged.
 fn write_and_kill(path: &Path, done: u64, changes_max: u32, random: &mut StdRng) -> Result<u64> {
     let mut child = Command::new(std::env::current_exe()?)
-        .args(["--exact", "store::killed::writer", "--nocapture", "--quiet"])
+        .args([
+            "--exact",
+            "store::killed::every_acknowledged_write_survives_a_kill",
+            "--nocapture",
+            "--quiet",
+        ])
         .env(PATH, path)
         .env(DONE, done.to_string())
         .stdin(Stdio::null())
@@ -184,13 +192,10 @@ fn wait(time: Duration) {
 }
 
 /// The child process: writes until it is killed, and prints the number of each completed change.
-#[tokio::test]
-async fn writer() -> Result {
-    let Some(path) = std::env::var_os(PATH) else {
-        return Ok(());
-    };
+#[expect(clippy::print_stdout, reason = "the parent reads these lines")]
+async fn write_until_killed(path: &Path) -> Result {
     let done: u64 = std::env::var(DONE)?.parse()?;
-    let store = RedbStore::open(Path::new(&path), Clock::system()).await?;
+    let store = RedbStore::open(path, Clock::system()).await?;
     let mut revisions = std::collections::BTreeMap::new();
     for entry in store.list("").await?.entries {
         revisions.insert(entry.key, entry.modified);

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use mesh_harness::Result;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
+use mesh_harness::ports::free_port;
 use mesh_harness::probe::{self, PATIENCE};
 use mesh_harness::processes::Fleet;
 

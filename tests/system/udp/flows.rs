@@ -3,7 +3,8 @@
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
+use mesh_harness::ports::free_port;
 use mesh_harness::probe::{PATIENCE, eventually};
 use mesh_harness::processes::tcp_ingress;
 use mesh_harness::{Result, programs};

@@ -4,8 +4,9 @@ use std::fs;
 use std::io::Write as _;
 
 use mesh_harness::Result;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
 use mesh_harness::netns::Namespace;
+use mesh_harness::ports::free_port;
 use mesh_harness::probe::until;
 use mesh_harness::programs::{self, Daemon, Sha256};
 

@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 
 use super::chain::{Peer, UdpChain, ingress};
 

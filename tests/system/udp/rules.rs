@@ -3,7 +3,7 @@
 use std::net::TcpStream;
 
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 
 use super::chain::{Peer, UdpChain, ingress};
 

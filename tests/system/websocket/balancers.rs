@@ -17,7 +17,7 @@ use super::support::{
     Hosts, Ports, SshSession, WebCluster, connect, file_server, metric, metrics, reaches, start,
     wait_for_metric,
 };
-use crate::real_nginx::Nginx;
+use crate::streams::nginx::Nginx;
 
 const NGINX: &str = include_str!("../../../deploy/nginx-balancer/websocket.conf");
 

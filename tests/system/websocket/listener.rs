@@ -1,9 +1,9 @@
 //! The responses of a proxy's WebSocket listener, and its shards.
 
 use anyhow::ensure;
-use mesh_harness::binary::free_port;
 use mesh_harness::curl::curled;
 use mesh_harness::http::{self, Answer};
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::tcp_ingress;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe, web};

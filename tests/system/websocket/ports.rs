@@ -4,8 +4,9 @@ use std::fs;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use anyhow::ensure;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::curl::{curl, curled};
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::run;
 use mesh_harness::{Result, probe, web};
 

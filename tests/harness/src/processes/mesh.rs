@@ -8,7 +8,7 @@ use anyhow::bail;
 
 use super::{Agent, Fleet};
 use crate::Result;
-use crate::binary::free_port;
+use crate::ports::free_port;
 use crate::probe::{PATIENCE, pause_after};
 
 /// Keys of `[quic]` with which a node soon notices that another one is dead.

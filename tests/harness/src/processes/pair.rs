@@ -9,7 +9,8 @@ use anyhow::{Context as _, ensure};
 use futures_util::future::LocalBoxFuture;
 
 use super::{Agent, Fleet};
-use crate::binary::{self, Process, free_port};
+use crate::binary::{self, Process};
+use crate::ports::free_port;
 use crate::probe::{self, Metrics};
 use crate::{Result, programs};
 

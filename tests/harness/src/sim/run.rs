@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow, ensure};
 use futures_util::future::LocalBoxFuture;
 
 use super::world::World;
@@ -47,24 +47,87 @@ pub fn seeds_up_to(last: u64) -> Result<RangeInclusive<u64>> {
 /// Runs a scenario in virtual time, once with each of the [`seeds`]. `name` is the name of the test.
 ///
 /// # Errors
-/// The first one of the scenario, after the command that repeats it was printed.
+/// If the scenario fails with any seed. All seeds run, and the error names each one that has failed.
 ///
 /// # Panics
-/// If the scenario panics.
+/// If the scenario panics with the only seed.
 pub fn run(name: &str, scenario: impl AsyncFn(&mut World) -> Result + Sync) -> Result {
-    for seed in seeds()? {
-        run_seeded(name, seed, &scenario)?;
+    each_seed(seeds()?, &|seed| run_seeded(name, seed, &scenario)).map(drop)
+}
+
+/// The lower bounds for a figure that varies with the seed, such as a rate.
+#[derive(Debug, Clone, Copy)]
+pub struct Bounds {
+    /// For seed 1, and for the median of several seeds.
+    pub usual: f64,
+    /// For each seed.
+    pub floor: f64,
+}
+
+impl Bounds {
+    /// Checks the figures of some seeds, which are given in the order of the seeds.
+    fn check(self, first_seed: u64, figures: &[f64]) -> Result {
+        let mut sorted = figures.to_vec();
+        sorted.sort_by(f64::total_cmp);
+        let median = sorted[(sorted.len() - 1) / 2];
+        let holds = sorted[0] >= self.floor
+            && (first_seed != 1 || figures[0] >= self.usual)
+            && (figures.len() == 1 || median >= self.usual);
+        ensure!(
+            holds,
+            "from the seed {first_seed} on, {figures:.2?} misses {self:?}"
+        );
+        Ok(())
     }
-    Ok(())
+}
+
+/// As [`run`], for a scenario that returns a figure.
+///
+/// # Errors
+/// As [`run`], or if the figures miss `bounds`.
+pub fn measure(
+    name: &str,
+    bounds: Bounds,
+    scenario: impl AsyncFn(&mut World) -> Result<f64> + Sync,
+) -> Result {
+    let seeds = seeds()?;
+    let figures = each_seed(seeds.clone(), &|seed| run_seeded(name, seed, &scenario))?;
+    bounds.check(*seeds.start(), &figures)
+}
+
+fn each_seed<T>(seeds: RangeInclusive<u64>, run: &dyn Fn(u64) -> Result<T>) -> Result<Vec<T>> {
+    if seeds.start() == seeds.end() {
+        return Ok(vec![run(*seeds.start())?]);
+    }
+    let mut results = Vec::new();
+    let mut failed_seeds = Vec::new();
+    let mut errors = Vec::new();
+    for seed in seeds {
+        // The message of a panic has been printed.
+        let outcome = catch_unwind(AssertUnwindSafe(|| run(seed)));
+        match outcome.unwrap_or_else(|_| Err(anyhow!("the scenario has panicked"))) {
+            Ok(result) => results.push(result),
+            Err(error) => {
+                failed_seeds.push(seed);
+                errors.push(format!("seed {seed}: {error:#}"));
+            }
+        }
+    }
+    ensure!(
+        errors.is_empty(),
+        "the seeds {failed_seeds:?} have failed:\n{}",
+        errors.join("\n")
+    );
+    Ok(results)
 }
 
 /// Runs a scenario once, for a test that compares or prints the results of runs. Take `seed` from [`seeds`].
 ///
 /// # Errors
-/// As [`run`].
+/// That of the scenario, after the command that repeats it was printed.
 ///
 /// # Panics
-/// As [`run`].
+/// If the scenario panics.
 pub fn run_seeded<T: Send>(
     name: &str,
     seed: u64,
@@ -147,4 +210,45 @@ fn parse(text: &str) -> Option<RangeInclusive<u64>> {
     let seeds = first.parse().ok()?..=last.parse().ok()?;
     // Without a seed, every scenario would pass.
     (!seeds.is_empty()).then_some(seeds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_failed_seed_is_named() {
+        let error = each_seed(1..=5, &|seed| {
+            assert_ne!(seed, 2);
+            ensure!(seed != 4, "too slow");
+            Ok(())
+        });
+        let expected =
+            "the seeds [2, 4] have failed:\nseed 2: the scenario has panicked\nseed 4: too slow";
+        assert_eq!(error.unwrap_err().to_string(), expected);
+    }
+
+    #[test]
+    fn only_seed_1_and_the_median_must_reach_the_usual_figure() {
+        let bounds = Bounds {
+            usual: 10.0,
+            floor: 5.0,
+        };
+        for (first_seed, figures, holds) in [
+            (1, &[10.0][..], true),
+            (1, &[9.0], false),
+            (4, &[9.0], true),
+            (4, &[4.0], false),
+            (1, &[10.0, 5.0, 11.0], true),
+            (1, &[10.0, 4.0, 11.0], false),
+            (1, &[9.0, 10.0, 11.0], false),
+            (1, &[10.0, 9.0, 9.0, 11.0], false),
+        ] {
+            assert_eq!(
+                bounds.check(first_seed, figures).is_ok(),
+                holds,
+                "{figures:?}"
+            );
+        }
+    }
 }

@@ -1,16 +1,19 @@
 //! A proxy with the site of single sign-on, a signer with `[sso]`, and the agent `a1`.
 
+use std::fs;
 use std::net::SocketAddr;
 
-use certs::Kind;
+use certs::{Authority, BACKDATED_SECS, Csr, Identity, KeyKind, Kind, Validity};
+use node::config::join::JoinFile;
 
 use super::certificate::WebCertificate;
 use super::laptop::{Laptop, Outcome};
 use super::provider::{CLIENT_ID, Provider};
 use super::{LOCAL_CLUSTER, wait};
 use crate::Result;
-use crate::binary::{self, Process, free_port};
+use crate::binary::{self, Process};
 use crate::pki::Pki;
+use crate::ports::free_port;
 use crate::processes::{Agent, CLUSTER, Fleet};
 use crate::services::Service;
 
@@ -87,10 +90,32 @@ impl SsoFleet {
 
     /// Replaces the `keys` of [`Self::start`], and waits until the signer has applied the change.
     pub fn configure(&mut self, keys: &str) -> Result {
-        const RELOADED: &str = "reloaded the config: changed";
-        let before = self.signer.log().matches(RELOADED).count();
-        write_signer(&self.fleet, &self.provider, self.redirect, keys)?;
-        self.signer.wait_for_logs(RELOADED, before + 1)
+        self.signer
+            .reloads_after(|| write_signer(&self.fleet, &self.provider, self.redirect, keys))
+    }
+
+    /// Replaces the laptop's login with one of `name` that has this many seconds left, and returns its end.
+    pub fn replace_login(&self, laptop: &Laptop, name: &str, left_secs: i64) -> Result<i64> {
+        let authority = Authority::load(self.fleet.dir())?;
+        let identity = Identity {
+            cluster: CLUSTER.parse()?,
+            kind: Kind::User,
+            name: name.parse()?,
+        };
+        let key = Csr::generate(identity, &[], &[], KeyKind::default())?;
+        let start = Validity::days(1)?.not_before();
+        let end = start + BACKDATED_SECS + left_secs;
+        let (groups, validity) = (vec!["ops".parse()?], Validity::between(start, end)?);
+        let signed = certs::sso::sign(&authority, key.csr_pem(), name.parse()?, groups, &validity)?;
+        let proxies = vec![self.fleet.proxies[0].quic.to_string()];
+        let (ca, key) = (authority.ca_pem().to_owned(), key.key_pem().to_owned());
+        let text = JoinFile::new(proxies, ca, signed.cert_pem, key).to_text("")?;
+        laptop.write("next.join", &text)?;
+        let login = laptop
+            .home()
+            .join(format!(".config/mesh/logins/{CLUSTER}.join"));
+        fs::rename(laptop.home().join("next.join"), login)?;
+        Ok(end)
     }
 
     /// The URL of the ingress without TLS.

@@ -11,7 +11,8 @@ use anyhow::{Context as _, ensure};
 use tempfile::TempDir;
 
 use super::{HttpProxy, browser, wait_for};
-use crate::binary::{self, Process, free_port};
+use crate::binary::{self, Process};
+use crate::ports::free_port;
 use crate::probe::PATIENCE;
 use crate::{Result, programs};
 
@@ -96,6 +97,7 @@ impl Laptop {
             .env("BROWSER", home.join("browser"))
             .env("SSL_CERT_FILE", home.join(TRUSTED))
             .envs(self.http_proxy.iter().map(|it| ("HTTPS_PROXY", it.url())));
+        crate::wall_clock::apply(&mut command);
         Ok(command)
     }
 

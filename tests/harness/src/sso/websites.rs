@@ -12,8 +12,6 @@ use crate::processes::{Fleet, SHORT_TIMERS};
 /// The domain of the sites. The login host is `login` below it.
 pub const WEB_DOMAIN: &str = "example.test";
 
-const RELOADED: &str = "reloaded the config: changed";
-
 /// The provider's groups `platform-ops` and `finance` are the groups `ops` and `finance`. Only ingresses, tokens and
 /// `user:admin` may dial. Each proxy serves the sites with TLS at its address `http`.
 pub struct SsoWebsites {
@@ -174,11 +172,8 @@ impl SsoWebsites {
 
 /// Changes the files of a node. If it runs, waits until it has reloaded them.
 fn reload(node: Option<&Process>, change: &dyn Fn() -> Result) -> Result {
-    let Some(node) = node else { return change() };
-    let reloads = || node.log().matches(RELOADED).count();
-    let before = reloads();
-    change()?;
-    node.signal("HUP")?;
-    wait_for("the reload", || (reloads() > before).then_some(()))
-        .map_err(|error| error.context(node.log()))
+    match node {
+        Some(node) => node.reloads_after(change),
+        None => change(),
+    }
 }

@@ -5,8 +5,9 @@ use std::path::Path;
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::command_line::mode;
+use mesh_harness::ports::free_port;
 
 use super::{cluster, expect, ports, words};
 

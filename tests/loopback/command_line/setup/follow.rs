@@ -7,8 +7,9 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
 use mesh_harness::command_line::checked;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, probe};
 
 use super::{cluster, expect, ports, words};
@@ -494,4 +495,21 @@ fn a_repeated_command_keeps_the_role_of_the_proxy() -> Result {
     );
     ensure!(output.contains("cannot list the passwords"), "{output}");
     Ok(())
+}
+
+/// The next command of the guide, `mesh setup follow` at another proxy, needs the new source.
+#[tokio::test]
+async fn a_promotion_is_not_complete_after_another_reload() -> Result {
+    let (hosts, [_first, second], _) = Hosts::running().await?;
+    second.reloads_after(|| hosts.edit(SECOND, "role = ", "reload_on = 'signal'\nrole = "))?;
+    let mut promotion = Process::start(hosts.dir.path(), &words("setup source --dir second"))?;
+    promotion.wait_for_log("wrote")?;
+    // The follower applies this, but does not read its own config.
+    hosts.change("user carol --remove", 0, APPLIED)?;
+    promotion.wait_for_log("waiting for the followers")?;
+    second.signal("HUP")?;
+    ensure!(promotion.wait()?.success(), "{}", promotion.log());
+    hosts
+        .change("follow proxy-2", 0, "has the config of proxy-2")
+        .map(drop)
 }

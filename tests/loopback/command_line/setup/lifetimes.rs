@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::ensure;
 use certs::{Authority, BACKDATED_SECS, Kind, Request, Terms, Validity};
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use node::config::join::JoinFile;
 
 use super::{cluster, expect};

@@ -4,7 +4,8 @@ use std::fs;
 use std::net::TcpListener;
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, probe};
 
 use super::changes::set_up_proxy;

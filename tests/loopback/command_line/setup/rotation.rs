@@ -6,8 +6,9 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
 use mesh_harness::command_line::checked;
+use mesh_harness::ports::free_port;
 
 use super::{cluster, expect};
 

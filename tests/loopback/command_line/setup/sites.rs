@@ -4,7 +4,8 @@ use std::fs;
 
 use anyhow::Context as _;
 use mesh_harness::Result;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
+use mesh_harness::ports::free_port;
 use mesh_harness::sso::Provider;
 
 use super::changes::set_up_proxy;

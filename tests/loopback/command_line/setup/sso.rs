@@ -11,8 +11,9 @@ use std::thread;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
 use mesh_harness::command_line::mode;
+use mesh_harness::ports::free_port;
 use mesh_harness::sso::{Laptop, Provider};
 use tempfile::TempDir;
 

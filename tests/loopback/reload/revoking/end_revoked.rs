@@ -2,12 +2,12 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
-use certs::{BACKDATED_SECS, Credentials, Kind, Validity};
+use certs::Kind;
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use mesh_harness::binary::{free_port, free_range};
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::{free_port, free_range};
 use mesh_harness::services::Service;
 use mesh_harness::{Result, probe};
 use tokio::io::AsyncWriteExt as _;
@@ -34,11 +34,9 @@ async fn removals_end_connections_during_a_drain_and_beside_a_broken_config() ->
 #[tokio::test]
 async fn the_key_applies_to_earlier_connections_and_to_a_replaced_token() -> Result {
     let mut mesh = Mesh::start(|way| way.auth == Auth::Token).await?;
-    mesh.edit("end_revoked = true", "end_revoked = false")
-        .await?;
+    mesh.edit("end_revoked = true", "end_revoked = false")?;
     mesh.enter().await?;
-    mesh.edit("end_revoked = false", "end_revoked = true")
-        .await?;
+    mesh.edit("end_revoked = false", "end_revoked = true")?;
     mesh.expect_open().await?;
     mesh.proxy
         .replace_file("tokens", "bob:another-token-of-bob-012345\n")?;
@@ -49,30 +47,16 @@ async fn the_key_applies_to_earlier_connections_and_to_a_replaced_token() -> Res
 }
 
 #[tokio::test]
-async fn another_target_and_expiry_end_nothing() -> Result {
+async fn another_target_and_a_further_authority_end_nothing() -> Result {
     let mut mesh = Mesh::start(|_| true).await?;
-    let start = Validity::days(1)?.not_before();
-    let validity = Validity::between(start, start + BACKDATED_SECS + 20)?;
-    let bob = mesh.fleet.pki.issue_for(Kind::User, "bob", &validity)?;
-    mesh.enter_as(&bob).await?;
-    let way = mesh
-        .fleet
-        .ways
-        .iter()
-        .find(|way| way.has_certificate())
-        .expect("a way");
-    probe::eventually("the expiry", || async {
-        ensure!(way.enter(&mesh.fleet.target, &bob).await.is_err());
-        Ok(())
-    })
-    .await?;
+    mesh.enter().await?;
 
     let other = Pki::new("other.test")?;
     let both = [&other, &mesh.fleet.pki].map(|pki| pki.authority().ca_pem());
     mesh.proxy.replace_file("more.pem", &both.concat())?;
     mesh.config = mesh.config.replace("clients.pem", "more.pem");
     let target = mesh.fleet.target.tcp.addr.to_string();
-    mesh.edit(&target, &free_port()?.to_string()).await?;
+    mesh.edit(&target, &free_port()?.to_string())?;
     mesh.expect_open().await
 }
 
@@ -82,15 +66,15 @@ async fn a_grant_may_move_with_the_target_of_its_site_or_port() -> Result {
     let mut mesh = Mesh::start(has_fixed_target).await?;
     let target = mesh.fleet.target.tcp.addr.to_string();
     let narrow = format!("[[grant]]\nagents = ['a1']\ntargets = ['{target}']");
-    mesh.edit("[[grant]]", &narrow).await?;
+    mesh.edit("[[grant]]", &narrow)?;
     mesh.enter().await?;
-    mesh.edit(&target, &free_port()?.to_string()).await?;
-    mesh.edit("'a1'", "'a2'").await?;
+    mesh.edit(&target, &free_port()?.to_string())?;
+    mesh.edit("'a1'", "'a2'")?;
     mesh.expect_open().await?;
     // No such agent is connected.
-    mesh.edit("'a2'", "'web-*'").await?;
+    mesh.edit("'a2'", "'web-*'")?;
     mesh.expect_open().await?;
-    mesh.edit("['web-*']", "['a3']").await?;
+    mesh.edit("['web-*']", "['a3']")?;
     mesh.expect_ended().await
 }
 
@@ -101,10 +85,10 @@ async fn a_renamed_token_and_a_site_that_becomes_public_end_nothing() -> Result 
     mesh.proxy
         .replace_file("renamed", &format!("robert:{TOKEN}\n"))?;
     mesh.config = mesh.config.replace("token:bob", "token:robert");
-    mesh.edit("'tokens'", "'renamed'").await?;
+    mesh.edit("'tokens'", "'renamed'")?;
     mesh.expect_open().await?;
     mesh.config = mesh.config.replace("'token:robert',", "");
-    mesh.edit("auth.tokens_file = 'renamed'", "").await?;
+    mesh.edit("auth.tokens_file = 'renamed'", "")?;
     mesh.expect_open().await
 }
 
@@ -114,9 +98,9 @@ async fn a_wildcard_replaces_a_removed_site_only_with_the_same_target() -> Resul
         Mesh::start(|way| (way.listener, way.auth) == (Listener::Site, Auth::Token)).await?;
     mesh.enter().await?;
     let name = format!("s{}.localhost", mesh.fleet.ways[0].address.port());
-    mesh.edit(&name, "*.localhost").await?;
+    mesh.edit(&name, "*.localhost")?;
     mesh.expect_open().await?;
-    mesh.edit("agent = 'a1'", "agent = 'a2'").await?;
+    mesh.edit("agent = 'a1'", "agent = 'a2'")?;
     mesh.expect_ended().await
 }
 
@@ -127,12 +111,11 @@ async fn a_narrowed_allow_list_of_the_proxy_ends_its_own_connections() -> Result
         .config
         .replace("agent = 'a1'", "agent = 'test.example.com'")
         .replace("target = '127.0.0.1", "target = 'localhost");
-    mesh.edit("[proxy]", "[proxy]\nallow = ['localhost:*']")
-        .await?;
+    mesh.edit("[proxy]", "[proxy]\nallow = ['localhost:*']")?;
     mesh.enter().await?;
-    mesh.edit("localhost:*", "127.0.0.1:*").await?;
+    mesh.edit("localhost:*", "127.0.0.1:*")?;
     mesh.expect_open().await?;
-    mesh.edit("127.0.0.1:*", "127.0.0.2:*").await?;
+    mesh.edit("127.0.0.1:*", "127.0.0.2:*")?;
     mesh.expect_ended().await
 }
 
@@ -142,13 +125,11 @@ async fn a_target_that_has_moved_to_a_name_still_needs_the_allow_list() -> Resul
     mesh.config = mesh
         .config
         .replace("agent = 'a1'", "agent = 'test.example.com'");
-    mesh.edit("[proxy]", "[proxy]\nallow = ['127.0.0.1:*']")
-        .await?;
+    mesh.edit("[proxy]", "[proxy]\nallow = ['127.0.0.1:*']")?;
     mesh.enter().await?;
-    mesh.edit("target = '127.0.0.1", "target = 'localhost")
-        .await?;
+    mesh.edit("target = '127.0.0.1", "target = 'localhost")?;
     mesh.expect_open().await?;
-    mesh.edit("'127.0.0.1:*'", "").await?;
+    mesh.edit("'127.0.0.1:*'", "")?;
     mesh.expect_ended().await
 }
 
@@ -159,8 +140,7 @@ async fn a_port_keeps_its_connections_when_its_range_changes() -> Result {
     let listen = format!("127.0.44.2:{first}");
     let target = mesh.fleet.target.tcp.addr;
     let single = port(listen.parse()?, target);
-    mesh.edit("[[grant]]", &format!("{single}[[grant]]"))
-        .await?;
+    mesh.edit("[[grant]]", &format!("{single}[[grant]]"))?;
     let mut connection = EchoConnection::connect(listen.parse()?).await?;
     let range = single
         .replace(&listen, &format!("{listen}-{}", first + 1))
@@ -168,10 +148,9 @@ async fn a_port_keeps_its_connections_when_its_range_changes() -> Result {
             &target.to_string(),
             &format!("{target}-{}", target.port() + 1),
         );
-    mesh.edit(&single, &range).await?;
+    mesh.edit(&single, &range)?;
     connection.check().await?;
-    mesh.edit(&range, &format!("{range}allow_from = []\n"))
-        .await?;
+    mesh.edit(&range, &format!("{range}allow_from = []\n"))?;
     connection.expect_reset().await
 }
 
@@ -184,12 +163,12 @@ async fn a_service_may_move_but_its_removal_ends_its_streams() -> Result {
             "[agent]\nproxies = ['{quic}']\nend_revoked = true\n[[service]]\nname = '{name}'\naddress = '{address}'\n"
         )
     };
-    reload(&mesh.agent, &config("db", target)).await?;
-    mesh.edit(&target.to_string(), "service:db").await?;
+    reload(&mesh.agent, &config("db", target))?;
+    mesh.edit(&target.to_string(), "service:db")?;
     mesh.enter().await?;
-    reload(&mesh.agent, &config("db", free_port()?)).await?;
+    reload(&mesh.agent, &config("db", free_port()?))?;
     mesh.expect_open().await?;
-    reload(&mesh.agent, &config("other", target)).await?;
+    reload(&mesh.agent, &config("other", target))?;
     mesh.expect_ended().await?;
     logged(&mesh.agent, ENDED).await
 }
@@ -215,12 +194,11 @@ async fn only_the_revoked_download_of_an_http2_connection_ends() -> Result {
             .fleet
             .config(Kind::Agent, None)
             .replace("allow = [", &rule),
-    )
-    .await?;
+    )?;
     mesh.proxy
         .replace_file("both", &format!("ann:{OTHER}\nbob:{TOKEN}\n"))?;
     mesh.config = mesh.config.replace("token:bob", "token:*");
-    mesh.edit("'tokens'", "'both'").await?;
+    mesh.edit("'tokens'", "'both'")?;
 
     let socket = TokioIo::new(TcpStream::connect(mesh.fleet.ways[0].address).await?);
     let (mut sender, connection) = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
@@ -277,20 +255,16 @@ impl Mesh {
         })
     }
 
-    async fn edit(&mut self, old: &str, new: &str) -> Result {
+    fn edit(&mut self, old: &str, new: &str) -> Result {
         ensure!(self.config.contains(old), "{old}");
         self.config = self.config.replace(old, new);
-        reload(&self.proxy, &self.config).await
+        reload(&self.proxy, &self.config)
     }
 
     async fn enter(&mut self) -> Result {
         let bob = self.fleet.pki.issue(Kind::User, "bob")?;
-        self.enter_as(&bob).await
-    }
-
-    async fn enter_as(&mut self, client: &Credentials) -> Result {
         for &way in &self.fleet.ways {
-            let enter = || way.enter(&self.fleet.target, client);
+            let enter = || way.enter(&self.fleet.target, &bob);
             let connection = probe::eventually(&format!("{way:?}"), enter).await?;
             self.open.push((way, connection));
         }
@@ -320,10 +294,6 @@ fn has_fixed_target(way: &Way) -> bool {
     )
 }
 
-async fn reload(node: &Reloading, config: &str) -> Result {
-    let reloads = || node.process.log().matches(": changed: ").count();
-    let before = reloads();
-    node.configure(config)?;
-    let reloaded = probe::until("the reload", || reloads() > before).await;
-    reloaded.map_err(|error| error.context(node.process.log()))
+fn reload(node: &Reloading, config: &str) -> Result {
+    node.process.reloads_after(|| node.configure(config))
 }

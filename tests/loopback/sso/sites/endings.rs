@@ -3,9 +3,13 @@
 use std::io::{BufRead as _, ErrorKind, Read as _, Write as _};
 
 use anyhow::ensure;
+use certs::Kind;
+use certs::ticket::Ticket;
+use data_encoding::BASE64URL_NOPAD;
 use mesh_harness::Result;
 use mesh_harness::services::Service;
 use mesh_harness::sso::{CONTACT, unix_seconds, wait, wait_for};
+use node::clock::WallClock;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::visitor::{Connection, Visitor, WEBSOCKET};
@@ -87,14 +91,14 @@ impl OpenPage {
 }
 
 #[test]
-fn a_denial_and_the_expiry_end_open_requests() -> Result {
+fn a_denial_ends_open_requests() -> Result {
     let (company, target) = start()?;
     let mut bystander = OpenPage::of(&company, "erin", "platform-ops")?;
     company.run(&[
         a_denial_ends_them,
         a_denial_of_old_logins_permits_a_new_one,
         the_signer_applies_its_own_deny_list,
-        the_expiry_ends_them,
+        a_ticket_has_the_lifetime_of_the_signer,
     ])?;
     wait_for("the ends at the target", || {
         (target.open() == 2).then_some(())
@@ -152,21 +156,16 @@ fn the_signer_applies_its_own_deny_list(company: &Company) -> Result {
     })
 }
 
-fn the_expiry_ends_them(company: &Company) -> Result {
-    let (url, began) = (company.url("live", "/"), unix_seconds());
-    company.sites.configure_signer("lifetime = '3s'")?;
-    // On a busy machine, a ticket can expire before its first use.
-    let page = wait_for("a short login", || {
-        OpenPage::of(company, "carol", "finance").ok()
-    })?;
-    let mut carol = page.wait_for_end();
-    assert!(unix_seconds() >= began + 3);
-    for _proxy in 0..2 {
-        carol.fetch(&url)?.expect(401);
-    }
-    company.sites.configure_signer("")?;
-    carol.cookies("live").remove(FRESH_COOKIE);
-    carol.open(&url)?.expect(200);
+/// `tests/simulated/sites/expiry.rs` shows what happens at that time.
+fn a_ticket_has_the_lifetime_of_the_signer(company: &Company) -> Result {
+    company.sites.configure_signer("lifetime = '2h'")?;
+    let before = unix_seconds();
+    let mut carol = OpenPage::of(company, "carol", "finance")?.visitor;
+    let ticket = BASE64URL_NOPAD.decode(carol.cookies("live")[TICKET_COOKIE].as_bytes())?;
+    let verifier = company.sites.fleet.pki.issue(Kind::Proxy, "verifier")?;
+    let verified = Ticket::verify(&ticket, &verifier, WallClock::system().tls_time())?;
+    let issued = verified.not_after.cast_unsigned() - 7200;
+    assert!((before..=unix_seconds()).contains(&issued), "{issued}");
     Ok(())
 }
 

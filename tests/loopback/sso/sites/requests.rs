@@ -1,5 +1,6 @@
 //! Which requests begin a login, and what the application and the logs receive.
 
+use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 use mesh_harness::sso::WEB_SECRET;
 use serde_json::json;
@@ -137,6 +138,22 @@ fn targets_and_logs_see_no_cookie_of_the_login(company: &Company) -> Result {
         let reply = alice.clone().send("POST", step, &[])?;
         company.visitor().step(step)?;
         assert_ne!(reply.status, 200, "{reply:?}");
+    }
+    // Logs are written in the background. Each proxy's earlier lines are complete once this one has arrived.
+    for proxy in 0..2 {
+        let path = format!("/after-the-errors-{proxy}");
+        alice.fetch(&company.url("wiki", &path))?.echoed();
+        company.log_line(&format!("path={path}"))?;
+    }
+    ensure!(secrets.len() > 3, "the cookies are missing: {secrets:?}");
+    for step in &alice.history[3..5] {
+        let (_, query) = step.split_once('?').context("no query")?;
+        let values = query.split('&').filter_map(|pair| pair.split_once('='));
+        secrets.extend(
+            values
+                .filter(|(_, value)| value.len() > 32)
+                .map(|(_, value)| value.to_owned()),
+        );
     }
     company.logs_lack(&secrets)
 }

@@ -4,7 +4,6 @@ use std::fs;
 
 use anyhow::ensure;
 use mesh_harness::Result;
-use mesh_harness::binary::Process;
 use mesh_harness::processes::Fleet;
 use serde_json::json;
 
@@ -61,22 +60,15 @@ fn append(shared: &Fleet, file: &str, text: &str) -> Result {
     shared.write(file, &(config + text))
 }
 
-/// Waits until a node has applied `change`, which it may notice before the signal.
-fn reload(node: &mut Process, change: impl FnOnce() -> Result) -> Result {
-    const RELOADED: &str = "reloaded the config: changed";
-    let before = node.log().matches(RELOADED).count();
-    change()?;
-    node.signal("HUP")?;
-    node.wait_for_logs(RELOADED, before + 1)
-}
-
 #[test]
 fn explain_and_access_name_the_alias_that_a_grant_covers() -> Result {
-    let (mut office, _server) = start()?;
+    let (office, _server) = start()?;
     set_service(&office, "db-test", &[5433])?;
     set_service(&office, "db", &[5432])?;
     let shared = &office.shared;
-    reload(&mut office.proxy, || append(shared, "p1.toml", GRANTS))?;
+    office
+        .proxy
+        .reloads_after(|| append(shared, "p1.toml", GRANTS))?;
     append(shared, "p2.toml", GRANTS)?;
     let remote = &office.remote;
     let _peer = remote.start(ROOT, "mesh --config /shared/p2.toml", "proxy started")?;
@@ -129,7 +121,7 @@ fn end_revoked_ends_requests_to_an_alias_that_a_wildcard_site_now_refuses() -> R
             &format!("\nend_revoked = true\n{ingress}{wildcard}"),
         )
     };
-    reload(&mut office.proxy, || publish("p1.toml", 8441))?;
+    office.proxy.reloads_after(|| publish("p1.toml", 8441))?;
     publish("p2.toml", 8442)?;
     shared.write("slow.py", SLOW_SERVER)?;
     let remote = &office.remote;
@@ -153,8 +145,10 @@ fn end_revoked_ends_requests_to_an_alias_that_a_wildcard_site_now_refuses() -> R
     let mut kept = vec![download("admin-2", 8441)?, download("wiki-8002", 8442)?];
 
     let admin = site("admin", "admin");
-    reload(&mut office.proxy, || append(shared, "p1.toml", &admin))?;
-    reload(&mut peer, || append(shared, "p2.toml", &admin))?;
+    office
+        .proxy
+        .reloads_after(|| append(shared, "p1.toml", &admin))?;
+    peer.reloads_after(|| append(shared, "p2.toml", &admin))?;
     office
         .proxy
         .wait_for_log("service:admin-8002 is an alias of service:admin")?;
@@ -163,16 +157,16 @@ fn end_revoked_ends_requests_to_an_alias_that_a_wildcard_site_now_refuses() -> R
     // The agent has checked these names, so a further reload of p2 does not end them.
     kept.push(download("admin-2", 8442)?);
     revoked.push(download("admin-api-8002", 8442)?);
-    reload(&mut peer, || {
-        append(shared, "p2.toml", &site("blog", "wiki"))
-    })?;
+    peer.reloads_after(|| append(shared, "p2.toml", &site("blog", "wiki")))?;
 
     // With one port, the Service has its plain name, and the other one becomes an alias.
     set_service(&office, "admin-api", &[8002])?;
     until_status(403)?;
     let config = fs::read_to_string(shared.dir().join("a1.toml"))?;
     let config = config.replace("[agent]", "[agent]\nend_revoked = true");
-    reload(&mut office.agent, || shared.write("a1.toml", &config))?;
+    office
+        .agent
+        .reloads_after(|| shared.write("a1.toml", &config))?;
     office
         .agent
         .wait_for_log("ended a stream that is no longer allowed")?;

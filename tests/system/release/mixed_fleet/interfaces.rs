@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 use mesh_harness::Result;
+use mesh_harness::ports::free_port;
 use serde_json::Value;
 
 use super::Version::{Current, Released};
@@ -101,7 +102,7 @@ fn keys(path: &str, schema: &Value) -> Names {
 /// Covers the defaults too, because `config show` prints every key.
 #[cfg_attr(feature = "release", test)]
 fn released_config_files_yield_the_same_values() -> Result {
-    let fleet = MixedVersions::install(mesh_harness::binary::free_port()?)?;
+    let fleet = MixedVersions::install(free_port()?)?;
     let dir = fleet.dir();
     let mut configs = vec!["p1.toml".to_owned(), "a2.toml".to_owned()];
     for (role, flags) in [

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::{Context as _, ensure};
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
+use mesh_harness::ports::free_port;
 use mesh_harness::probe::eventually;
 use mesh_harness::{Result, http};
 use serde_json::Value;

@@ -2,7 +2,8 @@
 
 use certs::Kind;
 use mesh_harness::Result;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
+use mesh_harness::ports::free_port;
 use mesh_harness::sso::{Laptop, SsoFleet};
 
 use super::Version;

@@ -1,7 +1,8 @@
 //! Released nodes on the path of a UDP flow.
 
 use mesh_harness::Result;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
+use mesh_harness::ports::free_port;
 
 use super::Version;
 use crate::udp::chain::{Peer, UdpChain, ingress};

@@ -26,14 +26,9 @@ fn start_cdn(mesh: &Websites, servers: &[String]) -> Result<Daemon> {
 
 /// Adds tables to a proxy, and waits until they apply.
 fn add(fleet: &mut BalancedProxies, index: usize, tables: &str) -> Result {
-    const RELOADED: &str = "reloaded the config: changed";
-    let reloads = fleet.mesh.nodes[index].log().matches(RELOADED).count();
     let file = format!("p{index}.d/more.toml");
     let before = fs::read_to_string(fleet.mesh.dir().join(&file)).unwrap_or_default();
-    fleet.mesh.write(&file, &(before + tables))?;
-    fleet.mesh.nodes[index].signal("HUP")?;
-    fleet.mesh.nodes[index].wait_for_logs(RELOADED, reloads + 1)?;
-    Ok(())
+    fleet.mesh.nodes[index].reloads_after(|| fleet.mesh.write(&file, &(before + tables)))
 }
 
 fn add_site(fleet: &mut BalancedProxies, index: usize, name: &str, more: &str) -> Result {

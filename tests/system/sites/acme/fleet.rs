@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 
 use anyhow::ensure;
 use certs::Kind;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
 use mesh_harness::pki::Pki;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::{Daemon, command, run};
 use mesh_harness::{Result, clusters, probe, quic};
 use mesh_proto::refusal::Reason;

@@ -4,7 +4,8 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
-use mesh_harness::binary::{self, Process, free_port};
+use mesh_harness::binary::{self, Process};
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, depth, probe, web};
 use serde_json::json;
 
@@ -61,12 +62,11 @@ fn guess_names(ingresses: &[SocketAddr]) -> Result {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_share_gets_one_certificate_at_three_proxies_and_guessed_names_get_none() -> Result {
-    let (mut fleet, web) = (BalancedProxies::start(NINETY_DAYS, 3)?, web::start().await?);
+    let (fleet, web) = (BalancedProxies::start(NINETY_DAYS, 3)?, web::start().await?);
     for index in 0..3 {
         let site = wildcard("{}", "service:share", &served_at(&[fleet.secure[index]]));
-        fleet.mesh.write(&format!("p{index}.d/sites.toml"), &site)?;
-        fleet.mesh.nodes[index].signal("HUP")?;
-        fleet.mesh.nodes[index].wait_for_log("reloaded")?;
+        let file = format!("p{index}.d/sites.toml");
+        fleet.mesh.nodes[index].reloads_after(|| fleet.mesh.write(&file, &site))?;
     }
     let _other = fleet.mesh.fleet.agent("n0001", &fleet.quic).connect()?;
     guess_names(&fleet.secure)?;
@@ -86,15 +86,12 @@ async fn a_share_gets_one_certificate_at_three_proxies_and_guessed_names_get_non
 
 #[tokio::test]
 async fn proxies_count_each_others_new_names() -> Result {
-    let mut fleet = BalancedProxies::start(NINETY_DAYS, 3)?;
+    let fleet = BalancedProxies::start(NINETY_DAYS, 3)?;
     for index in 0..3 {
         let site = wildcard("web-*", "service:{}", &served_at(&[fleet.secure[index]]));
         let limit = "proxy.acme_names_per_week = 4\n".to_owned();
-        fleet
-            .mesh
-            .write(&format!("p{index}.d/sites.toml"), &(limit + &site))?;
-        fleet.mesh.nodes[index].signal("HUP")?;
-        fleet.mesh.nodes[index].wait_for_log("reloaded")?;
+        let file = format!("p{index}.d/sites.toml");
+        fleet.mesh.nodes[index].reloads_after(|| fleet.mesh.write(&file, &(limit + &site)))?;
     }
     // Each proxy knows other names, and would have room for all of them.
     let mut agents = Vec::new();
@@ -113,8 +110,18 @@ async fn proxies_count_each_others_new_names() -> Result {
         fleet.count("certificate from a peer") >= 8
     })
     .await?;
-    let orders = probe::plateau("the orders", || fleet.pebble.requests()[1]).await?;
-    assert_eq!(orders, 4);
+    // No proxy orders anything more once it reports the limit.
+    for admin in fleet.admin {
+        probe::eventually("the limit is reported", || async {
+            let status = mesh_harness::http::get(admin, "/api/v1/status")
+                .await?
+                .text();
+            anyhow::ensure!(status.contains("acme_limit"), "{status}");
+            Ok(())
+        })
+        .await?;
+    }
+    assert_eq!(fleet.pebble.requests()[1], 4);
     Ok(())
 }
 

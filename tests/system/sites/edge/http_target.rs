@@ -1,6 +1,6 @@
 //! Plain HTTP for the name of a passthrough site.
 
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, web};
 
 use super::PASSTHROUGH;

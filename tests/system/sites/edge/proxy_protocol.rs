@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use mesh_harness::binary::free_port;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::{Daemon, command};
 use mesh_harness::services::Service;
 use mesh_harness::{Result, web};

@@ -1,8 +1,8 @@
 //! Shared servers that speak HTTPS, or reject the public name.
 
 use mesh_harness::Result;
-use mesh_harness::binary::free_port;
 use mesh_harness::curl::curled;
+use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{self, Daemon};
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use etcd_client::{Permission, PutOptions, RoleGrantPermissionResponse};
+use mesh_harness::Result;
+use mesh_harness::ports::free_port;
 use mesh_harness::probe::eventually;
-use mesh_harness::{Result, binary};
 use node::store::{Clock, Freshness, Revision, Store, StoreError, StoreUrl, WatchedPrefix};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -304,7 +305,7 @@ async fn store_outage_changes_nothing() -> Result {
 /// No process listens at the address.
 #[tokio::test]
 async fn a_missing_cluster_is_unreachable() -> Result {
-    let address = binary::free_port()?;
+    let address = free_port()?;
     let store = open(&format!("etcd://{address}/mesh")).await?;
     let error = store.get("a").await.expect_err("no member runs");
     let shown = error.to_string();

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use etcd_client::Client;
-use mesh_harness::binary::{Process, free_port};
+use mesh_harness::binary::Process;
+use mesh_harness::ports::free_port;
 use mesh_harness::programs::command;
 use mesh_harness::{Result, probe};
 use node::store::{Clock, Store, StoreUrl};

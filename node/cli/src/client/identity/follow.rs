@@ -86,10 +86,8 @@ pub(super) fn start(
                 report(&Notice::Warning(&format!("{warning}{selection}")));
             }
             warned = warning;
-            let next = end.and_then(|end| end.unchanged_until(now)).map(|last| {
-                let early = last - LAST_READ_SECS;
-                if now <= early { early } else { last }
-            });
+            let last = end.and_then(|end| end.unchanged_until(now));
+            let next = last.map(|last| next_read_after(last, now));
             tokio::select! {
                 _ = tokio::time::timeout(REREAD_INTERVAL, watch.changed()) => {}
                 () = or_pending(next.map(|last| clock.sleep_past(last))) => {}
@@ -97,4 +95,21 @@ pub(super) fn start(
         }
     });
     tasks
+}
+
+/// Returns the second after which to read the files again, for a login whose state changes after the second `last`.
+const fn next_read_after(last: i64, now: i64) -> i64 {
+    let early = last - LAST_READ_SECS;
+    if now <= early { early } else { last }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_are_read_shortly_before_the_end_and_at_the_end() {
+        let reads = [0, 98, 99, 100].map(|now| next_read_after(100, now));
+        assert_eq!(reads, [98, 98, 100, 100]);
+    }
 }

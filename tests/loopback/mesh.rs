@@ -1,0 +1,8 @@
+//! Several real proxies, and the commands that inspect them.
+
+mod agents;
+mod explain;
+mod sites;
+mod trace;
+mod verbs;
+mod whole_mesh;

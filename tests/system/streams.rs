@@ -1,0 +1,6 @@
+//! Streams between real clients and servers.
+
+mod curl;
+mod iperf;
+pub(crate) mod nginx;
+mod ssh;
