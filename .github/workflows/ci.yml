@@ -78,7 +78,7 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install -y protobuf-compiler libprotobuf-dev
       - run: cargo fmt --all --check
       - run: cargo clippy --locked --workspace --all-features --all-targets -- -Dwarnings
-      - run: cargo clippy --locked --workspace --all-features --test system -- -Dwarnings
+      - run: cargo clippy --locked --workspace --all-features --test simulated --test loopback --test system -- -Dwarnings
       - run: cargo test --locked --workspace --all-features --doc
 
   full-depth:
@@ -94,6 +94,8 @@ jobs:
       - uses: ./.github/actions/as-root
         with:
           run: tests/run
+          arguments: --all
+      - run: cargo test --locked --workspace --no-fail-fast
 
   release:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
