@@ -124,9 +124,14 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
     }
     let name = &spec.common.name;
     // A follower that is made the source may first load its old config once more, for a snapshot or its deny list.
-    let is_source = |state: &SharedConfig| state.source.as_deref() == Some(name.as_str());
+    let still_follows = |state: &SharedConfig| {
+        state
+            .source
+            .as_ref()
+            .is_some_and(|source| source != name.as_str())
+    };
     let is_settled = |state: &SharedConfig| {
-        if !is_source(state) {
+        if still_follows(state) {
             return false;
         }
         let has = |wanted| state.followers.iter().any(|it| it.state == wanted);
@@ -152,8 +157,17 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
             };
         }
     };
+    if still_follows(&state) {
+        return Propagation {
+            followers: Vec::new(),
+            findings: vec![Finding::warning(
+                "source",
+                format!("{name} is not the source yet"),
+                "`mesh status` shows why; with reload_on = \"signal\", reload the node",
+            )],
+        };
+    }
     let cause = match &state.closed {
-        _ if !is_source(&state) => Some(format!("{name} is not the source yet")),
         _ if state.followers.is_empty() => None,
         Some(why) => Some(why.clone()),
         None if is_settled || has_files(&state, sources) => None,
