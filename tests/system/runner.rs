@@ -44,6 +44,13 @@ fn a_test_that_hangs_ends_with_its_name() -> Result {
 }
 
 #[test]
+fn a_child_that_a_test_leaves_behind_is_no_hang() -> Result {
+    // The child keeps the standard output open, and ends when nothing reads it any more.
+    let script = "python3 -c 'import select; ends = select.poll(); ends.register(1, 0); ends.poll()' 2>/dev/null &";
+    run_suite("unit", script, &[], 60)?.must().map(drop)
+}
+
+#[test]
 fn the_output_and_the_result_of_a_suite_are_unchanged() -> Result {
     for code in [0, 101] {
         let script = format!("printf '%s\\n' ' a\\ ' '' \"$1\"; exit {code}");

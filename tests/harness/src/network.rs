@@ -34,6 +34,8 @@ struct State {
     silent: AtomicBool,
     /// Each future of [`Socket::broken`] holds a clone.
     watches: Arc<()>,
+    /// Each socket whose last write has found no room holds a clone.
+    blocked: Arc<()>,
 }
 
 impl TestNetwork {
@@ -53,6 +55,12 @@ impl TestNetwork {
     #[must_use]
     pub fn watched(&self) -> usize {
         Arc::strong_count(&self.0.watches) - 1
+    }
+
+    /// Returns the number of sockets to which the node waits to write.
+    #[must_use]
+    pub fn blocked(&self) -> usize {
+        Arc::strong_count(&self.0.blocked) - 1
     }
 
     /// Breaks all current sockets of the node, and all new ones until [`Self::heal`].
@@ -75,6 +83,7 @@ impl TestNetwork {
             socket,
             reader: FaultWaiter::new(&self.0.fault),
             writer: FaultWaiter::new(&self.0.fault),
+            blocked: None,
             state: self.0.clone(),
         })
     }
@@ -193,6 +202,7 @@ struct TestSocket {
     socket: Box<dyn Socket>,
     reader: FaultWaiter,
     writer: FaultWaiter,
+    blocked: Option<Arc<()>>,
     state: Arc<State>,
 }
 
@@ -222,12 +232,14 @@ impl Socket for TestSocket {
             socket,
             reader,
             writer,
+            blocked,
             state,
         } = *self;
         Ok(Box::new(Self {
             socket: socket.rehome()?,
             reader,
             writer,
+            blocked,
             state,
         }))
     }
@@ -265,7 +277,9 @@ impl AsyncWrite for TestSocket {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         this.writer.poll(cx)?;
-        let written = ready!(Pin::new(&mut this.socket).poll_write_vectored(cx, bufs))?;
+        let polled = Pin::new(&mut this.socket).poll_write_vectored(cx, bufs);
+        this.blocked = polled.is_pending().then(|| this.state.blocked.clone());
+        let written = ready!(polled)?;
         this.state
             .written
             .fetch_add(written as u64, Ordering::SeqCst);

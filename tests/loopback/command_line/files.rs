@@ -142,6 +142,7 @@ fn one_file_holds_a_grant_for_each_of_10_000_agents() -> Result {
         fleet.dir().join("p.toml"),
         proxy_config(&fleet, "1s", "5s", &grants),
     )?;
-    exits(fleet.dir(), &["config", "check", "--config", "p.toml"], 0)?;
+    let (shown, _) = exits(fleet.dir(), &["config", "show", "--config", "p.toml"], 0)?;
+    assert_eq!(shown.matches("user:manager-").count(), 10_000);
     Ok(())
 }

@@ -81,6 +81,12 @@ async fn early_bytes_arrive_exactly_once() -> Result {
                 let all = window as usize > EARLY_BYTES_MAX + 1024;
                 let least = if all { taken as u64 } else { 1 };
                 probe::until("the early bytes are read", || network.read() >= least).await?;
+                // A proxy that reads too much would do so while another dial travels to the agent.
+                let dialer = pair.proxy.as_proxy()?.dialer("a1")?;
+                tokio::select! {
+                    dialled = dialer.dial("127.0.0.1:1") => anyhow::bail!("the agent did not wait: {:?}", dialled.err()),
+                    arrived = probe::until("the second dial", || open.receiver_count() > 2) => arrived?,
+                }
                 let early = network.read();
                 // A block may be read and not yet sent while the window is full.
                 ensure!(

@@ -61,10 +61,16 @@ impl<'a> Direction<'a> {
         Ok(sent.saturating_sub(self.receiver_net.written()))
     }
 
-    async fn wait_until_receiver_holds(self, bytes: u64) -> Result {
+    /// Waits until the receiver holds `bytes`, and cannot write to so many `sockets`.
+    async fn wait_until_full(self, bytes: u64, sockets: usize) -> Result {
         probe::eventually("the window is full", || async {
             let held = self.at_receiver()?;
             ensure!(held >= bytes, "{held} bytes, not {bytes}");
+            let blocked = self.receiver_net.blocked();
+            ensure!(
+                blocked >= sockets,
+                "{blocked} sockets are full, not {sockets}"
+            );
             Ok(())
         })
         .await
@@ -131,7 +137,8 @@ async fn slow_reader_is_bounded() -> Result {
             (direction, window / 2, window + IN_HAND_BYTES)
         };
 
-        direction.wait_until_receiver_holds(least).await?;
+        let sockets = usize::from(reader != SlowReader::Library);
+        direction.wait_until_full(least, sockets).await?;
         // A sender that is not held back would move many windows during these round trips.
         for _ in 0..200 {
             ping_pong(&mut other, 1).await?;
@@ -183,7 +190,7 @@ async fn stalled_streams_do_not_stall_the_connection() -> Result {
     let windows = u64::from(STALLED) * u64::from(WINDOW);
     let full = windows - u64::from(STALLED) * 4096;
     Direction::download(&handled)
-        .wait_until_receiver_holds(full)
+        .wait_until_full(full, 0)
         .await?;
     expect_whole(&mut dialer.dial(&source.rule()).await?, body(16 * MIB)).await?;
 
@@ -194,7 +201,7 @@ async fn stalled_streams_do_not_stall_the_connection() -> Result {
     }
     // A receiver announces a larger window only after an eighth of it was read.
     Direction::upload(&handled)
-        .wait_until_receiver_holds(windows - windows / 8)
+        .wait_until_full(windows - windows / 8, STALLED as usize)
         .await?;
     let mut stream = dialer.dial(&sink.rule()).await?;
     stream.write_all(body(16 * MIB)).await?;
@@ -266,7 +273,7 @@ async fn write_while_other_direction_is_full() -> Result {
 
     let mut client = TcpStream::connect(pair.proxy.ingress(0)?).await?;
     Direction::download(&handled)
-        .wait_until_receiver_holds(full)
+        .wait_until_full(full, 1)
         .await?;
     client.write_all(b"arrived").await?;
     probe::until("the seven bytes have arrived", || {
@@ -279,9 +286,7 @@ async fn write_while_other_direction_is_full() -> Result {
         .into_split();
     let mut upload = JoinSet::new();
     upload.spawn(async move { while write.write_all(&[1; 16 << 10]).await.is_ok() {} });
-    Direction::upload(&handled)
-        .wait_until_receiver_holds(full)
-        .await?;
+    Direction::upload(&handled).wait_until_full(full, 1).await?;
     request_write.send_replace(true);
     let mut seven = [0; 7];
     read.read_exact(&mut seven).await?;

@@ -205,9 +205,9 @@ fn first_process_of_the_container_ends_at_a_signal() -> Result {
         for _ in $(seq 300); do
             sleep 0.1
             kill -0 $parent || break
-            kill -$1 $(cat /proc/$parent/task/$parent/children)
+            kill -$1 $(cat /proc/$parent/task/$parent/children) && signalled=yes
         done
-        kill -KILL $parent; wait $parent"#;
+        kill -KILL $parent; wait $parent && [ "$signalled" ]"#;
     for signal in ["TERM", "INT"] {
         let mut shell = Command::new("bash");
         shell.args(["-c", script]).arg(binary::path()?).arg(signal);

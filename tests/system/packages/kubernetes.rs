@@ -106,7 +106,12 @@ fn example_for_developers_is_valid() -> Result {
         dir.path().join("agent.toml"),
         config.replace("/etc/mesh/certs/", ""),
     )?;
-    binary::must(dir.path(), &["config", "check", "--config", "agent.toml"]).map(drop)
+    let printed = binary::must(dir.path(), &["config", "check", "--config", "agent.toml"])?;
+    assert!(
+        printed.contains("is good: spiffe://example.com/agent/shop"),
+        "{printed}"
+    );
+    Ok(())
 }
 
 fn check_schema(object: &Value) -> Result {

@@ -502,10 +502,14 @@ fn a_repeated_command_keeps_the_role_of_the_proxy() -> Result {
 async fn a_promotion_is_not_complete_after_another_reload() -> Result {
     let (hosts, [_first, second], _) = Hosts::running().await?;
     second.reloads_after(|| hosts.edit(SECOND, "role = ", "reload_on = 'signal'\nrole = "))?;
+    let old = fs::read(hosts.path(SECOND))?;
     let mut promotion = Process::start(hosts.dir.path(), &words("setup source --dir second"))?;
-    promotion.wait_for_log("wrote")?;
-    // The follower applies this, but does not read its own config.
-    hosts.change("user carol --remove", 0, APPLIED)?;
+    promotion.wait_for_log("waiting for proxy-2 to apply the change")?;
+    // As though a reload had read the config just before the command replaced it.
+    let new = fs::read(hosts.path(SECOND))?;
+    fs::write(hosts.path(SECOND), old)?;
+    second.logs_after("nothing has changed", || second.signal("HUP"))?;
+    fs::write(hosts.path(SECOND), new)?;
     promotion.wait_for_log("waiting for the followers")?;
     second.signal("HUP")?;
     ensure!(promotion.wait()?.success(), "{}", promotion.log());
