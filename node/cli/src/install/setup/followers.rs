@@ -123,7 +123,7 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
         return Propagation::default();
     }
     let name = &spec.common.name;
-    // A follower that is made the source may first load its old config once more, for a snapshot or its deny list.
+    // A follower that is made the source may first finish a reload that has read its old config.
     let still_follows = |state: &SharedConfig| {
         state
             .source
