@@ -41,6 +41,8 @@ pub(crate) fn service() -> Result<SocketAddr> {
 
 fn serve(mut socket: TcpStream) -> io::Result<()> {
     prepare(&socket)?;
+    // A stream is idle while all others have their turn, which takes minutes on a busy machine. The client ends hangs.
+    socket.set_read_timeout(None)?;
     let mut block = vec![0x5a; BLOCK_BYTES];
     loop {
         let mut asked = [0; 9];
