@@ -277,24 +277,10 @@ fn two_downloads_share_a_link() -> Result {
     let short = Link::latency(10 * MS).limited(20_000_000, 20_000);
     let one_round_trip = Link::latency(20 * MS).limited(20_000_000, 100_000);
     let with_jitter = profile("short-jitter")?.then;
-    // The share of the link that the slower download gets.
-    let even = Bounds {
-        usual: 0.25,
-        floor: 0.25,
-    };
-    let uneven = Bounds {
-        usual: 0.24,
-        floor: 0.22,
-    };
-    let links = [
-        (deep, even),
-        (short, even),
-        (one_round_trip, even),
-        (with_jitter, uneven),
-    ];
-    for (link, bounds) in depth(&links[..2], &links) {
+    let links = [deep, short, one_round_trip, with_jitter];
+    for link in depth(&links[..2], &links) {
         for neighbour in [Congestion::Cubic, Congestion::Tolerant] {
-            measure("two_downloads_share_a_link", *bounds, async |world| {
+            run("two_downloads_share_a_link", async |world| {
                 let mut first = Path::start(world, link.clone()).await?;
                 let mut second = Path::add_agent(world, first.proxy, neighbour).await?;
                 world.net().share_lines(second.agent, first.agent);
@@ -309,10 +295,12 @@ fn two_downloads_share_a_link() -> Result {
                 world.run_for(time).await;
                 let [own, other] =
                     counters.map(|bytes| share(link, bytes.load(Ordering::Relaxed), time));
-                ensure!(own + other <= 1.05, "{own:.2} beside {other:.2}");
-                Ok(own.min(other))
-            })
-            .with_context(|| format!("beside {neighbour:?} on {link:?}"))?;
+                ensure!(
+                    own.min(other) >= 0.25 && own + other <= 1.05,
+                    "{own:.2} beside {other:.2} of {neighbour:?}: {link:?}"
+                );
+                Ok(())
+            })?;
         }
     }
     Ok(())
