@@ -277,31 +277,39 @@ fn two_downloads_share_a_link() -> Result {
     let short = Link::latency(10 * MS).limited(20_000_000, 20_000);
     let one_round_trip = Link::latency(20 * MS).limited(20_000_000, 100_000);
     let with_jitter = profile("short-jitter")?.then;
-    let links = [deep, short, one_round_trip, with_jitter];
-    for link in depth(&links[..2], &links) {
-        for neighbour in [Congestion::Cubic, Congestion::Tolerant] {
-            run("two_downloads_share_a_link", async |world| {
-                let mut first = Path::start(world, link.clone()).await?;
-                let mut second = Path::add_agent(world, first.proxy, neighbour).await?;
-                world.net().share_lines(second.agent, first.agent);
-                let own = first.download(world).await?;
-                world.run_for(3 * SECOND).await;
-                let counters = [own, second.download(world).await?];
-                world.run_for(5 * SECOND).await;
-                for counter in &counters {
-                    counter.store(0, Ordering::Relaxed);
-                }
-                let time = 20 * SECOND;
-                world.run_for(time).await;
-                let [own, other] =
-                    counters.map(|bytes| share(link, bytes.load(Ordering::Relaxed), time));
-                ensure!(
-                    own.min(other) >= 0.25 && own + other <= 1.05,
-                    "{own:.2} beside {other:.2} of {neighbour:?}: {link:?}"
-                );
-                Ok(())
-            })?;
-        }
+    let cases = [
+        (&deep, Congestion::Cubic),
+        (&deep, Congestion::Tolerant),
+        (&short, Congestion::Cubic),
+        (&short, Congestion::Tolerant),
+        // Here, many overflows hit only CUBIC.
+        (&with_jitter, Congestion::Cubic),
+        (&with_jitter, Congestion::Tolerant),
+        (&one_round_trip, Congestion::Cubic),
+        (&one_round_trip, Congestion::Tolerant),
+    ];
+    for &(link, neighbour) in depth(&cases[..5], &cases) {
+        run("two_downloads_share_a_link", async |world| {
+            let mut first = Path::start(world, link.clone()).await?;
+            let mut second = Path::add_agent(world, first.proxy, neighbour).await?;
+            world.net().share_lines(second.agent, first.agent);
+            let own = first.download(world).await?;
+            world.run_for(3 * SECOND).await;
+            let counters = [own, second.download(world).await?];
+            world.run_for(5 * SECOND).await;
+            for counter in &counters {
+                counter.store(0, Ordering::Relaxed);
+            }
+            let time = 20 * SECOND;
+            world.run_for(time).await;
+            let [own, other] =
+                counters.map(|bytes| share(link, bytes.load(Ordering::Relaxed), time));
+            ensure!(
+                own.min(other) >= 0.25 && own + other <= 1.05,
+                "{own:.2} beside {other:.2} of {neighbour:?}: {link:?}"
+            );
+            Ok(())
+        })?;
     }
     Ok(())
 }

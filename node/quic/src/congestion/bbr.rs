@@ -12,7 +12,7 @@
 //!
 //! - Without a queue, it is random, and lowers nothing.
 //! - Behind a queue, it is an overflow. The window gets a [`ceiling`], which leaves room for other senders. While
-//!   that is low, it is the only limit. It also falls if the overflows keep hitting only others.
+//!   that is low, it is the only limit. It also falls, by less, if an overflow hits only others.
 //! - Heavy loss lowers the rate, because a policer or a tiny buffer shows no queue. So do ECN marks.
 //!
 //! At the start, and when the path has changed, a *search* grows the window exponentially, without a pace. It ends when
@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 use quinn::congestion::{Controller, ControllerMetrics};
 use quinn_proto::RttEstimator;
 
-use self::ceiling::Ceiling;
+use self::ceiling::{Ceiling, Overflow};
 use self::path::PathModel;
 use self::round::{Ack, Round};
 use super::Signals;
@@ -68,9 +68,6 @@ const CALM_ROUNDS: u8 = 2 * CYCLE_ROUNDS + 2;
 
 /// A ceiling is low below this part of the window.
 const LOW_CEILING: f64 = 0.8;
-
-/// This sender yields without a loss of its own after others have yielded so many times.
-const NEIGHBOUR_YIELDS_MAX: u8 = 2;
 
 /// Timers are coarse, so a path with a shorter round trip is paced only after congestion.
 const PACED_RTT_MIN: Duration = Duration::from_millis(3);
@@ -129,8 +126,6 @@ pub(super) struct Bbr {
     cycle_rounds: u8,
     calm_rounds: u8,
     ceiling: Ceiling,
-    /// See [`Self::is_turn_to_yield`].
-    neighbour_yields: u8,
     /// The recently lost bytes above [`HEAVY_SHARE`].
     excess_loss: f64,
     /// What is left of [`SPARED_ROUNDS`].
@@ -178,7 +173,6 @@ impl Bbr {
             cycle_rounds: 0,
             calm_rounds: CALM_ROUNDS,
             ceiling: Ceiling::new(now),
-            neighbour_yields: 0,
             excess_loss: 0.0,
             spared_rounds: SPARED_ROUNDS,
             had_heavy_loss: false,
@@ -355,8 +349,7 @@ impl Bbr {
         // A short response that meets a burst of losses has not tested the rate.
         let has_tested = self.is_busy || lost + round.delivered as f64 > self.capacity() / 8.0;
         let is_heavy = has_tested && self.excess_loss > HEAVY_PACKETS_MIN * self.mtu;
-        let has_overflowed = self.is_large(round)
-            && ((lost > 0.0 && self.path.has_standing_queue()) || self.is_turn_to_yield());
+        let overflow = self.overflow(round);
 
         self.had_heavy_loss &= self.search.is_none() && self.calm_rounds < u8::MAX;
         if is_heavy || is_marked {
@@ -369,9 +362,12 @@ impl Bbr {
         let is_settled = self.settled_rounds > 1;
         // In a queue that is deeper than the surplus, the window already leaves room.
         let window = self.steady_window();
-        if is_settled && has_overflowed && self.path.bytes_in(round.quickest) < LOW_CEILING * window
+        if let Some(overflow) = overflow
+            && is_settled
+            && self.path.bytes_in(round.quickest) < LOW_CEILING * window
         {
-            self.ceiling.lower(now, window.min(self.full_window));
+            let window = window.min(self.full_window);
+            self.ceiling.lower(now, window, overflow);
         } else {
             let is_random = lost > 0.0 && !is_heavy && !self.path.has_queue(round.quickest);
             self.ceiling.grow(now, self.mtu, is_random);
@@ -385,23 +381,27 @@ impl Bbr {
                 self.ceiling.raise_to(self.steady_window());
             }
         }
-        if is_heavy || is_marked || has_overflowed {
+        if is_heavy || is_marked || overflow.is_some() {
             (self.backed_off_at, self.calm_rounds) = (now, 0);
         } else {
             self.calm_rounds = self.calm_rounds.saturating_add(1);
         }
     }
 
-    /// Counts the overflows that have hit only other senders, and returns whether there were enough. Among senders that
-    /// take turns at a queue, the same one can lose every time. This one would then take more and more of the link.
-    fn is_turn_to_yield(&mut self) -> bool {
-        // The queue also collapses soon after this sender has yielded.
-        if self.calm_rounds < CYCLE_ROUNDS || !self.competes() {
-            self.neighbour_yields = 0;
-        } else if self.path.take_collapse() {
-            self.neighbour_yields += 1;
+    /// Returns the overflow of a queue that the round shows, if any.
+    fn overflow(&mut self, round: &Round) -> Option<Overflow> {
+        // Always taken, so that it cannot count in a later round.
+        let has_collapsed = self.path.take_collapse();
+        if !self.is_large(round) {
+            return None;
         }
-        self.neighbour_yields >= NEIGHBOUR_YIELDS_MAX
+        if round.lost > 0 && self.path.has_standing_queue() {
+            return Some(Overflow::OwnLoss);
+        }
+        // A queue also collapses after this sender's own backoff, so the first rounds after one do not count.
+        let has_other_yielded =
+            has_collapsed && self.calm_rounds >= CYCLE_ROUNDS && self.competes();
+        has_other_yielded.then_some(Overflow::OtherYielded)
     }
 
     /// Returns whether a short queue limits the window, and the losses there are not random.

@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-/// An overflow takes this part of the window.
+/// An overflow that hits this sender takes this part of the window.
 const WINDOW_CUT: f64 = 0.35;
 
 /// The factor of the cubic curve, in packets per cubed second.
@@ -18,6 +18,27 @@ const ROUND_PACKETS: f64 = 0.3;
 /// A path is lossy if it has more than one random loss in so many rounds. It stays so for a bounded number of rounds.
 const LOSSY_ROUNDS: u8 = 12;
 const LOSSY_ROUNDS_MAX: u8 = 5 * LOSSY_ROUNDS;
+
+/// The evidence that a queue has overflowed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Overflow {
+    /// This sender has lost packets behind a standing queue.
+    OwnLoss,
+    /// The queue has collapsed, so another sender has lost packets and yielded. Overflows can keep hitting the same
+    /// sender. If only that one yielded, this one would take most of the link.
+    OtherYielded,
+}
+
+impl Overflow {
+    /// Returns the part of the window that the overflow takes.
+    const fn window_cut(self) -> f64 {
+        match self {
+            Self::OwnLoss => WINDOW_CUT,
+            // A whole cut would leave too little beside the kernel's TCP, whose bursts often overflow a queue.
+            Self::OtherYielded => WINDOW_CUT / 2.0,
+        }
+    }
+}
 
 /// The limit. All sizes are in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -52,8 +73,8 @@ impl Ceiling {
     }
 
     /// Records a round in which `window` has overflowed the queue.
-    pub(super) fn lower(&mut self, now: Instant, window: f64) {
-        let cut = WINDOW_CUT * window;
+    pub(super) fn lower(&mut self, now: Instant, window: f64, overflow: Overflow) {
+        let cut = overflow.window_cut() * window;
         *self = Self {
             bytes: window - cut,
             lowered_at: now,
@@ -93,7 +114,7 @@ mod tests {
     fn half_of_a_cut_returns_soon_and_the_rest_after_a_plateau() {
         let start = tokio::time::Instant::now().into_std();
         let mut ceiling = Ceiling::new(start);
-        ceiling.lower(start, 500.0 * MTU);
+        ceiling.lower(start, 500.0 * MTU, Overflow::OwnLoss);
         let packets = [0, 3, 5, 7, 12, 20].map(|seconds| {
             ceiling.grow(start + Duration::from_secs(seconds), MTU, false);
             (ceiling.bytes() / MTU) as u32

@@ -174,6 +174,27 @@ fn only_a_loss_behind_a_short_queue_sets_a_ceiling() {
 }
 
 #[test]
+fn a_collapse_counts_once_and_not_soon_after_a_backoff() {
+    let (mut bbr, now) = settled();
+    let window = bbr.steady_window();
+    bbr.ceiling.lower(now, window, Overflow::OwnLoss);
+    let mut round = Round::new(now);
+    round.delivered = CAPACITY * MTU;
+    for (calm_rounds, expected) in [(CYCLE_ROUNDS, Some(Overflow::OtherYielded)), (1, None)] {
+        for _ in 0..10 {
+            bbr.path.add_quickest(RTT * 3 / 2);
+        }
+        bbr.path.add_quickest(RTT);
+        bbr.calm_rounds = calm_rounds;
+        assert_eq!(bbr.overflow(&round), expected, "{calm_rounds} calm rounds");
+
+        // The rounds of a drain do not measure the queue again.
+        bbr.calm_rounds = CYCLE_ROUNDS;
+        assert_eq!(bbr.overflow(&round), None, "{calm_rounds} calm rounds");
+    }
+}
+
+#[test]
 fn a_burst_of_losses_in_a_short_response_keeps_the_rate() {
     let (mut bbr, mut now) = settled();
     for lost in [1, 1, 6, 6, 6] {
