@@ -16,3 +16,9 @@ mod sim;
 mod sites;
 mod websocket;
 mod week;
+
+use mesh_os::host::Allocator;
+
+/// The allocator of the binary, with which the scenarios take less CPU time.
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
