@@ -12,7 +12,7 @@ use self::hosts::Hosts;
 const STEPS: usize = 16;
 
 fn run_weeks(name: &str, follows: bool) -> Result {
-    seeds_up_to(depth(3, 500))?.try_for_each(|seed| {
+    seeds_up_to(depth(2, 500))?.try_for_each(|seed| {
         let files = Files::new()?;
         run_seeded(name, seed, async |world| {
             let pki = world.pki().clone();

@@ -50,7 +50,7 @@ fn a_draining_proxy_that_stops_is_listed_as_left() {
 
 #[test]
 fn a_leaving_proxy_is_soon_listed_as_left() {
-    for seed in 0..5 {
+    for seed in 0..depth(2, 5) {
         let mut world = World::grown(seed, 20);
         world.loss = 50;
         world.leave(3);

@@ -15,7 +15,7 @@ fn dead_everywhere(world: &World, index: usize, state: MemberState) -> bool {
 #[test]
 fn a_proxy_that_vanishes_is_declared_dead_within_ten_seconds() {
     let mut worst = Duration::ZERO;
-    for seed in 0..depth(2, 10) {
+    for seed in 0..depth(1, 10) {
         let mut world = World::grown(seed, 50);
         world.vanish(7);
         let took = world.run_until(12 * SECOND, |world| {
@@ -30,7 +30,7 @@ fn a_proxy_that_vanishes_is_declared_dead_within_ten_seconds() {
 
 #[test]
 fn several_proxies_vanish_while_packets_are_lost() {
-    for seed in 0..5 {
+    for seed in 0..depth(2, 5) {
         let mut world = World::grown(seed, 20);
         world.loss = 50;
         for index in [3, 9, 11, 15] {
@@ -44,7 +44,7 @@ fn several_proxies_vanish_while_packets_are_lost() {
 
 #[test]
 fn a_proxy_whose_connections_end_is_declared_dead_sooner() {
-    for seed in 0..5 {
+    for seed in 0..depth(2, 5) {
         let mut world = World::grown(seed, 10);
         world.crash(4);
         let took = world.run_until(6 * SECOND, |world| {

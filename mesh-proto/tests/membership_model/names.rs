@@ -46,7 +46,7 @@ fn a_restart_without_its_epoch_exceeds_the_known_revision() {
 
 #[test]
 fn a_restart_with_a_lower_epoch_replaces_the_start_that_has_ended() {
-    for seed in 0..5 {
+    for seed in 0..depth(2, 5) {
         let mut world = World::grown(seed, 10);
         let first = world.start("p4", 700);
         world.connect(0, first);
@@ -88,7 +88,7 @@ fn a_superseded_proxy_returns_when_the_later_one_has_ended() {
 
 #[test]
 fn the_earlier_start_of_a_name_is_silenced() {
-    for seed in 0..5 {
+    for seed in 0..depth(2, 5) {
         let mut world = World::grown(seed, 10);
         let new = world.start("p4", 7);
         world.connect(0, new);

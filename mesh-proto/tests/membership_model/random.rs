@@ -130,7 +130,7 @@ fn check(seed: u64, ops: &[Op]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(depth(24, 256)))]
+    #![proptest_config(ProptestConfig::with_cases(depth(12, 256)))]
 
     #[test]
     fn all_views_converge(

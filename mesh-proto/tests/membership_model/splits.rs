@@ -77,7 +77,7 @@ fn a_blocked_path_between_two_proxies_causes_no_deaths() {
 fn packets_alone_heal_a_short_split() {
     // The split is shorter than the idle timeout of connections, so there are no new hellos, and nothing is
     // sent on the control streams.
-    for seed in 0..5 {
+    for seed in 0..depth(2, 5) {
         let mut world = World::grown(seed, 10);
         (world.sends_changes, world.sends_deaths, world.dials) = (false, false, false);
         let (left, right) = halves(10);

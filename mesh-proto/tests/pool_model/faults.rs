@@ -3,6 +3,7 @@
 use mesh_proto::pool::{JitterSource, Limits};
 
 use super::world::{Balancer, Health, Rng, Setup, World, millis, seconds};
+use crate::depth;
 
 /// Simulates random faults for a while, then none, and checks that all agents have recovered.
 fn faults(seed: u64, rebalancing: bool) {
@@ -117,7 +118,7 @@ fn faults(seed: u64, rebalancing: bool) {
 
 #[test]
 fn random_faults() {
-    for seed in 0..150 {
+    for seed in 0..depth(40, 150) {
         faults(seed, false);
         faults(seed, true);
     }
@@ -173,7 +174,7 @@ fn polling_at_next_wake_is_sufficient() {
         (agent.log.clone(), agent.wakes)
     };
     let (mut woken, mut stepped) = (0, 0);
-    for seed in 0..24 {
+    for seed in 0..depth(8, 24) {
         let (log, wakes) = run(seed, None);
         let (reference, steps) = run(seed, Some(millis(10)));
         assert!(log.len() > 4, "seed {seed}: {log:?}");

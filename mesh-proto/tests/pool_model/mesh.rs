@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::world::{Balancer, Setup, World, seconds};
+use crate::depth;
 
 /// Returns how many dials a single agent needs to connect to all of `count` proxies, and how long this takes.
 fn dials_to_mesh(
@@ -40,7 +41,7 @@ fn no_redundant_dial() {
         Balancer::Always(0),
     ] {
         for count in [1, 2, 3, 5, 10, 50] {
-            for seed in 0..20 {
+            for seed in 0..depth(5, 20) {
                 let (dials, time) = dials_to_mesh(count, balancer, true, seed);
                 assert_eq!(dials, count, "{balancer:?}, seed {seed}");
                 assert!(
@@ -85,7 +86,7 @@ fn an_idle_pool_hardly_wakes() {
 #[test]
 fn mesh_through_round_robin_lb() {
     for count in [1, 2, 3, 4, 5, 10, 50] {
-        for seed in 0..20 {
+        for seed in 0..depth(5, 20) {
             let (dials, _) = dials_to_mesh(count, Balancer::RoundRobin, true, seed);
             assert!(dials <= count + 1, "{count} proxies: {dials} dials");
         }
@@ -177,7 +178,7 @@ fn a_single_proxy_is_dialled_once() {
 /// The agent dials reachable addresses directly, and the other proxies through the balancer.
 #[test]
 fn unreachable_addresses_are_reached_through_the_balancer() {
-    for seed in 0..20 {
+    for seed in 0..depth(5, 20) {
         let setup = Setup {
             seed,
             balancer: Balancer::Random,

@@ -32,7 +32,7 @@ fn agents_survive_proxy_loss_and_return() -> Result {
         let link = Link::latency(15 * MS).jittery(5 * MS).lossy(0.01);
         world.net().set_default_link(link);
         let mut living = world.start_proxies(3).await?;
-        let agents = world.start_agents(world.size(10, AGENTS)).await?;
+        let agents = world.start_agents(world.size(5, AGENTS)).await?;
         converge(world, &agents, &living).await?;
         let mut dead: Vec<NodeId> = Vec::new();
         for event in 0..EVENTS {

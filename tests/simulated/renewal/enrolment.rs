@@ -16,7 +16,7 @@ fn a_fleet_enrols_at_once_and_misses_no_renewal() -> Result {
     sim::run(
         "a_fleet_enrols_at_once_and_misses_no_renewal",
         async |world| {
-            let count = world.size(120, 10_000);
+            let count = world.size(60, 10_000);
             let mut others = world.start_proxies(1).await?;
             others.push(start_signer(world).await?);
             others.push(start_agent(world, issue(world, "by-hand", DAYS)?).await?);

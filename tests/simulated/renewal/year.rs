@@ -24,7 +24,7 @@ fn a_year_of_renewals_loses_no_agent() -> Result {
     sim::run("a_year_of_renewals_loses_no_agent", async |world| {
         let proxies = world.start_proxies(PROXIES).await?;
         let signer = start_signer(world).await?;
-        let count = world.size(10, 1000);
+        let count = world.size(4, 1000);
         let mut agents = Vec::new();
         for number in 0..count {
             let credentials = issue(world, &format!("host-{number}"), DAYS)?;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use mesh_harness::Result;
 use mesh_harness::probe::PATIENCE;
 use mesh_harness::store::{Outages, virtual_clock};
+use mesh_harness::{Result, depth};
 use node::store::{
     Change, Entry, Freshness, RedbLimits, RedbStore, Revision, Store, StoreError, Update,
     WatchedPrefix,
@@ -189,7 +189,7 @@ async fn store_outage_changes_nothing() -> Result {
         change(&store, &mut random).await?;
     }
     let mut mirror = BTreeMap::new();
-    for outage in 0..20 {
+    for outage in 0..depth(5, 20) {
         // The view is up to date again, and reports all changes of the outage.
         for update in idle(&mut view, Duration::from_secs(15)).await {
             apply(&mut mirror, update.changes);

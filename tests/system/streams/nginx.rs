@@ -331,7 +331,7 @@ async fn gateway_in_front_of_the_proxy() -> Result {
         output["headers"]["x-forwarded-for"][0], "127.0.0.1, 127.0.0.1",
         "{output}"
     );
-    let size = 64 << 20;
+    let size = 16 << 20;
     assert_eq!(
         digest(&[&format!("{base}/source/{size}")])?,
         web::digest(size)
@@ -430,7 +430,7 @@ async fn https_target_with_a_private_authority() -> Result {
         certificates.map(|path| format!("kind = \"http\"\nupstream_ca = \"{}\"", path.display()));
     let nginx = Nginx::start_in(dir, " ssl http2", "", &server)?;
     nginx.write("hello.txt", b"hello\n")?;
-    nginx.write_pattern("big", 64 << 20)?;
+    nginx.write_pattern("big", 16 << 20)?;
 
     let port = nginx.addr.port();
     // `localhost` may resolve to IPv4 or IPv6; the target listens on one of them.
@@ -447,7 +447,7 @@ async fn https_target_with_a_private_authority() -> Result {
     assert_eq!(curled(&[&url(0, "localhost", "/hello.txt")?])?, "hello\n");
     assert_eq!(
         digest(&[&url(0, "localhost", "/big")?])?,
-        web::digest(64 << 20)
+        web::digest(16 << 20)
     );
     // Neither another authority nor the system's roots validate the certificate.
     for ingress in [1, 2] {

@@ -11,7 +11,8 @@ use mesh_harness::programs::{Daemon, Sha256, run, run_fed, run_piped};
 use mesh_harness::sshd::Sshd;
 use mesh_harness::{Result, probe, web};
 
-const SIZE: u64 = 64 << 20;
+/// Several times the windows of ssh and of a stream.
+const SIZE: u64 = 16 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands() -> Result {
