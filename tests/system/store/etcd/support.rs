@@ -94,6 +94,8 @@ impl Etcd {
             .args(["--listen-peer-urls", &peer])
             .args(["--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &all.join(",")])
+            // With the default cost, checking a password on busy cores can take longer than the store waits.
+            .args(["--bcrypt-cost", "4"])
             .args(&self.flags);
         self.members[index].process = Some(Process::spawn(command)?);
         Ok(())
