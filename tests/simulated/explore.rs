@@ -15,8 +15,13 @@ mod faults;
 mod fleet;
 mod invariants;
 
+use std::time::Duration;
+
 use mesh_harness::Result;
 use mesh_harness::sim::{World, run_seeded, seeds};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use crate::explore::fleet::RandomFleet;
 
@@ -47,6 +52,30 @@ fn fleets_recover_from_random_faults() -> Result {
         }
     }
     anyhow::ensure!(failed.is_empty(), "these seeds failed: {failed:?}");
+    Ok(())
+}
+
+#[test]
+fn same_seed_repeats_the_order_of_wakeups() -> Result {
+    async fn wakeups(_: &mut World) -> Result<Vec<usize>> {
+        let sender = watch::Sender::new(());
+        let mut tasks = JoinSet::new();
+        for number in 0..64 {
+            let mut receiver = sender.subscribe();
+            tasks.spawn(async move { receiver.changed().await.map(|()| number) });
+        }
+        sleep(Duration::from_millis(1)).await;
+        sender.send_replace(());
+        let order: std::result::Result<_, _> = tasks.join_all().await.into_iter().collect();
+        Ok(order?)
+    }
+
+    let order = || run_seeded("same_seed_repeats_the_order_of_wakeups", 1, wakeups);
+    assert_eq!(
+        order()?,
+        order()?,
+        "if RUSTFLAGS is set, add `--cfg tokio_unstable` to it"
+    );
     Ok(())
 }
 
