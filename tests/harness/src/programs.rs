@@ -11,17 +11,21 @@ use std::io::{self, Read as _, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use aws_lc_rs::digest;
 
 use crate::Result;
 use crate::binary::{NO_CONFIG_HOME, Process};
 use crate::probe::PATIENCE;
 
-/// The maximum time for a program to run. It only ends tests that hang, and asserts nothing about speed.
+/// The maximum time for which a program may neither exit nor write to its standard output.
+///
+/// It only ends programs that hang. A limit for the whole run would assert the speed of the machine, because a script
+/// of many steps takes several times as long beside other tests.
 pub const RUN_PATIENCE: Duration = Duration::from_secs(300);
 
 /// The time for a daemon to exit after SIGTERM, before it is killed.
@@ -197,7 +201,7 @@ impl Finished {
 /// Runs a program without input until it exits.
 ///
 /// # Errors
-/// If it cannot be started, or does not exit within [`RUN_PATIENCE`].
+/// If it cannot be started, or hangs for [`RUN_PATIENCE`]. The error then contains the end of its output.
 pub fn run(command: &mut Command) -> Result<Finished> {
     run_fed(command, |_| Ok(()))
 }
@@ -211,7 +215,11 @@ pub fn run_fed(
     feed: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
 ) -> Result<Finished> {
     let mut stdout = Vec::new();
-    let finished = run_piped(command, feed, |bytes| stdout.extend_from_slice(bytes))?;
+    let finished = run_piped(command, feed, |bytes| stdout.extend_from_slice(bytes));
+    let finished = finished.map_err(|error| {
+        let end = &stdout[stdout.len().saturating_sub(4096)..];
+        anyhow!("{error:#}\n{}", String::from_utf8_lossy(end))
+    })?;
     Ok(Finished { stdout, ..finished })
 }
 
@@ -236,6 +244,7 @@ pub fn run_piped(
     else {
         bail!("{line}: no pipes")
     };
+    let has_written = &AtomicBool::new(false);
     thread::scope(|scope| {
         let writer = scope.spawn(move || feed(&mut stdin));
         let errors = scope.spawn(move || {
@@ -246,10 +255,13 @@ pub fn run_piped(
         let reader = scope.spawn(move || {
             let mut buffer = vec![0; 256 << 10];
             while let Ok(read @ 1..) = stdout.read(&mut buffer) {
+                has_written.store(true, Ordering::Relaxed);
                 take(&buffer[..read]);
             }
         });
-        let exited = wait(&mut child, RUN_PATIENCE);
+        let exited = wait(&mut child, RUN_PATIENCE, || {
+            has_written.swap(false, Ordering::Relaxed)
+        });
         if !matches!(exited, Ok(Some(_))) {
             // The threads end when the process closes its pipes.
             let _ = child.kill();
@@ -259,7 +271,7 @@ pub fn run_piped(
         let read = reader.join();
         let written = writer.join();
         let Some(status) = exited? else {
-            bail!("{line}: did not exit within {RUN_PATIENCE:?}\n{stderr}")
+            bail!("{line}: neither exited nor printed anything for {RUN_PATIENCE:?}\n{stderr}")
         };
         if read.is_err() {
             bail!("{line}: the reader of its output panicked");
@@ -280,13 +292,20 @@ pub fn run_piped(
     })
 }
 
-fn wait(child: &mut Child, patience: Duration) -> Result<Option<ExitStatus>> {
-    let started = Instant::now();
+/// Waits until a program exits. Returns `None` once it has made no progress for `patience`.
+fn wait(
+    child: &mut Child,
+    patience: Duration,
+    mut has_progressed: impl FnMut() -> bool,
+) -> Result<Option<ExitStatus>> {
+    let mut last_progress = Instant::now();
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }
-        if started.elapsed() > patience {
+        if has_progressed() {
+            last_progress = Instant::now();
+        } else if last_progress.elapsed() > patience {
             return Ok(None);
         }
         thread::sleep(Duration::from_millis(5));
@@ -450,4 +469,32 @@ pub fn peak_resident_bytes(process: u32) -> Result<u64> {
         .trim()
         .parse()?;
     Ok(kib << 10)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_program_without_progress_hangs() -> Result {
+        for is_progressing in [true, false] {
+            let mut child = command("sh")?
+                .args(["-c", "read -r line"])
+                .stdin(Stdio::piped())
+                .spawn()?;
+            let mut input = child.stdin.take();
+            let mut checks = 0;
+            let status = wait(&mut child, Duration::ZERO, || {
+                checks += 1;
+                if checks == 10 {
+                    input.take();
+                }
+                is_progressing
+            })?;
+            drop(input);
+            child.wait()?;
+            assert_eq!(status.is_some(), is_progressing);
+        }
+        Ok(())
+    }
 }
