@@ -44,7 +44,6 @@ tests:
         eval_time: 20m
         exp_samples:
           - { labels: '{alertname="MeshAgentDisconnected", instance="cut-off"}', value: 1 }
-          - { labels: '{alertname="MeshAgentBelowDesired", instance="cut-off"}', value: 1 }
           - { labels: '{alertname="MeshAgentBelowDesired", instance="lacking"}', value: 1 }
 
   - name: two proxies report missing agents
@@ -557,8 +556,6 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="bad", certificate="node", severity="warning"}'
             value: 1
-          - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="bad", certificate="ingress:10.0.0.1:8443", severity="warning"}'
-            value: 1
           - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="bad", certificate="ingress:10.0.0.1:8443", severity="critical"}'
             value: 1
 
@@ -579,15 +576,11 @@ tests:
       - expr: ALERTS
         eval_time: 3h
         exp_samples:
-          - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="day", certificate="node", severity="warning"}'
-            value: 1
           - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="day", certificate="node", severity="critical"}'
             value: 1
       - expr: ALERTS
         eval_time: 5h
         exp_samples:
-          - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="day", certificate="node", severity="warning"}'
-            value: 1
           - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="day", certificate="node", severity="critical"}'
             value: 1
           - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="month", certificate="node", severity="warning"}'
@@ -622,3 +615,539 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="MeshAgentsOnWebSocket", alertstate="firing", job="bad", severity="info"}'
             value: 1
+
+  # Incidents. Each begins after 10 minutes. The query `now` lists the firing alerts, and `ever` all that have fired so
+  # far, so that a silenced alert may not fire before or after the one that reports the incident.
+  - name: one of two proxies dies, and its peer and the agents miss it
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="a", name="p2"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-proxy", instance="p2:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_proxy_connected_peers{job="mesh-proxy", instance="p1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_proxy_desired_peers{job="mesh-proxy", instance="p1:7481"}', values: 1x60 }
+      - { series: 'mesh_problems{job="mesh-proxy", instance="p1:7481", kind="shared_config"}', values: 0x9 1x50 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x60 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a1:7481"}', values: 2x9 1x50 }
+      - { series: 'mesh_agent_connected_proxies{job="mesh-agent", instance="a1:7481"}', values: 2x9 1x50 }
+      - { series: 'mesh_agent_desired_proxies{job="mesh-agent", instance="a1:7481"}', values: 2x60 }
+    promql_expr_test:
+      - expr: &ever group without (alertstate, job, severity) (max_over_time(ALERTS{alertstate="firing"}[1d]))
+        eval_time: 38m
+        exp_samples:
+          - { labels: '{alertname="MeshNodeDown", instance="p2:7481"}', value: 1 }
+      - expr: &now group without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 50m
+        exp_samples:
+          - { labels: '{alertname="MeshNodeDown", instance="p2:7481"}', value: 1 }
+          - { labels: '{alertname="MeshProblem", instance="p1:7481", kind="shared_config"}', value: 1 }
+
+  - name: a dead proxy explains neither a partition of the others, nor an earlier problem, nor a second missing connection
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="a", name="p2"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-proxy", instance="p2:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p3:7481", role="proxy", cluster="a", name="p3"}', values: 1x60 }
+      - { series: 'mesh_proxy_connected_peers{job="mesh-proxy", instance="p1:7481"}', values: 2x9 0x50 }
+      - { series: 'mesh_proxy_desired_peers{job="mesh-proxy", instance="p1:7481"}', values: 1x60 }
+      - { series: 'mesh_proxy_connected_peers{job="mesh-proxy", instance="p3:7481"}', values: 2x9 0x50 }
+      - { series: 'mesh_proxy_desired_peers{job="mesh-proxy", instance="p3:7481"}', values: 1x60 }
+      - { series: 'mesh_problems{job="mesh-proxy", instance="p1:7481", kind="shared_config"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x60 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a1:7481"}', values: 3x9 1x50 }
+      - { series: 'mesh_agent_connected_proxies{job="mesh-agent", instance="a1:7481"}', values: 3x9 1x50 }
+      - { series: 'mesh_agent_desired_proxies{job="mesh-agent", instance="a1:7481"}', values: 3x60 }
+    promql_expr_test:
+      - expr: *now
+        eval_time: 50m
+        exp_samples:
+          - { labels: '{alertname="MeshNodeDown", instance="p2:7481"}', value: 1 }
+          - { labels: '{alertname="MeshProxyWithoutPeers", instance="p1:7481"}', value: 1 }
+          - { labels: '{alertname="MeshProxyWithoutPeers", instance="p3:7481"}', value: 1 }
+          - { labels: '{alertname="MeshSharedConfig", instance="p1:7481", kind="shared_config"}', value: 1 }
+          - { labels: '{alertname="MeshAgentBelowDesired", instance="a1:7481"}', value: 1 }
+
+  - name: a dead proxy silences nothing in another cluster or namespace
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-proxy", instance="p1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="b", name="p2"}', values: 1x60 }
+      - { series: 'mesh_proxy_connected_peers{job="mesh-proxy", instance="p2:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_proxy_desired_peers{job="mesh-proxy", instance="p2:7481"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p3:7481", role="proxy", cluster="a", name="p3", namespace="other"}', values: 1x60 }
+      - { series: 'mesh_proxy_connected_peers{job="mesh-proxy", instance="p3:7481", namespace="other"}', values: 1x9 0x50 }
+      - { series: 'mesh_proxy_desired_peers{job="mesh-proxy", instance="p3:7481", namespace="other"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="b", name="a1"}', values: 1x60 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_agent_connected_proxies{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_agent_desired_proxies{job="mesh-agent", instance="a1:7481"}', values: 1x60 }
+    promql_expr_test:
+      - expr: *now
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="MeshNodeDown", instance="p1:7481"}', value: 1 }
+          - { labels: '{alertname="MeshProxyWithoutPeers", instance="p2:7481"}', value: 1 }
+          - { labels: '{alertname="MeshProxyWithoutPeers", instance="p3:7481", namespace="other"}', value: 1 }
+          - { labels: '{alertname="MeshAgentDisconnected", instance="a1:7481"}', value: 1 }
+
+  - name: the only proxy dies
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-proxy", instance="p1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x60 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_agent_connected_proxies{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_agent_desired_proxies{job="mesh-agent", instance="a1:7481"}', values: 1x60 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshNodeDown", instance="p1:7481"}', value: 1 }
+
+  - name: the only proxy is not scraped, and one of its agents is cut off
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-proxy", instance="p1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x60 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_agent_connected_proxies{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_agent_desired_proxies{job="mesh-agent", instance="a1:7481"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a2:7481", role="agent", cluster="a", name="a2"}', values: 1x60 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a2:7481"}', values: 1x60 }
+      - { series: 'mesh_agent_connected_proxies{job="mesh-agent", instance="a2:7481"}', values: 1x60 }
+      - { series: 'mesh_agent_desired_proxies{job="mesh-agent", instance="a2:7481"}', values: 1x60 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshNodeDown", instance="p1:7481"}', value: 1 }
+          - { labels: '{alertname="MeshAgentDisconnected", instance="a1:7481"}', value: 1 }
+
+  - name: a proxy is cut off, and misses the agents of the others
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_proxy_connected_peers{job="mesh-proxy", instance="p1:7481"}', values: 2x9 0x50 }
+      - { series: 'mesh_proxy_desired_peers{job="mesh-proxy", instance="p1:7481"}', values: 1x60 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x10 1x49 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x11 1x49 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="a", name="p2"}', values: 1x60 }
+      - { series: 'mesh_proxy_connected_peers{job="mesh-proxy", instance="p2:7481"}', values: 2x9 1x50 }
+      - { series: 'mesh_proxy_desired_peers{job="mesh-proxy", instance="p2:7481"}', values: 1x60 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p2:7481"}', values: 0x60 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshProxyWithoutPeers", instance="p1:7481"}', value: 1 }
+
+  - name: a node keeps its name while it is down for hours, and one that was never scraped has its address
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-proxy", instance="p1:7481"}', values: 1x9 0x290 }
+      - { series: 'up{job="mesh-agent", instance="a1:7481"}', values: 0x300 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 5h
+        exp_samples:
+          - { labels: '{alertname="MeshNodeDown", instance="p1:7481"}', value: 1 }
+          - { labels: '{alertname="MeshNodeDown", instance="a1:7481"}', value: 1 }
+    alert_rule_test:
+      - alertname: MeshNodeDown
+        eval_time: 5h
+        exp_alerts:
+          - exp_labels: { job: mesh-proxy, instance: 'p1:7481', severity: critical }
+            exp_annotations:
+              summary: The node p1 (p1:7481) does not answer Prometheus.
+              description: The process or its host is down, or its metrics listener is unreachable.
+              remedy: Check whether it runs; docs/ALERTS.md#meshnodedown
+              runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshnodedown
+          - exp_labels: { job: mesh-agent, instance: 'a1:7481', severity: critical }
+            exp_annotations:
+              summary: The node a1:7481 does not answer Prometheus.
+              description: The process or its host is down, or its metrics listener is unreachable.
+              remedy: Check whether it runs; docs/ALERTS.md#meshnodedown
+              runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshnodedown
+
+  - name: the service behind a port stops, and has no users after its repair
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1:7481", listen="0.0.0.0:5432", state="healthy"}', values: 1x9 0x19 1x30 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1:7481", listen="0.0.0.0:5432", state="unhealthy"}', values: 0x9 1x19 0x30 }
+      - { series: 'mesh_port_failing_seconds{job="mesh-proxy", instance="p1:7481", listen="0.0.0.0:5432"}', values: _x10 0+60x19 1140x30 }
+      - { series: 'mesh_proxy_health_checks_failing{job="mesh-proxy", instance="p1:7481"}', values: 0x9 1x19 0x30 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="a", name="p2"}', values: 1x60 }
+      - { series: 'mesh_proxy_health_checks_failing{job="mesh-proxy", instance="p2:7481"}', values: 0x9 1x19 0x30 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x60 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a1:7481"}', values: 2x60 }
+      - { series: 'mesh_agent_health_check_failing{job="mesh-agent", instance="a1:7481", service="app"}', values: 0x9 1x19 0x30 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshPortUnavailable", listen="0.0.0.0:5432"}', value: 1 }
+          - { labels: '{alertname="MeshHealthCheckFailing", instance="a1:7481", service="app"}', value: 1 }
+      - expr: *now
+        eval_time: 35m
+        exp_samples: []
+
+  - name: the service behind a site stops, and has no users after its repair
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="healthy"}', values: 1x9 0x19 1x30 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="unhealthy"}', values: 0x9 1x19 0x30 }
+      - { series: 'mesh_site_failing_seconds{job="mesh-proxy", instance="p1:7481", site="shop/"}', values: _x10 0+60x19 1140x30 }
+      - { series: 'mesh_proxy_health_checks_failing{job="mesh-proxy", instance="p1:7481"}', values: 0x9 1x19 0x30 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="a", name="p2"}', values: 1x60 }
+      - { series: 'mesh_proxy_health_checks_failing{job="mesh-proxy", instance="p2:7481"}', values: 0x9 1x19 0x30 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x60 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a1:7481"}', values: 2x60 }
+      - { series: 'mesh_agent_health_check_failing{job="mesh-agent", instance="a1:7481", service="app"}', values: 0x9 1x19 0x30 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshSiteUnavailable", site="shop/"}', value: 1 }
+          - { labels: '{alertname="MeshHealthCheckFailing", instance="a1:7481", service="app"}', value: 1 }
+      - expr: *now
+        eval_time: 35m
+        exp_samples: []
+
+  - name: a site passes its check again but keeps failing, and a service of an agent that is not scraped fails too
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="healthy"}', values: 1x9 0x19 1x30 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="unhealthy"}', values: 0x9 1x19 0x30 }
+      - { series: 'mesh_site_failing_seconds{job="mesh-proxy", instance="p1:7481", site="shop/"}', values: _x10 0+60x50 }
+      - { series: 'mesh_proxy_health_checks_failing{job="mesh-proxy", instance="p1:7481"}', values: 0x9 2x19 0x30 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="a", name="p2"}', values: 1x60 }
+      - { series: 'mesh_proxy_health_checks_failing{job="mesh-proxy", instance="p2:7481"}', values: 0x9 1x19 0x30 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x60 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a1:7481"}', values: 2x60 }
+      - { series: 'mesh_agent_health_check_failing{job="mesh-agent", instance="a1:7481", service="app"}', values: 0x9 1x19 0x30 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 33m
+        exp_samples:
+          - { labels: '{alertname="MeshSiteUnavailable", site="shop/"}', value: 1 }
+          - { labels: '{alertname="MeshHealthCheckFailing", instance="a1:7481", service="app"}', value: 1 }
+          - { labels: '{alertname="MeshHealthCheckFailing"}', value: 1 }
+      - expr: *now
+        eval_time: 36m
+        exp_samples:
+          - { labels: '{alertname="MeshSiteFailing", site="shop/"}', value: 1 }
+
+  - name: a health check flaps too fast for its alert, while requests fail
+    interval: 1m
+    input_series:
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="healthy"}', values: 1x9 0 1 0 1 0 1 0 1 0 1 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="unhealthy"}', values: 0x9 1 0 1 0 1 0 1 0 1 0 }
+      - { series: 'mesh_site_failing_seconds{job="mesh-proxy", instance="p1:7481", site="shop/"}', values: _x10 0+60x10 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 19m
+        exp_samples:
+          - { labels: '{alertname="MeshSiteFailing", site="shop/"}', value: 1 }
+
+  - name: an expected agent dies, and another one is cut off
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a2:7481", role="agent", cluster="a", name="a2"}', values: 1x60 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a2:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_agent_connected_proxies{job="mesh-agent", instance="a2:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_agent_desired_proxies{job="mesh-agent", instance="a2:7481"}', values: 1x60 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x10 2x49 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x11 1x49 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a2"}', values: _x11 1x49 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a2"}', value: 1 }
+
+  - name: a missing agent silences no other agent, and none of its name in another cluster or namespace
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x10 2x49 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x11 1x49 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a2"}', values: _x11 1x49 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="b", name="a1"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a2:7481", role="agent", cluster="a", name="a2", namespace="other"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-agent", instance="a2:7481", namespace="other"}', values: 1x9 0x50 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a3:7481", role="agent", cluster="a", name="a3"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-agent", instance="a3:7481"}', values: 1x9 0x50 }
+    promql_expr_test:
+      - expr: *now
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a2"}', value: 1 }
+          - { labels: '{alertname="MeshNodeDown", instance="a1:7481"}', value: 1 }
+          - { labels: '{alertname="MeshNodeDown", instance="a2:7481", namespace="other"}', value: 1 }
+          - { labels: '{alertname="MeshNodeDown", instance="a3:7481"}', value: 1 }
+
+  - name: more agents are missing than the proxies name
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x10 101x49 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
+          - { labels: '{alertname="MeshAgentOffline", instance="a1:7481", cluster="a", agent="a1"}', value: 1 }
+
+  - name: the expected agent of a site dies
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x10 1x49 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x11 1x49 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="healthy"}', values: 1x9 0x50 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="unhealthy"}', values: 0x9 1 0x49 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshSiteUnavailable", site="shop/"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+
+  - name: the expected agent of a port dies
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x10 1x49 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x11 1x49 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1:7481", listen="0.0.0.0:5432", state="healthy"}', values: 1x9 0x50 }
+      - { series: 'mesh_port_agents{job="mesh-proxy", instance="p1:7481", listen="0.0.0.0:5432", state="unhealthy"}', values: 0x9 1 0x49 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshPortUnavailable", listen="0.0.0.0:5432"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+
+  - name: the agent of a site dies, and is not listed as expected
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x9 stale }
+      - { series: 'up{job="mesh-agent", instance="a1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="healthy"}', values: 1x9 0x50 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="unhealthy"}', values: 0x9 1 0x49 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshSiteUnavailable", site="shop/"}', value: 1 }
+          - { labels: '{alertname="MeshAgentOffline", instance="a1:7481", cluster="a", agent="a1"}', value: 1 }
+
+  - name: another agent dies later than that of a site
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="healthy"}', values: 1x9 0x50 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="unhealthy"}', values: 0x60 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x9 1x9 2x40 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x10 1x50 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a2"}', values: _x20 1x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a3:7481", role="agent", cluster="a", name="a3"}', values: 1x19 stale }
+      - { series: 'up{job="mesh-agent", instance="a3:7481"}', values: 1x19 0x40 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 24m
+        exp_samples:
+          - { labels: '{alertname="MeshSiteUnavailable", site="shop/"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+      - expr: *now
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshSiteUnavailable", site="shop/"}', value: 1 }
+          - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a2"}', value: 1 }
+          - { labels: '{alertname="MeshNodeDown", instance="a3:7481"}', value: 1 }
+
+  - name: another agent has died earlier than that of a site
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="healthy"}', values: 1x19 0x40 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="unhealthy"}', values: 0x60 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x9 1x9 2x40 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x20 1x40 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a2"}', values: _x10 1x50 }
+    promql_expr_test:
+      - expr: *now
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshSiteUnavailable", site="shop/"}', value: 1 }
+          - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a2"}', value: 1 }
+
+  - name: an agent dies while the service of another one stops
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x10 1x49 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x11 1x49 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="healthy"}', values: 1x9 0x50 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="unhealthy"}', values: 0x9 1x50 }
+    promql_expr_test:
+      - expr: *now
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshSiteUnavailable", site="shop/"}', value: 1 }
+          - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+
+  - name: a site gets another agent, and the dead one stays missing
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x10 1x49 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x11 1x49 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="healthy"}', values: 1x9 0x19 1x30 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="unhealthy"}', values: 0x60 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="MeshSiteUnavailable", site="shop/"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+      - expr: *now
+        eval_time: 45m
+        exp_samples:
+          - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+
+  - name: the certificate of a scraped agent has five days left, which the proxies report first
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="a", name="p2"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x60 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{job="mesh-agent", instance="a1:7481", certificate="node"}', values: 7776000x9 432000x50 }
+      - { series: 'mesh_proxy_agent_cert_expiry_timestamp_seconds{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x9 432000x51 }
+      - { series: 'mesh_proxy_agent_cert_expiry_timestamp_seconds{job="mesh-proxy", instance="p2:7481", agent="a1"}', values: _x9 432000x51 }
+      - { series: 'mesh_problems{job="mesh-proxy", instance="p1:7481", kind="agent_certificates"}', values: 0x8 1x51 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshCertificateExpiresSoon", instance="a1:7481", certificate="node"}', value: 1 }
+
+  - name: the certificate of a scraped agent has one day left, and the proxies see its renewal late
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="a", name="p2"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x60 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{job="mesh-agent", instance="a1:7481", certificate="node"}', values: 7776000x9 86400x19 7776000x30 }
+      - { series: 'mesh_proxy_agent_cert_expiry_timestamp_seconds{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x9 86400x25 stale }
+      - { series: 'mesh_proxy_agent_cert_expiry_timestamp_seconds{job="mesh-proxy", instance="p2:7481", agent="a1"}', values: _x9 86400x25 stale }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshCertificateExpires", instance="a1:7481", certificate="node"}', value: 1 }
+
+  - name: only the proxies report certificates, and an expired agent tries to connect
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="a", name="p2"}', values: 1x60 }
+      - { series: 'mesh_proxy_agent_cert_expiry_timestamp_seconds{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x9 86400x51 }
+      - { series: 'mesh_proxy_agent_cert_expiry_timestamp_seconds{job="mesh-proxy", instance="p2:7481", agent="a1"}', values: _x9 86400x51 }
+      - { series: 'mesh_proxy_agent_cert_expiry_timestamp_seconds{job="mesh-proxy", instance="p1:7481", agent="a2"}', values: _x9 432000x51 }
+      - { series: 'mesh_proxy_agent_cert_expiry_timestamp_seconds{job="mesh-proxy", instance="p2:7481", agent="a2"}', values: _x9 432000x51 }
+      - { series: 'mesh_problems{job="mesh-proxy", instance="p1:7481", kind="agent_certificates"}', values: 0x8 2x51 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshCertificateExpires", agent="a1", certificate="node"}', value: 1 }
+          - { labels: '{alertname="MeshCertificateExpiresSoon", agent="a2", certificate="node"}', value: 1 }
+          - { labels: '{alertname="MeshProblem", instance="p1:7481", kind="agent_certificates"}', value: 1 }
+    alert_rule_test:
+      - alertname: MeshCertificateExpires
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: { job: mesh-proxy, agent: a1, certificate: node, severity: critical }
+            exp_annotations:
+              summary: A certificate of a1 expires within two days, or has expired.
+              description: After the certificate node has expired, new connections with it fail.
+              remedy: Renew it and replace the files today; docs/ALERTS.md#meshcertificateexpires
+              runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshcertificateexpires
+
+  - name: all proxies reject a config
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_config_last_reload_successful{job="mesh-proxy", instance="p1:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_problems{job="mesh-proxy", instance="p1:7481", kind="config"}', values: 0x9 1x50 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="a", name="p2"}', values: 1x60 }
+      - { series: 'mesh_config_last_reload_successful{job="mesh-proxy", instance="p2:7481"}', values: 1x9 0x50 }
+      - { series: 'mesh_problems{job="mesh-proxy", instance="p2:7481", kind="config"}', values: 0x9 1x50 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshConfigReloadFailed", instance="p1:7481"}', value: 1 }
+          - { labels: '{alertname="MeshConfigReloadFailed", instance="p2:7481"}', value: 1 }
+    alert_rule_test:
+      - alertname: MeshConfigReloadFailed
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: { job: mesh-proxy, instance: 'p1:7481', severity: warning }
+            exp_annotations:
+              summary: p1 (p1:7481) has rejected its new config.
+              description: It keeps the previous config, and would not start again.
+              remedy: Run `mesh config check` on that host; docs/ALERTS.md#meshconfigreloadfailed
+              runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshconfigreloadfailed
+          - exp_labels: { job: mesh-proxy, instance: 'p2:7481', severity: warning }
+            exp_annotations:
+              summary: p2 (p2:7481) has rejected its new config.
+              description: It keeps the previous config, and would not start again.
+              remedy: Run `mesh config check` on that host; docs/ALERTS.md#meshconfigreloadfailed
+              runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshconfigreloadfailed
+
+  - name: UDP is blocked, and an agent moves to WebSocket
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x90 }
+      - { series: 'mesh_transport_connections{job="mesh-proxy", instance="p1:7481", transport="udp"}', values: 1x9 0x80 }
+      - { series: 'mesh_transport_connections{job="mesh-proxy", instance="p1:7481", transport="websocket"}', values: 0x10 1x79 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x90 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a1:7481"}', values: 1x9 0 1x79 }
+      - { series: 'mesh_agent_connected_proxies{job="mesh-agent", instance="a1:7481"}', values: 1x9 0 1x79 }
+      - { series: 'mesh_agent_desired_proxies{job="mesh-agent", instance="a1:7481"}', values: 1x90 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 90m
+        exp_samples:
+          - { labels: '{alertname="MeshAgentsOnWebSocket"}', value: 1 }

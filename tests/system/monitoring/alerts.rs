@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use mesh_harness::{Result, programs};
+use serde_json::Value;
 
 use crate::monitoring::support::{file, metric_names, text};
 
@@ -67,6 +68,29 @@ fn remedies_are_documented() -> Result {
             monitoring.contains(&row),
             "{name} is not a documented metric"
         );
+    }
+    Ok(())
+}
+
+/// Each alert links to its remedy below the placeholder that `deploy/release` replaces, and no summary has only the
+/// address of a node.
+#[test]
+fn alerts_link_to_the_runbook_and_name_their_node() -> Result {
+    let manual = "https://git.example.com/mesh/blob/main/";
+    ensure!(text("deploy/release")?.contains(manual));
+    let alerts: Value = serde_saphyr::from_str(&text("deploy/prometheus/alerts.yml")?)?;
+    for group in alerts["groups"].as_array().context("no groups")? {
+        for rule in group["rules"].as_array().context("no rules")? {
+            let Some(alert) = rule["alert"].as_str() else {
+                continue;
+            };
+            let annotations = &rule["annotations"];
+            let url = format!("{manual}docs/ALERTS.md#{}", alert.to_lowercase());
+            ensure!(annotations["runbook_url"] == url.as_str(), "{rule}");
+            let summary = annotations["summary"].as_str().context("no summary")?;
+            let has_name = summary.contains(".Labels.name") || summary.contains("$labels.agent");
+            ensure!(has_name || !summary.contains("$labels.instance"), "{rule}");
+        }
     }
     Ok(())
 }
