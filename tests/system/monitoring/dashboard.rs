@@ -25,10 +25,20 @@ fn replace_variables(query: &str) -> Result<String> {
     Ok(query)
 }
 
+/// All panels and rows, including the panels of collapsed rows.
+fn panels(dashboard: &Value) -> Result<Vec<&Value>> {
+    let mut panels = Vec::new();
+    for panel in dashboard["panels"].as_array().context("no panels")? {
+        panels.push(panel);
+        panels.extend(panel["panels"].as_array().into_iter().flatten());
+    }
+    Ok(panels)
+}
+
 /// The queries of all panels, with the panel's title.
 fn panel_queries(dashboard: &Value) -> Result<Vec<(String, String)>> {
     let mut queries = Vec::new();
-    for panel in dashboard["panels"].as_array().context("no panels")? {
+    for panel in panels(dashboard)? {
         let title = panel["title"].as_str().context("no title")?;
         for target in panel["targets"].as_array().into_iter().flatten() {
             let query = target["expr"].as_str().context("no query")?;
@@ -52,6 +62,33 @@ async fn traffic(ingress: SocketAddr, [tcp, sites, closed]: [SocketAddr; 3], tar
         let _ = http::get(closed, "/").await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+}
+
+/// The open panels fit on one screen, which has about 24 units of Grafana's grid, and no two of them overlap.
+#[test]
+fn the_overview_fits_on_one_screen() -> Result {
+    let dashboard: Value = serde_json::from_str(&text("deploy/grafana/mesh.json")?)?;
+    let mut titles = Vec::new();
+    let mut cells = BTreeSet::new();
+    for panel in dashboard["panels"].as_array().context("no panels")? {
+        if panel["collapsed"] == true {
+            continue;
+        }
+        let title = panel["title"].as_str().context("no title")?;
+        let position = |key: &str| panel["gridPos"][key].as_u64().context("no position");
+        for x in position("x")?..position("x")? + position("w")? {
+            for y in position("y")?..position("y")? + position("h")? {
+                ensure!(x < 24 && y < 24, "`{title}` is outside the screen");
+                ensure!(cells.insert((x, y)), "`{title}` overlaps another panel");
+            }
+        }
+        titles.push(title);
+    }
+    ensure!(titles.len() <= 22, "{titles:?}");
+    for title in ["Problems", "Agents online", "Proxies by generation"] {
+        ensure!(titles.contains(&title), "`{title}` is not in {titles:?}");
+    }
+    Ok(())
 }
 
 /// Each query and each variable of the dashboard returns data. All alerts are evaluated, and the expected one fires.
@@ -92,7 +129,8 @@ async fn every_query_of_the_dashboard_returns_data() -> Result {
     let prometheus = Prometheus::start(fleet.dir(), &proxies, &agents)?;
     probe::eventually("all nodes are scraped", || async {
         let up = prometheus.query("up == 1").await?;
-        ensure!(up.len() == proxies.len() + agents.len(), "{up:?}");
+        // Prometheus also scrapes itself.
+        ensure!(up.len() == proxies.len() + agents.len() + 1, "{up:?}");
         Ok(())
     })
     .await?;
@@ -105,6 +143,8 @@ async fn every_query_of_the_dashboard_returns_data() -> Result {
             let result = prometheus.query(query).await?;
             let is_number = |sample: &Value| sample["value"][1].as_str() != Some("NaN");
             ensure!(result.iter().any(is_number), "{result:?}");
+            let is_foreign = |sample: &Value| sample["metric"]["job"] == "prometheus";
+            ensure!(!result.iter().any(is_foreign), "{result:?}");
             Ok(())
         })
         .await?;
@@ -155,9 +195,8 @@ async fn variables_have_values(prometheus: &Prometheus, dashboard: &Value) -> Re
 
 /// All rules work, and the alert for the certificate of `expiring` fires.
 async fn alerts_are_evaluated(prometheus: &Prometheus, expiring: SocketAddr) -> Result {
-    let rules = text("deploy/prometheus/alerts.yml")?
-        .matches("- alert: ")
-        .count();
+    let alerts = text("deploy/prometheus/alerts.yml")?;
+    let rules = alerts.matches("- alert: ").count() + alerts.matches("- record: ").count();
     probe::eventually("the alerts are evaluated", || async {
         let response = prometheus.api("rules").await?;
         let groups = response["groups"].as_array().context("no groups")?;
@@ -178,7 +217,7 @@ async fn alerts_are_evaluated(prometheus: &Prometheus, expiring: SocketAddr) -> 
         let firing = expiry_alert["alerts"].as_array().context("no alerts")?;
         ensure!(firing.len() == 1, "{expiry_alert}");
         let summary = firing[0]["annotations"]["summary"].as_str();
-        let expected = format!("A certificate of {expiring} expires in 9d");
+        let expected = format!("A certificate of a3 ({expiring}) expires in 9d");
         ensure!(
             summary.is_some_and(|summary| summary.starts_with(&expected)),
             "{summary:?}"

@@ -46,7 +46,7 @@ pub(crate) struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts Prometheus in `dir`. It scrapes these nodes every second.
+    /// Starts Prometheus in `dir`. It scrapes these nodes every second, and itself as another program.
     pub(crate) fn start(dir: &Path, proxies: &[SocketAddr], agents: &[SocketAddr]) -> Result<Self> {
         Self::start_with(dir, proxies, agents, &text("deploy/prometheus/alerts.yml")?)
     }
@@ -71,9 +71,12 @@ impl Prometheus {
                 .collect();
             config = config.replace(example, &nodes);
         }
-        fs::write(dir.join("prometheus.yml"), config)?;
-        fs::write(dir.join("alerts.yml"), alerts)?;
         let listen = free_port()?;
+        let own_job = format!(
+            "  - {{ job_name: prometheus, static_configs: [{{ targets: ['{listen}'] }}] }}\n"
+        );
+        fs::write(dir.join("prometheus.yml"), config + &own_job)?;
+        fs::write(dir.join("alerts.yml"), alerts)?;
         let mut command = programs::command("prometheus")?;
         command
             .current_dir(dir)
