@@ -221,3 +221,20 @@ serviceMonitor:
   enabled: false
   interval: 15s
   labels: {}
+
+# The alert rules, for the Prometheus operator. They cover all meshes that a Prometheus scrapes, so enable them in only
+# one release.
+prometheusRule:
+  enabled: false
+  # Those that the `ruleSelector` of your Prometheus requires.
+  labels: {}
+  # The address of docs/ALERTS.md or of your copy, to which each `runbook_url` adds its anchor. If it is empty, they
+  # lead to the repository.
+  runbookUrl: ""
+
+# The dashboard, as a ConfigMap for Grafana's sidecar. Enable it in only one release.
+grafanaDashboard:
+  enabled: false
+  # In addition to `grafana_dashboard: "1"`, whose value you can change here.
+  labels: {}
+  annotations: {}

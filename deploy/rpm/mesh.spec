@@ -37,6 +37,7 @@ rm -r lintian
 /usr/share/doc/mesh
 /usr/share/fish/vendor_completions.d/*
 /usr/share/man/man1/*
+/usr/share/mesh
 /usr/share/zsh/site-functions/*
 
 %pre

@@ -13,6 +13,7 @@ DIRECTORY = WORK / "chart"
 shutil.copytree(REPOSITORY / "deploy", DIRECTORY / "deploy")
 TEMPLATE = "helm template mesh deploy/helm --namespace mesh"
 TAP = "agent.develop={shop},agent.tap.enabled=true"
+MONITORING = "prometheusRule.enabled=true,grafanaDashboard.enabled=true"
 EVERYTHING = f"{TAP},agent.access.enabled=true,signer.enabled=true,serviceMonitor.enabled=true,proxy.tokensSecret=tokens"
 
 SCHEMA = json.loads((DIRECTORY / "deploy/helm/values.schema.json").read_text())
@@ -104,7 +105,7 @@ class Chart(unittest.TestCase):
             self.assertEqual(comparable(chart[key]), comparable(other[key]))
 
     def test_lint(self):
-        author.run(f"helm lint --strict deploy/helm; helm lint --strict deploy/helm --set '{EVERYTHING}'")
+        author.run(f"helm lint --strict deploy/helm; helm lint --strict deploy/helm --set '{EVERYTHING},{MONITORING}'")
 
     def test_output_is_deterministic_and_has_no_secret(self):
         command = f"{TEMPLATE} --set '{EVERYTHING}'"
@@ -114,6 +115,37 @@ class Chart(unittest.TestCase):
 
     def test_options_are_off_by_default(self):
         self.assertNotRegex(author.run(TEMPLATE), "impersonate|8443|ephemeral|mesh-signer|ServiceMonitor|ClusterRole")
+        self.assertNotRegex(author.run(TEMPLATE), "PrometheusRule|mesh-dashboard")
+
+    def test_packaged_chart_has_the_rules_and_the_dashboard_of_the_repository(self):
+        author.run(f"helm package {REPOSITORY}/deploy/helm --destination packaged")
+        chart = objects(f"helm template mesh packaged/*.tgz --namespace mesh --set {MONITORING}")
+        header = "apiVersion: monitoring.coreos.com/v1\nkind: PrometheusRule\nmetadata: { name: mesh }\nspec:"
+        rules = objects(f"(echo '{header}'; sed 's/^/  /' deploy/prometheus/alerts.yml)")
+        self.assertEqual(chart["PrometheusRule/mesh/mesh"]["spec"], rules["PrometheusRule//mesh"]["spec"])
+        dashboard = chart["ConfigMap/mesh/mesh-dashboard"]
+        self.assertEqual(dashboard["metadata"]["labels"], {"grafana_dashboard": "1"})
+        self.assertEqual(json.loads(dashboard["data"]["mesh.json"]), json.loads((REPOSITORY / "deploy/grafana/mesh.json").read_text()))
+
+    def test_rules_and_dashboard_take_their_values(self):
+        page = "https://wiki.test/ALERTS.html?a=$1&b"
+        rule = {"labels": {"release": "prometheus"}, "runbookUrl": page}
+        dashboard = {"labels": {"grafana_dashboard": "mesh"}, "annotations": {"grafana_folder": "Edge"}}
+        chart = objects(f"{TEMPLATE} --set {MONITORING} -f -", {"prometheusRule": rule, "grafanaDashboard": dashboard})
+        metadata = chart["ConfigMap/mesh/mesh-dashboard"]["metadata"]
+        self.assertEqual(metadata, metadata | dashboard)
+        rules = chart["PrometheusRule/mesh/mesh"]
+        self.assertEqual(rules["metadata"]["labels"], rule["labels"])
+        alerts = [it for group in rules["spec"]["groups"] for it in group["rules"] if "alert" in it]
+        self.assertTrue(alerts)
+        for alert in alerts:
+            self.assertEqual(alert["annotations"]["runbook_url"], f"{page}#{alert['alert'].lower()}")
+
+    def test_clone_without_symbolic_links_installs_no_empty_rules(self):
+        shutil.copytree(DIRECTORY / "deploy/helm", DIRECTORY / "windows")
+        (DIRECTORY / "windows/files/alerts.yml").write_text("../../prometheus/alerts.yml")
+        author.run("helm template mesh windows")
+        self.assertIn("symbolic links", author.attempt(f"helm template mesh windows --set {MONITORING}").stderr)
 
     def test_agrees_with_the_kustomization(self):
         author.run("sed -i 's/# - monitoring/- monitoring/' deploy/kubernetes/kustomization.yaml")
@@ -509,6 +541,7 @@ class Chart(unittest.TestCase):
     def test_mistakes_are_rejected(self):
         for values, text in (
             ("proxy.replica=2", "replica"),
+            ("prometheusRule.runbookUrl=https://wiki.test/alerts#top", "runbookUrl"),
             # In a values file, YAML reads 1.0 as 1, and 0123456 as 42798.
             ("image.tag=1", "tag"),
             ("agent.who={agent:*}", "who"),

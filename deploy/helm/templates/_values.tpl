@@ -66,4 +66,6 @@ sso:
   sshCa: { key: ssh-ca }
 networkPolicy: { enabled: true, monitoringNamespace: monitoring }
 serviceMonitor: { interval: 15s }
+prometheusRule: {}
+grafanaDashboard: {}
 {{- end }}

@@ -36,3 +36,38 @@ spec:
 {{- end }}
 {{- end }}
 {{- end }}
+{{- with .Values.prometheusRule }}
+{{- if .enabled }}
+{{- $rules := include "mesh.file" (list $ "files/alerts.yml") | fromYaml }}
+{{- $page := .runbookUrl }}
+{{- range $group := $rules.groups }}
+{{- range $group.rules }}
+{{- if and $page .alert }}{{ $_ := set .annotations "runbook_url" (print $page "#" (lower .alert)) }}{{ end }}
+{{- end }}
+{{- end }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: mesh
+  namespace: {{ quote $.Release.Namespace }}
+  {{- include "mesh.objectLabels" (list $ .labels) }}
+spec: {{- toYaml $rules | nindent 2 }}
+{{- end }}
+{{- end }}
+{{- with .Values.grafanaDashboard }}
+{{- if .enabled }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: mesh-dashboard
+  namespace: {{ quote $.Release.Namespace }}
+  {{- include "mesh.objectLabels" (list $ (merge dict (.labels | default dict) (dict "grafana_dashboard" "1"))) }}
+  {{- with .annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+data:
+  mesh.json: {{ include "mesh.file" (list $ "files/mesh.json") | fromJson | toRawJson | quote }}
+{{- end }}
+{{- end }}

@@ -37,6 +37,24 @@ fn install_takes_the_binary_that_was_built_last() -> Result {
 }
 
 #[test]
+fn install_adds_the_alert_rules_and_the_dashboard_if_it_has_them() -> Result {
+    let checkout = checkout()?;
+    let deploy = checkout.path().join("deploy");
+    let root = checkout.path().join("root");
+    manual::program(&checkout.path().join("target/release/mesh"), "#!/bin/sh\n")?;
+    let mut install = Command::new(deploy.join("install"));
+    install.env("DESTDIR", &root);
+    run(&mut install)?.must()?;
+    for file in ["prometheus/alerts.yml", "grafana/mesh.json"] {
+        let installed = fs::read(root.join("usr/share/mesh").join(file))?;
+        ensure!(installed == fs::read(deploy.join(file))?, "{file} differs");
+        fs::remove_file(deploy.join(file))?;
+    }
+    run(&mut install)?.must()?;
+    Ok(())
+}
+
+#[test]
 fn release_without_a_rust_target_fails_and_leaves_no_files() -> Result {
     let dir = tempfile::tempdir()?;
     let (bin, target) = (dir.path().join("bin"), dir.path().join("target"));

@@ -29,6 +29,12 @@ fn archive_installs_without_the_repository() -> Result {
     machine.must("deploy/install ./mesh")?;
     machine.must("cmp mesh /usr/bin/mesh && systemctl cat mesh@a1 mesh-signer")?;
     machine.must("test -s docs/start/production.md")?;
+    for file in ["prometheus/alerts.yml", "grafana/mesh.json"] {
+        machine.must(&format!("cmp deploy/{file} /usr/share/mesh/{file}"))?;
+    }
+    let rules = fs::read_to_string(archive.path().join("deploy/prometheus/alerts.yml"))?;
+    let runbook = concat!("/blob/v", env!("CARGO_PKG_VERSION"), "/docs/ALERTS.md#");
+    ensure!(rules.matches(runbook).count() == rules.matches("- alert: ").count());
     let licenses = fs::read_to_string(archive.path().join("THIRD-PARTY-LICENSES"))?;
     // `etcd-client` is linked only with the feature `etcd`.
     for name in ["musl:", "aws-lc-sys ", "etcd-client ", "quinn "] {

@@ -34,7 +34,10 @@ async fn the_published_chart_names_an_image_that_runs() -> Result {
     must_finish(publish.arg(place.to_uppercase()).arg(dist::dir()?))?;
     let script = format!(
         "export XDG_CONFIG_HOME=$PWD XDG_CACHE_HOME=$PWD
-        helm template oci://{place}/charts/mesh --plain-http --devel >manifests
+        helm template oci://{place}/charts/mesh --plain-http --devel >manifests \\
+            --set prometheusRule.enabled=true,grafanaDashboard.enabled=true
+        grep -q 'runbook_url: .*/blob/v[0-9].*/docs/ALERTS.md#meshnodedown' manifests
+        grep -q 'mesh.json: .*Agents online' manifests
         image=$(grep -om1 '{place}/mesh:[^\"]*' manifests)
         skopeo copy --quiet --src-tls-verify=false docker://$image dir:image
         mkdir root
