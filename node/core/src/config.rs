@@ -16,7 +16,8 @@
 //! | `load`, `loaded` | loads the sources into settings; the result for programs |
 //! | `layers`, `files`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
 //! | `input`, `syntax`, `parse` | reads files, and checks syntax, keys and types |
-//! | `checker`, `errors`, `lookalikes` | collects errors and warnings |
+//! | `format`, `yaml` | the formats besides TOML |
+//! | `checker`, `errors`, `lookalikes`, `templates` | collects errors and warnings |
 //! | `schema` | the keys as JSON Schema |
 //! | `show`, `annotate` | the effective configuration, with the origin of each value |
 //! | `reload` | the keys that a reload has changed |
@@ -45,6 +46,7 @@ mod environment;
 mod errors;
 mod files;
 mod filter;
+mod format;
 mod http_proxy;
 mod include;
 pub mod input;
@@ -74,9 +76,11 @@ mod show;
 pub mod snapshot;
 mod spec;
 pub mod syntax;
+mod templates;
 #[doc(hidden)]
 pub mod units;
 mod values;
+mod yaml;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -94,12 +98,16 @@ pub use files::{ConfigFiles, ConfigTexts, ReloadTrigger, is_same_place};
 pub use filter::log_filter_warning;
 pub(crate) use filter::log_filter_with_audit;
 pub use filter::{InvalidFilter, log_filter};
+pub use format::Format;
 pub use http_proxy::{HttpProxy, InvalidHttpProxy};
 pub use include::{files as included_files, is_included_name};
 pub use last_read::LastRead;
 pub use lifetimes::{Lifetimes, LifetimesFile};
 pub use load::Sources;
-pub use load::{Resolved, load_expired, load_from, load_future_agent, resolve};
+pub use load::{
+    PartialCheck, Resolved, check_without_files, load_expired, load_from, load_future_agent,
+    resolve,
+};
 pub use loaded::{Loaded, load};
 pub use model::*;
 pub use origins::Origin;

@@ -14,7 +14,7 @@ use crate::terminal::print::remark;
 /// The sources of a configuration, besides the environment (`MESH__SECTION__KEY`).
 #[derive(Debug, Clone, Default, Args)]
 pub struct SourceArgs {
-    /// The config file, TOML.
+    /// The config file: TOML, or YAML or JSON if its name has such an ending.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// The role; overrides the file's.

@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 use super::deny_list::DenyEntry;
 use super::errors::{ERRORS_MAX, Report, Warning, WarningKind, located, quoted, shortened};
 use super::files::ConfigFiles;
+use super::format::Format;
 use super::input::{self, Unreadable};
 use super::origins::{Origin, Origins};
 use super::sections::loaded_files::LoadedFiles;
@@ -149,6 +150,17 @@ impl<'a> Checker<'a> {
         self.report.incomplete = true;
     }
 
+    /// Stops the report that `key` is missing.
+    pub(super) fn ignore_missing_key(&mut self, key: &str) {
+        self.report.invalid_keys.insert(key.to_owned());
+    }
+
+    /// Returns the format of a config file.
+    pub(super) fn format_of(&self, file: &Path) -> Format {
+        let format = self.report.formats.get(file);
+        format.copied().unwrap_or(Format::Toml)
+    }
+
     /// Whether there are more errors than are listed.
     pub(super) fn has_many_errors(&self) -> bool {
         self.report.errors.len() > ERRORS_MAX
@@ -201,7 +213,8 @@ impl<'a> Checker<'a> {
     /// Adds a warning that a command can recognize.
     pub(super) fn warn_of(&mut self, kind: WarningKind, key: &str, text: &str) {
         let (place, key) = self.origins.find(key);
-        let text = shortened(&located(&place, &key, text));
+        let text = self.report.format_at(&place).translate(text);
+        let text = shortened(&located(&place, &key, &text));
         self.warnings.push(Warning { kind, place, text });
     }
 
@@ -324,6 +337,12 @@ impl<'a> Checker<'a> {
         };
         match read {
             Ok(content) => Some(content),
+            Err(Unreadable { what, remedy: None }) if self.files.may_be_missing() => {
+                let (place, key) = self.origins.find(key);
+                let what = format!("{} {what}", path.display());
+                self.report.skip_file(place, &key, &what);
+                None
+            }
             Err(Unreadable { what, remedy }) => {
                 let what = format!("{} {what}", path.display());
                 self.reject(key, what, remedy.unwrap_or(REMEDY))

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mesh_io::message;
-use mesh_proto::sorted::{Sort as _, SortedSet};
+use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 
+use super::format::Format;
 use super::lookalikes::lookalike;
 
 /// The most errors that one load lists.
@@ -212,9 +213,28 @@ pub(super) struct Report {
     pub(super) incomplete: bool,
     /// The files that were read or looked for.
     pub(super) files: SortedSet<PathBuf>,
+    /// The config files that are not TOML.
+    pub(super) formats: SortedMap<Arc<Path>, Format>,
+    /// The missing files that the load has accepted, each with its place and key.
+    pub(super) unchecked: Vec<(Place, String)>,
 }
 
 impl Report {
+    /// Returns the format of the file at `place`. Variables and flags have values in TOML.
+    pub(super) fn format_at(&self, place: &Place) -> Format {
+        let Place::File { path, .. } = place else {
+            return Format::Toml;
+        };
+        self.formats.get(path).copied().unwrap_or(Format::Toml)
+    }
+
+    /// Records a missing file in place of an error.
+    pub(super) fn skip_file(&mut self, place: Place, key: &str, what: &str) {
+        self.invalid_keys.insert(key.to_owned());
+        let line = shortened(&located(&place, key, what));
+        self.unchecked.push((place, line));
+    }
+
     /// Adds an error; `key` is empty if it concerns no key.
     pub(super) fn error(
         &mut self,
@@ -224,11 +244,12 @@ impl Report {
         remedy: impl Into<String>,
     ) {
         self.invalid_keys.insert(key.to_owned());
+        let format = self.format_at(&place);
         self.errors.push(ConfigError {
             place,
             key: truncated(key),
-            what: shortened(&what.into()),
-            remedy: shortened(&remedy.into()),
+            what: shortened(&format.translate(&what.into())),
+            remedy: shortened(&format.translate(&remedy.into())),
         });
     }
 

@@ -58,6 +58,8 @@ impl fmt::Debug for ConfigTexts {
 pub enum ConfigFiles {
     #[default]
     Disk,
+    /// The disk of another host than the node's, which lacks some of the files that the config names.
+    OtherHost,
     /// The disk, as though it had these files. Their paths are resolved.
     Staged(ConfigTexts),
     /// Those of an earlier load.
@@ -83,10 +85,15 @@ impl ConfigFiles {
         Self::Staged(ConfigTexts(Arc::new(texts)))
     }
 
+    /// Whether a named file that cannot be opened is left unchecked, and is no error.
+    pub(super) fn may_be_missing(&self) -> bool {
+        matches!(self, Self::OtherHost)
+    }
+
     pub(super) fn staged_text(&self, path: &Path) -> Option<&Arc<str>> {
         match self {
             Self::Staged(texts) => texts.get(&resolved(path)),
-            Self::Disk | Self::Previous(_) => None,
+            Self::Disk | Self::OtherHost | Self::Previous(_) => None,
         }
     }
 
@@ -111,7 +118,7 @@ impl ConfigFiles {
 
     pub(super) fn read(&self, path: &Path) -> Result<Arc<str>, Unreadable> {
         let text = match self {
-            Self::Disk | Self::Staged(_) => self.staged_text(path),
+            Self::Disk | Self::OtherHost | Self::Staged(_) => self.staged_text(path),
             Self::Previous(texts) => texts.get(path),
         };
         match text {
@@ -123,7 +130,7 @@ impl ConfigFiles {
     /// As [`include::files`].
     pub(super) fn included(&self, path: &Path) -> Result<Vec<PathBuf>, (String, &'static str)> {
         match self {
-            Self::Disk => include::files(path),
+            Self::Disk | Self::OtherHost => include::files(path),
             Self::Staged(_) if self.staged_text(path).is_some() => Ok(vec![path.to_owned()]),
             Self::Staged(texts) => {
                 let staged =

@@ -9,7 +9,7 @@ use mesh_proto::sorted::SortedMap;
 use super::environment::{self, ENV_PREFIX};
 use super::errors::{Place, Report, quoted};
 use super::files::{ConfigFiles, ConfigTexts};
-use super::input::Unreadable;
+use super::input::{self, Unreadable};
 use super::origins::{Origins, SourceLocation};
 use super::parse::{self, Step};
 use super::sharing;
@@ -61,6 +61,12 @@ impl Layers {
             }
             let path = dir.join(text);
             self.report.files.insert(path.clone());
+            if source.may_be_missing() && input::exists(&path) == Some(false) {
+                self.report.incomplete = true;
+                let what = format!("{} does not exist", path.display());
+                self.report.skip_file(place, &key, &what);
+                continue;
+            }
             let files = source.included(&path).unwrap_or_else(|(what, remedy)| {
                 self.report.incomplete = true;
                 let what = format!("{} {what}", path.display());
@@ -303,5 +309,21 @@ fuzz_target!(
         }
         let (_, _, report) = layers.merge();
         assert!(!report.errors.is_empty() || toml::de::DeTable::parse(text).is_ok());
+    }
+);
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    config_in_yaml,
+    [
+        "role: proxy\nsite:\n- &a {name: a, agent: 'b'}\n- <<: [*a]\n  path: !!str 1\n---\n",
+        r#"{"proxy": {"generation": 2.0, "peers": ["a:1", null]}}"#
+    ],
+    |text: &str| {
+        let mut layers = Layers::default();
+        layers.text(&Path::new("mesh.yaml").into(), text);
+        layers.end_files();
+        let (_, _, report) = layers.merge();
+        assert!(!report.incomplete || !report.errors.is_empty());
     }
 );

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::Warning;
 use super::checker::Checker;
 use super::cores::DefaultShards;
-use super::errors::{ConfigErrors, Report};
+use super::errors::{ConfigError, ConfigErrors, Report};
 use super::files::{ConfigFiles, ConfigTexts};
 use super::layers::Layers;
 use super::origins::{Origin, Origins};
@@ -19,13 +19,14 @@ use super::settings::Settings;
 use super::sharing::{self, Sharing};
 use super::show::InDeclaredOrder;
 use super::snapshot::{SavedSnapshot, SharedFiles};
-use super::{annotate, environment, http_proxy};
+use super::spec::NodeSpec;
+use super::{annotate, environment, http_proxy, templates};
 
 /// The sources of a configuration. Each can be absent, but not all of them.
 ///
 /// Later layers override earlier ones, key by key:
 ///
-/// 1. the file (`--config FILE`), TOML, and above it the files that it includes, in their order;
+/// 1. the file (`--config FILE`), and above it the files that it includes, in their order;
 /// 2. the environment: `MESH__QUIC__LISTEN` is `quic.listen`, `MESH__NAME` is `name`;
 /// 3. `--set quic.listen=127.0.0.1:7443`;
 /// 4. dedicated flags: `--join`, `--allow`, `--role`.
@@ -37,7 +38,8 @@ pub struct Sources {
     pub join: Option<PathBuf>,
     /// `--allow`: the key `agent.allow`, unless empty.
     pub allow: Vec<String>,
-    /// `--config`: a TOML file of at most 8 MiB. Paths in it are relative to its directory.
+    /// `--config`: a file of at most 8 MiB, in TOML, or in YAML or JSON if its name has such an ending. Paths in it
+    /// are relative to its directory.
     pub file: Option<PathBuf>,
     /// The environment: variables with the prefix `MESH__`, and those that name an HTTP proxy. Paths in
     /// them are relative to the working directory.
@@ -146,6 +148,30 @@ pub fn load_expired(sources: &Sources) -> Option<Settings> {
     Some(loaded.ok()?.settings).filter(|settings| now > settings.credentials().not_after())
 }
 
+/// The result of [`check_without_files`] for a config without errors.
+#[derive(Debug)]
+pub struct PartialCheck {
+    pub warnings: Vec<Warning>,
+    /// The files that could not be opened, one line each, with place and key.
+    pub unchecked: Vec<String>,
+}
+
+/// Checks a config on a host that lacks keys, or other files that it names. Skips the rules that need those files.
+pub fn check_without_files(sources: &Sources) -> Result<PartialCheck, ConfigErrors> {
+    let checked = check_layers(sources, &ConfigFiles::OtherHost, unix_time(), |_| {});
+    let mut report = checked.report;
+    if !report.errors.is_empty() || (checked.spec.is_none() && report.unchecked.is_empty()) {
+        return Err(report.into_errors().and(checked.misspelt));
+    }
+    report
+        .unchecked
+        .order_by(|(first, _), (second, _)| first.order().cmp(&second.order()));
+    Ok(PartialCheck {
+        warnings: checked.warnings,
+        unchecked: report.unchecked.into_iter().map(|(_, line)| line).collect(),
+    })
+}
+
 fn unix_time() -> i64 {
     let now = certs::system_time()
         .current_time()
@@ -198,6 +224,49 @@ fn load_layers(
     now: i64,
     prepare: impl FnOnce(&mut Checker<'_>),
 ) -> Result<Resolved, ConfigErrors> {
+    let checked = check_layers(sources, files, now, prepare);
+    let report = checked.report;
+    let Some(spec) = checked.spec.filter(|_| report.errors.is_empty()) else {
+        // A misspelt variable may be the reason for a missing value.
+        return Err(report.into_errors().and(checked.misspelt));
+    };
+    let mut warnings = checked.warnings;
+    if let RoleBase::Proxy(proxy) = &spec.base {
+        warnings.extend(spec.sharing.warnings(proxy));
+    }
+    let http_proxy = spec.transport.http_proxy.as_ref();
+    Ok(Resolved {
+        effective: EffectiveConfig {
+            values: checked.values,
+            origins: checked.origins,
+            http_proxy_origin: http_proxy.map(|proxy| proxy.origin().to_owned()),
+        },
+        settings: Settings(spec),
+        warnings,
+        files: report.files.into_iter().collect(),
+        texts: checked.texts,
+    })
+}
+
+/// The merged layers, and the findings of all checks.
+struct CheckedLayers {
+    /// Valid only if the report has no errors.
+    spec: Option<NodeSpec<RoleBase>>,
+    values: Value,
+    origins: Origins,
+    texts: ConfigTexts,
+    report: Report,
+    warnings: Vec<Warning>,
+    /// The variables that are ignored. They are among the warnings too.
+    misspelt: Vec<ConfigError>,
+}
+
+fn check_layers(
+    sources: &Sources,
+    files: &ConfigFiles,
+    now: i64,
+    prepare: impl FnOnce(&mut Checker<'_>),
+) -> CheckedLayers {
     let (mut values, mut origins, mut report, mut texts) = merge_layers(sources, files, None);
     let proxy = &values["proxy"];
     let state_dir = proxy["follow"].as_str().and(proxy["state_dir"].as_str());
@@ -210,7 +279,11 @@ fn load_layers(
     }
     report.files.extend(saved);
 
+    let unreplaced = templates::unreplaced(&values);
     let mut check = Checker::new(values, &origins, &mut report, now);
+    for (key, warning) in unreplaced {
+        check.warn(&key, &warning);
+    }
     check.files = files.clone();
     prepare(&mut check);
     check.begin_sharing(copy);
@@ -225,25 +298,19 @@ fn load_layers(
         .and_then(|spec| spec.transport.apply_variables(&mut check, &sources.env));
     let (values, mut warnings) = check.finish();
     let misspelt = environment::misspelt(&sources.env);
-    let Some(spec) = spec.filter(|_| report.errors.is_empty()) else {
-        // A misspelt variable may be the reason for a missing value.
-        return Err(report.into_errors().and(misspelt));
-    };
-    warnings.extend(misspelt.iter().map(|it| Warning::from(it.to_string())));
-    if let RoleBase::Proxy(proxy) = &spec.base {
-        warnings.extend(spec.sharing.warnings(proxy));
-    }
+    warnings.extend(
+        misspelt
+            .iter()
+            .map(|error| Warning::from(error.to_string())),
+    );
     warnings.extend(ignored_variable.map(Warning::from));
-    let http_proxy = spec.transport.http_proxy.as_ref();
-    Ok(Resolved {
-        effective: EffectiveConfig {
-            values,
-            origins,
-            http_proxy_origin: http_proxy.map(|proxy| proxy.origin().to_owned()),
-        },
-        settings: Settings(spec),
-        warnings,
-        files: report.files.into_iter().collect(),
+    CheckedLayers {
+        spec,
+        values,
+        origins,
         texts,
-    })
+        report,
+        warnings,
+        misspelt,
+    }
 }

@@ -11,10 +11,11 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
 use super::errors::{ERRORS_MAX, Place, Report, nearest, quoted, truncated, without_password};
+use super::format::Format;
 use super::key::{Key, Shape, full_key};
 use super::origins::Origins;
 use super::sections::ROOT;
-use super::syntax;
+use super::{syntax, yaml};
 
 /// The ends of the names of lists whose entries can contain commas: paths, and the names of other systems.
 const UNSPLIT_LISTS: [&str; 4] = ["files", "dirs", "groups", "scopes"];
@@ -33,20 +34,29 @@ pub(super) fn file(
     origins: &mut Origins,
     report: &mut Report,
 ) -> Map<String, Value> {
-    let (root, syntax_errors) = DeTable::parse_recoverable(text);
     let line_ends: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
     let place_at = |offset: usize| Place::File {
         path: path.clone(),
         line: Some(1 + line_ends.partition_point(|end| *end < offset)),
     };
-    syntax::report_errors(text, root.get_ref(), &syntax_errors, &place_at, report);
+    let (root, syntax_errors) = match Format::of(path, text) {
+        Format::Toml => {
+            let (root, errors) = DeTable::parse_recoverable(text);
+            syntax::report_errors(text, root.get_ref(), &errors, &place_at, report);
+            (root.into_inner(), errors)
+        }
+        format @ (Format::Yaml | Format::Json) => {
+            report.formats.insert(path.clone(), format);
+            (yaml::table(text, format, &place_at, report), Vec::new())
+        }
+    };
     let mut converter = Converter {
         place_at: &place_at,
         syntax_errors: &syntax::error_offsets(&syntax_errors),
         origins,
         report,
     };
-    converter.table(root.get_ref(), ROOT.keys(), "")
+    converter.table(&root, ROOT.keys(), "")
 }
 
 /// Parses a variable or flag that sets the key at `steps`; returns the full key and the value. The text
@@ -168,6 +178,10 @@ impl Converter<'_> {
                     Err(_) => return self.wrong_type(found, shape, key, offset),
                 }
             }
+            (Shape::Integer, found @ DeValue::Float(float)) => match whole_number(float.as_str()) {
+                Some(integer) => ValueKind::I64(integer),
+                None => return self.wrong_type(found, shape, key, offset),
+            },
             (Shape::Table(_) | Shape::OneOrMore(_), DeValue::Table(table)) => {
                 ValueKind::Table(self.table(table, shape.keys(), key))
             }
@@ -265,6 +279,14 @@ impl Converter<'_> {
         }
         None
     }
+}
+
+/// Returns the integer that a float stands for. Helm writes every number as a float, such as `2.0` or `1e+06`.
+fn whole_number(float: &str) -> Option<i64> {
+    /// From here on, a float may have lost the last digits of its integer.
+    const EXACT_END: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+    let number: f64 = float.parse().ok()?;
+    (number.fract() == 0.0 && number.abs() < EXACT_END).then_some(number as i64)
 }
 
 fn accepts_string(shape: &Shape) -> bool {

@@ -354,12 +354,17 @@ fn read_common(
         admin::validate(check, "admin", admin).map(Some)
     });
 
+    let deny = TlsSection::deny()
+        .read(check, "tls")
+        .map(|path| match path {
+            Some(path) => denied::load(check, path, credentials.as_deref()).map(Arc::new),
+            None => Some(spec.deny.clone()),
+        });
+
     let common = CommonSpec::new(credentials?);
     check_certified(check, "name", name.flatten(), &common.name);
     check_certified(check, "cluster", cluster.flatten(), &common.cluster);
-    if let Some(path) = TlsSection::deny().read(check, "tls")? {
-        spec.deny = Arc::new(denied::load(check, path, &common.credentials)?);
-    }
+    spec.deny = deny.flatten()?;
     Some(CommonSpec {
         quic: quic?,
         log: log.build()?,
@@ -398,13 +403,16 @@ fn read_proxy(
     let ingresses = RootSection::ingress().read(check, "");
     let ingresses = validate_each("ingress", ingresses, |table, ingress| {
         let ingress = ingress.validate(check, table)?;
+        let Some(clusters) = clusters else {
+            return Some(ingress);
+        };
         if let IngressProtocol::Tcp(ports) | IngressProtocol::Udp(UdpSpec { ports, .. }) =
             &ingress.protocol
         {
-            clusters?.check_choice(check, table, ports.choice());
+            clusters.check_choice(check, table, ports.choice());
         }
         if let Some(agents) = ingress.protocol.gateway().and_then(|it| it.agents.as_ref()) {
-            clusters?.check_agents(check, table, agents);
+            clusters.check_agents(check, table, agents);
         }
         Some(ingress)
     });

@@ -13,7 +13,13 @@ use super::last_read::access;
 pub const SIGNER_DIR: &str = "/var/lib/mesh-signer";
 pub const STATE_ROOT: &str = "/var/lib/mesh";
 
-/// The same within the directory of `--dir`.
+/// The parent of the nodes' runtime directories, on a host with the package.
+pub const RUNTIME_ROOT: &str = "/run/mesh";
+
+/// The admin listener in a runtime directory.
+pub const ADMIN_SOCKET: &str = "admin.sock";
+
+/// [`SIGNER_DIR`] and [`STATE_ROOT`] within the directory of `--dir`.
 pub const SIGNER_SUBDIR: &str = "signer";
 pub const STATE_SUBDIR: &str = "state";
 

@@ -10,6 +10,7 @@ use mesh_proto::sorted::{SortedMap, SortedSet};
 use super::checker::Checker;
 use super::errors::{ConfigError, ConfigErrors, Place, Report, Warning};
 use super::files::{ConfigFiles, ConfigTexts};
+use super::format::Format;
 use super::input::{self, Unreadable};
 use super::load::{Sources, merge_layers};
 use super::origins::Origins;
@@ -272,6 +273,16 @@ impl Sharing {
         let (mut shared, mut obstacles) = (SortedSet::new(), Report::default());
         for path in &origins.included {
             if let Some((name, text)) = files.name_at_source(path).zip(configs.get(path)) {
+                let format = check.format_of(path);
+                if format != Format::Toml {
+                    let what = format!(
+                        "{} is {}, but followers read only TOML",
+                        path.display(),
+                        format.name()
+                    );
+                    let remedy = "write it in TOML, or move it out of this directory";
+                    check.error(SERVE_KEY, what, remedy);
+                }
                 shared.insert(path.as_path());
                 files.configs.push(name.clone());
                 files.texts.insert(name, text.to_string());

@@ -6,6 +6,7 @@
 mod access;
 mod documents;
 mod every_key;
+mod formats;
 mod health;
 mod ingresses;
 mod kube_access;

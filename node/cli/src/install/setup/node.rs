@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use mesh_core::config::{
-    self, IngressSpec, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings, WarningKind,
+    self, Format, IngressSpec, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings, WarningKind,
 };
 use mesh_os::fs::Lock;
 use mesh_proto::name::{AgentRef, NodeName};
@@ -251,6 +251,19 @@ pub(super) fn configs(host: &Host, role: &str) -> Vec<PathBuf> {
 }
 
 pub(super) fn no_node(host: &Host, role: &str) -> CliError {
+    let entries = host.config_dir.read_dir().into_iter().flatten().flatten();
+    let other_format = entries
+        .map(|entry| entry.path())
+        .filter(|path| Format::of_name(path) != Format::Toml)
+        .min();
+    if let Some(file) = other_format {
+        return usage(format!(
+            "{} has no {role} with a config in TOML, the only format that `mesh setup` changes: if {} is its config, \
+             edit that",
+            host.config_dir.display(),
+            file.display()
+        ));
+    }
     usage(format!(
         "{} has no {role} from `mesh setup`: run this on the host of one, as root or with its --dir",
         host.config_dir.display()
@@ -336,6 +349,12 @@ pub(super) fn values_in(path: &Path) -> Result<serde_json::Value, CliError> {
 }
 
 pub(super) fn not_toml(path: &Path) -> CliError {
+    if Format::of_name(path) != Format::Toml {
+        return usage(format!(
+            "{} is not TOML, the only format that this command changes: edit the file instead",
+            path.display()
+        ));
+    }
     usage(format!(
         "{} is not valid TOML: `mesh config check` names the line",
         path.display()

@@ -8,14 +8,24 @@ use crate::config::checker::Checker;
 use crate::config::{DenyEntry, DenyList};
 
 /// Parses the file that `tls.deny` names: one entry per line, with `#` comments and blank lines.
-pub(super) fn load(check: &mut Checker<'_>, path: PathBuf, own: &Credentials) -> Option<DenyList> {
+///
+/// Without the node's `own` identity, it only checks the lines.
+pub(super) fn load(
+    check: &mut Checker<'_>,
+    path: PathBuf,
+    own: Option<&Credentials>,
+) -> Option<DenyList> {
     const KEY: &str = "tls.deny";
+    let cluster = match own {
+        Some(own) => own.identity().cluster.clone(),
+        None => "unknown.invalid".parse().ok()?,
+    };
     let entries = check.read_lines(KEY, &path, "an identity", |line| {
         // Nodes and the signer share this file, but not their sets.
         if line.starts_with('@') {
             return Err("a deny list accepts no set: write each identity on its own line".into());
         }
-        DenyEntry::parse(line, &own.identity().cluster).map_err(|error| error.to_string())
+        DenyEntry::parse(line, &cluster).map_err(|error| error.to_string())
     })?;
     let list = DenyList {
         file: Some(path),
@@ -24,7 +34,7 @@ pub(super) fn load(check: &mut Checker<'_>, path: PathBuf, own: &Credentials) ->
             .chain(check.first_contact_denials())
             .collect(),
     };
-    if list.denies(own) {
+    if list.denies(own?) {
         check.warn(KEY, "denies this node itself, which has no effect here");
     }
     Some(list)

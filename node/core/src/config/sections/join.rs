@@ -58,7 +58,12 @@ pub(super) fn load(
     )) = read(check, &path, content, is_saved)
     else {
         // The file may contain the missing values.
-        check.ignore_missing_keys();
+        if check.files.may_be_missing() {
+            // This check can succeed without the file, so it must still report all other missing keys.
+            check.ignore_missing_key("agent.proxies");
+        } else {
+            check.ignore_missing_keys();
+        }
         return None;
     };
     let (role, proxies_key) = match credentials.identity().kind {

@@ -260,7 +260,8 @@ impl ProxySection {
             check.warn(
                 "quic.advertise",
                 "is not set, and quic.listen is not an address to dial: \
-                 other proxies and agents discover this proxy, but cannot dial it; write advertise = [\"HOST:7443\"]",
+                 other proxies and agents discover this proxy, but cannot dial it; write advertise = [\"HOST:7443\"], \
+                 or peer_advertise = \"HOST:7443\" if agents reach it only through a load balancer",
             );
         }
         if check.is_set(SERVE_KEY) && check.is_set(FOLLOW_KEY) {

@@ -62,7 +62,7 @@ pub(super) fn validate(
         );
         return Arc::default();
     }
-    if serving.is_empty() && !sections.is_empty() {
+    if ingresses.is_some() && serving.is_empty() && !sections.is_empty() {
         check.warn_of(WarningKind::NoSitesIngress, "site[0]", "no ingress serves the sites: add an [[ingress]] with kind = \"sites\" and without redirect");
     }
     let addresses = ingresses.map(|_| Vec::from_iter(serving.iter().map(|it| it.spec.listen)));
