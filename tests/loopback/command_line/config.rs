@@ -330,3 +330,45 @@ fn usage() -> Result {
     }
     Ok(())
 }
+
+/// CI has neither the identity nor the deny list of the short config.
+#[test]
+fn the_production_config_is_safe_and_can_be_checked_without_its_files() -> Result {
+    let dir = tempfile::tempdir()?;
+    let run = |line: &str, code| exits(dir.path(), &line.split(' ').collect::<Vec<_>>(), code);
+    for role in ["proxy", "agent"] {
+        let init = format!("config init {role} --production --name absent-1 --proxy p2");
+        run(&format!("{init} --output {role}.toml"), 0)?;
+        let check = format!("config check --config {role}.toml");
+        run(&check, 2)?;
+        let (json, _) = run(&format!("{check} --skip-missing-files --json"), 0)?;
+        let expected = json!([
+            format!("{role}.toml:3: join: /var/lib/mesh/absent-1/absent-1.join does not exist"),
+            format!("{role}.toml:6: tls.deny: /var/lib/mesh/absent-1/denied.txt does not exist"),
+        ]);
+        let printed: serde_json::Value = serde_json::from_str(&json)?;
+        assert_eq!(printed["unchecked"], expected);
+        run(
+            &format!("{check} --skip-missing-files --set log.levl=info"),
+            2,
+        )?;
+    }
+    let proxy = std::fs::read_to_string(dir.path().join("proxy.toml"))?;
+    for key in ["dial_needs_grant", "read_needs_grant", "end_revoked"] {
+        ensure!(proxy.contains(&format!("\n{key} = true")), "{proxy}");
+    }
+    Ok(())
+}
+
+#[test]
+fn setup_says_that_it_changes_only_toml() -> Result {
+    let dir = tempfile::tempdir()?;
+    std::fs::write(dir.path().join("a1.yaml"), "role: agent")?;
+    let allow = ["setup", "allow", "127.0.0.1:22", "--dir", "."];
+    let (_, error) = exits(dir.path(), &allow, 2)?;
+    ensure!(
+        error.contains("TOML") && error.contains("a1.yaml"),
+        "{error}"
+    );
+    Ok(())
+}

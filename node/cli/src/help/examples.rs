@@ -95,6 +95,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh certs renew alice.join",
     ]),
     ("mesh config init", &[
+        "mesh config init proxy --production --name p1 --include conf.d --output /etc/mesh/p1.toml",
         "mesh config init proxy --join proxy-1.join --output proxy.toml",
         "mesh config init agent --join a1.join --allow 127.0.0.1:22 --output agent.toml",
     ]),

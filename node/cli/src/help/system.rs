@@ -35,6 +35,7 @@ const FEATURE_TEXTS: &[(Feature, &str, &str)] = &[
     (Feature::Proxy, "running a proxy or an agent", "running an agent"),
     (Feature::Proxy, "as `mesh setup sso` prints it", "as its operator gives it to you"),
     (Feature::Proxy, "\n  mesh config init proxy --join proxy-1.join --output proxy.toml", ""),
+    (Feature::Proxy, "\n  mesh config init proxy --production --name p1 --include conf.d --output /etc/mesh/p1.toml", ""),
     (Feature::Proxy, "--config /etc/mesh/proxy-1.toml", "--config agent.toml"),
     (Feature::Proxy, " Without a CA in the default, that in /var/lib/mesh-signer is used, and the working directory gets the output.", ""),
     (Feature::Proxy, " Without a CA in the default, that in /var/lib/mesh-signer is used.", ""),
@@ -43,6 +44,7 @@ const FEATURE_TEXTS: &[(Feature, &str, &str)] = &[
     (Feature::UnixSockets, ", unix:/path or ", " or "),
     (Feature::UnixSockets, ", unix:PATH or ", " or "),
     (Feature::UnixSockets, ", or `unix:PATH`", ""),
+    (Feature::UnixSockets, ", or else /run/mesh/NAME/admin.sock", ""),
     (Feature::UnixSockets, "BIND or unix:/path", "BIND"),
 ];
 

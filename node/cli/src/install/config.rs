@@ -1,11 +1,15 @@
 //! `mesh config`: create, check, show or recover a configuration.
 
 mod init;
+mod production;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use mesh_core::config::{self, ConfigFiles, ReloadPlan, ReplacedCertificates, Resolved};
+use mesh_core::config::{
+    self, ConfigErrors, ConfigFiles, PartialCheck, ReloadPlan, ReplacedCertificates, Resolved,
+    Warning,
+};
 use serde_json::json;
 
 use super::setup::recover;
@@ -44,6 +48,9 @@ struct CheckArgs {
     /// The final place of the staged file, if the file of --config includes it; it need not exist.
     #[arg(long = "as", value_name = "FILE", requires = "staged")]
     place: Option<PathBuf>,
+    /// For CI: accept that keys and other files that the config names are missing, and list what was not checked.
+    #[arg(long, conflicts_with = "staged")]
+    skip_missing_files: bool,
     /// Print the result for a valid configuration as a JSON object.
     #[arg(long)]
     json: bool,
@@ -67,6 +74,7 @@ struct ShowArgs {
 pub fn run(args: ConfigArgs) -> Result<(), CliError> {
     let text = match args.verb {
         Verb::Init(args) => return print_unrenamed(&init::run(&args)?).map(drop),
+        Verb::Check(args) if args.skip_missing_files => check_without_files(&args)?,
         Verb::Check(args) => summary(&args, check(&args)?),
         Verb::Show(ShowArgs { json, source }) => {
             let loaded = loaded(&source, &ConfigFiles::Disk)?;
@@ -122,15 +130,42 @@ fn check(args: &CheckArgs) -> Result<Resolved, CliError> {
 /// Loads the configuration and writes its warnings to standard error.
 fn loaded(source: &SourceArgs, files: &ConfigFiles) -> Result<Resolved, CliError> {
     let loaded = config::load_from(&source.sources(), files, ReplacedCertificates::default())
-        .map_err(|errors| {
-            let count = errors.iter().count();
-            let noun = if count == 1 { "error" } else { "errors" };
-            CliError::Usage(format!("the configuration has {count} {noun}:\n{errors}"))
-        })?;
-    for warning in &loaded.warnings {
+        .map_err(|errors| invalid(&errors))?;
+    print_warnings(&loaded.warnings);
+    Ok(loaded)
+}
+
+fn invalid(errors: &ConfigErrors) -> CliError {
+    let count = errors.iter().count();
+    let noun = if count == 1 { "error" } else { "errors" };
+    CliError::Usage(format!("the configuration has {count} {noun}:\n{errors}"))
+}
+
+fn print_warnings(warnings: &[Warning]) {
+    for warning in warnings {
         remark(&format!("warning: {warning}\n"));
     }
-    Ok(loaded)
+}
+
+/// Runs `check --skip-missing-files`, and returns its output.
+fn check_without_files(args: &CheckArgs) -> Result<String, CliError> {
+    let PartialCheck {
+        warnings,
+        unchecked,
+    } = config::check_without_files(&args.source.sources()).map_err(|errors| invalid(&errors))?;
+    print_warnings(&warnings);
+    if args.json {
+        let warnings: Vec<&str> = warnings.iter().map(|warning| &*warning.text).collect();
+        let object = json!({ "warnings": warnings, "unchecked": unchecked });
+        return Ok(format!("{object:#}\n"));
+    }
+    if unchecked.is_empty() {
+        return Ok("the configuration is good, and no file is missing\n".into());
+    }
+    Ok(format!(
+        "no error was found, but these files, and the rules that need them, were not checked:\n{}\n",
+        unchecked.join("\n")
+    ))
 }
 
 /// The output of `check` for a valid configuration.

@@ -6,9 +6,11 @@ use std::time::Duration;
 use clap::Args;
 use mesh_core::config::input::{Unreadable, read_text_or_pipe};
 use mesh_core::config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
+use mesh_core::config::setup_layout::{ADMIN_SOCKET, RUNTIME_ROOT};
 use mesh_core::user::UserConfig;
 use mesh_io::net::{SystemNetwork, connector};
 use mesh_proto::name::Cluster;
+use mesh_proto::sorted::Sort as _;
 
 use super::{AdminClient, CONNECT_DEADLINE, address};
 use crate::client::identity::{self, IdentityFile, Logins, UserIdentity};
@@ -25,7 +27,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Default, Args)]
 pub struct AdminArgs {
     /// The admin listener of the node: `[http://]HOST[:PORT]`, or `unix:PATH`; by default
-    /// http://127.0.0.1:7480. After `mesh login`, commands for the whole cluster use its proxies instead. [env: MESH_ADMIN=]
+    /// http://127.0.0.1:7480, or else /run/mesh/NAME/admin.sock. After `mesh login`, commands for the whole cluster use its proxies instead. [env: MESH_ADMIN=]
     #[arg(long, value_name = "URL", conflicts_with_all = ["proxy", "identity"])]
     admin: Option<String>,
     /// A file with the token that the listener requires: the token alone, or the tokens file of the node
@@ -63,17 +65,49 @@ pub(crate) fn with_node_or_login_client<T>(
     args: &AdminArgs,
     work: impl AsyncFnOnce(&AdminClient) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
-    let has_listener = async {
-        let connect = connector::connect(&SystemNetwork, DEFAULT_ADDRESS, None);
-        let connected = tokio::time::timeout(PROBE_TIMEOUT, connect).await;
-        Ok(matches!(connected, Ok(Ok(_))))
-    };
-    let default = if args.names_node() || (args.identity.is_none() && block_on(has_listener)?) {
+    let has_listener = || Ok::<_, CliError>(!unit_sockets().is_empty() || has_default_listener()?);
+    let default = if args.names_node() || (args.identity.is_none() && has_listener()?) {
         DefaultNode::ThisHost
     } else {
         DefaultNode::Login
     };
     run(args.client(default)?, work)
+}
+
+fn has_default_listener() -> Result<bool, CliError> {
+    block_on(async {
+        let connect = connector::connect(&SystemNetwork, DEFAULT_ADDRESS, None);
+        let connected = tokio::time::timeout(PROBE_TIMEOUT, connect).await;
+        Ok(matches!(connected, Ok(Ok(_))))
+    })
+}
+
+/// Returns the admin sockets of this host's running units, as far as this account can see them.
+fn unit_sockets() -> Vec<String> {
+    let units = Path::new(RUNTIME_ROOT).read_dir().into_iter().flatten();
+    let mut sockets: Vec<String> = units
+        .flatten()
+        .map(|unit| unit.path().join(ADMIN_SOCKET))
+        .filter(|socket| socket.exists())
+        .map(|socket| format!("unix:{}", socket.display()))
+        .collect();
+    sockets.order();
+    sockets
+}
+
+/// Returns the address of the admin listener on this host, if no flag or variable names one.
+fn default_address() -> Result<String, CliError> {
+    let sockets = unit_sockets();
+    if sockets.is_empty() || has_default_listener()? {
+        return Ok(DEFAULT_ADDRESS.into());
+    }
+    match &sockets[..] {
+        [only] => Ok(only.clone()),
+        several => Err(CliError::Usage(format!(
+            "this host runs several nodes: choose one with --admin {}",
+            several.join(" or --admin ")
+        ))),
+    }
 }
 
 /// Returns the identity that commands use by default, if it belongs to `cluster`.
@@ -127,8 +161,8 @@ impl AdminArgs {
             Some(text) => ("--admin", Some(text.clone())),
             None => ("MESH_ADMIN", env("MESH_ADMIN")),
         };
-        let address = text.as_deref().unwrap_or(DEFAULT_ADDRESS);
-        let (endpoint, url) = address::parse(address)
+        let address = text.clone().map_or_else(default_address, Ok)?;
+        let (endpoint, url) = address::parse(&address)
             .map_err(|why| CliError::Usage(format!("{source} {address}: {why}")))?;
         let tokens = match &self.token_file {
             Some(path) => read_tokens("--token-file", path)?,

@@ -1,4 +1,4 @@
-//! `mesh config init`: writes a config file to start from, in which every key is explained.
+//! `mesh config init`: writes a config file to start from, in which every key is explained, or a short one.
 
 use std::path::{Path, PathBuf};
 
@@ -9,6 +9,7 @@ use mesh_core::config::{Role, Sources, resolve};
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
 
+use super::production::ProductionConfig;
 use crate::client::identity;
 use crate::install::certs::reject_authority_name;
 use crate::process::sources::{allow_rules, parse_allow_rules, warn_of_allow_rule};
@@ -24,6 +25,13 @@ const AGENT: &str = include_str!("agent.toml");
 pub(super) struct InitArgs {
     /// The role of the node.
     role: Role,
+    /// Write a short file with safe settings, for the unit mesh@NAME: only grants give access, revocations end open
+    /// connections, and there are listeners for metrics and for commands.
+    #[arg(long, requires = "name", conflicts_with = "join")]
+    production: bool,
+    /// With --production: a file or directory whose settings override those of this file. May be repeated.
+    #[arg(long, value_name = "PATH", requires = "production")]
+    include: Vec<String>,
     /// Write this file, which must not exist, instead of standard output.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -72,8 +80,20 @@ pub(super) fn run(args: &InitArgs) -> Result<String, CliError> {
     let allow = parse_allow_rules(&args.allow)?;
     allow.iter().for_each(warn_of_allow_rule);
     // The file shows each rule as it was typed.
-    let text = filled(role, name, &proxies, &allow_rules(&args.allow))?;
-    let text = program::with_bare_name(&text).into_owned();
+    let allow = allow_rules(&args.allow);
+    let production = name
+        .filter(|_| args.production)
+        .map(|name| ProductionConfig {
+            role,
+            name,
+            include: &args.include,
+            proxies: &proxies,
+            allow: &allow,
+        });
+    let text = match &production {
+        Some(config) => config.text(),
+        None => program::with_bare_name(&filled(role, name, &proxies, &allow)?).into_owned(),
+    };
     let Some(output) = &args.output else {
         return Ok(text);
     };
@@ -108,6 +128,9 @@ pub(super) fn run(args: &InitArgs) -> Result<String, CliError> {
     let mut report = String::new();
     for file in &files {
         report += &format!("wrote {}\n", file.path.display());
+    }
+    if let Some(config) = production {
+        return Ok(report + &config.next_steps());
     }
     let (file, program) = (shell_word(output), program::name());
     if joined.is_none() {
