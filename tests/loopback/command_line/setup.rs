@@ -57,6 +57,8 @@ fn runs_can_be_repeated_and_overwrite_nothing() -> Result {
     expect(dir, &format!("{line} --email nobody"), 2, "contact")?;
     let ipv6 = format!("{line} --dry-run --ipv6");
     expect(dir, &ipv6, 0, "listen = \"[::]:")?;
+    let scraped = format!("{line} --dry-run --metrics-address 127.0.0.2");
+    expect(dir, &scraped, 0, "listen = \"127.0.0.2:")?;
     ensure!(!at("").exists());
 
     expect(dir, &line, 0, "The CA key is on this host")?;

@@ -33,6 +33,7 @@ mod user;
 mod verify;
 
 use std::fmt::Display;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -103,11 +104,15 @@ struct HostArgs {
 }
 
 #[derive(Debug, Args)]
-struct LoopbackPorts {
+struct ListenerArgs {
     /// The port of the admin listener, on 127.0.0.1.
     #[arg(long, value_name = "PORT", default_value_t = 7480)]
     admin_port: u16,
-    /// The port of the metrics listener, on 127.0.0.1.
+    /// The IP address of the metrics listener. For a Prometheus on another host, choose a private address, or 0.0.0.0
+    /// behind a firewall: the listener has no authentication.
+    #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into())]
+    metrics_address: IpAddr,
+    /// The port of the metrics listener.
     #[arg(long, value_name = "PORT", default_value_t = 7481)]
     metrics_port: u16,
 }

@@ -16,7 +16,7 @@ use super::joining::{plan_with_identity, read_join};
 use super::plan::{Plan, installed_credentials};
 use super::templates::{add_node, add_unit, quoted};
 use super::verify::Check;
-use super::{HostArgs, LoopbackPorts, load, set_up_on, sources};
+use super::{HostArgs, ListenerArgs, load, set_up_on, sources};
 use crate::operate::checks::{Finding, connected_processes};
 use crate::process::runtime::block_on;
 use crate::process::sources::allow_rules;
@@ -51,10 +51,10 @@ pub(super) struct AgentArgs {
     http_proxy: Option<String>,
     /// Keep the config and the key that this host has for the agent of the file. On Windows, this upgrades the service
     /// to this program.
-    #[arg(long, conflicts_with_all = ["allow", "service", "http_proxy", "admin_port", "metrics_port"])]
+    #[arg(long, conflicts_with_all = ["allow", "service", "http_proxy", "admin_port", "metrics_address", "metrics_port"])]
     keep_config: bool,
     #[command(flatten)]
-    ports: LoopbackPorts,
+    ports: ListenerArgs,
     #[command(flatten)]
     host: HostArgs,
 }

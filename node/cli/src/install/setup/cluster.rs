@@ -17,7 +17,7 @@ use super::main_config::{SharingRole, only_at_source};
 use super::plan::{Content, Plan, PlannedPort, installed_credentials, read_if_present};
 use super::templates::{ACCESS_FILE, FIRST_PROXY, ProxyTemplate, host_of, public_address, quoted};
 use super::verify::Check;
-use super::{HostArgs, LoopbackPorts, load, set_up_node, sources};
+use super::{HostArgs, ListenerArgs, load, set_up_node, sources};
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::input::read_input;
 use crate::terminal::program;
@@ -69,7 +69,7 @@ pub(super) struct ClusterArgs {
     #[arg(long)]
     ipv6: bool,
     #[command(flatten)]
-    ports: LoopbackPorts,
+    ports: ListenerArgs,
     #[command(flatten)]
     host: HostArgs,
 }

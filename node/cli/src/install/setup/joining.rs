@@ -16,7 +16,7 @@ use super::plan::{
     Content, Plan, PlannedPort, installed_credentials, is_same_identity, parse_join, read,
 };
 use super::templates::{ACCESS_FILE, ProxyTemplate, public_address};
-use super::{HostArgs, LoopbackPorts, set_up_node};
+use super::{HostArgs, ListenerArgs, set_up_node};
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::input::read_input;
 use crate::terminal::program;
@@ -51,7 +51,7 @@ pub(super) struct ProxyArgs {
     #[arg(long)]
     share_acme_keys: bool,
     #[command(flatten)]
-    ports: LoopbackPorts,
+    ports: ListenerArgs,
     #[command(flatten)]
     host: HostArgs,
 }

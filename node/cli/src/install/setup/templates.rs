@@ -9,7 +9,7 @@ use super::allow::with_additions;
 use super::host::{Host, Ownership, SHARED_DIR};
 use super::main_config::{MainConfig, SharingRole};
 use super::plan::{Content, Plan, PlannedPort, read};
-use super::{LoopbackPorts, checksum};
+use super::{ListenerArgs, checksum};
 use crate::client::identity;
 use crate::terminal::error::{CliError, usage};
 
@@ -84,11 +84,11 @@ pub(super) fn add_node(
     plan: &mut Plan,
     host: &Host,
     name: &NodeName,
-    ports: &LoopbackPorts,
+    ports: &ListenerArgs,
     settings: &str,
 ) {
-    let [admin, metrics] = [ports.admin_port, ports.metrics_port]
-        .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    let admin = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.admin_port));
+    let metrics = SocketAddr::new(ports.metrics_address, ports.metrics_port);
     let text = format!(
         "# You can edit this file. `mesh config init` prints one that explains every key.\n\
          join = {join}\n{settings}\n\
@@ -107,7 +107,7 @@ pub(super) fn add_node(
     plan.admin_address = Some(admin);
     for (address, remedy) in [
         (admin, "change --admin-port"),
-        (metrics, "change --metrics-port"),
+        (metrics, "change --metrics-port or --metrics-address"),
     ] {
         plan.ports.push(PlannedPort {
             protocol: IpProtocol::Tcp,
@@ -160,7 +160,7 @@ pub(super) struct ProxyTemplate<'a> {
     pub(super) name: &'a NodeName,
     pub(super) listen: SocketAddr,
     pub(super) advertise: &'a str,
-    pub(super) ports: &'a LoopbackPorts,
+    pub(super) ports: &'a ListenerArgs,
     pub(super) share_acme_keys: bool,
     pub(super) role: SharingRole,
 }
