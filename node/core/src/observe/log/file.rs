@@ -44,13 +44,29 @@ impl LogFile {
         OpenOptions::new().read(true).write(true).open(&self.path)
     }
 
+    /// Creates the file with the mode and the group of `older`, so that a log shipper can still read it. Returns
+    /// whether it has them.
+    fn create_like(&self, older: &Path) -> bool {
+        let create = || -> io::Result<bool> {
+            let old = fs::metadata(older)?;
+            let file = mesh_os::fs::create_private(&self.path)?;
+            mesh_os::fs::copy_access(&file, older, &old)?;
+            // The group has no rights if it is another one.
+            Ok(file.metadata()?.permissions() == old.permissions())
+        };
+        create().unwrap_or(false)
+    }
+
     fn rotate(&self) -> io::Result<()> {
         let mut older = self.path.clone();
         older.as_mut_os_string().push(".1");
-        if fs::rename(&self.path, &older).is_ok() {
+        if fs::rename(&self.path, &older).is_ok()
+            && (self.create_like(&older) || fs::rename(&older, &self.path).is_err())
+        {
             return Ok(());
         }
-        // On Windows, a viewer of either file prevents the rename.
+        // The file must stay: this account may not give its group to a new one, or a viewer on Windows prevents the
+        // rename.
         let mut current = self.open_to_shorten()?;
         // The newest lines matter most, so the file is emptied even without a copy.
         let _ = open_or_create(&older, OpenOptions::new().write(true).truncate(true))
@@ -109,7 +125,7 @@ fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
     use super::*;
 
@@ -136,6 +152,24 @@ mod tests {
         for file in [path, older] {
             assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
         }
+    }
+
+    #[test]
+    fn a_rotation_keeps_the_mode_and_the_group() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = LogFile::new(dir.path().join("log"), 4);
+        write(&mut log, &["a\n"]);
+        fs::set_permissions(log.path(), fs::Permissions::from_mode(0o640)).unwrap();
+        // Only root may choose any group. Other accounts test the mode alone.
+        let _ = std::os::unix::fs::chown(log.path(), None, Some(4));
+        let access = |log: &LogFile| {
+            let metadata = log.path().metadata().unwrap();
+            (metadata.mode(), metadata.gid())
+        };
+        let before = access(&log);
+        write(&mut log, &["b\n", "c\n"]);
+        assert_eq!(read(log.path()), "c\n");
+        assert_eq!(access(&log), before);
     }
 
     #[test]
