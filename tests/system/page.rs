@@ -1,6 +1,7 @@
 //! The admin listener's page in a real browser.
 
 mod traffic;
+mod trouble;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -182,22 +183,17 @@ async fn a_fleet_is_seen_searched_and_followed() -> Result {
     // The page shows an agent that leaves.
     let leaving = agents.swap_remove(78);
     leaving.shutdown().await;
-    let row = browser.wait_for("#agent-rows", "gone").await?;
+    let row = browser.wait_for("#agent-rows", "stopped").await?;
     ensure!(row.contains("was shut down cleanly"), "{row}");
-    browser.wait_for("#figures", "1 gone, 1 missing").await?;
+    let figures = browser.wait_for("#figures", "1 missing").await?;
+    ensure!(!figures.contains("gone"), "{figures}");
     browser.press("/").await?;
     browser.write(" ").await?;
     browser
         .value("document.querySelector('[value=trouble]').click()")
         .await?;
-    let troubled = browser
-        .wait_for("#shown", &format!("2 found among {listed} agents"))
-        .await?;
-    let rows = browser.text("#agent-rows").await?;
-    ensure!(
-        rows.find("till-9001") < rows.find("db-0078"),
-        "{troubled}: {rows}"
-    );
+    let rows = browser.wait_for("#agent-rows", "till-9001").await?;
+    ensure!(!rows.contains("db-0078"), "{rows}");
     browser
         .value("document.querySelector('[value=all]').click()")
         .await?;

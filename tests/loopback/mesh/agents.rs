@@ -77,6 +77,18 @@ async fn agents_are_listed_with_their_state() -> Result {
         "{first:?}"
     );
     wait_for_connection_count(&fleet, 0, "a1")?;
+    let admin = fleet.proxies[0].admin;
+    probe::eventually(
+        "the gauges count the agents of both proxies",
+        || async move {
+            let metrics = binary::metrics(admin).await?;
+            let generation = metrics.get(r#"mesh_proxy_generation{group="default"}"#)?;
+            let agents = metrics.get("mesh_proxy_cluster_agents")?;
+            ensure!(generation == 1.0 && agents == 2.0, "{generation}, {agents}");
+            Ok(())
+        },
+    )
+    .await?;
     let session = here.sessions.first().context("the agent has no session")?;
     ensure!(
         session.remote.starts_with("127.0.0.1:")

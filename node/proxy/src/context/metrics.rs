@@ -47,6 +47,10 @@ pub struct ProxyMetrics {
     /// Expected agents that no proxy holds.
     pub agents_missing: IntGauge,
     missing_by_name: IntGaugeVec,
+    /// The distinct agents at all proxies.
+    pub(crate) cluster_agents: IntGauge,
+    /// When the certificates of agents here expire, if that is soon.
+    pub(crate) agent_expiries: IntGaugeVec,
     pub(crate) versions: VersionMetrics,
     /// Services that fail their health checks, for each connection of an agent.
     pub(crate) checks_failing: IntGauge,
@@ -320,6 +324,17 @@ impl ProxyMetrics {
                 registry,
                 "mesh_proxy_expected_agent_missing",
                 "1 for each agent of proxy.expected_agents_file that no proxy of the cluster holds; for the first 100 by name.",
+                &["agent"],
+            )?,
+            cluster_agents: metrics::gauge(
+                registry,
+                "mesh_proxy_cluster_agents",
+                "Distinct agents of the cluster that are connected to any proxy.",
+            )?,
+            agent_expiries: metrics::gauge_vec(
+                registry,
+                "mesh_proxy_agent_cert_expiry_timestamp_seconds",
+                "When the certificate of an agent at this proxy expires, if that is soon; for the 100 that end first.",
                 &["agent"],
             )?,
             versions: VersionMetrics::new(registry)?,

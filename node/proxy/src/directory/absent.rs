@@ -175,6 +175,45 @@ impl AbsentAgents {
             .collect()
     }
 
+    /// Returns the agents whose reason for a disconnect only a peer knows, by peer. Each list has the latest
+    /// `count_max` disconnects.
+    pub(crate) fn unexplained(&self, count_max: usize) -> SortedMap<NodeName, Vec<NodeName>> {
+        let disconnects = self.disconnects.lock();
+        let mut unexplained: Vec<_> = disconnects
+            .iter()
+            .filter(|(_, end)| end.cause == DisconnectCause::AtPeer)
+            .collect();
+        unexplained.order_by_key(|(_, end)| std::cmp::Reverse(end.seen));
+        let mut by_peer = SortedMap::<NodeName, Vec<NodeName>>::new();
+        for (agent, end) in unexplained {
+            let agents = by_peer.entry(end.proxy.clone()).or_default();
+            if agents.len() < count_max {
+                agents.push(agent.clone());
+            }
+        }
+        by_peer
+    }
+
+    /// Completes the records of [`Self::unexplained`] with those that `peer` has made itself.
+    pub(crate) fn explain(&self, peer: &NodeName, records: Disconnects) {
+        let mut disconnects = self.disconnects.lock();
+        for (agent, end) in records {
+            if let Some(known) = disconnects.get_mut(&agent)
+                && known.cause == DisconnectCause::AtPeer
+                && known.proxy == *peer
+                && end.proxy == *peer
+            {
+                // The time stays, because the peer's clock may differ.
+                *known = Disconnect {
+                    seen: known.seen,
+                    at: known.at,
+                    ..end
+                };
+                self.changes.notify();
+            }
+        }
+    }
+
     /// Adds the records of the file or of a peer.
     pub(crate) fn import(&self, records: Disconnects) {
         for (agent, end) in records {

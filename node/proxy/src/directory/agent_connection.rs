@@ -11,7 +11,7 @@ use mesh_core::link::quic::identity;
 use mesh_core::observe::metrics::{GaugeGuard, NodeMetrics};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName, ServiceName};
-use mesh_proto::sorted::Sort as _;
+use mesh_proto::sorted::{Sort as _, SortedMap};
 use mesh_proto::target::{DialTarget, Target};
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Service;
@@ -418,6 +418,26 @@ impl AgentConnections {
             .names_with_prefix(prefix)
             .filter_map(AgentName::node)
             .collect()
+    }
+
+    /// The lifetime of each connected agent's certificate. If an agent has several processes, the
+    /// first expiry counts.
+    pub(crate) fn certificate_lifetimes(&self) -> SortedMap<NodeName, Lifetime> {
+        let mut lifetimes = SortedMap::new();
+        for connection in self.all() {
+            // A leaving process may have been replaced because of its certificate.
+            if let (Some(agent), Some(lifetime), false) = (
+                connection.agent.node(),
+                connection.certificate_lifetime(),
+                connection.is_leaving(),
+            ) {
+                let first = lifetimes.entry(agent).or_insert(lifetime);
+                if lifetime.not_after < first.not_after {
+                    *first = lifetime;
+                }
+            }
+        }
+        lifetimes
     }
 
     /// Subscribes to the number of connections.

@@ -153,6 +153,13 @@ impl RouteTable {
         self.copies().agents(after, agents_max).cloned().collect()
     }
 
+    /// The number of distinct agents among those at peers and `others`, which has no duplicates.
+    pub(crate) fn count_with(&self, others: &[NodeName]) -> usize {
+        let copies = self.copies();
+        let is_at_no_peer = |name: &&NodeName| copies.holders(&(*name).into()).next().is_none();
+        copies.agents_len() + others.iter().filter(is_at_no_peer).count()
+    }
+
     /// The agents at peers whose names begin with `prefix`.
     pub(crate) fn agents_with_prefix(&self, prefix: &str) -> Vec<NodeName> {
         self.copies()

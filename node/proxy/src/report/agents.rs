@@ -233,7 +233,7 @@ pub(super) fn why(end: &Disconnect) -> String {
     let proxy = &end.proxy;
     match end.cause {
         DisconnectCause::AtPeer => {
-            format!("it was connected to {proxy}, which knows the reason: run `mesh agents` there")
+            format!("it was connected to {proxy}, which has not reported the reason")
         }
         DisconnectCause::WithPeer => {
             format!("it was connected to {proxy} only, which has left or is down")

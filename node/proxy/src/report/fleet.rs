@@ -45,6 +45,7 @@ impl Fleet {
                 why: None,
                 last_seen: None,
                 problems: Vec::new(),
+                expected: false,
             }
             .build();
             self.agents.insert(name.to_owned(), agent);
@@ -161,6 +162,7 @@ impl Observer {
                 why: end.as_ref().map(why),
                 last_seen: end.as_ref().map(|end| certs::format_utc(end.seen)),
                 problems: Vec::new(),
+                expected: expected.contains(name),
             }
             .build();
             fleet.agents.insert(name.to_string(), agent);

@@ -87,7 +87,7 @@ impl Observer {
             now,
         ));
         problems.extend(agent_certificates_problem(
-            &self.certificate_lifetimes(),
+            &self.directory.connections.certificate_lifetimes(),
             now,
         ));
         problems.extend(self.expired_agents());
@@ -235,26 +235,6 @@ impl Observer {
             }
         }
         problems
-    }
-
-    /// The lifetime of each connected agent's certificate. If an agent has several processes, the
-    /// first expiry counts.
-    fn certificate_lifetimes(&self) -> SortedMap<NodeName, Lifetime> {
-        let mut lifetimes = SortedMap::new();
-        for connection in self.directory.connections.all() {
-            // A leaving process may have been replaced because of its certificate.
-            if let (Some(agent), Some(lifetime), false) = (
-                connection.agent.node(),
-                connection.certificate_lifetime(),
-                connection.is_leaving(),
-            ) {
-                let first = lifetimes.entry(agent).or_insert(lifetime);
-                if lifetime.not_after < first.not_after {
-                    *first = lifetime;
-                }
-            }
-        }
-        lifetimes
     }
 
     /// The agents of this proxy that have had more than one process for a while, here or at peers.

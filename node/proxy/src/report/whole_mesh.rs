@@ -50,6 +50,8 @@ pub(super) enum Query {
     Denial(String),
     /// The records after this name.
     Offline(Option<NodeName>),
+    /// The records of these agents.
+    Disconnects(Vec<NodeName>),
 }
 
 impl Query {
@@ -148,6 +150,7 @@ impl Observer {
             Query::Denial(entry) => serde_json::to_vec(&self.settings.denials.is_stored(&entry)),
             Query::User(name) => serde_json::to_vec(&self.connected_user(&name)),
             Query::Offline(after) => serde_json::to_vec(&self.offline_part(after.as_ref())),
+            Query::Disconnects(agents) => serde_json::to_vec(&self.disconnects_part(agents)),
             Query::Overview => serde_json::to_vec(&self.overview_part()),
         };
         json.map_err(|error| error.to_string())
@@ -184,7 +187,8 @@ fuzz_target!(
         r#"{"access_list":{"query":{"who":"anyone"},"known":1}}"#,
         r#"{"user":"bob"}"#,
         r#"{"denial":"serial 8f"}"#,
-        r#"{"offline":"a1"}"#
+        r#"{"offline":"a1"}"#,
+        r#"{"disconnects":["a1"]}"#
     ],
     |text: &str| {
         if let Ok(query) = serde_json::from_str::<Query>(text) {

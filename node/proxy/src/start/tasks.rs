@@ -18,10 +18,10 @@ use crate::clients::trusted::{enforce_denials, enforce_trust};
 use crate::directory::members;
 use crate::directory::members::GossipDriver;
 use crate::directory::peer_links::PeerLinks;
-use crate::health::agent_problems;
 use crate::health::imbalance::ImbalanceMonitor;
 use crate::health::isolation::IsolationMonitor;
 use crate::health::sites::SiteMonitor;
+use crate::health::{agent_gauges, agent_problems};
 use crate::listen::accept::{DENIED_HELLOS_MAX, QuicAcceptor};
 use crate::listen::admission::Admission;
 use crate::peers::Peers;
@@ -159,7 +159,7 @@ impl Proxy {
         }
     }
 
-    /// Counts the problems of agents, and keeps the list of the offline ones.
+    /// Counts the agents and their problems, and keeps the list of the offline ones.
     pub(super) fn spawn_agent_records(&mut self) {
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         let gauge = self.env.metrics.agent_problems.clone();
@@ -167,6 +167,13 @@ impl Proxy {
             cut,
             agent_problems::count(self.directory.clone(), self.settings.clone(), gauge),
         );
+        let gauges = agent_gauges::export(
+            self.directory.clone(),
+            self.lifecycle.clone(),
+            self.env.metrics.clone(),
+            self.env.clock.clone(),
+        );
+        tasks.spawn_until(cut, gauges);
         tasks.spawn_until(cut, self.observer.clone().learn_offline_agents());
         if let Some(file) = self.agents_file.clone() {
             tasks.spawn_until(cut, file.maintain());

@@ -6,12 +6,16 @@ import { count, linkRate, percent, plural, rtt, time } from "./format.js";
 const PAGE = 50;
 
 /** The kinds of agents, in the order of the table. */
-const KINDS = ["missing", "gone", "problem", "few", "leaving", "connected"];
+const KINDS = ["missing", "gone", "problem", "few", "leaving", "connected", "stopped"];
 
 const view = { text: "", which: "all", from: 0, open: null, fleet: null };
 
-/** Returns the state of an agent, or `problem` if it reports one, or `few` if it has fewer connections than it should. */
+/**
+ * Returns the state of an agent, or `problem` if it reports one, or `few` if it has fewer connections than it should.
+ * An agent that was shut down cleanly is `stopped`, unless it is expected.
+ */
 function kindOf(agent) {
+  if (agent.reason === "left" && !agent.expected) return "stopped";
   if (agent.state === "connected" && agent.problems) return "problem";
   const few = agent.state === "connected" && agent.desired != null && agent.connected < agent.desired;
   return few ? "few" : agent.state;
@@ -19,18 +23,18 @@ function kindOf(agent) {
 
 /** Counts the agents of each state. Those with problems or too few connections also count as connected. */
 export function countAgents(fleet) {
-  const counts = { missing: 0, gone: 0, problem: 0, few: 0, leaving: 0, connected: 0 };
+  const counts = { missing: 0, gone: 0, problem: 0, few: 0, leaving: 0, connected: 0, stopped: 0 };
   for (const agent of fleet.agents.values()) {
-    counts[agent.state] += 1;
     const kind = kindOf(agent);
-    if (kind !== agent.state) counts[kind] += 1;
+    counts[kind] += 1;
+    if (kind === "problem" || kind === "few") counts.connected += 1;
   }
   return counts;
 }
 
 /** Whether an agent matches the filter and all words of the search. */
 function matches(agent, kind, words) {
-  if (view.which === "trouble" && kind === "connected") return false;
+  if (view.which === "trouble" && (kind === "connected" || kind === "stopped")) return false;
   return words.every((word) => agent.name.includes(word) || kind.startsWith(word) || agent.transport === word || agent.proxies.some((proxy) => proxy.includes(word)) || (agent.reason ?? "").includes(word));
 }
 
@@ -42,12 +46,15 @@ function found() {
     if (matches(agent, kind, words)) agents.push({ agent, kind, rank: KINDS.indexOf(kind) });
   }
   const byName = (a, b) => (a.agent.name < b.agent.name ? -1 : 1);
-  return agents.sort((a, b) => a.rank - b.rank || byName(a, b));
+  // Only agents that are gone have this time.
+  const latestFirst = (a, b) => Number(a.agent.last_seen < b.agent.last_seen) - Number(a.agent.last_seen > b.agent.last_seen);
+  return agents.sort((a, b) => a.rank - b.rank || latestFirst(a, b) || byName(a, b));
 }
 
 function connections(agent, kind) {
   if (kind === "missing") return ["bad", "missing"];
   if (kind === "gone") return ["bad", "gone"];
+  if (kind === "stopped") return ["none", "stopped"];
   if (kind === "leaving") return ["some", "leaving"];
   const text = agent.desired == null ? count(agent.connected) : `${agent.connected} of ${agent.desired}`;
   return [kind === "connected" ? "good" : "some", text];

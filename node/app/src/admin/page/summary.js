@@ -11,8 +11,22 @@ function scopeOf(mesh) {
   return complete ? "at all proxies" : `at ${answered.length} of ${answered.length + missing.length} proxies`;
 }
 
+/** Returns the figure of the proxies. One that has left in order is named, but is not expected back. */
+function proxiesFigure(peers) {
+  const expected = peers.filter((peer) => peer.state !== "left");
+  const connected = expected.filter((peer) => peer.connection && peer.state !== "down");
+  const down = expected.filter((peer) => peer.state === "down");
+  const notes = [
+    [down.length, "down"],
+    [expected.length - connected.length - down.length, "not connected to this one"],
+    [peers.length - expected.length, "left"],
+  ].filter(([number]) => number > 0);
+  const details = notes.map(([number, what]) => `${count(number)} ${what}`).join(", ");
+  return ["Proxies", `${connected.length + 1} of ${expected.length + 1}`, details || "this one and its peers"];
+}
+
 /** Returns the figures: name, value, details, and the series of the line, if it has one. */
-function figures({ status, traffic, mesh }, agents, { samples, refused }) {
+function figures({ status, traffic, mesh, peers }, agents, { samples, refused }) {
   const now = samples.at(-1);
   const shown = [];
   if (status.proxy) {
@@ -23,8 +37,7 @@ function figures({ status, traffic, mesh }, agents, { samples, refused }) {
       [agents.missing, "missing"],
     ].filter(([number]) => number > 0);
     shown.push(["Agents connected", count(agents.connected), troubled.map(([number, what]) => `${count(number)} ${what}`).join(", ") || "all healthy"]);
-    const { peers_known: known, peers_connected: connected } = status.proxy;
-    shown.push(["Proxies", `${Math.min(connected, known) + 1} of ${known + 1}`, connected < known ? "not all are connected to this one" : "this one and its peers"]);
+    shown.push(proxiesFigure(peers));
   } else {
     const { connected, desired, held, dialling } = status.agent;
     shown.push(["Connected proxies", `${connected} of ${desired}`, `${plural(held, "connection", "connections")}, ${dialling} connecting`]);

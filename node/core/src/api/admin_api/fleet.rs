@@ -45,6 +45,9 @@ built_from! {
         /// The kinds of the problems that the agent reports to the reporting proxy.
         #[serde(skip_serializing_if = "Vec::is_empty", default)]
         pub problems: Vec<String>,
+        /// Whether an agent that is not connected is in `proxy.expected_agents_file`.
+        #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+        pub expected: bool,
     }
 }
 

@@ -29,6 +29,7 @@ const GROUPS_MAX: usize = 32;
 pub(crate) struct MeshMetrics {
     members: IntGaugeVec,
     generations: IntGaugeVec,
+    own_generation: IntGaugeVec,
     desired_peers: IntGauge,
     /// The connected peers.
     pub(crate) connected_peers: IntGauge,
@@ -51,6 +52,12 @@ impl MeshMetrics {
                 registry,
                 "mesh_membership_generation",
                 "Highest generation of a group among the proxies that serve, this one too; of 32 groups at most.",
+                &["group"],
+            )?,
+            own_generation: metrics::gauge_vec(
+                registry,
+                "mesh_proxy_generation",
+                "Generation of this proxy, with its group as the label.",
                 &["group"],
             )?,
             desired_peers: metrics::gauge(
@@ -77,6 +84,9 @@ impl MeshMetrics {
                 .with_label_values(&[state])
                 .set(gauge_value(count));
         }
+        self.own_generation
+            .with_label_values(&[own.group.as_str()])
+            .set(gauge_value(own.generation.0));
         let active: Vec<&Profile> = others
             .iter()
             .filter(|known| is_active(known.state))

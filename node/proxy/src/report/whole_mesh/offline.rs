@@ -1,8 +1,11 @@
 //! Copies the offline agents from each peer, once after the start. A proxy thus learns what happened while it was
 //! stopped, and the list outlasts the replacement of all proxies, one after the other.
+//!
+//! Later, a proxy notices only that an agent has left a peer. It requests the reasons while its page is open.
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
 use mesh_proto::sorted::SortedSet;
@@ -17,11 +20,40 @@ use crate::report::{Observer, View};
 /// The records in one answer. A shorter one is the last.
 const PAGE_RECORDS: usize = 1_000;
 
+/// The agents in one request for reasons. Their names fit into the opening of a stream.
+const REASONS_MAX: usize = 500;
+
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(3600));
 
 impl Observer {
     pub(super) fn offline_part(&self, after: Option<&NodeName>) -> Disconnects {
         self.directory.absent.export(after, PAGE_RECORDS)
+    }
+
+    pub(super) fn disconnects_part(&self, agents: Vec<NodeName>) -> Disconnects {
+        let record = |agent: NodeName| {
+            let end = self.directory.absent.last_disconnect(&agent)?;
+            Some((agent, end))
+        };
+        agents.into_iter().filter_map(record).collect()
+    }
+
+    /// Requests from each peer why agents have left it. The next call repeats the requests that have failed.
+    pub(super) async fn learn_reasons(&self) {
+        let reader = Reader {
+            caller: &Caller::Operator(String::new()),
+            view: &View::Everything,
+        };
+        let learn = |(peer, agents): (NodeName, Vec<NodeName>)| async move {
+            let link = self.links.best(&peer)?;
+            let read = Query::Disconnects(agents).to_read(reader);
+            let body = self.peer_reader.read_one(&link, read).await.ok()?;
+            let records = serde_json::from_slice(&body).ok()?;
+            self.directory.absent.explain(&peer, records);
+            Some(())
+        };
+        let unexplained = self.directory.absent.unexplained(REASONS_MAX);
+        join_all(unexplained.into_iter().map(learn)).await;
     }
 
     /// Never completes.

@@ -101,7 +101,11 @@ impl Observer {
         };
         let mut parts = SortedMap::new();
         let add = |peer: &str, part: OverviewPart| drop(parts.insert(peer.to_owned(), part));
-        let coverage = self.gather(reader, Query::Overview, add).await;
+        let (coverage, _) = tokio::join!(
+            biased;
+            self.gather(reader, Query::Overview, add),
+            tokio::time::timeout(DEADLINE, self.learn_reasons()),
+        );
         PeerOverviews { parts, coverage }
     }
 
