@@ -31,7 +31,7 @@ pub mod tunnel;
 
 use std::sync::Arc;
 
-use mesh_core::link::connect::{AddressUse, Remote, close};
+use mesh_core::link::connect::{AddressUse, ConnectErrorKind, Remote, close};
 use mesh_core::link::hooks::Connected;
 use mesh_io::tasks::{Tasks, sleep_until};
 use mesh_proto::close::CloseCode;
@@ -47,6 +47,10 @@ use self::failures::FailureKind;
 use self::lease::Lease;
 pub(crate) use self::owner::{IncomingStream, OwnerChanges, PoolOwner};
 use crate::metrics::ConnectResult;
+
+/// Follows the timeout at an address that a proxy has advertised.
+const PRIVATE_PROXY_ADVICE: &str = "; if agents reach this proxy only through a load balancer, \
+    give it quic.peer_advertise in place of quic.advertise, and a quic.listen on 0.0.0.0";
 
 const LOG_TARGET: &str = "node::agent::pool";
 
@@ -176,6 +180,12 @@ async fn connect_and_serve(
             context.metrics.connect(failed.kind.into());
             let (pool, cluster, error) = (&context.state, &context.cluster, failed.message);
             if pool.record_failure(&address, FailureKind::Connect, failed.cause, &error) {
+                let is_advertised = proxy.is_some() && failed.kind == ConnectErrorKind::Timeout;
+                let error = if is_advertised {
+                    error + PRIVATE_PROXY_ADVICE
+                } else {
+                    error
+                };
                 tracing::warn!(target: LOG_TARGET, %cluster, address, "cannot connect to a proxy; retrying: {error}");
             } else {
                 tracing::debug!(target: LOG_TARGET, %cluster, address, "cannot connect to a proxy: {error}");

@@ -113,8 +113,9 @@ fn reaches_all_through(file: &str) -> Result {
     for index in 0..3 {
         proxies.push(proxy(&fleet, &host, index, "127.9.9.9:9")?);
     }
-    let _agent = agent(&fleet, &host)?;
+    let mut agent = agent(&fleet, &host)?;
     until("the agent holds all three", || holds(&host, 3.0))?;
+    agent.wait_for_log("quic.peer_advertise in place of quic.advertise")?;
     let metrics = metrics(&host, "127.0.0.1:7481")?;
     ensure!(metrics.get("mesh_agent_connects_total{result=\"ok\"}")? >= 3.0);
     Ok(())
@@ -146,6 +147,21 @@ fn hash_keeps_connections_across_a_reload() -> Result {
         holds(&host, 3.0)? && connects(&host)? == before,
         "a connection was lost"
     );
+    Ok(())
+}
+
+#[test]
+fn an_agent_without_udp_connects_through_the_balancer() -> Result {
+    for file in ["hash.conf", "round-robin.conf"] {
+        let host = host()?;
+        let fleet = Fleet::new(0, 0)?;
+        let drop_udp = "add table ip t; add chain ip t c { type filter hook input priority 0; }; \
+            add rule ip t c ip daddr 10.0.0.10 udp dport 7443 drop";
+        host.must("nft", &[drop_udp])?;
+        let _nginx = nginx(&host, file)?;
+        let _proxy = proxy(&fleet, &host, 0, "10.0.0.10:7443")?;
+        agent(&fleet, &host)?.wait_for_log("connected over WebSocket")?;
+    }
     Ok(())
 }
 
