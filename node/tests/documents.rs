@@ -286,12 +286,13 @@ fn readme_is_short() {
     );
 }
 
-/// On many machines, `node` is Node.js.
+/// On many machines, `node` is Node.js. The README uses the name that a build from source has.
 #[test]
 fn commands_are_called_mesh() {
     let verbs = [
         "--config",
         "--role agent",
+        "--role proxy",
         "certs ",
         "completions ",
         "config check",
@@ -304,7 +305,7 @@ fn commands_are_called_mesh() {
         "status",
         "tunnel ",
     ];
-    for document in documents() {
+    for document in documents().into_iter().filter(|path| path != "README.md") {
         let text = text(&document);
         for verb in verbs {
             let command = format!("node {verb}");

@@ -27,6 +27,10 @@ ADDRESSES = {
     "a1": "10.0.0.11",
     "a2": "10.0.0.12",
     "b1": "10.0.0.21",
+    "balancer": "10.0.1.10",
+    "p1": "10.0.1.11",
+    "p2": "10.0.1.12",
+    "p3": "10.0.1.13",
 }
 USERS = {"laptop": "alice", "bob-laptop": "bob"}
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}

@@ -16,7 +16,7 @@ from processes import eventually
 # The pages that lead to the installation of the guides, and the hosts that have another name there.
 STARTS = {
     "production": ("docs/start/production.md", {}),
-    "readme": ("tests/guides/readme-start.md", {"signer": "proxy-1"}),
+    "first-use": ("tests/guides/first-use-start.md", {"signer": "proxy-1"}),
 }
 PEBBLE = '"https://203.0.113.1:14000/dir"'
 

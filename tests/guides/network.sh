@@ -5,14 +5,14 @@ cd "$1"
 [[ -z $(ip route) ]]
 ip link set lo up
 ip link add name hosts up address 02:00:00:00:00:01 type bridge
-for network in 203.0.113 198.51.100 10.0.0; do ip address add $network.1/24 dev hosts; done
+for network in 203.0.113 198.51.100 10.0.0 10.0.1; do ip address add $network.1/24 dev hosts; done
 echo 1 >/proc/sys/net/ipv4/ip_forward
 for device in all hosts; do echo 0 >/proc/sys/net/ipv4/conf/$device/send_redirects; done
 
 dnsmasq --conf-file=/dev/null --pid-file= --log-facility="$PWD/dns.log" --user=root --no-resolv --no-hosts \
     --addn-hosts="$PWD/hosts" --local=/#/ --address=/example.com/203.0.113.10 \
     --address=/proxy-2.example.com/203.0.113.11 --address=/b.example.com/example.org/203.0.113.20 \
-    --address=/id.example.com/203.0.113.30
+    --address=/id.example.com/203.0.113.30 --address=/example.net/10.0.1.10
 
 # The clock of pebble cannot be moved, so its certificates outlast those of hosts whose clocks a test moves.
 certificate() {

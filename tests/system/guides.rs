@@ -9,7 +9,7 @@ use mesh_harness::{Result, binary, depth};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-/// The guides that newcomers follow first. The others continue from the README only at full depth.
+/// The guides that newcomers follow first. The others continue from the first use only at full depth.
 const FIRST_GUIDES: [&str; 3] = [
     "docs/guides/access.md",
     "docs/guides/ssh-and-ports.md",
@@ -34,8 +34,9 @@ macro_rules! pages {
 }
 
 pages! {
-    readme_and_200_days: "tests/guides/first-use.md",
+    first_use_and_200_days: "tests/guides/first-use.md",
     first_week: "tests/guides/first-week.md",
+    fleet: "docs/start/fleet.md",
     production: "docs/start/production.md",
     access: "docs/guides/access.md",
     certificates: "docs/guides/certificates.md",
@@ -73,9 +74,15 @@ fn every_guide_has_a_test() -> Result {
 }
 
 #[test]
-fn readme_needs_five_commands_and_three_more() -> Result {
-    let readme = fs::read_to_string(Path::new(ROOT).join("README.md"))?;
-    let blocks = readme.split("```sh\n# On laptop\n").skip(1);
+#[cfg_attr(not(feature = "full-depth"), ignore = "takes minutes")]
+fn ansible() -> Result {
+    follow("tests/guides/ansible.md")
+}
+
+#[test]
+fn first_use_needs_five_commands_and_three_more() -> Result {
+    let page = fs::read_to_string(Path::new(ROOT).join("docs/start/first-use.md"))?;
+    let blocks = page.split("```sh\n# On laptop\n").skip(1);
     let counts: Vec<usize> = blocks
         .filter_map(|rest| rest.split_once("```"))
         .map(|(block, _)| {
@@ -127,7 +134,7 @@ fn follow(page: &str) -> Result {
     let mut starts = vec!["production"];
     let is_guide = GUIDE_DIRS.iter().any(|dir| page.starts_with(dir));
     if depth(FIRST_GUIDES.contains(&page), is_guide) {
-        starts.push("readme");
+        starts.push("first-use");
     }
     for start in starts {
         let finished = run_page(Path::new(page), start, 60)?;

@@ -204,7 +204,7 @@ impl Machines {
 }
 
 #[test]
-fn readme_example_with_two_machines() -> Result {
+fn the_trial_with_two_machines() -> Result {
     first_real_use(&binary::path()?)
 }
 
@@ -297,6 +297,45 @@ pub(crate) fn first_real_use(mesh: &Path) -> Result {
         node.signal("TERM")?;
         assert!(node.wait()?.success(), "{}", node.log());
     }
+    Ok(())
+}
+
+/// Runs the blocks in one shell, in a directory that has the program where a build leaves it.
+#[test]
+fn the_readme_runs_a_proxy_and_an_agent() -> Result {
+    let readme = document("README.md")?;
+    let section = section(&readme, "## Run a proxy and an agent")?;
+    ensure!(section.contains("`kill $(jobs -p)` stops"), "{section}");
+    let mut script = "trap 'kill $(jobs -p); wait' EXIT\n".to_owned();
+    let mut expected = String::new();
+    for block in blocks(section) {
+        match block.language {
+            "toml" => {
+                let first_line = block.text.lines().next().unwrap_or_default();
+                let file = first_line.strip_prefix("# ").context("no file name")?;
+                script += &format!("cat >{file} <<'END'\n{}END\n", block.text);
+            }
+            "sh" if block.before.contains("logs `connected to a proxy`") => {
+                script += "until grep -q 'connected to a proxy' \"$TMPDIR/log\" && ss -Hltn | grep -q :8000; do\n\
+                    test $(jobs -pr | wc -l) = 3; sleep 0.1\n\
+                    done\n";
+                script += &format!("{{\n{}}} >\"$TMPDIR/output\"\n", block.text);
+            }
+            "sh" => script += &format!("{{\n{}}} >>\"$TMPDIR/log\" 2>&1\n", block.text),
+            "text" => expected = block.text,
+            _ => {}
+        }
+    }
+    let dir = tempfile::tempdir()?;
+    fs::create_dir_all(dir.path().join("target/debug"))?;
+    std::os::unix::fs::symlink(binary::path()?, dir.path().join("target/debug/node"))?;
+    let mut shell = command("bash")?;
+    shell.current_dir(dir.path()).env("TMPDIR", dir.path());
+    let finished = run(shell.args(["-eo", "pipefail", "-c", &script]))?;
+    let log = fs::read_to_string(dir.path().join("log"))?;
+    finished.must().context(log)?;
+    assert_eq!(fs::read_to_string(dir.path().join("output"))?, expected);
+    ensure!(expected.starts_with("hello\nmesh_"), "{expected}");
     Ok(())
 }
 
