@@ -707,6 +707,34 @@ tests:
         exp_samples:
           - { labels: '{alertname="MeshNodeDown", instance="p1:7481"}', value: 1 }
 
+  - name: the only proxy keeps crashing, and misses an expected agent whenever it runs
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1 stale _ _ 1 stale _ _ 1 stale _ _ 1 stale _ _ 1 stale _ _ 1 }
+      - { series: 'up{job="mesh-proxy", instance="p1:7481"}', values: 1 0 0 0 1 0 0 0 1 0 0 0 1 0 0 0 1 0 0 0 1 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0 stale _ _ 1 stale _ _ 1 stale _ _ 1 stale _ _ 1 stale _ _ 1 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _ stale _ _ 1 stale _ _ 1 stale _ _ 1 stale _ _ 1 stale _ _ 1 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1:7481", role="agent", cluster="a", name="a1"}', values: 1x20 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a1:7481"}', values: 1 0x19 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="MeshAgentDisconnected", instance="a1:7481"}', value: 1 }
+
+  - name: the source of the shared config keeps crashing
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1 stale _ _ 1 stale _ _ 1 stale _ _ 1 stale _ _ 1 stale _ _ 1 }
+      - { series: 'up{job="mesh-proxy", instance="p1:7481"}', values: 1 0 0 0 1 0 0 0 1 0 0 0 1 0 0 0 1 0 0 0 1 }
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p2:7481", role="proxy", cluster="a", name="p2"}', values: 1x20 }
+      - { series: 'mesh_problems{job="mesh-proxy", instance="p2:7481", kind="shared_config"}', values: 0 1x19 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="MeshSharedConfig", instance="p2:7481", kind="shared_config"}', value: 1 }
+
   - name: the only proxy is not scraped, and one of its agents is cut off
     interval: 1m
     input_series:
@@ -1045,6 +1073,22 @@ tests:
           - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
           - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
 
+  - name: an agent dies during a short outage, and an older outage continues
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x30 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x9 1x20 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="db"}', values: _x10 1x20 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="retired/", state="healthy"}', values: 0x30 }
+      - { series: 'mesh_site_agents{job="mesh-proxy", instance="p1:7481", site="shop/", state="healthy"}', values: 1x9 0x4 1x15 }
+    promql_expr_test:
+      - expr: *now
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="MeshSiteUnavailable", site="retired/"}', value: 1 }
+          - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="db"}', value: 1 }
+
   - name: the certificate of a scraped agent has five days left, which the proxies report first
     interval: 1m
     input_series:
@@ -1103,6 +1147,24 @@ tests:
               description: After the certificate node has expired, new connections with it fail.
               remedy: Renew it and replace the files today; docs/ALERTS.md#meshcertificateexpires
               runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshcertificateexpires
+
+  - name: the certificate of an expected agent that is not scraped expires, and its absence pages instead
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x22 }
+      - { series: 'mesh_proxy_agent_cert_expiry_timestamp_seconds{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: 600x9 stale }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x9 1x12 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x10 1x12 }
+    promql_expr_test:
+      - expr: *now
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{alertname="MeshCertificateExpires", agent="a1", certificate="node"}', value: 1 }
+      - expr: *now
+        eval_time: 22m
+        exp_samples:
+          - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
 
   - name: all proxies reject a config
     interval: 1m

@@ -8,6 +8,9 @@
 # jobs. The recorded series `mesh:...` serve only these rules. They exist for proxies and for agents in trouble, so a
 # healthy agent adds none.
 #
+# A cause that flaps never fires its own alert, and would keep resetting the `for` of the silenced one. A silence must
+# therefore end after a grace period, unless the alert of the cause fires.
+#
 # Each summary looks up the node's name itself, because rules cannot share a template.
 
 groups:
@@ -75,24 +78,47 @@ groups:
           or sum by (job, namespace, listen) (mesh_port_agents) == 0
           and on (job, namespace, listen) ALERTS{alertname="MeshPortUnavailable", alertstate="firing"}
 
+      # When each outage began. The range bridges the restart of a proxy.
+      - record: mesh:outage_start
+        expr: last_over_time(mesh:outage_start[5m]) and mesh:outage or mesh:outage + time()
+
       # No metric names the agents of a site, so an agent counts as the cause of an outage that began at about the time
-      # of its loss. The rule reads its own result to keep that until the agent returns or no outage is left.
+      # of its loss. The label `start` identifies that outage. The rule reads its own result to keep it until the agent
+      # returns or the outage ends.
       - record: mesh:agent_in_outage
         expr: |-
-          mesh:agent_lost and (
-            (mesh:agent_lost offset 2m unless mesh:agent_lost offset 5m)
-            and on (namespace, cluster) (mesh:proxy_up and on (job, namespace) (mesh:outage unless mesh:outage offset 2m))
+          (
+            count_values by (namespace, cluster, agent) ("start",
+              (mesh:agent_lost offset 2m unless mesh:agent_lost offset 5m)
+              * on (namespace, cluster) group_left () max by (namespace, cluster) (
+                mesh:proxy_up * on (job, namespace) group_left () max by (job, namespace) (mesh:outage_start > time() - 120)
+              )
+            )
             or last_over_time(mesh:agent_in_outage[5m])
-            and on (namespace, cluster) (mesh:proxy_up and on (job, namespace) mesh:outage)
+            and on (namespace, start) count_values by (namespace) ("start", mesh:outage_start)
           )
+          and on (namespace, cluster, agent) mesh:agent_lost
 
-      # Offline agents for which an alert of the proxies pages. Proxies name only 100 missing agents, so beyond that
-      # number any offline agent may be among them.
+      # Offline agents that still wait for the alert of a cause: those offline for at most 10 of the last 30 minutes.
+      - record: mesh:agent_in_grace
+        expr: mesh:agent_offline unless count_over_time(mesh:agent_offline[30m:1m]) > 10
+
+      # Offline agents for which an alert of the proxies pages, or is about to. Proxies name only 100 missing agents, so
+      # beyond that number any offline agent may be among them. The ranges bridge the `for` of MeshAgentsMissing.
       - record: mesh:agent_reported
         expr: |-
-          mesh:agent_offline and on (namespace, cluster, agent) (mesh:agent_missing or mesh:agent_in_outage)
-          or mesh:agent_offline and on (namespace, cluster) (
-            (mesh:proxy_up unless mesh:proxy_cut_off) and on (job, namespace, instance) mesh_proxy_agents_missing > 100
+          (
+            mesh:agent_offline and on (namespace, cluster, agent) (mesh:agent_missing or mesh:agent_in_outage)
+            or mesh:agent_offline and on (namespace, cluster) (
+              (mesh:proxy_up unless mesh:proxy_cut_off) and on (job, namespace, instance) mesh_proxy_agents_missing > 100
+            )
+          ) and (
+            mesh:agent_in_grace
+            or mesh:agent_offline and on (namespace, cluster, agent) last_over_time(mesh:agent_in_outage[15m])
+            or mesh:agent_offline and on (namespace, cluster) (
+              mesh:proxy_up
+              and on (job, namespace) last_over_time(ALERTS{alertname="MeshAgentsMissing", alertstate="firing"}[15m])
+            )
           )
 
   - name: mesh-agents
@@ -103,7 +129,8 @@ groups:
           mesh_agent_connections == 0
           unless on (job, namespace, instance) mesh:agent_reported
           unless on (job, namespace, instance) (
-            mesh:agent_offline and on (namespace, cluster) (
+            (mesh:agent_in_grace or mesh:agent_offline and on (namespace, cluster) mesh:proxies_down)
+            and on (namespace, cluster) (
               mesh:node_down{role="proxy"}
               unless on (namespace, cluster) mesh:proxy_up
               unless on (namespace, cluster) (mesh_node_info and on (job, namespace, instance) mesh_agent_connections > 0)
@@ -134,10 +161,10 @@ groups:
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshagentoffline
 
       - alert: MeshAgentBelowDesired
-        # Silent for an agent without any connection, and for one that lacks no more proxies than are down.
+        # Silent after 5 minutes without any connection, and for an agent that lacks no more proxies than are down.
         expr: |-
           mesh_agent_connected_proxies < mesh_agent_desired_proxies
-          unless mesh_agent_connections == 0
+          unless max_over_time(mesh_agent_connections[5m]) == 0
           unless on (job, namespace, instance) (
             mesh_node_info{role="agent"} * on (job, namespace, instance) group_left ()
             max by (job, namespace, instance) (mesh_agent_desired_proxies - mesh_agent_connected_proxies > 0)
@@ -453,11 +480,15 @@ groups:
 
       - alert: MeshSharedConfig
         # A proxy that is down causes this problem at its source or followers. MeshProblem then reports it instead.
-        # An alert that already fires has another cause, and continues.
+        # An alert that already fires has another cause, and continues. The grace period is that of mesh:agent_in_grace.
         expr: |-
           mesh_problems{kind="shared_config"} > 0
           unless on (job, namespace, instance) (
-            mesh:proxy_up and on (namespace, cluster) mesh:node_down{role="proxy"}
+            (
+              mesh:proxy_up and on (namespace, cluster) mesh:proxies_down
+              or mesh:proxy_up and on (namespace, cluster) mesh:node_down{role="proxy"}
+              unless on (job, namespace, instance) count_over_time((mesh_problems{kind="shared_config"} > 0)[30m:1m]) > 10
+            )
             unless on (job, namespace, instance) ALERTS{alertname="MeshSharedConfig", alertstate="firing"}
           )
         for: 2m
@@ -509,7 +540,10 @@ groups:
           unless on (job, namespace, instance, kind) ALERTS{alertname="MeshSharedConfig", alertstate="firing"}
           unless (
             mesh_problems{kind="agent_certificates"} == 1
-            and on (job, namespace, instance) mesh_proxy_agent_cert_expiry_timestamp_seconds
+            and on (job, namespace, instance) (
+              mesh_proxy_agent_cert_expiry_timestamp_seconds and on (namespace, agent)
+              (mesh:agent_cert_expiry:scraped or ALERTS{alertname=~"MeshCertificateExpires(Soon)?", alertstate="firing"})
+            )
           )
         for: 30m
         labels:
@@ -728,6 +762,7 @@ groups:
           ))
 
       # Those that only the proxies report. The ranges bridge a reconnect, and the time until proxies see a renewal.
+      # They must stay short: a series ends in the same way whether its agent has renewed or gone offline.
       - record: mesh:agent_cert_expiry:unscraped
         expr: |-
           min by (job, namespace, agent) (
