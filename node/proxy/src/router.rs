@@ -25,6 +25,7 @@
 //! | `flow.rs` | dials of UDP flows |
 //! | `verdict.rs` | whether the target of a flow runs |
 //! | `search.rs` | tries one hop after the other; the error if all fail |
+//! | `joining.rs` | holds a dial until a starting proxy knows the agents of its peers |
 //! | `hop.rs` | one hop: an agent's connection, or a peer |
 //! | `failover.rs` | when an open stream leaves a silent hop |
 //! | `successor.rs` | whether the process that held a resumable stream has ended |
@@ -48,6 +49,7 @@ mod find;
 mod flow;
 mod hop;
 mod inbound;
+mod joining;
 mod journal;
 mod near;
 mod notice;
@@ -343,6 +345,10 @@ impl Router {
         early: &mut EarlyBytes<'_>,
     ) -> (Path, Result<Stream, Refusal>) {
         let mut search = Search::new(self, name, request, scope, early);
+        if scope == DialScope::Mesh && !request.is_probe && self.is_joining() {
+            let is_known = || self.directory.is_connected(name);
+            Box::pin(self.wait_for_join(request.deadline, is_known)).await;
+        }
         loop {
             match scope {
                 DialScope::Here => search.all(self.hops(name, scope)).await,

@@ -11,7 +11,8 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::TokioIo;
 use mesh_harness::Result;
 use mesh_harness::fleet::service;
-use mesh_harness::sim::{Fleet, Running, Service, World, echoes, run, settings};
+use mesh_harness::sim::{Fleet, Link, Running, Service, World, echoes, run, settings};
+use node::proxy::Phase;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -271,4 +272,33 @@ fn a_service_that_hangs_fails_its_check() -> Result {
         assert!(healthy.stats.open() >= 20);
         Ok(())
     })
+}
+
+/// A load balancer without health checks sends visitors to a proxy as soon as it listens.
+#[test]
+fn a_joining_proxy_holds_dials_until_it_knows_an_agent() -> Result {
+    run(
+        "a_joining_proxy_holds_dials_until_it_knows_an_agent",
+        async |world| {
+            let balanced = Balanced::start(world, 1, "", "").await?;
+            let _services = balanced.serve_all(world)?;
+            let proxy = balanced.fleet.proxies[1];
+            world
+                .net()
+                .set_link(proxy, balanced.fleet.proxies[0], Link::latency(SECOND / 5));
+            for is_by_pattern in [true, false] {
+                world.kill(proxy);
+                world.run_for(SECOND).await;
+                world.restart(proxy).await?;
+                assert_eq!(*world.proxy(proxy)?.readiness().borrow(), Phase::Joining);
+                if is_by_pattern {
+                    balanced.echo(world, 1, 1).await?;
+                } else {
+                    let dialer = world.proxy(proxy)?.dialer("a-1")?;
+                    echoes(dialer.dial("service:echo").await?, b"x").await?;
+                }
+            }
+            Ok(())
+        },
+    )
 }

@@ -120,6 +120,7 @@ impl Router {
             .candidates(backend.choice(), &backend.target, actor, sticky)
             .with_application(application)
             .with_client(client, entry);
+        attempts.wait_for_candidates().await;
         loop {
             let mut attempt = attempts.next()?;
             attempt.request.forbids_alias = backend.forbids_alias;
@@ -156,6 +157,7 @@ impl Router {
             .candidates(backend.choice(), &backend.target, actor, sticky)
             .with_client(Some(client), entry)
             .with_protocol(IpProtocol::Udp);
+        attempts.wait_for_candidates().await;
         loop {
             let mut attempt = attempts.next()?;
             attempt.request.load.clone_from(&attempt.load);
@@ -208,6 +210,26 @@ impl Attempts<'_> {
         self.time_left = self.time_left.min(deadline_max);
         self.time_max = self.time_left;
         self
+    }
+
+    /// Waits while the proxy joins and knows no agent of the backend. Call it before the first attempt.
+    pub(crate) async fn wait_for_candidates(&mut self) {
+        let router = self.router;
+        // The search for a single agent waits by itself.
+        if !router.is_joining() || self.choice.only_agent().is_some() {
+            return;
+        }
+        let started = Instant::now();
+        let target = self.protocol.to(self.target);
+        // A standby that is known first must not get the traffic of a healthy main agent.
+        let is_known = || {
+            !router
+                .matching(self.choice, &target, self.actor)
+                .allowed
+                .is_empty()
+        };
+        Box::pin(router.wait_for_join(self.time_left, is_known)).await;
+        self.time_left = self.time_left.saturating_sub(started.elapsed());
     }
 
     /// Returns the next agent to try, or the error for the client if there is none.

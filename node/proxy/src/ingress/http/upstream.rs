@@ -201,6 +201,7 @@ impl Upstream {
             .with_application(route.application)
             .with_client(route.client.address, entry)
             .with_trace(access.trace);
+        attempts.wait_for_candidates().await;
         let mut timeout = pin!(response_timeout(route, access));
         // Only for a safe method, because the first target may still process its copy, even after later requests.
         let may_repeat = route.response_timeout.is_some()
