@@ -337,7 +337,9 @@ impl<'a> Checker<'a> {
         };
         match read {
             Ok(content) => Some(content),
-            Err(Unreadable { what, remedy: None }) if self.files.may_be_missing() => {
+            Err(Unreadable { what, .. })
+                if self.files.may_be_missing() && input::exists(path) != Some(true) =>
+            {
                 let (place, key) = self.origins.find(key);
                 let what = format!("{} {what}", path.display());
                 self.report.skip_file(place, &key, &what);

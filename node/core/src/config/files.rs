@@ -85,7 +85,7 @@ impl ConfigFiles {
         Self::Staged(ConfigTexts(Arc::new(texts)))
     }
 
-    /// Whether a named file that cannot be opened is left unchecked, and is no error.
+    /// Whether a named file that is missing is left unchecked, and is no error.
     pub(super) fn may_be_missing(&self) -> bool {
         matches!(self, Self::OtherHost)
     }

@@ -27,10 +27,11 @@ impl Format {
         }
     }
 
-    /// Returns the format of a file. Valid TOML is TOML under any name.
+    /// Returns the format of a file. Valid TOML is TOML under any name, unless it has no key to show that.
     pub(super) fn of(path: &Path, text: &str) -> Self {
         let named = Self::of_name(path);
-        if named != Self::Toml && DeTable::parse(text).is_ok() {
+        if named != Self::Toml && DeTable::parse(text).is_ok_and(|root| !root.get_ref().is_empty())
+        {
             return Self::Toml;
         }
         named

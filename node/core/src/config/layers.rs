@@ -59,9 +59,11 @@ impl Layers {
                 self.report.error(place, &key, what, BACKSLASH_REMEDY);
                 continue;
             }
+            // A relative one belongs to the files under check, so its absence is a mistake.
+            let may_be_missing = source.may_be_missing() && Path::new(&text).has_root();
             let path = dir.join(text);
             self.report.files.insert(path.clone());
-            if source.may_be_missing() && input::exists(&path) == Some(false) {
+            if may_be_missing && input::exists(&path) == Some(false) {
                 self.report.incomplete = true;
                 let what = format!("{} does not exist", path.display());
                 self.report.skip_file(place, &key, &what);

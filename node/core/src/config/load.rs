@@ -152,7 +152,7 @@ pub fn load_expired(sources: &Sources) -> Option<Settings> {
 #[derive(Debug)]
 pub struct PartialCheck {
     pub warnings: Vec<Warning>,
-    /// The files that could not be opened, one line each, with place and key.
+    /// The missing files, one line each, with place and key.
     pub unchecked: Vec<String>,
 }
 

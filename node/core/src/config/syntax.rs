@@ -131,7 +131,7 @@ fn find_damaged(
     }
 }
 
-fn line_at(text: &str, offset: usize) -> &str {
+pub(super) fn line_at(text: &str, offset: usize) -> &str {
     let before = text.get(..offset).unwrap_or_default();
     let start = before.rfind('\n').map_or(0, |at| at + 1);
     text[start..].lines().next().unwrap_or_default()

@@ -11,6 +11,8 @@ use toml::de::{DeArray, DeTable, DeValue};
 use super::errors::{ERRORS_MAX, Place, Report, quoted, truncated};
 use super::format::Format;
 use super::key::full_key;
+use super::lookalikes::lookalike;
+use super::syntax::line_at;
 
 /// The deepest nesting, also after aliases are expanded. The deepest key needs five levels.
 const LEVELS_MAX: usize = 32;
@@ -72,12 +74,16 @@ impl<'t> YamlReader<'t, '_> {
         let root = match self.item("", 0)? {
             Item::Value(root) => root,
             Item::Invalid => return Err(Unparsable),
+            // A generator that has failed leaves such a file.
+            Item::End if self.format == Format::Json && self.text.trim().is_empty() => {
+                return self.abort(0, "is empty", "write {} for a file without keys");
+            }
             Item::End => return Ok(DeTable::new()),
         };
         let offset = root.span().start;
         let DeValue::Table(table) = root.into_inner() else {
             let what = format!("is not a table of keys in {}", self.format.name());
-            return self.abort(offset, &what, r#"write keys such as role = "proxy""#);
+            return self.syntax_error(offset, &what, r#"write keys such as role = "proxy""#);
         };
         // Templates often end with the separator of documents, after which there is an empty one.
         while let Some((event, span)) = self.event()? {
@@ -104,7 +110,7 @@ impl<'t> YamlReader<'t, '_> {
                             "indent with spaces, and put a value in quotes if it begins with a symbol such as * or @"
                         }
                     };
-                    return self.abort(offset(error.marker()), &what, remedy);
+                    return self.syntax_error(offset(error.marker()), &what, remedy);
                 }
             };
             if event.is_node()
@@ -275,6 +281,24 @@ impl<'t> YamlReader<'t, '_> {
         }
     }
 
+    /// Like [`Self::abort`], with a better remedy if the line looks pasted from a page.
+    fn syntax_error<T>(
+        &mut self,
+        offset: usize,
+        what: &str,
+        remedy: &str,
+    ) -> Result<T, Unparsable> {
+        let line = line_at(self.text, offset);
+        if line.trim_start().starts_with("```") {
+            return self.abort(offset, what, "remove the fence of the code block");
+        }
+        if let Some(name) = lookalike(line) {
+            let remedy = format!("the line has {name}: write a plain character");
+            return self.abort(offset, what, &remedy);
+        }
+        self.abort(offset, what, remedy)
+    }
+
     fn abort<T>(&mut self, offset: usize, what: &str, remedy: &str) -> Result<T, Unparsable> {
         self.report.error((self.place_at)(offset), "", what, remedy);
         Err(Unparsable)
@@ -285,9 +309,13 @@ fn is_null(text: &str) -> bool {
     matches!(text, "" | "~" | "null" | "Null" | "NULL")
 }
 
-/// Reads an unquoted value by the rules of TOML, so that `no`, `on` and `22:22` stay strings.
+/// Reads an unquoted value. Only decimal numbers, `true` and `false` are not strings.
 fn boolean_or_number(text: &str) -> Option<DeValue<'_>> {
-    let is_number = text.starts_with(|first| matches!(first, '0'..='9' | '-' | '+'));
+    // PyYAML does not quote strings such as `1234e56` and `0o17`, so an exponent counts only with its sign.
+    let digits = text.replacen("e+", "", 1).replacen("e-", "", 1);
+    let is_number = digits
+        .chars()
+        .all(|next| matches!(next, '0'..='9' | '.' | '-' | '+'));
     if !is_number && !matches!(text, "true" | "false") {
         return None;
     }

@@ -84,6 +84,10 @@ fn errors_have_the_line_and_the_syntax_of_their_file() {
             "n.yaml:4: proxy.end_revoked: expected a boolean, got \"yes\"",
         ),
         ("proxy: {end_revoked: True}", "expected a boolean"),
+        (
+            "proxy: {generation: 1234e56}",
+            "expected an integer, got \"1234e56\"",
+        ),
         ("proxy: {generation: 2.5}", "expected an integer, got 2.5"),
         ("proxy: {generation: '2'}", "expected an integer, got \"2\""),
         (
@@ -126,6 +130,9 @@ fn errors_have_the_line_and_the_syntax_of_their_file() {
     for (text, expected) in [
         ("{\n\"role\": \"proxy\"}", "write \"tls\": { … } with ca"),
         ("{\n\"role\": \"proxy\"", "not valid JSON ("),
+        ("\n", "n.json:1: is empty"),
+        ("```json\n{}", "remove the fence"),
+        ("role:\u{a0}proxy", "the line has a no-break space"),
         ("[1, 2]", "n.json:1: is not a table of keys in JSON"),
     ] {
         let shown = without_directory(&files, &load(&files, "n.json", text).unwrap_err());
@@ -208,9 +215,12 @@ fn a_check_without_the_named_files_lists_them_and_finds_other_mistakes() {
          n.toml:8: ingress[0].tls.key: w.key does not exist"
     );
     assert!(check("role = 'agent'\njoin = 'a1.join'").is_ok());
-    let absent = check(&format!("include = 'conf.d'\n{right}")).unwrap();
+    let directory = files.0.path().join("conf.d");
+    let absent = check(&format!("include = {directory:?}\n{right}")).unwrap();
     assert!(absent.unchecked[0].ends_with("conf.d does not exist"));
+    assert!(check(&format!("include = 'conf.d'\n{right}")).is_err());
     for (old, new, expected) in [
+        ("denied.txt", ".", "tls.deny"),
         ("target =", "tagret =", "unknown key"),
         ("target = 'service:web'", "", "site[0].target: is not set"),
         ("role = 'proxy'", "", "role: is not set"),
