@@ -46,24 +46,23 @@ impl LogFile {
 
     /// Creates the file with the mode and the group of `older`, so that a log shipper can still read it. Returns
     /// whether it has them.
-    fn create_like(&self, older: &Path) -> bool {
-        let create = || -> io::Result<bool> {
-            let old = fs::metadata(older)?;
-            let file = mesh_os::fs::create_private(&self.path)?;
-            mesh_os::fs::copy_access(&file, older, &old)?;
-            // The group has no rights if it is another one.
-            Ok(file.metadata()?.permissions() == old.permissions())
-        };
-        create().unwrap_or(false)
+    fn create_like(&self, older: &Path) -> io::Result<bool> {
+        let old = fs::metadata(older)?;
+        let file = mesh_os::fs::create_private(&self.path)?;
+        mesh_os::fs::copy_access(&file, older, &old)?;
+        // The group has no rights if it is another one.
+        Ok(file.metadata()?.permissions() == old.permissions())
     }
 
     fn rotate(&self) -> io::Result<()> {
         let mut older = self.path.clone();
         older.as_mut_os_string().push(".1");
-        if fs::rename(&self.path, &older).is_ok()
-            && (self.create_like(&older) || fs::rename(&older, &self.path).is_err())
-        {
-            return Ok(());
+        if fs::rename(&self.path, &older).is_ok() {
+            // After an error, as on a full disk, a copy would fail too, and the older lines would be lost.
+            let has_lost_group = matches!(self.create_like(&older), Ok(false));
+            if !has_lost_group || fs::rename(&older, &self.path).is_err() {
+                return Ok(());
+            }
         }
         // The file must stay: this account may not give its group to a new one, or a viewer on Windows prevents the
         // rename.
