@@ -334,7 +334,8 @@ impl AdminClient {
                      or name one proxy with --proxy"
                 }
                 Endpoint::Tcp(_) | Endpoint::Unix(_) => {
-                    "check that it runs with an [admin] section, and name its listener with --admin or MESH_ADMIN; \
+                    "check that its service runs and that its config has an [admin] section, or name its listener with \
+                     --admin or MESH_ADMIN; \
                      to reach a proxy as a user, see `mesh login --help`"
                 }
             },

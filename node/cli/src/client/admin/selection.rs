@@ -65,8 +65,7 @@ pub(crate) fn with_node_or_login_client<T>(
     args: &AdminArgs,
     work: impl AsyncFnOnce(&AdminClient) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
-    let has_listener = || Ok::<_, CliError>(!unit_sockets().is_empty() || has_default_listener()?);
-    let default = if args.names_node() || (args.identity.is_none() && has_listener()?) {
+    let default = if args.names_node() || (args.identity.is_none() && has_default_listener()?) {
         DefaultNode::ThisHost
     } else {
         DefaultNode::Login

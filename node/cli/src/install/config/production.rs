@@ -59,7 +59,7 @@ impl ProductionConfig<'_> {
     pub(super) fn next_steps(&self) -> String {
         let name = self.name;
         format!(
-            "next: put {name}.join and a {DENY_FILE}, which may be empty, into {}, for the user mesh\n\
+            "next: check that {} has {name}.join and a {DENY_FILE}, which may be empty, and that the user mesh owns them\n\
              next: systemctl enable --now mesh@{name}\n",
             self.state_dir()
         )
