@@ -21,6 +21,5 @@ mesh_balanced_ports: {}
 # How long a node may take to apply its config, or to become ready.
 mesh_wait_seconds: 120
 
-# Two more variables can be set for each host:
-#   mesh_host     the name or IPv4 address at which other hosts reach it; by default, its name in the inventory
-#   mesh_scraped  whether Prometheus can reach this agent; by default, it scrapes only the proxies
+# A host can also have mesh_host: the name or IPv4 address at which other hosts reach it. The default is its name in the
+# inventory.

@@ -27,7 +27,7 @@
         unix_socket: "{{ mesh_socket }}"
         use_proxy: false
       register: mesh_before
-      # A node that began with another config has no such socket, and needs a restart.
+      # A node that hangs, or that began with another config, needs a restart.
       failed_when: false
       check_mode: false
 
@@ -36,7 +36,7 @@
         name: "{{ mesh_unit }}"
         state: reloaded
       register: mesh_reload
-      when: mesh_settings_copy is changed or mesh_main_copy is changed or mesh_agents_copy is changed or mesh_is_due
+      when: mesh_settings_copy is changed or mesh_main_copy is changed or mesh_agents_copy is changed or mesh_is_due | bool
 
     # An older program may reject keys of the new one, and is restarted anyway.
     - name: Wait for the result

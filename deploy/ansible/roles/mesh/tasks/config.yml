@@ -14,6 +14,18 @@
   failed_when: false
   check_mode: false
 
+- name: Check that the role may write this config
+  ansible.builtin.assert:
+    quiet: true
+    that:
+      # grep exits with 2 if the file is absent.
+      - mesh_included.rc != 1
+      - mesh_settings.keys() | select('in', ['join', 'admin', 'reload_on']) | list == []
+      - mesh_settings.tls.deny is undefined
+    fail_msg: >-
+      If {{ mesh_main_file }} is from `mesh setup` or your own, put its settings into the inventory, and move it away. The
+      inventory must not set join, tls.deny, admin or reload_on, on which the role relies.
+
 - name: Write the expected agents
   ansible.builtin.copy:
     content: "{{ mesh_agent_hosts | map('regex_replace', '[.].*', '') | join('\n') ~ '\n' }}"

@@ -7,22 +7,36 @@
     group: mesh
     mode: "0700"
 
+# An invalid line would keep the node from starting, and the role never removes one. The node does not read this file.
+- name: Check and record the entries of the inventory
+  ansible.builtin.copy:
+    content: "{{ mesh_own_revoked | join('\n') ~ '\n' }}"
+    dest: /etc/mesh/{{ mesh_name }}.revoked
+    group: mesh
+    mode: "0640"
+    validate: mesh config check --skip-missing-files --role proxy --join /nonexistent/unused.join --set tls.deny=%s
+
+- name: Look for the deny list
+  ansible.builtin.stat:
+    path: "{{ mesh_deny_file }}"
+    get_checksum: false
+  register: mesh_deny_stat
+
 - name: Read the deny list
   ansible.builtin.slurp:
     src: "{{ mesh_deny_file }}"
   register: mesh_own_list
-  failed_when: mesh_own_list.content is undefined and 'file not found' not in mesh_own_list.msg
+  when: mesh_deny_stat.stat.exists
 
-# A new node would otherwise admit those whom only `mesh certs deny` has revoked.
-- name: Read the deny lists of the proxies, for a new node
-  ansible.builtin.slurp:
-    src: /var/lib/mesh/{{ hostvars[item].inventory_hostname_short }}/denied.txt
+# A new proxy would otherwise admit those whom only `mesh certs deny` has revoked. It fails if it cannot reach one.
+- name: Read the deny lists of the other proxies, for a new one
+  ansible.builtin.command:
+    argv: [sh, -c, 'if [ -e "$0" ]; then runuser -u mesh -- cat "$0"; fi', "/var/lib/mesh/{{ item | regex_replace('[.].*', '') }}/denied.txt"]
   delegate_to: "{{ item }}"
-  loop: "{{ mesh_proxy_hosts }}"
+  loop: "{{ mesh_proxy_hosts if mesh_role == 'proxy' and not mesh_deny_stat.stat.exists else [] }}"
   register: mesh_other_lists
-  ignore_unreachable: true
-  failed_when: false
-  when: mesh_own_list.content is undefined and mesh_role == 'proxy'
+  changed_when: false
+  check_mode: false
 
 # As the node's user, so that a link in the node's directory cannot lead root to another file.
 - name: Add the missing entries
@@ -31,12 +45,8 @@
     # The file may lack its last line break.
     stdin: "{{ ([''] + mesh_missing_entries) | join('\n') }}"
   vars:
-    mesh_copied: >-
-      {{ mesh_other_lists.results | default([]) | selectattr('content', 'defined') | map(attribute='content')
-       | map('b64decode') | map('split', '\n') | flatten | map('trim') | select | list }}
-    # Agents must refuse revoked proxies. They need not learn the names of other agents and of users.
-    mesh_wanted: "{{ mesh_revoked + mesh_copied if mesh_role == 'proxy' else mesh_revoked | select('match', 'proxy:') | list }}"
+    mesh_copied: "{{ mesh_other_lists.results | default([]) | map(attribute='stdout_lines') | flatten | map('trim') | select | list }}"
     mesh_present: "{{ (mesh_own_list.content | default('') | b64decode).splitlines() | map('trim') | list }}"
-    mesh_missing_entries: "{{ mesh_wanted | difference(mesh_present) | sort }}"
+    mesh_missing_entries: "{{ (mesh_own_revoked + mesh_copied) | difference(mesh_present) | unique | sort }}"
   changed_when: true
-  when: mesh_own_list.content is undefined or mesh_missing_entries | length > 0
+  when: not mesh_deny_stat.stat.exists or mesh_missing_entries | length > 0

@@ -25,7 +25,7 @@
     mesh_left_seconds: "{{ (mesh_leaf.not_after | to_datetime(mesh_format) - now(utc=true, fmt=mesh_format) | to_datetime(mesh_format)).total_seconds() }}"
 
 - name: Issue an identity
-  when: mesh_is_due
+  when: mesh_is_due | bool
   block:
     - name: Read the CA on the controller
       ansible.builtin.command:
@@ -39,7 +39,7 @@
     - name: Check that the node belongs to this CA
       ansible.builtin.assert:
         quiet: true
-        that: mesh_ca.stdout | from_json | map(attribute='sha256') | intersect(mesh_installed.stdout | from_json | map(attribute='sha256'))
+        that: mesh_ca.stdout | from_json | map(attribute='sha256') | select('in', mesh_installed.stdout) | list | length > 0
         fail_msg: "{{ mesh_join_file }} is from another CA than that in {{ mesh_ca_dir }}: correct mesh_ca_dir, or delete that file."
       when: mesh_join.stat.exists
 

@@ -6,10 +6,12 @@
       - mesh_node_names | unique | length == mesh_node_names | length
       - mesh_node_names | reject('match', '^[a-z]([a-z0-9-]*[a-z0-9])?$') | list == []
     fail_msg: >-
-      Set mesh_address, and put each host into only one of mesh_proxies and mesh_agents. The first label of a host's name
-      is the name of its node, so it must be unique, in lower case, and begin with a letter.
+      Set mesh_address, and make each host either a proxy or an agent. The first label of a host's name is the name of its
+      node. It must be in lower case, begin with a letter, and be unique, also among the removed hosts.
   vars:
-    mesh_node_names: "{{ (mesh_proxy_hosts + mesh_agent_hosts) | map('regex_replace', '[.].*', '') | list }}"
+    mesh_node_names: >-
+      {{ (mesh_proxy_hosts + mesh_agent_hosts + mesh_removed_proxy_hosts + mesh_removed_agent_hosts)
+       | map('regex_replace', '[.].*', '') | list }}
   run_once: true
 
 - name: Install the package
@@ -50,13 +52,13 @@
       loop: "{{ mesh_proxy_hosts if mesh_role == 'proxy' else [] }}"
       loop_control:
         loop_var: mesh_turn
-      when: hostvars[mesh_turn].mesh_needs_restart | default(false)
+      when: hostvars[mesh_turn].mesh_needs_restart | default(false) | bool
 
     # A second process serves while the first restarts, also if the program stays the same.
     - name: Restart the agents without an outage
       ansible.builtin.command: mesh-upgrade /usr/lib/mesh/node
       changed_when: true
-      when: mesh_role == 'agent' and mesh_needs_restart
+      when: mesh_role == 'agent' and mesh_needs_restart | bool
 
 - name: Set up Prometheus
   ansible.builtin.include_tasks: monitor.yml

@@ -26,6 +26,8 @@ mesh_revoked: >-
   {{ mesh_removed_proxy_hosts | map('regex_replace', '^([^.]*).*$', 'proxy:\1') | list
    + mesh_removed_agent_hosts | map('regex_replace', '^([^.]*).*$', 'agent:\1') | list
    + mesh_denied }}
+# Agents must refuse revoked proxies. They need not learn the names of other agents and of users.
+mesh_own_revoked: "{{ mesh_revoked if mesh_role == 'proxy' else mesh_revoked | select('match', 'proxy:') | list }}"
 
 # The keys that follow from the inventory. mesh_config overrides them.
 mesh_proxy_keys:
@@ -40,7 +42,7 @@ mesh_agent_keys:
 mesh_metrics_keys:
   metrics:
     listen: 0.0.0.0:7481
-mesh_is_scraped: "{{ groups.mesh_monitors | default([]) | length > 0 and (mesh_role == 'proxy' or mesh_scraped | default(false) | bool) }}"
+mesh_is_scraped: "{{ groups.mesh_monitors | default([]) | length > 0 and (mesh_role == 'proxy' or 'mesh_scraped_agents' in group_names) }}"
 mesh_settings: >-
   {{ (mesh_proxy_keys if mesh_role == 'proxy' else mesh_agent_keys)
    | combine(mesh_metrics_keys if mesh_is_scraped else {}, mesh_config, mesh_host_config, recursive=true) }}
