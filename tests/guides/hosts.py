@@ -101,7 +101,7 @@ class Host:
         return self.shell(f"cat {path}").must()
 
     def write(self, path: str, text: str) -> None:
-        self.shell(f'mkdir -p "$(dirname {path})"; printf %s {shlex.quote(text)} >{path}').must()
+        self.shell(f"printf %s {shlex.quote(text)} >{path}").must()
 
     def journal(self, *options: str) -> str:
         journal = self.as_root("journalctl", "--quiet", "--output=cat", "--unit=mesh*", *options)

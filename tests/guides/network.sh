@@ -20,7 +20,7 @@ certificate() {
         -subj "/CN=$1" -keyout "$1.key" -out "$1.pem" "${@:2}"
 }
 certificate roots
-names=$(printf 'DNS:%s,' example.com \*.{,apps.,share.,dev.}example.com)
+names=$(printf 'DNS:%s,' example.com \*.{,apps.,share.,dev.}example.com app.example.net)
 certificate web -CA roots.pem -CAkey roots.key -addext basicConstraints=CA:FALSE \
     -addext "subjectAltName=${names}IP:203.0.113.1"
 chmod 644 web.key

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::ensure;
-use mesh_harness::programs::{Finished, command, run};
+use mesh_harness::programs::{command, run};
 use mesh_harness::{Result, binary, depth};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -122,9 +122,8 @@ fn wrong_pages_fail() -> Result {
         ),
     ] {
         fs::write(page.path(), text)?;
-        let finished = run_page(page.path(), "production", 2)?;
-        let output = finished.text() + &finished.stderr;
-        ensure!(!finished.status.success(), "{text}\n{output}");
+        let (has_passed, output) = run_page(page.path(), "production", 2)?;
+        ensure!(!has_passed, "{text}\n{output}");
         ensure!(output.contains(reason), "{text}\n{output}");
     }
     Ok(())
@@ -137,18 +136,26 @@ fn follow(page: &str) -> Result {
         starts.push("first-use");
     }
     for start in starts {
-        let finished = run_page(Path::new(page), start, 60)?;
-        let output = finished.text() + &finished.stderr;
-        ensure!(finished.status.success(), "--start {start}\n{output}");
+        let (has_passed, output) = run_page(Path::new(page), start, 60)?;
+        ensure!(has_passed, "--start {start}\n{output}");
     }
     Ok(())
 }
 
-fn run_page(page: &Path, start: &str, timeout_secs: u32) -> Result<Finished> {
-    run(command("bash")?
+/// Returns whether the page has passed, and the output.
+///
+/// Each step has a time limit of its own, which may be longer than that of [`run`].
+fn run_page(page: &Path, start: &str, timeout_secs: u32) -> Result<(bool, String)> {
+    let output = command("bash")?
         .current_dir(ROOT)
         .env("MESH_TEST_NODE", binary::path()?)
         .args(["tests/guides/run", "--timeout", &timeout_secs.to_string()])
         .args(["--start", start])
-        .arg(page))
+        .arg(page)
+        .output()?;
+    let text = [output.stdout, output.stderr].concat();
+    Ok((
+        output.status.success(),
+        String::from_utf8_lossy(&text).into_owned(),
+    ))
 }
