@@ -133,6 +133,9 @@ async fn expiring_certificates_are_reported() -> Result {
     let expires = &status.certificates["node"].expires;
     let at_proxy = Some((ProblemKind::AgentCertificates, expires.as_str()));
     wait_for_problem(p1_admin, at_proxy).await?;
+    let series = r#"mesh_proxy_agent_cert_expiry_timestamp_seconds{agent="a1"}"#;
+    p1.wait_for_metric(series, aged.validity.not_after() as f64)
+        .await?;
 
     let url = format!("http://{p1_admin}");
     let agents = binary::must(".".as_ref(), &["agents", "--json", "--admin", &url])?;

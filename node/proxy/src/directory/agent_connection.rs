@@ -420,24 +420,27 @@ impl AgentConnections {
             .collect()
     }
 
-    /// The lifetime of each connected agent's certificate. If an agent has several processes, the
-    /// first expiry counts.
-    pub(crate) fn certificate_lifetimes(&self) -> SortedMap<NodeName, Lifetime> {
-        let mut lifetimes = SortedMap::new();
-        for connection in self.all() {
-            // A leaving process may have been replaced because of its certificate.
-            if let (Some(agent), Some(lifetime), false) = (
-                connection.agent.node(),
-                connection.certificate_lifetime(),
-                connection.is_leaving(),
-            ) {
-                let first = lifetimes.entry(agent).or_insert(lifetime);
-                if lifetime.not_after < first.not_after {
-                    *first = lifetime;
-                }
-            }
-        }
-        lifetimes
+    /// Adds [`Self::names`] to a list, whose memory the caller can reuse.
+    pub(crate) fn add_names_to(&self, names: &mut Vec<NodeName>) {
+        names.extend(self.read().names().filter_map(AgentName::node));
+    }
+
+    /// The certificates of connected agents that expire soon after `now`, in Unix seconds. Of an agent's several
+    /// processes, the certificate that ends first counts.
+    pub(crate) fn expiring_certificates(&self, now: i64) -> SortedMap<NodeName, Lifetime> {
+        let by_agent = self.read();
+        let expiring = |agent: &AgentName| {
+            let first = by_agent
+                .get(agent)
+                .iter()
+                // A leaving process may have been replaced because of its certificate.
+                .filter(|connection| !connection.is_leaving())
+                .filter_map(|connection| connection.certificate_lifetime())
+                .filter(|lifetime| lifetime.warning(now).is_some())
+                .min_by_key(|lifetime| lifetime.not_after)?;
+            Some((agent.node()?, first))
+        };
+        by_agent.names().filter_map(expiring).collect()
     }
 
     /// Subscribes to the number of connections.

@@ -26,27 +26,25 @@ pub(crate) async fn export(
     metrics: Arc<ProxyMetrics>,
     clock: WallClock,
 ) {
+    let mut here = Vec::new();
     loop {
         lifecycle.wait_for(|phase| phase != Phase::Joining).await;
-        let here = directory.connections.names();
+        here.clear();
+        directory.connections.add_names_to(&mut here);
         let count = directory.agent_routes.count_with(&here);
         metrics.cluster_agents.set(gauge_value(count));
-        set_series(
-            &metrics.agent_expiries,
-            &first_expiries(
-                &directory.connections.certificate_lifetimes(),
-                clock.unix_time(),
-            ),
-        );
+        let expiring = directory
+            .connections
+            .expiring_certificates(clock.unix_time());
+        set_series(&metrics.agent_expiries, &first_expiries(&expiring));
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }
 
-/// Returns the ends of the certificates that expire soon, by agent. Times are in Unix seconds.
-fn first_expiries(lifetimes: &SortedMap<NodeName, Lifetime>, now: i64) -> SortedMap<&str, i64> {
+/// Returns the ends of the certificates that expire first, by agent, in Unix seconds.
+fn first_expiries(lifetimes: &SortedMap<NodeName, Lifetime>) -> SortedMap<&str, i64> {
     let mut expiries: Vec<(&str, i64)> = lifetimes
         .iter()
-        .filter(|(_, lifetime)| lifetime.warning(now).is_some())
         .map(|(agent, lifetime)| (agent.as_str(), lifetime.not_after))
         .collect();
     expiries.order_by_key(|(_, not_after)| *not_after);
@@ -57,28 +55,19 @@ fn first_expiries(lifetimes: &SortedMap<NodeName, Lifetime>, now: i64) -> Sorted
 mod tests {
     use super::*;
 
-    const DAY: i64 = 86_400;
-
     #[test]
-    fn only_the_first_overdue_certificates_have_a_series() {
-        let agent = |name: &str, not_before: i64, not_after: i64| {
+    fn only_the_certificates_that_end_first_have_a_series() {
+        let agent = |number: i64| {
             let lifetime = Lifetime {
-                not_before: Some(not_before),
-                not_after,
+                not_before: None,
+                not_after: 1_000 - number,
             };
-            (name.parse::<NodeName>().unwrap(), lifetime)
+            (format!("a{number}").parse().unwrap(), lifetime)
         };
-        let mut lifetimes = SortedMap::from([
-            agent("overdue", -88 * DAY, 2 * DAY),
-            agent("short-lived", 0, DAY),
-            agent("valid", -70 * DAY, 20 * DAY),
-        ]);
-        let expected = SortedMap::from([("overdue", 2 * DAY)]);
-        assert_eq!(first_expiries(&lifetimes, 0), expected);
-
-        lifetimes.extend((0..200).map(|number| agent(&format!("a{number}"), -80 * DAY, 10 * DAY)));
-        let expiries = first_expiries(&lifetimes, 0);
+        let lifetimes = (0..200).map(agent).collect();
+        let expiries = first_expiries(&lifetimes);
         assert_eq!(expiries.len(), EXPIRIES_MAX);
-        assert!(expiries.contains_key("overdue"));
+        assert_eq!(expiries.get("a199"), Some(&801));
+        assert_eq!(expiries.get("a99"), None);
     }
 }

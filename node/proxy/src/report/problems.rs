@@ -87,7 +87,7 @@ impl Observer {
             now,
         ));
         problems.extend(agent_certificates_problem(
-            &self.directory.connections.certificate_lifetimes(),
+            &self.directory.connections.expiring_certificates(now),
             now,
         ));
         problems.extend(self.expired_agents());
