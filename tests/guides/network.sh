@@ -12,7 +12,7 @@ for device in all hosts; do echo 0 >/proc/sys/net/ipv4/conf/$device/send_redirec
 dnsmasq --conf-file=/dev/null --pid-file= --log-facility="$PWD/dns.log" --user=root --no-resolv --no-hosts \
     --addn-hosts="$PWD/hosts" --local=/#/ --address=/example.com/203.0.113.10 \
     --address=/proxy-2.example.com/203.0.113.11 --address=/b.example.com/example.org/203.0.113.20 \
-    --address=/id.example.com/203.0.113.30 --address=/example.net/10.0.1.10
+    --address=/id.example.com/203.0.113.30 --address=/mesh.example.net/app.example.net/www.example.net/10.0.1.10
 
 # The clock of pebble cannot be moved, so its certificates outlast those of hosts whose clocks a test moves.
 certificate() {

@@ -31,7 +31,8 @@ fn alerts_fire_when_they_should() -> Result {
         ["check", "config", "prometheus.yml"],
         ["test", "rules", "alerts.test.yml"],
     ] {
-        programs::run(programs::command("promtool")?.args(args).current_dir(&dir))?.must()?;
+        // It computes silently for half a minute of CPU time, which takes many times as long beside other tests.
+        programs::must_finish(programs::command("promtool")?.args(args).current_dir(&dir))?;
     }
     let tests = text("deploy/prometheus/alerts.test.yml")?;
     for (alert, _) in remedies(&text("deploy/prometheus/alerts.yml")?) {
