@@ -15,13 +15,8 @@ mod faults;
 mod fleet;
 mod invariants;
 
-use std::time::Duration;
-
 use mesh_harness::Result;
 use mesh_harness::sim::{World, run_seeded, seeds};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use crate::explore::fleet::RandomFleet;
 
@@ -56,32 +51,10 @@ fn fleets_recover_from_random_faults() -> Result {
 }
 
 #[test]
-fn same_seed_repeats_the_order_of_wakeups() -> Result {
-    async fn wakeups(_: &mut World) -> Result<Vec<usize>> {
-        let sender = watch::Sender::new(());
-        let mut tasks = JoinSet::new();
-        for number in 0..64 {
-            let mut receiver = sender.subscribe();
-            tasks.spawn(async move { receiver.changed().await.map(|()| number) });
-        }
-        sleep(Duration::from_millis(1)).await;
-        sender.send_replace(());
-        let order: std::result::Result<_, _> = tasks.join_all().await.into_iter().collect();
-        Ok(order?)
-    }
-
-    let order = || run_seeded("same_seed_repeats_the_order_of_wakeups", 1, wakeups);
-    assert_eq!(
-        order()?,
-        order()?,
-        "if RUSTFLAGS is set, add `--cfg tokio_unstable` to it"
-    );
-    Ok(())
-}
-
-#[test]
 fn same_seed_repeats_the_run() -> Result {
-    for seed in seeds()? {
+    // With this seed, the order in which a draining proxy notifies its agents changes the run.
+    const DRAIN_SEED: u64 = 7;
+    for seed in seeds()?.chain([DRAIN_SEED]) {
         let trace = || run_seeded("same_seed_repeats_the_run", seed, run_fleet);
         assert_eq!(trace()?, trace()?, "seed {seed}");
     }

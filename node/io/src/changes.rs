@@ -1,6 +1,7 @@
 //! Notifies watchers of changes, in the order in which they began to wait.
 //!
-//! tokio's `watch` wakes its receivers in a random order. This type wakes them first come, first served.
+//! tokio's `watch` wakes its receivers in a random order that cannot be seeded. This type wakes them first come,
+//! first served, so that simulations are reproducible.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -73,6 +73,8 @@ pub(crate) struct Lifecycle {
     pub(crate) gate: Arc<DrainGate>,
     /// Each round of the only proxy's drain closes the connections to targets that are idle, or become so.
     pub(crate) drain_rounds: Changes,
+    /// The phase has become [`Phase::Draining`]. Unlike `phase`, this wakes the agents' connections in a fixed order.
+    pub(crate) drain_begun: Changes,
     phase: watch::Sender<Phase>,
     closure: watch::Sender<Option<Closure>>,
     /// Only changed under the write lock of `phase`.
@@ -90,6 +92,7 @@ impl Lifecycle {
             cut_flows: CancellationToken::new(),
             gate: Arc::default(),
             drain_rounds: Changes::default(),
+            drain_begun: Changes::default(),
             phase: watch::Sender::new(Phase::before_drain(is_joined)),
             closure: watch::Sender::new(None),
             is_joined: AtomicBool::new(is_joined),
@@ -200,6 +203,7 @@ impl Lifecycle {
     pub(crate) fn begin_drain(&self, until: Instant, stop: Stop) {
         self.drain_until.get_or_init(|| until);
         self.phase.send_replace(Phase::Draining);
+        self.drain_begun.notify();
         self.gate.release();
         if stop == Stop::Alone {
             self.cut_flows.cancel();

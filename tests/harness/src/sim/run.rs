@@ -164,11 +164,10 @@ fn on_new_thread<T: Send>(name: &str, seed: u64, scenario: &Scenario<'_, T>) -> 
 
 fn simulate<T>(name: &str, seed: u64, scenario: &Scenario<'_, T>) -> Result<T> {
     crate::logs::enter_scenario();
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    // The variable RUSTFLAGS replaces the flags of `.cargo/config.toml`. Scenarios then still run, but may not repeat.
-    #[cfg(tokio_unstable)]
-    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
-    let runtime = builder.enable_time().start_paused(true).build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()?;
     let mut report = None;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         runtime.block_on(async {

@@ -34,7 +34,7 @@ impl AgentServer {
         dials: &mut Tasks,
     ) -> DisconnectReason {
         let connection = &registration.connection;
-        let mut phase = self.lifecycle.phases();
+        let mut drain_begun = self.lifecycle.drain_begun.watch();
         let mut is_drain_sent = false;
         let mut is_silent = false;
         let mut changes = self.mesh.changes();
@@ -58,7 +58,7 @@ impl AgentServer {
         tokio::pin!(clone_check);
         let mut clones_checked = false;
         loop {
-            if !is_drain_sent && matches!(*phase.borrow_and_update(), Phase::Draining) {
+            if !is_drain_sent && self.lifecycle.phase() == Phase::Draining {
                 is_drain_sent = true;
                 let notice = self.lifecycle.draining_frame(Duration::ZERO);
                 if self.send(&mut control.send, &notice).await.is_err() {
@@ -136,12 +136,7 @@ impl AgentServer {
                     };
                     clone_check.as_mut().reset(next);
                 }
-                changed = phase.changed(), if !is_drain_sent => {
-                    // The sender lives as long as the proxy, which then closes the connection.
-                    if changed.is_err() {
-                        return DisconnectReason::of(&quic.closed().await);
-                    }
-                }
+                () = drain_begun.changed(), if !is_drain_sent => {}
             }
         }
     }
