@@ -4,7 +4,7 @@
 //! another path, but the connection stays open until its idle timeout, and the next answer ends the silence.
 //!
 //! Only an acknowledgement of a new packet is an *answer*. Other packets also arrive if the path towards the peer is
-//! broken.
+//! broken. While a packet of 1,200 bytes is missing, the driver does not count smaller ones either.
 //!
 //! Probes begin soon after data or a keepalive has had no answer. They also begin after a quiet second while traffic is
 //! recent, so that the side that waits for data notices too, and a NAT learns its new mapping, and when the

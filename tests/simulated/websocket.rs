@@ -10,6 +10,7 @@
 
 mod cuts;
 mod dialer;
+mod narrow;
 mod reconnects;
 mod returns;
 mod selection;

@@ -6,6 +6,7 @@
 //! - A probe of the MTU takes no room from data. On loopback, it is larger than the first window.
 //! - The close of a connection and probes of a silent peer are sent immediately, even if the window is full.
 
+mod answers;
 mod bbr;
 mod quality;
 mod rate;
@@ -20,6 +21,8 @@ use mesh_proto::wire::measured::LinkQuality;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
+use self::answers::FullSizePackets;
+pub(super) use self::answers::{AckWatch, Acknowledged};
 use self::bbr::Bbr;
 use self::quality::QualityMeter;
 use self::rate::DeliveryRate;
@@ -109,31 +112,6 @@ pub(super) fn acknowledgements(controller: &dyn Controller) -> Option<u64> {
     signals(controller).map(|signals| signals.acknowledgements.load(Ordering::Relaxed))
 }
 
-/// Follows [`acknowledgements`] without an allocation for each packet. It sees only one controller, and quinn-proto
-/// builds another one when the peer moves to a new IP address.
-pub(super) struct AckWatch {
-    signals: Option<Arc<Signals>>,
-    seen: u64,
-}
-
-impl AckWatch {
-    pub(super) fn of(controller: &dyn Controller) -> Self {
-        let signals = signals(controller);
-        let mut watch = Self { signals, seen: 0 };
-        watch.take();
-        watch
-    }
-
-    /// Returns whether the peer has acknowledged new packets since the last call. With [`Unlimited`] that is assumed,
-    /// because TCP stops delivering when its own acknowledgements are lost.
-    pub(super) fn take(&mut self) -> bool {
-        self.signals.as_ref().is_none_or(|signals| {
-            let count = signals.acknowledgements.load(Ordering::Relaxed);
-            std::mem::replace(&mut self.seen, count) != count
-        })
-    }
-}
-
 /// Returns the recent loss and rate. [`Unlimited`] knows neither.
 pub(super) fn link_quality(controller: &dyn Controller, now: Instant) -> LinkQuality {
     let governor = controller.clone_box().into_any().downcast::<Governor>();
@@ -147,6 +125,7 @@ struct Signals {
     is_peer_sending: AtomicBool,
     small_writes: AtomicU8,
     acknowledgements: AtomicU64,
+    full_size: FullSizePackets,
     /// The bytes in flight at the last ACK frame, and all that were sent since.
     in_flight: AtomicU64,
     /// The size of a probe of the MTU that is in flight, and the number of the packet before it.
@@ -285,6 +264,7 @@ impl Controller for Governor {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
+        self.signals.full_size.acknowledged(sent, bytes);
         self.min_rtt = Some(rtt.min());
         self.rate.acknowledged(now, bytes);
         self.quality.acknowledged(bytes);

@@ -1,6 +1,8 @@
 //! Wraps the keys of a connection, the only place where quinn-proto shows a decrypted packet. The wrapper pads it
-//! ([`Padder`]) and records its number ([`PacketNumbers`]). Everything else is passed on unchanged.
+//! ([`Padder`]) and records its number ([`PacketNumbers`]). It also pads a packet before its encryption if the driver
+//! requests that ([`poll_padded`]). Everything else is passed on unchanged.
 
+mod full_size;
 mod numbers;
 
 use std::any::Any;
@@ -14,6 +16,8 @@ use quinn_proto::crypto::{
 use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{ConnectError, ConnectionId, Side, TransportError};
 
+use self::full_size::PaddingKey;
+pub(crate) use self::full_size::{FULL_SIZE_BYTES, poll_padded};
 pub(crate) use self::numbers::{Head, PacketNumbers};
 use crate::padding::Padder;
 
@@ -63,6 +67,7 @@ impl Session for WatchedSession {
     fn write_handshake(&mut self, buffer: &mut Vec<u8>) -> Option<Keys> {
         let mut keys = self.0.write_handshake(buffer)?;
         keys.header.remote = self.1.share(keys.header.remote);
+        keys.header.local = Box::new(PaddingKey(keys.header.local));
         keys.packet = watched(keys.packet, &self.1);
         Some(keys)
     }
@@ -121,6 +126,7 @@ fn watched(
     mut keys: KeyPair<Box<dyn PacketKey>>,
     numbers: &Arc<PacketNumbers>,
 ) -> KeyPair<Box<dyn PacketKey>> {
+    keys.local = Box::new(PaddingKey(keys.local));
     keys.remote = Box::new(WatchedKey {
         key: keys.remote,
         numbers: numbers.clone(),

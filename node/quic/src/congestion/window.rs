@@ -38,12 +38,16 @@ impl SendWindow {
         let segments = room.min(segments as u64).max(1) as usize;
         let transmit = proto.poll_transmit(now, segments, packets);
         signals.is_lifted.store(false, Relaxed);
-        if let Some(probe) = transmit.as_ref().filter(|it| Self::is_probe(it, mtu)) {
+        let transmit = transmit?;
+        if Self::is_probe(&transmit, mtu) {
             // quinn-proto counts it as in flight, but does not report it to the controller.
-            signals.in_flight.fetch_add(probe.size as u64, Relaxed);
-            signals.probe_bytes.store(probe.size as u64, Relaxed);
+            signals.in_flight.fetch_add(transmit.size as u64, Relaxed);
+            signals.probe_bytes.store(transmit.size as u64, Relaxed);
+        } else {
+            let packet_bytes = transmit.segment_size.unwrap_or(transmit.size);
+            signals.full_size.sent(packet_bytes);
         }
-        transmit
+        Some(transmit)
     }
 
     /// Returns whether `transmit` probes for a larger `mtu`.

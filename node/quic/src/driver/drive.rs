@@ -189,8 +189,6 @@ impl Driver {
         match state.silence.poll(now, rtt, &connection.path_changed) {
             Some(SilenceAction::Probe) => {
                 send_probe(&mut state, &*self.shared.socket, now, packets);
-                let State { silence, proto, .. } = &mut *state;
-                silence.probed(proto.congestion_state());
             }
             Some(SilenceAction::TimeOut) => state.proto.handle_timeout(now + PAST_ALL_TIMERS),
             None => {}

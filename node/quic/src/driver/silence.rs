@@ -10,7 +10,7 @@ use quinn_proto::StreamId;
 use tokio::sync::Notify;
 
 use super::connection::Connection;
-use crate::congestion::AckWatch;
+use crate::congestion::{AckWatch, Acknowledged};
 use crate::timers::Timers;
 
 /// The state of a connection's path.
@@ -21,6 +21,8 @@ pub(super) struct Silence {
     acks: AckWatch,
     pub(super) answered_at: Instant,
     is_silent: bool,
+    /// Whether small packets were acknowledged since the last answer.
+    seems_narrow: bool,
     /// Whether a task waits for the next answer.
     awaits_answer: bool,
     must_probe: bool,
@@ -36,6 +38,7 @@ impl Silence {
             acks: AckWatch::of(controller),
             answered_at: start,
             is_silent: false,
+            seems_narrow: false,
             awaits_answer: false,
             must_probe: false,
             granted: None,
@@ -50,9 +53,16 @@ impl Silence {
     /// Records packets of the peer, after quinn-proto has handled them. A forged one postpones only this timeout, and
     /// not that of QUIC. A close or a reset counts as an answer.
     pub(super) fn received(&mut self, now: Instant, is_closed: bool, changed: &Notify) {
-        if !self.acks.take() && !is_closed {
+        let acknowledged = self.acks.take();
+        if acknowledged != Acknowledged::Nothing {
+            self.seems_narrow = acknowledged == Acknowledged::OnlySmall;
+        }
+        if acknowledged != Acknowledged::Answer && !is_closed {
             if let Some((watch, now)) = self.watch_at(now) {
                 watch.received_one_way(now);
+                if acknowledged == Acknowledged::OnlySmall {
+                    watch.asked(now);
+                }
             }
             return;
         }
@@ -66,9 +76,26 @@ impl Silence {
         }
     }
 
-    /// Expects the answer to a probe from `controller`, which may have replaced the previous one.
-    pub(super) fn probed(&mut self, controller: &dyn Controller) {
+    /// Expects the answer to a probe from `controller`, which may have replaced the previous one. Returns whether the
+    /// probe must have full size.
+    ///
+    /// The probes of a path that is merely quiet stay small, because they follow each use of a metered link.
+    pub(super) fn begin_probe(&mut self, controller: &dyn Controller) -> bool {
         self.acks = AckWatch::of(controller);
+        let is_requested = std::mem::take(&mut self.must_probe);
+        self.acks.depends_on_size()
+            && (is_requested || self.is_silent || self.acks.awaits_full_size())
+    }
+
+    /// Records that the probe was sent with these `bytes`.
+    pub(super) fn probed(&self, now: Instant, bytes: usize) {
+        self.acks.probed(now, bytes);
+    }
+
+    /// Returns whether each packet must have full size. The peer of a narrow path then gets no acknowledgements, and
+    /// notices the failure too. On another silent path, the cause may be a full queue, which padding would only lengthen.
+    pub(super) const fn pads_all_packets(&self) -> bool {
+        self.is_silent && self.seems_narrow
     }
 
     /// Records traffic that has arrived.
@@ -103,7 +130,7 @@ impl Silence {
         rtt: Duration,
         changed: &Notify,
     ) -> Option<SilenceAction> {
-        let requested = std::mem::take(&mut self.must_probe).then_some(SilenceAction::Probe);
+        let requested = self.must_probe.then_some(SilenceAction::Probe);
         let Some((watch, now)) = self.watch_at(now) else {
             return requested;
         };
@@ -135,6 +162,8 @@ impl Connection {
         };
         let watch = SilenceWatch::new(Time::ZERO, timers.keepalive, idle_timeout);
         state.silence.start = self.shared().now();
+        // The handshake had full-size datagrams, but they were acknowledged as several small packets.
+        state.silence.acks.forget_full_size();
         state.silence.watch = state.ended.is_none().then_some(watch);
         drop(state);
         self.shared().wake_driver();
@@ -163,7 +192,7 @@ impl Connection {
         }
     }
 
-    /// Sends a packet even if the congestion window is full. Without an answer, the path soon counts as silent.
+    /// Sends a full-size packet even if the congestion window is full. Without an answer, the path soon counts as silent.
     pub fn probe(&self) {
         self.shared().lock().silence.must_probe = true;
         self.shared().wake_driver();

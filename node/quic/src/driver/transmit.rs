@@ -11,6 +11,7 @@ use super::drive::LOG_TARGET;
 use super::pacer::Pace;
 use super::peer_load::Totals;
 use crate::congestion::{self, SendWindow};
+use crate::session::poll_padded;
 
 /// Maximum bytes in one send call: the size of a UDP datagram, less some space for IP options.
 const DATAGRAM_BYTES_MAX: usize = 65_000;
@@ -73,6 +74,8 @@ pub(super) fn send(
         Pace::of(&state.proto, timer_delay),
         state.proto.current_mtu(),
     );
+    // The close stays small, so that it also passes a narrow path.
+    let is_padded = state.silence.pads_all_packets() && !state.proto.is_closed();
     let mut sent = 0;
     while sent < BYTES_PER_TURN {
         let paced = state.pacer.packets(now, pace);
@@ -88,7 +91,14 @@ pub(super) fn send(
             flows.feed(&mut state.proto);
         }
         let State { window, proto, .. } = state;
-        let Some(transmit) = window.poll_transmit(proto, now, segments.max(1), packets) else {
+        let transmit = if is_padded {
+            poll_padded(packets, |packets| {
+                window.poll_transmit(proto, now, 1, packets)
+            })
+        } else {
+            window.poll_transmit(proto, now, segments.max(1), packets)
+        };
+        let Some(transmit) = transmit else {
             state.pacer.sent(0);
             let is_idle = wants_idle_path && !state.window.was_asked();
             return if is_idle && use_idle_path(state, now) {
@@ -136,14 +146,22 @@ pub(super) fn send_probe(
     now: Instant,
     packets: &mut Vec<u8>,
 ) {
-    state.proto.ping();
-    congestion::lift_window(state.proto.congestion_state(), true);
+    let State { silence, proto, .. } = state;
+    let is_padded = silence.begin_probe(proto.congestion_state()) && !proto.is_closed();
+    proto.ping();
+    congestion::lift_window(proto.congestion_state(), true);
     packets.clear();
-    if let Some(transmit) = state.proto.poll_transmit(now, 1, packets) {
+    let transmit = if is_padded {
+        poll_padded(packets, |packets| proto.poll_transmit(now, 1, packets))
+    } else {
+        proto.poll_transmit(now, 1, packets)
+    };
+    if let Some(transmit) = transmit {
         // If the kernel's send buffer is full, the packet counts as lost.
         let _ = try_send(socket, &transmit, packets);
+        silence.probed(now, transmit.size);
     }
-    congestion::lift_window(state.proto.congestion_state(), false);
+    congestion::lift_window(proto.congestion_state(), false);
 }
 
 /// Returns `false` if the kernel's send buffer is full. After any other error, the packets count as lost.

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use quinn_proto::crypto::HeaderKey;
 
 /// Bits in the first byte of a packet (RFC 9000, section 17). Only those of the handshake have a long header.
-const HAS_LONG_HEADER: u8 = 0x80;
+pub(super) const HAS_LONG_HEADER: u8 = 0x80;
 const NUMBER_LENGTH: u8 = 0x03;
 
 /// The bytes from the start of a packet's number to the sample that protects it (RFC 9001, section 5.4.2).

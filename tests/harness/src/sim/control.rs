@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::balancer::{Balancer, Balancing};
+use super::datagram::Firewall;
 use super::dns::Answer;
 use super::link::Link;
 use super::nat::{Nat, NatConfig};
@@ -149,7 +150,16 @@ impl SimNet {
 
     /// Drops the packets of each UDP port of a host after it has carried `bytes`, as some firewalls do.
     pub fn cut_udp_flows(&self, host: impl Into<HostId>, bytes: usize) {
-        self.with(|state| state.flow_bytes_max.insert(host.into(), bytes));
+        self.narrow_udp_flows(host, bytes, 0);
+    }
+
+    /// Like [`SimNet::cut_udp_flows`], but packets of up to `small_bytes_max` still pass.
+    pub fn narrow_udp_flows(&self, host: impl Into<HostId>, bytes: usize, small_bytes_max: usize) {
+        let firewall = Firewall {
+            flow_bytes_max: bytes,
+            small_bytes_max,
+        };
+        self.with(|state| state.firewalls.insert(host.into(), firewall));
     }
 
     /// Reverts [`SimNet::drop_udp`].

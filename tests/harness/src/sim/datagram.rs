@@ -39,6 +39,13 @@ pub(super) struct Datagram {
     sent: (SocketAddr, SocketAddr),
 }
 
+/// Lets each UDP flow begin, and then delivers only its small packets.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Firewall {
+    pub(super) flow_bytes_max: usize,
+    pub(super) small_bytes_max: usize,
+}
+
 impl State {
     /// Binds a UDP socket. Returns `None` if the address is in use.
     pub(super) fn bind_udp(
@@ -166,10 +173,10 @@ impl State {
 
     /// Counts a packet of a socket, and returns whether the firewall of its host drops it.
     fn exceeds_flow(&mut self, host: HostId, socket: SocketAddr, bytes: usize) -> bool {
-        self.flow_bytes_max.get(&host).is_some_and(|max| {
+        self.firewalls.get(&host).is_some_and(|firewall| {
             let carried = self.flow_bytes.entry((host, socket.port())).or_default();
             *carried += bytes;
-            *carried > *max
+            *carried > firewall.flow_bytes_max && bytes > firewall.small_bytes_max
         })
     }
 

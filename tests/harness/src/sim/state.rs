@@ -8,7 +8,7 @@ use std::task::Waker;
 use tokio::time::Instant;
 
 use super::balancer::Balancer;
-use super::datagram::{Datagram, Udp};
+use super::datagram::{Datagram, Firewall, Udp};
 use super::dns::Names;
 use super::link::{Link, LinkState, nanos};
 use super::nat::Nat;
@@ -165,8 +165,8 @@ pub(super) struct State {
     pub(super) cuts: BTreeSet<(HostId, HostId)>,
     /// The links that drop UDP and deliver TCP.
     pub(super) udp_drops: BTreeSet<(HostId, HostId)>,
-    /// For hosts behind a firewall: the bytes after which it drops a UDP flow.
-    pub(super) flow_bytes_max: BTreeMap<HostId, usize>,
+    /// The hosts behind a firewall that cuts UDP flows.
+    pub(super) firewalls: BTreeMap<HostId, Firewall>,
     /// The bytes of their flows, by the host's port.
     pub(super) flow_bytes: BTreeMap<(HostId, u16), usize>,
     events: BinaryHeap<Event>,
@@ -198,7 +198,7 @@ impl State {
             line_owners: BTreeMap::new(),
             cuts: BTreeSet::new(),
             udp_drops: BTreeSet::new(),
-            flow_bytes_max: BTreeMap::new(),
+            firewalls: BTreeMap::new(),
             flow_bytes: BTreeMap::new(),
             events: BinaryHeap::new(),
             head_changed: false,
