@@ -23,6 +23,7 @@
 //!   a connection is open, dials to configured addresses are at least one spread apart. This limits the
 //!   rate of connections at each proxy to the one that it chose.
 //! - A [silent](Pool::silent) connection is replaced like a lost one, by another proxy if one is left.
+//! - A lost proxy that the others report as down may only be cut off from them. The pool keeps looking for it.
 //! - Surplus connections are closed one by one, the slowest first, after the view has been stable for a
 //!   while.
 //! - With [`Pool::set_rebalancing`], connections move to the agent's highest-ranked proxies, and the
@@ -46,6 +47,7 @@ mod dial;
 mod distances;
 mod ignored;
 mod limits;
+mod lost;
 mod member;
 mod outcome;
 mod probe;
@@ -64,6 +66,7 @@ use distances::Distances;
 pub use distances::{Failover, RoundTrips};
 pub use ignored::{Ignored, IgnoredCounts, can_be_dialled};
 pub use limits::Limits;
+use lost::LostProxy;
 use member::KnownProxy;
 pub use member::{Member, MemberState};
 #[doc(hidden)]
@@ -121,6 +124,8 @@ pub struct Pool {
     connections: SortedMap<LeaseId, PooledConnection>,
     /// Connections that are open, but do not count.
     silent: SortedMap<LeaseId, PooledConnection>,
+    /// The proxies whose connections have failed, the oldest first.
+    lost: Vec<LostProxy>,
     is_urgent: bool,
     /// The last dial that got a [fallback](Pool::take_fallback).
     fallback: Option<LeaseId>,
@@ -169,6 +174,7 @@ impl Pool {
             dials: SortedMap::new(),
             connections: SortedMap::new(),
             silent: SortedMap::new(),
+            lost: Vec::new(),
             is_urgent: false,
             fallback: None,
             addresses,
@@ -280,6 +286,7 @@ impl Pool {
         self.update_tiers();
         self.update_moves(now);
         self.update_probes(now);
+        self.update_lost(now);
         self.poll_release(now)
             .or_else(|| self.poll_dial(now))
             .or_else(|| self.poll_move(now))
@@ -312,6 +319,7 @@ impl Pool {
         .chain(settling)
         .chain(self.move_times())
         .chain(self.probing.due_at())
+        .chain(self.lost_times())
         .filter(|time| *time > now)
         .min()
     }

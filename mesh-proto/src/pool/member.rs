@@ -185,7 +185,7 @@ impl Pool {
         was_alive && self.is_connected(&member.name)
     }
 
-    fn apply_alive_member(
+    pub(super) fn apply_alive_member(
         &mut self,
         now: Time,
         mut member: Member,
@@ -290,6 +290,9 @@ impl Pool {
     /// Excludes a proxy from further dials. Its connection keeps its claim.
     pub(super) fn retire(&mut self, now: Time, name: &NodeName, state: MemberState) {
         self.tracker.retire(name.as_str());
+        if state == MemberState::Draining {
+            self.forget_lost(name);
+        }
         if let Some(known) = self.members.get_mut(name) {
             if known.is_alive() {
                 self.view_changed = now;

@@ -53,6 +53,7 @@ impl Pool {
             }
             return Verdict::Duplicate;
         }
+        self.forget_lost(&proxy);
         if is_move {
             self.move_connected();
         }
@@ -110,7 +111,9 @@ impl Pool {
         if self.is_move(lease) {
             self.move_failed(now);
         }
-        if let Some(PooledConnection { reached, .. }) = self.silent.remove(&lease) {
+        if let Some(connection) = self.silent.remove(&lease) {
+            self.record_lost(now, &connection);
+            let reached = &connection.reached;
             self.record_setback(now, &reached.proxy, reached.generation);
         }
         // A connection without a claim was released, or replaced by a newer start: its end is not a loss.
@@ -118,6 +121,7 @@ impl Pool {
             && was_claimed
         {
             self.connection_lost(now, &connection, jitter);
+            self.record_lost(now, &connection);
             let reached = &connection.reached;
             self.record_setback(now, &reached.proxy, reached.generation);
         }

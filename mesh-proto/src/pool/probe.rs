@@ -2,6 +2,8 @@
 //!
 //! An agent makes one at a time, and only while it has all its connections. Each covers a zone, so an agent makes at
 //! most one for each zone, and repeats it once a day, or twice more if the result is doubtful.
+//!
+//! Probes also look for [lost proxies](super::lost). Those never run beside one that measures.
 
 use std::time::Duration;
 
@@ -33,6 +35,8 @@ pub(super) struct Probing {
     /// The proxy to probe next, and when.
     next: Option<(NodeName, Time)>,
     is_running: bool,
+    /// Whether the running probe looks for a lost proxy.
+    is_for_lost: bool,
     /// Whether a distance is unknown, and not only to be confirmed.
     has_unknown: bool,
     /// The end of the wait after the last probe, while proxies remain to be measured.
@@ -57,6 +61,14 @@ impl Pool {
     /// Returns a probe that is due. Call it after [`Pool::poll`].
     #[doc(hidden)]
     pub fn poll_probe(&mut self, now: Time) -> Option<Probe> {
+        if self.probing.is_running {
+            return None;
+        }
+        if let Some(probe) = self.poll_lost(now) {
+            self.probing.is_running = true;
+            self.probing.is_for_lost = true;
+            return Some(probe);
+        }
         if self.probing.due_at()? > now || !self.is_at_rest(now) {
             return None;
         }
@@ -75,6 +87,10 @@ impl Pool {
     /// Handles the end of a probe of `proxy`, with the proxy that has answered. A failure does not affect dials.
     #[doc(hidden)]
     pub fn probed(&mut self, now: Time, proxy: &NodeName, result: Option<(NodeName, RoundTrips)>) {
+        self.probing.is_running = false;
+        if std::mem::take(&mut self.probing.is_for_lost) {
+            return self.probed_lost(now, result.as_ref().map(|(reached, _)| reached));
+        }
         let mut has_succeeded = false;
         if let Some((reached, round_trips)) = result {
             // The answer of an earlier version covers no zone, and that proxy logs it, so such probes must be rare too.
@@ -87,7 +103,6 @@ impl Pool {
             self.probing.failures = self.probing.failures.saturating_add(1);
             self.probing.failed.push(proxy.clone());
         }
-        self.probing.is_running = false;
         self.probing.resume_at = Some(now + WAITS.delay(self.probing.failures));
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::*;
 use crate::name::Generation;
 
+mod lost;
 mod members;
 mod release;
 mod silent;

@@ -1,4 +1,5 @@
-//! Measures the distance to a proxy for the pool, with a connection that does not register the agent.
+//! Measures the distance to a proxy for the pool, or looks for a lost one, with a connection that does not register the
+//! agent.
 
 use std::sync::Arc;
 
