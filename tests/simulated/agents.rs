@@ -9,6 +9,7 @@ mod losses;
 mod offline;
 mod problems;
 mod rebalance;
+mod releases;
 mod remembered;
 mod rollouts;
 pub(crate) mod support;

@@ -6,6 +6,7 @@ mod early;
 mod enrolment;
 mod final_end;
 mod hops;
+mod isolation;
 mod missing_signer;
 mod moves;
 mod reported;

@@ -331,7 +331,7 @@ pub enum ProxyFrame {
     Hello(ProxyHello),
     /// The proxy is about to stop.
     Draining(Draining),
-    /// The proxy no longer dials this agent, which has sent [`Leaving`].
+    /// The proxy no longer dials this agent, which has sent [`Leaving`], and all earlier dials have their answers.
     Released(Released),
     /// The proxies of the cluster, or changes to them.
     Members(Members),

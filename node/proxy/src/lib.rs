@@ -381,7 +381,7 @@ impl Proxy {
     /// move.
     async fn agents_have_left(&self) {
         let mut changes = self.mesh.changes();
-        let left = self.directory.connections.none();
+        let left = self.directory.connections.at_most(0);
         tokio::pin!(left);
         while self.mesh.has_substitute() {
             tokio::select! {

@@ -295,6 +295,7 @@ impl Proxy {
             settings: settings.clone(),
             mesh: mesh.clone(),
             links: links.clone(),
+            history: history.clone(),
             connections: directory.connections.clone(),
             is_isolated: watch::Sender::new(true),
         };

@@ -39,7 +39,8 @@ const LOG_TARGET: &str = "node::agent::session";
 /// The age at which a connection resets the earlier failures of its proxy.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
 
-/// How long a replaced connection stays open at least, for dials whose first packet was lost.
+/// How long a replaced connection stays open at least. Proxies up to version 0.5.0 send `Released` at once, so it can
+/// overtake a dial whose first packet was lost.
 const REPLACED_GRACE: Duration = Duration::from_secs(1);
 
 /// Serves the connection until it ends, or until the agent has left it, because the agent shuts down or the pool

@@ -21,6 +21,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prometheus::IntGauge;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
 
 use crate::context::disconnect::DisconnectReason;
 use crate::context::metrics::ProxyMetrics;
@@ -69,8 +70,9 @@ pub struct AgentConnection {
     reported_quality: Mutex<Option<(Instant, LinkQuality)>>,
     certificate_lifetime: Mutex<Option<Lifetime>>,
     leaving: AtomicBool,
-    /// The agent leaves and accepts no more dials.
-    released: AtomicBool,
+    /// Each dial holds a token until the agent has answered it. The tracker is closed when the agent leaves and accepts
+    /// no more dials. `Released` is sent only when it is also empty, because the agent may then close the connection.
+    pub(crate) unanswered_dials: TaskTracker,
     /// The agent has replaced the connection, which only finishes its streams.
     replaced: AtomicBool,
     /// Another connection has found that the agent has several processes.
@@ -204,7 +206,7 @@ impl AgentConnection {
     /// Records that the agent is about to leave.
     pub(crate) fn set_leaving(&self, accepts_dials: bool) {
         if !accepts_dials {
-            self.released.store(true, Ordering::Release);
+            self.unanswered_dials.close();
         }
         self.leaving.store(true, Ordering::Release);
     }
@@ -244,7 +246,7 @@ impl AgentConnection {
     }
 
     fn is_last_resort(&self) -> bool {
-        self.is_leaving() && !self.released.load(Ordering::Acquire) && self.quic.is_open()
+        self.is_leaving() && !self.unanswered_dials.is_closed() && self.quic.is_open()
     }
 }
 
@@ -310,7 +312,7 @@ impl AgentConnections {
             problems: Mutex::default(),
             reported_quality: Mutex::default(),
             leaving: AtomicBool::new(false),
-            released: AtomicBool::new(false),
+            unanswered_dials: TaskTracker::new(),
             replaced: AtomicBool::new(false),
             clone_suspected: Notify::new(),
             ended: OnceLock::new(),
@@ -448,11 +450,11 @@ impl AgentConnections {
         self.count.subscribe()
     }
 
-    /// Completes when no agent is connected.
-    pub(crate) async fn none(&self) {
+    /// Completes when at most `max` connections are open.
+    pub(crate) async fn at_most(&self, max: usize) {
         let mut count = self.count();
         // Cannot fail: `self` owns the sender.
-        let _ = count.wait_for(|count| *count == 0).await;
+        let _ = count.wait_for(|count| *count <= max).await;
     }
 
     /// All connections, by name and then oldest first.

@@ -2,11 +2,15 @@
 //!
 //! Gossip shows that peers respond. Idle agents are silent between keepalives, so they are pinged, but only while
 //! peers are missing.
+//!
+//! The signer serves no visitor, and often runs on a proxy's host, where it responds even if that host is cut off. It
+//! therefore counts only at a proxy without peers, whose users have no other choice.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::link::quic::Connection;
+use mesh_proto::name::AgentName;
 use mesh_proto::wire::MemberState;
 use tokio::sync::watch;
 
@@ -14,6 +18,7 @@ use crate::context::settings::ProxySettings;
 use crate::directory::agent_connection::AgentConnections;
 use crate::directory::members::Mesh;
 use crate::directory::peer_links::PeerLinks;
+use crate::peers::history::History;
 
 const LOG_TARGET: &str = "node::proxy::isolation";
 
@@ -35,6 +40,7 @@ pub(crate) struct IsolationMonitor {
     pub(crate) settings: Arc<ProxySettings>,
     pub(crate) mesh: Arc<Mesh>,
     pub(crate) links: Arc<PeerLinks>,
+    pub(crate) history: Arc<History>,
     pub(crate) connections: Arc<AgentConnections>,
     pub(crate) is_isolated: watch::Sender<bool>,
 }
@@ -44,10 +50,16 @@ impl IsolationMonitor {
     pub(crate) async fn run(self) {
         let (mut members, mut links) = (self.mesh.changes(), self.links.changes());
         let (mut config, mut agent_count) = (self.settings.changes(), self.connections.count());
+        let mut former_peers = self.history.changes.watch();
         let mut serves_agents = false;
         loop {
-            let had_agents = *agent_count.borrow_and_update() > 0;
-            serves_agents |= had_agents;
+            let count = *agent_count.borrow_and_update();
+            let signer = self.signer();
+            let of_signer = signer.map_or(0, |signer| self.connections.of(&signer).len());
+            serves_agents |= count > of_signer;
+            // So many connections may be the signer's, also if it connects later.
+            let few = of_signer.max(1);
+            let has_more = count > few;
             let (is_isolated, checks_again) = self.check(serves_agents).await;
             self.set(is_isolated);
             tokio::select! {
@@ -55,15 +67,25 @@ impl IsolationMonitor {
                 () = members.changed() => {}
                 () = links.changed() => {}
                 () = config.changed() => {}
-                _ = agent_count.changed(), if is_isolated || !had_agents => {}
-                () = self.connections.none(), if had_agents => {}
+                _ = agent_count.changed(), if is_isolated || !has_more => {}
+                () = self.connections.at_most(few), if has_more => {}
+                () = former_peers.changed(), if is_isolated => {}
                 () = tokio::time::sleep(CHECK_INTERVAL), if checks_again => {}
             }
         }
     }
 
+    fn signer(&self) -> Option<AgentName> {
+        self.settings
+            .config()
+            .renewal
+            .signer
+            .as_ref()
+            .map(AgentName::from)
+    }
+
     /// Returns whether the proxy is isolated, and whether that can change without an event. `serves_agents`: an agent
-    /// has connected since the start.
+    /// other than the signer has connected since the start.
     async fn check(&self, serves_agents: bool) -> (bool, bool) {
         let mut peers: Vec<_> = self.mesh.members().iter().map(|peer| peer.state).collect();
         peers.retain(|state| *state != MemberState::Left);
@@ -82,11 +104,15 @@ impl IsolationMonitor {
         {
             return (false, false);
         }
+        // Gossip forgets a peer after some minutes, but a partition can last longer.
+        let has_peers = !is_single || !self.history.peers().is_empty();
+        let ignored = self.signer().filter(|_| has_peers);
         let agents = self.connections.all();
         let links = links.iter().map(|link| (link.since, &*link.connection));
         let agents = agents
             .iter()
             .filter(|connection| !connection.is_replaced())
+            .filter(|connection| Some(&connection.agent) != ignored.as_ref())
             .map(|connection| (connection.since, &*connection.quic));
         let (since, connections): (Vec<_>, Vec<_>) = links.chain(agents).unzip();
         if connections.is_empty() {

@@ -29,7 +29,7 @@ pub(crate) struct History {
     /// The current access rules with the former entrances, as the peers receive them.
     pub(super) summary: Live<AccessSummary>,
     known: Mutex<ProxyHistory>,
-    pub(super) changes: Changes,
+    pub(crate) changes: Changes,
 }
 
 impl History {

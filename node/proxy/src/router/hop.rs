@@ -13,6 +13,7 @@ use mesh_proto::name::AgentName;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Dial;
 use tokio::time::Instant;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::record::record_end;
 use super::stream::Stream;
@@ -114,6 +115,22 @@ impl NextHop {
         self.connection().quiet_time() > QUIET_MAX
     }
 
+    /// Returns a token that keeps a leaving agent from closing the connection before it has answered a dial.
+    ///
+    /// If the agent was released after this hop was chosen, it may close the connection at any time. The `early` bytes
+    /// then wait for the answer, so that the dial can be repeated.
+    fn delay_release(&self, early: &mut EarlyBytes<'_>) -> Option<TaskTrackerToken> {
+        let Self::Agent(connection) = self else {
+            return None;
+        };
+        // Taken before the check, so that a release on another thread sees it.
+        let token = connection.unanswered_dials.token();
+        if connection.unanswered_dials.is_closed() {
+            early.defer(true);
+        }
+        Some(token)
+    }
+
     /// Tries this hop once. Gives up when it is silent, unless the target may have received bytes.
     pub(super) async fn open(
         &self,
@@ -149,6 +166,7 @@ impl NextHop {
                     .ok_or(DialFailure::ApplicationLimit)?
             }
         };
+        let _unanswered = self.delay_release(early);
         let opening = PendingDial::open(connection, until, &router.env.node_metrics, early);
         let mut pending = router.stream_waits.during(opening).await?;
         pending.set_protocol(

@@ -36,6 +36,7 @@ impl AgentServer {
         let connection = &registration.connection;
         let mut drain_begun = self.lifecycle.drain_begun.watch();
         let mut is_drain_sent = false;
+        let mut is_release_sent = false;
         let mut is_silent = false;
         let mut changes = self.mesh.changes();
         let mut config_changes = self.settings.changes();
@@ -67,15 +68,17 @@ impl AgentServer {
             }
             tokio::select! {
                 biased;
-                frame = control.reader.next::<AgentFrame>(&mut control.recv) => match self.receive(quic, connection, &mut control, frame) {
-                    Ok(None) => {}
-                    Ok(Some(answer)) => {
-                        if self.send(&mut control.send, &answer).await.is_err() {
-                            return write_failure(quic);
-                        }
+                frame = control.reader.next::<AgentFrame>(&mut control.recv) => {
+                    if let Err(reason) = self.receive(quic, connection, &mut control, frame) {
+                        return reason;
                     }
-                    Err(reason) => return reason,
-                },
+                }
+                () = connection.unanswered_dials.wait(), if !is_release_sent && connection.unanswered_dials.is_closed() => {
+                    is_release_sent = true;
+                    if self.send(&mut control.send, &ProxyFrame::Released(Released::default())).await.is_err() {
+                        return write_failure(quic);
+                    }
+                }
                 stream = quic.accept_bi() => match stream {
                     Ok((send, recv)) => {
                         connection.set_replaced(false);
@@ -141,14 +144,14 @@ impl AgentServer {
         }
     }
 
-    /// Applies a frame of the agent. Returns the answer, if it has one, or why the connection must end.
+    /// Applies a frame of the agent. Returns why the connection must end, if it must.
     fn receive(
         &self,
         quic: &Connection,
         connection: &AgentConnection,
         control: &mut ControlStream,
         frame: Result<AgentFrame, FrameError>,
-    ) -> Result<Option<ProxyFrame>, DisconnectReason> {
+    ) -> Result<(), DisconnectReason> {
         match frame {
             Ok(AgentFrame::Services(services)) => {
                 if let Some(end) = services.certificate_end() {
@@ -171,9 +174,7 @@ impl AgentServer {
                     connection.set_reported_quality(quality);
                 }
             }
-            Ok(AgentFrame::Leaving(leaving)) => {
-                return Ok(self.receive_leaving(connection, control, &leaving));
-            }
+            Ok(AgentFrame::Leaving(leaving)) => self.receive_leaving(connection, control, &leaving),
             Ok(AgentFrame::Hello(_)) => {
                 tracing::warn!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, "the agent sent a second hello");
                 return Err(DisconnectReason::ProtocolError);
@@ -193,16 +194,16 @@ impl AgentServer {
                 return Err(DisconnectReason::ProtocolError);
             }
         }
-        Ok(None)
+        Ok(())
     }
 
-    /// Withdraws the route. Returns `Released` if the agent accepts no more dials.
+    /// Withdraws the route.
     fn receive_leaving(
         &self,
         connection: &AgentConnection,
         control: &mut ControlStream,
         leaving: &Leaving,
-    ) -> Option<ProxyFrame> {
+    ) {
         // Reports omit a replaced connection, so that one in use must not count as such.
         let is_replaced = leaving.deadline_ms == u64::MAX && !leaving.accepts_dials();
         if is_replaced && !connection.is_leaving() {
@@ -211,11 +212,9 @@ impl AgentServer {
         } else if !connection.is_leaving() {
             tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, deadline_ms = leaving.deadline_ms, "agent leaves");
         }
-        let accepts_dials = leaving.accepts_dials();
-        connection.set_leaving(accepts_dials);
+        connection.set_leaving(leaving.accepts_dials());
         control.route = None;
         self.directory.changes.notify(&connection.agent);
-        (!accepts_dials).then(|| ProxyFrame::Released(Released::default()))
     }
 
     async fn send(&self, stream: &mut SendStream, frame: &ProxyFrame) -> Result<(), HelloError> {
