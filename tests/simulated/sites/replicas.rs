@@ -1,6 +1,6 @@
-//! Replicas of an application that freeze, have a slow URL, or are replaced.
+//! Replicas of an application that freeze, close each connection, have a slow URL, or are replaced.
 
-use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,12 +27,14 @@ const HTTP2: &str = "target_http2 = true";
 #[derive(Default)]
 struct Application {
     frozen: Vec<usize>,
+    /// These replicas close each connection without a response.
+    closing: Vec<usize>,
     /// The number of each request, and the replica that has received it.
     received: Vec<(String, usize)>,
     sent: usize,
 }
 
-/// A site and an `http` ingress. Each agent has a replica, which never answers `/slow`.
+/// A site and an `http` ingress. Each agent has a replica, which never answers `/slow`, and drops `/drop`.
 struct Replicas {
     fleet: Fleet,
     application: Arc<Mutex<Application>>,
@@ -131,10 +133,14 @@ async fn serve(listener: Box<dyn Listener>, replica: usize, application: Arc<Mut
         let number = uri.query().unwrap_or_default().to_owned();
         application.received.push((number, replica));
         let hangs = uri.path() == "/slow" || application.frozen.contains(&replica);
+        let drops = uri.path() == "/drop" || application.closing.contains(&replica);
         async move {
+            if drops {
+                return Err(io::Error::other("dropped"));
+            }
             let _ = request.into_body().collect().await;
             sleep(if hangs { 3600 * SECOND } else { SECOND / 2 }).await;
-            Ok::<_, Infallible>(Response::new(String::new()))
+            Ok(Response::new(String::new()))
         }
     });
     let mut connections = JoinSet::new();
@@ -237,6 +243,63 @@ fn a_visitor_gets_past_two_frozen_replicas() -> Result {
         for replicas in [vec![0, third], vec![third]] {
             assert_eq!(site.send(world, client, "GET /").await?, (200, replicas));
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn sticky_visitors_leave_a_replica_that_closes_connections() -> Result {
+    let name = "sticky_visitors_leave_a_replica_that_closes_connections";
+    run(name, async |world| {
+        let site = Replicas::start(world, 2, STICKY).await?;
+        let reader = site.visitor(world).await?;
+        let writer = site.visitor(world).await?;
+        site.application.lock().closing = vec![0];
+        // Idle connections expire.
+        world.run_for(120 * SECOND).await;
+        assert_eq!(site.send(world, reader, "GET /").await?, (200, vec![0, 1]));
+        assert_eq!(site.send(world, reader, "POST / x").await?, (200, vec![1]));
+        for text in ["POST / x", "DELETE /", "GET / x"] {
+            assert_eq!(site.send(world, writer, text).await?, (502, vec![0]));
+        }
+        site.application.lock().closing.clear();
+        for client in [writer, reader] {
+            assert_eq!(site.send(world, client, "GET /").await?, (200, vec![0]));
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_request_that_all_replicas_drop_moves_no_visitor() -> Result {
+    let name = "a_request_that_all_replicas_drop_moves_no_visitor";
+    run(name, async |world| {
+        let site = Replicas::start(world, 3, STICKY).await?;
+        let client = site.visitor(world).await?;
+        world.run_for(120 * SECOND).await;
+        for _ in 0..5 {
+            let (status, replicas) = site.send(world, client, "GET /drop").await?;
+            assert_eq!((status, replicas[0], replicas.len()), (502, 0, 2));
+        }
+        assert_eq!(site.send(world, client, "GET /").await?, (200, vec![0]));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_request_that_all_replicas_drop_pauses_only_the_first() -> Result {
+    let name = "a_request_that_all_replicas_drop_pauses_only_the_first";
+    run(name, async |world| {
+        let site = Replicas::start(world, 3, "").await?;
+        let client = site.fleet.client;
+        let (status, dropped) = site.send(world, client, "GET /drop").await?;
+        assert_eq!((status, dropped.len()), (502, 2));
+        let mut used = Vec::new();
+        for _ in 0..15 {
+            used.extend(site.send(world, client, "GET /").await?.1);
+        }
+        assert!(!used.contains(&dropped[0]), "{used:?}");
+        assert!(used.contains(&dropped[1]), "{used:?}");
         Ok(())
     })
 }

@@ -60,6 +60,8 @@ pub(crate) struct Attempts<'a> {
     has_healthy_main: bool,
     /// The agent that a sticky client has left during this request.
     left: Option<NodeName>,
+    /// The agent whose target has dropped this request, and when.
+    dropped_by: Option<(NodeName, Instant)>,
     /// The error of the last attempt, and whether another agent may be tried after it.
     failure: Option<(FailedDial, bool)>,
 }
@@ -101,6 +103,7 @@ impl Router {
             tried: Vec::new(),
             has_healthy_main: false,
             left: None,
+            dropped_by: None,
             failure: None,
         }
     }
@@ -337,8 +340,12 @@ impl Attempts<'_> {
 
     /// Like [`Self::succeeded`], for an HTTP response. A connection proves less, because a frozen target accepts those too.
     pub(crate) fn responded(&self, attempt: Attempt) -> Option<LoadGuard> {
-        if let Some(load) = attempt.load.as_ref().filter(|_| self.sticky.is_some()) {
-            self.router.stalls.responded(load.agent(), self.site());
+        if let (Some(client), Some(load)) = (self.sticky, &attempt.load) {
+            let stalls = &self.router.stalls;
+            stalls.responded(load.agent(), self.site());
+            if let Some((first, dropped_at)) = &self.dropped_by {
+                stalls.leave(client, first, self.site(), dropped_at.elapsed());
+            }
         }
         self.succeeded(attempt)
     }
@@ -377,8 +384,16 @@ impl Attempts<'_> {
     }
 
     /// Reports that the target has closed a new connection without a response. That pauses the agent, unless one
-    /// request that the target drops on purpose could move all clients.
+    /// request that the target drops on purpose could move all clients. [`Self::next`] then returns the agent for a
+    /// repetition, if there is one. A sticky client moves only if that agent [responds](Self::responded).
     pub(crate) fn dropped(&mut self, attempt: Attempt, error: FailedDial, is_sticky: bool) {
+        // A request that two targets drop shows no fault of the second.
+        if self.dropped_by.is_some() {
+            self.failure = Some((error, false));
+            return;
+        }
+        let agent = attempt.load.as_ref().map(|load| load.agent().clone());
+        self.dropped_by = agent.map(|agent| (agent, Instant::now()));
         if self.choice.standby.is_none() && !is_sticky {
             self.failed(attempt, error);
         } else {
@@ -402,8 +417,10 @@ impl Attempts<'_> {
             if let Some(first) = self.left.replace(load.agent().clone()) {
                 stalls.come_back(client, &first, site);
             }
+            // Responses from before a freeze can arrive early in the wait.
+            let has_left = stalls.leave(client, load.agent(), site, waited / 2);
             // Another target would not know the session, and might replace its cookie.
-            attempt.request.has_alternatives &= stalls.leave(client, load.agent(), site, waited);
+            attempt.request.has_alternatives &= has_left;
         }
         self.unanswered(attempt, error, is_sticky);
     }

@@ -1,7 +1,8 @@
 //! Lets sticky clients leave a target that has stopped responding.
 //!
 //! A timeout may be caused by one slow URL, and a client that moves loses its session. Each client therefore moves only
-//! after a timeout of its own, and only while the target responds to no other request for the site.
+//! after a timeout of its own, or after another target has answered a request that this one had dropped. It stays away only
+//! while the target responds to no other request for the site.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -42,17 +43,16 @@ impl Stalls {
         responses.insert((agent.clone(), site), Instant::now());
     }
 
-    /// Moves `client` off `agent` after it has `waited` in vain. Returns `false` instead if the target still responds.
+    /// Moves `client` off `agent`. Returns `false` instead if the target has responded within the `recent` time.
     pub(super) fn leave(
         &self,
         client: IpAddr,
         agent: &NodeName,
         site: ApplicationId,
-        waited: Duration,
+        recent: Duration,
     ) -> bool {
         let mut tables = self.0.lock();
-        // Responses from before a freeze can arrive early in the wait.
-        if tables.has_responded_within(waited / 2, agent, site) {
+        if tables.has_responded_within(recent, agent, site) {
             return false;
         }
         if tables.left.len() >= ENTRIES_MAX {

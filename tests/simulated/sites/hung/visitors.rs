@@ -1,8 +1,8 @@
 //! One address cannot take an ingress or a site.
 
 use certs::Kind;
-use mesh_harness::Result;
 use mesh_harness::sim::{World, run, settings};
+use mesh_harness::{Result, logs};
 use node::config::Settings;
 use node::net::Socket;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -143,15 +143,19 @@ fn an_address_loses_idle_connections_first_and_keeps_half() -> Result {
 
 #[test]
 fn the_queue_of_one_address_is_served_and_hides_no_visitor() -> Result {
+    let log = logs::capture();
     run(
         "the_queue_of_one_address_is_served_and_hides_no_visitor",
         async |world| {
+            let scenario = logs::of_scenario();
             let scene = eight_connections(world).await?;
             let _busy = crowd(&scene, world, BALANCER, 1, LEAK, 8).await?;
             let once = "GET / HTTP/1.1\r\nHost: unknown\r\nConnection: close\r\n\r\n";
             let mut queue = crowd(&scene, world, BALANCER, 1, once, 1100).await?;
             assert_eq!(status(&mut queue[0]).await, "waits");
             assert_eq!(status(&mut queue[1024]).await, "ended");
+            let warnings = log.lines_with(&[&scenario, "WARN", "the ingress is full"]);
+            assert_eq!(warnings.len(), 1, "{warnings:?}");
             assert_eq!(
                 scene
                     .ask(world, &from(BALANCER, "2::1", SITES.healthy))

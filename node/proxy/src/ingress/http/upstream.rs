@@ -93,8 +93,9 @@ enum DeliveryError {
     Http(hyper::Error),
     /// The same over HTTP/2.
     Http2(HttpError),
-    /// Like `Http`, but on a new connection, so the cause is not a timeout of idle connections.
-    NewConnection(hyper::Error),
+    /// Like `Http`, but on a new connection, so the cause is not a timeout of idle connections. Has a copy of a
+    /// repeatable request.
+    NewConnection(hyper::Error, Option<Box<Request<RequestBody>>>),
     Timeout(Duration),
 }
 
@@ -210,12 +211,14 @@ impl Upstream {
         let mut spare = may_repeat
             .then(|| repetition(&request, access).map(Box::new))
             .flatten();
-        let mut timed_out = None;
+        // Why the first target has not responded. It is set while the request is repeated, which happens once.
+        let mut unanswered: Option<Box<SendError>> = None;
         loop {
             // The error of a later dial would hide that a target has received the request.
-            let mut attempt = attempts
-                .next()
-                .map_err(|error| timed_out.map_or(SendError::Dial(error), SendError::Timeout))?;
+            let mut attempt = attempts.next().map_err(|error| {
+                let first = unanswered.take();
+                first.map_or(SendError::Dial(error), |first| *first)
+            })?;
             attempt.request.forbids_alias = backend.forbids_alias;
             access.set_target(&attempt.request.agent, &backend.target);
             let key = self.canonical(PoolKey {
@@ -251,13 +254,20 @@ impl Upstream {
                     attempts.failed(attempt, error);
                     request = *unsent;
                 }
-                Err(DeliveryError::NewConnection(error)) if !error.is_user() => {
+                Err(DeliveryError::NewConnection(error, copy)) if !error.is_user() => {
                     let lost = attempt.request.error(Reason::Lost, error.to_string());
                     let agent = lost.agent.clone();
                     attempts.dropped(attempt, lost, backend.sticky);
-                    return Err(SendError::Http(agent, error.into()));
+                    let error = SendError::Http(agent, error.into());
+                    match copy.filter(|copy| copy.method().is_safe() && unanswered.is_none()) {
+                        Some(copy) => request = *copy,
+                        None => return Err(error),
+                    }
+                    spare = None;
+                    unanswered = Some(Box::new(error));
+                    timeout.set(response_timeout(route, access));
                 }
-                Err(DeliveryError::Http(error) | DeliveryError::NewConnection(error)) => {
+                Err(DeliveryError::Http(error) | DeliveryError::NewConnection(error, _)) => {
                     return Err(SendError::Http(attempt.request.agent, error.into()));
                 }
                 Err(DeliveryError::Http2(error)) => {
@@ -268,7 +278,7 @@ impl Upstream {
                     let late = attempt.request.error(Reason::Timeout, error.to_string());
                     attempts.timed_out(attempt, late, waited, backend.sticky);
                     request = *spare.take().ok_or(error)?;
-                    timed_out = Some(waited);
+                    unanswered = Some(Box::new(SendError::Timeout(waited)));
                     timeout.set(response_timeout(route, access));
                 }
             }

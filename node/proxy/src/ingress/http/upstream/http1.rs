@@ -214,7 +214,7 @@ impl Upstream {
             request = tokio::select! {
                 biased;
                 sent = self.send_over(connection, request, is_reserved, delivery) => {
-                    return sent.map_err(|failed| DeliveryError::NewConnection(failed.into_error()));
+                    return sent.map_err(|failed| DeliveryError::NewConnection(failed.into_error(), repeated.map(Box::new)));
                 }
                 again = self.rerouted(delivery, &route, &mut repeated) => again?,
             };
