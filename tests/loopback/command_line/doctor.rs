@@ -1,6 +1,7 @@
 //! `mesh doctor`: problems of a host, and their remedies.
 
 use anyhow::{Context as _, ensure};
+use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::binary;
 use mesh_harness::command_line::{agent_config, exits, proxy_config};
@@ -234,6 +235,38 @@ async fn ports_in_use_by_other_programs_are_found() -> Result {
                 && taken.found.contains(&process),
             "{taken:?}"
         );
+    }
+    Ok(())
+}
+
+#[test]
+fn an_ipv6_address_needs_listeners_with_ipv6() -> Result {
+    let fleet = Fleet::new(1, 1)?;
+    let [quic, port] = [free_port()?.port(), free_port()?.port()];
+    for (advertise, host, expected) in [
+        ("[2001:db8::1]", "0.0.0.0", 2),
+        ("[2001:db8::1]", "[::]", 0),
+        ("192.0.2.1", "0.0.0.0", 0),
+    ] {
+        let config = fleet
+            .node(Kind::Proxy, &fleet.proxies[0].name)
+            .table(
+                "quic",
+                &format!("listen = '{host}:{quic}'\nadvertise = '{advertise}:{quic}'"),
+            )
+            .text(&format!(
+                "[[ingress]]\nkind = 'tcp'\nlisten = '{host}:{port}'\nopen = true"
+            ))
+            .text("agent = 'a1'\ntarget = 'service:db'")
+            .config();
+        let examination = examine(&fleet, &config, true)?;
+        let findings = of(&examination, "ipv6");
+        assert_eq!(findings.len(), expected, "{examination:?}");
+        for (finding, port) in findings.iter().zip([quic, port]) {
+            let remedy = finding.remedy.as_deref().unwrap_or_default();
+            assert_eq!(finding.state, Health::Warning);
+            assert!(remedy.contains(&format!("[::]:{port}")), "{finding:?}");
+        }
     }
     Ok(())
 }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `access.rs` | the access lists of the key and the config, on Windows |
 //! | `host.rs` | UDP buffers, open files, certificates, and the services of an agent |
+//! | `ipv6.rs` | names and addresses with IPv6, for listeners without it |
 //! | `names.rs` | resolution of the names in the config |
 //! | `ports.rs` | the TCP ports in the config |
 //! | `path.rs` | the path to one address: handshake, clock, packet size, load balancer |
@@ -17,6 +18,7 @@
 mod access;
 mod dial;
 mod host;
+mod ipv6;
 mod names;
 mod path;
 mod ports;
@@ -35,7 +37,8 @@ pub(crate) use self::access::check_access;
 use self::dial::Prober;
 pub use self::host::OpenFiles;
 pub(crate) use self::host::connect;
-pub(crate) use self::names::check_public_name;
+pub(crate) use self::ipv6::{IPV6_CHECK, check_ipv6};
+pub(crate) use self::names::{ANY_LABEL, check_public_name};
 pub(crate) use self::processes::connected_processes;
 
 /// Maximum number of concurrent checks of addresses.
@@ -55,8 +58,8 @@ pub struct Examination {
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Finding {
-    /// `config`, `certificate`, `access`, `files`, `buffers`, `name`, `service`, `listen`, `port`, `proxy`, `clock`, `packets`,
-    /// `transport` or `balancer`.
+    /// `config`, `certificate`, `access`, `files`, `buffers`, `name`, `ipv6`, `service`, `listen`, `port`, `proxy`, `clock`,
+    /// `packets`, `transport` or `balancer`.
     pub check: String,
     /// How serious the finding is.
     pub state: Health,
@@ -184,6 +187,9 @@ pub async fn examine(
             findings.push(host::cores());
         }
         findings.extend(names::check(node, &spec.transport).await);
+        if let RoleBase::Proxy(proxy) = node {
+            findings.extend(check_ipv6(spec, proxy, &[]).await);
+        }
         findings.extend(check_paths(spec).await);
         if let RoleBase::Agent(agent) = node {
             findings.extend(host::services(agent).await);

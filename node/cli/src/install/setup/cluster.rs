@@ -15,7 +15,9 @@ use super::host::{Host, Ownership};
 use super::issuer::Issuer;
 use super::main_config::{SharingRole, only_at_source};
 use super::plan::{Content, Plan, PlannedPort, installed_credentials, read_if_present};
-use super::templates::{ACCESS_FILE, FIRST_PROXY, ProxyTemplate, host_of, public_address, quoted};
+use super::templates::{
+    ACCESS_FILE, FIRST_PROXY, ProxyTemplate, host_of, ipv4_principal, public_address, quoted,
+};
 use super::verify::Check;
 use super::{HostArgs, ListenerArgs, load, set_up_node, sources};
 use crate::terminal::error::{CliError, failed, usage};
@@ -359,15 +361,18 @@ fn add_binding(plan: &mut Plan, host: &Host, args: &ClusterArgs) -> Result<Strin
 
 fn add_ingresses(plan: &mut Plan, host: &Host, ip: IpAddr, tls: &str) {
     let [https, http] = [443, 80].map(|port| SocketAddr::new(ip, port));
+    let path = host.shared_dir().join("ingress.toml");
+    let mut who = vec![format!("ingress:{https}")];
+    who.extend(ipv4_principal(&path, &who[0]));
+    let who = toml::Value::from(who);
     let text = format!(
         "[[ingress]]\nkind = \"sites\"\nlisten = \"{https}\"\n\
          tls = {{ {tls} }}\n\
          open = true  # visitors need no login\n\n\
          [[ingress]]\nkind = \"sites\"\nlisten = \"{http}\"\nredirect = true\n\n\
          [[grant]]  # visitors may reach the sites\n\
-         who = [\"ingress:{https}\"]\nmay = [\"dial\"]\n"
+         who = {who}\nmay = [\"dial\"]\n"
     );
-    let path = host.shared_dir().join("ingress.toml");
     for address in [https, http] {
         plan.ports.push(PlannedPort {
             protocol: IpProtocol::Tcp,

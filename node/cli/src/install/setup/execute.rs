@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use mesh_core::config::{AdminListen, ConfigFiles, Warning};
+use mesh_core::config::{AdminListen, ConfigFiles, ProxySpec, Warning};
 use tokio::time::{Instant, sleep};
 
 use super::copies::Copies;
@@ -14,7 +14,7 @@ use super::node::proxy_spec;
 use super::plan::{Changes, Doctor, Plan, PlannedPort};
 use super::stand_ins::{StandIns, load_valid_part};
 use super::templates::host_of;
-use super::verify::{self, Running};
+use super::verify::{self, Check, Running};
 use super::{HostArgs, agent, exposure, load, sources};
 use crate::client::admin::AdminClient;
 use crate::operate::checks::{self, Examination, Finding, Health};
@@ -100,6 +100,9 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     }
     // The checks also explain why a unit did not start.
     let mut findings = examine_host(&plan, &changes)?;
+    if let Some(spec) = &proxy {
+        check_ipv6(&plan, spec, &mut findings)?;
+    }
     findings.append(&mut plan.warnings);
     findings.extend(node.as_ref().and_then(|it| it.as_ref().err()).cloned());
     let node = node.and_then(Result::ok);
@@ -229,6 +232,17 @@ fn check_own_address(plan: &Plan, changes: &Changes, dry_run: bool) -> Result<()
             finding.found
         ))),
     }
+}
+
+/// Checks the new ports and the names of the plan, which the checks of `mesh doctor` may not have covered.
+fn check_ipv6(plan: &Plan, spec: &ProxySpec, findings: &mut Vec<Finding>) -> Result<(), CliError> {
+    let names: Vec<&str> = plan.checks.iter().filter_map(Check::name).collect();
+    if !names.is_empty() || (plan.doctor == Doctor::Skipped && !plan.ports.is_empty()) {
+        findings.retain(|finding| finding.check != checks::IPV6_CHECK);
+        let checked = checks::check_ipv6(spec, &spec.base, &names);
+        findings.extend(block_on(async { Ok(checked.await) })?);
+    }
+    Ok(())
 }
 
 fn examine_host(plan: &Plan, changes: &Changes) -> Result<Vec<Finding>, CliError> {

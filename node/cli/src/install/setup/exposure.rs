@@ -15,8 +15,8 @@ use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::{IpProtocol, Target};
 
-use super::site::{ANY_LABEL, PLACEHOLDER};
-use crate::operate::checks::Finding;
+use super::site::PLACEHOLDER;
+use crate::operate::checks::{ANY_LABEL, Finding};
 
 /// The most protected sites and ports that one run warns about.
 const WARNINGS_MAX: usize = 32;

@@ -17,11 +17,11 @@ use toml_edit::DocumentMut;
 use super::host::Host;
 use super::main_config::{SharingRole, only_at_source};
 use super::plan::{Doctor, Plan, read, read_if_present};
-use super::site::{ANY_LABEL, PLACEHOLDER};
+use super::site::PLACEHOLDER;
 use super::stand_ins::StandIns;
 use super::templates::quoted;
 use super::{HostArgs, checksum, sources, temporary};
-use crate::operate::checks::Finding;
+use crate::operate::checks::{ANY_LABEL, Finding};
 use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
 

@@ -12,7 +12,9 @@ use super::execute::execute;
 use super::host::Host;
 use super::node::{ChangeArgs, Proxy, grant, stage};
 use super::plan::{Content, Plan, PlannedPort};
-use super::templates::{UNPRIVILEGED_PORT_MIN, add_low_ports, add_unit, host_of, quoted};
+use super::templates::{
+    UNPRIVILEGED_PORT_MIN, add_low_ports, add_unit, host_of, ipv4_principal, quoted,
+};
 use super::verify::Check;
 use crate::operate::checks::Finding;
 use crate::terminal::error::{CliError, usage};
@@ -99,6 +101,9 @@ pub(super) fn run(args: &PortArgs) -> Result<(), CliError> {
     );
     if proxy.needs_grant("ingress") {
         text += &format!("\n{}", grant(&principal, &[agent], &[&target]));
+        if let Some(former) = ipv4_principal(&proxy.file, &principal) {
+            text += &format!("\n{}", grant(&former, &[agent], &[&target]));
+        }
     }
     stage(&mut plan, &proxy.file, &text)?;
     if !proxy.file.exists() {

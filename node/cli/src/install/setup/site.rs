@@ -18,14 +18,11 @@ use super::password::Passwords;
 use super::plan::{Content, Doctor, Plan, read_if_present};
 use super::templates::{FIRST_PROXY, quoted};
 use super::verify::Check;
-use crate::operate::checks::Finding;
+use crate::operate::checks::{ANY_LABEL, Finding};
 use crate::terminal::error::{CliError, usage};
 
 /// In the agent or the target of a site: the label that its `*.` covers.
 pub(super) const PLACEHOLDER: &str = "{}";
-
-/// The label with which a wildcard is checked.
-pub(super) const ANY_LABEL: &str = "any-name";
 
 #[derive(Debug, Args)]
 #[command(mut_arg("name", |name| {

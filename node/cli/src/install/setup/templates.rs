@@ -1,6 +1,7 @@
 //! The files that all nodes, or all proxies, have in common.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
 
 use mesh_proto::name::NodeName;
 use mesh_proto::target::IpProtocol;
@@ -53,6 +54,15 @@ pub(super) fn public_address(text: &str, ipv6: bool) -> Result<(String, SocketAd
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
     };
     Ok((address, listen))
+}
+
+/// Returns the principal that `ingress` had before IPv6 was added to it, if the file at `path` has a grant for that.
+///
+/// That grant must stay. A reload applies the new grants at once, but each proxy keeps its listener until it restarts.
+pub(super) fn ipv4_principal(path: &Path, ingress: &str) -> Option<String> {
+    let former = ingress.replace("[::]", "0.0.0.0");
+    let is_granted = read(path).is_ok_and(|text| text.contains(&quoted(&former)));
+    (former != ingress && is_granted).then_some(former)
 }
 
 /// Returns the addresses of `--proxy`, or else those `known` from the files of this host. There is at least one.

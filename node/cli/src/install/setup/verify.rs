@@ -58,6 +58,15 @@ pub(super) enum Check {
 }
 
 impl Check {
+    /// Returns the host name that it resolves.
+    pub(super) fn name(&self) -> Option<&str> {
+        if let Self::Name(host) = self {
+            Some(host)
+        } else {
+            None
+        }
+    }
+
     pub(super) fn dial(agent: &str, target: Option<&str>, principal: Option<String>) -> Self {
         Self::Dial(ExplainRequest {
             agent: agent.to_owned(),

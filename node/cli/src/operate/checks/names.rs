@@ -15,24 +15,32 @@ use mesh_proto::tunnel::DialAddress;
 use super::{CONCURRENCY, Finding, Health, NETWORK};
 
 /// How long to wait for the resolver.
-const DEADLINE: Duration = Duration::from_secs(5);
+pub(super) const DEADLINE: Duration = Duration::from_secs(5);
+
+/// The label with which a wildcard is checked.
+pub(crate) const ANY_LABEL: &str = "any-name";
 
 /// Resolves each name once, even if several keys have it.
 pub(super) async fn check(node: &RoleBase, transport: &TransportSettings) -> Vec<Finding> {
     stream::iter(names(node))
-        .map(|(address, key)| async move {
-let finding = check_name(&address, key).await;
-match http_proxy(transport, &address, key) {
-Some(proxy) if finding.state == Health::Error => {
-let found = format!("{address} ({key}) is left to the HTTP proxy {}, because this host cannot resolve it", proxy.address());
-Finding::ok("name", found)
-}
-Some(_) | None => finding,
-}
-})
+        .map(|(address, key)| check_configured(transport, address, key))
         .buffered(CONCURRENCY)
         .collect()
         .await
+}
+
+async fn check_configured(transport: &TransportSettings, address: String, key: &str) -> Finding {
+    let finding = check_name(&address, key).await;
+    match http_proxy(transport, &address, key) {
+        Some(proxy) if finding.state == Health::Error => {
+            let proxy = proxy.address();
+            let found = format!(
+                "{address} ({key}) is left to the HTTP proxy {proxy}, because this host cannot resolve it"
+            );
+            Finding::ok("name", found)
+        }
+        Some(_) | None => finding,
+    }
 }
 
 /// Returns the HTTP proxy through which the node can dial the address at `key`.
@@ -50,7 +58,7 @@ fn http_proxy<'a>(
 }
 
 async fn check_name(address: &str, key: &str) -> Finding {
-    match resolve(address).await {
+    match resolve_to_text(address).await {
         Ok(found) => Finding::ok("name", format!("{address} ({key}) resolves to {found}")),
         Err(why) => failed(address, key, &why),
     }
@@ -58,7 +66,7 @@ async fn check_name(address: &str, key: &str) -> Finding {
 
 /// Checks a name at which others will look for this host.
 pub(crate) async fn check_public_name(host: &str) -> Finding {
-    match resolve(&format!("{host}:443")).await {
+    match resolve_to_text(&format!("{host}:443")).await {
         Ok(found) => Finding::ok("name", format!("{host} resolves to {found}")),
         Err(why) => Finding::warning(
             "name",
@@ -68,11 +76,15 @@ pub(crate) async fn check_public_name(host: &str) -> Finding {
     }
 }
 
-/// Returns the IP addresses of `host:port` as a text.
-async fn resolve(address: &str) -> Result<String, String> {
+pub(super) async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
     let resolved = tokio::time::timeout(DEADLINE, resolve_address(&NETWORK, address)).await;
     let resolved = resolved.map_err(|_| format!("no answer within {DEADLINE:?}"))?;
-    let addresses = resolved.map_err(|error| error.to_string())?;
+    resolved.map_err(|error| error.to_string())
+}
+
+/// Returns the IP addresses of `host:port` as a text.
+async fn resolve_to_text(address: &str) -> Result<String, String> {
+    let addresses = resolve(address).await?;
     Ok(Vec::from_iter(addresses.iter().map(|it| it.ip().to_string())).join(", "))
 }
 

@@ -271,7 +271,15 @@ pub(super) async fn check_self(prober: &Prober, proxy: &ProxyBase) -> OwnProxy {
         });
     }
     let own = &proxy.common.name;
-    let answer = proxy_name_at(prober, &local.into(), PacketTransport::Udp).await;
+    let mut answer = proxy_name_at(prober, &local.into(), PacketTransport::Udp).await;
+    // A proxy that has not restarted since its config got IPv6 still listens on IPv4 alone.
+    if answer.is_err() && quic.listen.ip() == std::net::Ipv6Addr::UNSPECIFIED {
+        let ipv4 = SocketAddr::from(([127, 0, 0, 1], local.port()));
+        if let Ok(name) = proxy_name_at(prober, &ipv4.into(), PacketTransport::Udp).await {
+            local = ipv4;
+            answer = Ok(name);
+        }
+    }
     let is_running = match &answer {
         Ok(name) => name == own,
         Err(error) => error.state == Health::Warning,
