@@ -129,6 +129,10 @@ async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
         serial
     );
     drop((signer, agents));
+    fs::write(cluster.path("image.join"), "\r\n")?;
+    for agent in &mut start_all()? {
+        agent.wait_for_log(CONNECTED)?;
+    }
     fs::remove_file(cluster.path("image.join"))?;
     let mut agents = start_all()?;
     for agent in &mut agents {

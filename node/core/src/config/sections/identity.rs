@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use certs::Kind;
+use certs::{Kind, PEM_BYTES_MAX};
 
 use super::agent::AgentSection;
 use super::kubernetes::KubernetesSection;
@@ -29,11 +29,10 @@ pub(super) fn load(
         return (RootSection::role().read(check, ""), loaded);
     }
     let configured = RootSection::join().read(check, "").flatten();
-    let has_file = configured.as_ref().map_or_else(
-        || check.is_set("tls.cert"),
-        |path| check.files.staged_text(path).is_some() || !saved::is_absent(path),
-    );
-    let state_dir = renewal.state_dir.as_deref().filter(|_| !has_file);
+    let state_dir = renewal.state_dir.as_deref().filter(|_| match &configured {
+        Some(path) => is_removed(check, path),
+        None => !check.is_set("tls.cert"),
+    });
     let enrolled = state_dir.and_then(|directory| saved::enrolled_file(check, directory));
     let is_saved = enrolled.is_some();
     if let Some(absent) = configured.as_ref().filter(|_| is_saved) {
@@ -53,6 +52,15 @@ pub(super) fn load(
         role,
         loaded.and_then(|loaded| apply_state(check, loaded, renewal)),
     )
+}
+
+/// Whether a join file is absent or blank. Tools that cannot delete a file, such as a mounted one, empty it instead.
+fn is_removed(check: &Checker<'_>, path: &Path) -> bool {
+    if check.files.staged_text(path).is_none() && saved::is_absent(path) {
+        return true;
+    }
+    let text = check.files.read_text(path, PEM_BYTES_MAX);
+    text.is_ok_and(|text| text.trim().is_empty())
 }
 
 /// Without a file to replace, only a state directory can keep renewals.
