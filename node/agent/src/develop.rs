@@ -71,6 +71,7 @@ impl DevelopContext {
                 pool.config.clone(),
                 pool.network.clone(),
                 pool.clock.clone(),
+                pool.random.clone(),
             )),
             intercepts: Intercepts::new(pool.clock.clone(), pool.metrics.clone()),
             copies: Copies::new(pool.cut.clone(), COPIES_BYTES_MAX),

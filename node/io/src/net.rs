@@ -102,6 +102,15 @@ pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug {
         }
     }
 
+    /// Makes an idle connection fail within 30 s after its peer has vanished, and not only after minutes. Without a
+    /// wrapped socket, the default does nothing.
+    #[doc(hidden)]
+    fn shorten_keepalive(&self) {
+        if let Some(socket) = self.wrapped() {
+            socket.shorten_keepalive();
+        }
+    }
+
     /// Moves the socket to the caller's runtime.
     ///
     /// # Errors

@@ -67,3 +67,18 @@ def execute(handler, pod, query):
                         process.stdin.write(message[1:])
                         process.stdin.flush()
                         message = b""
+
+
+def echo(handler):
+    """Answers a request for `portforward` as a pod with an echo service would."""
+    client, websocket = handler.connection, WSConnection(ConnectionType.SERVER)
+    websocket.initiate_upgrade_connection([(name.encode(), value.encode()) for name, value in handler.headers.items()], "/")
+    client.sendall(websocket.send(events.AcceptConnection(subprotocol="v4.channel.k8s.io")))
+    # The streams of the data and of the errors each begin with the port.
+    for stream in b"\x00", b"\x01":
+        client.sendall(websocket.send(events.BytesMessage(stream + b"\x20\x19")))
+    while received := client.recv(1 << 16):
+        websocket.receive_data(received)
+        for event in websocket.events():
+            if isinstance(event, events.BytesMessage):
+                client.sendall(websocket.send(events.BytesMessage(event.data)))

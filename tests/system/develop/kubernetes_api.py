@@ -59,6 +59,8 @@ class Handler(BaseHTTPRequestHandler):
             return kubelet.patch(self, pod)
         if subresource == "exec":
             return kubelet.execute(self, pod, parse_qs(self.path.partition("?")[2]))
+        if subresource == "portforward":
+            return kubelet.echo(self)
         found = json.loads(Path("objects.json").read_text()).get(path)
         if found is None:
             return self.send_error(404)

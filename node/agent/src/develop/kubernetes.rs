@@ -34,7 +34,9 @@ use mesh_io::live::Live;
 use mesh_io::net::Network;
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::sorted::SortedMap;
+use mesh_quic::random::Random;
 use parking_lot::Mutex;
+use rand::Rng as _;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -70,11 +72,10 @@ pub(crate) struct KubernetesState {
     executor: TrackedExecutor,
     stopped: CancellationToken,
     clock: WallClock,
+    random: Random,
     pub(crate) services: Live<Vec<DiscoveredService>>,
     /// The namespaces whose first attempt to list the Services has ended. An entry stays `Ok` after the first success.
     listed: Live<SortedMap<NodeName, Result<(), String>>>,
-    /// The time before which the API server wants no request.
-    paused_until: Mutex<Option<Instant>>,
     workloads: Mutex<WorkloadCache>,
     owners: owners::OwnerCache,
     pods: pod_cache::PodCache,
@@ -92,6 +93,8 @@ struct SharedRead {
     previous: Option<ReadContents>,
     /// With the time at which the attempt ended.
     result: OnceCell<(Instant, Result<ReadContents, String>)>,
+    /// Set if the server has postponed the attempt. Open sessions do not repeat it before this time.
+    retry_at: OnceCell<Instant>,
 }
 
 #[derive(Clone)]
@@ -216,6 +219,7 @@ impl KubernetesState {
         config: Arc<Live<AgentSpec>>,
         network: Arc<dyn Network>,
         clock: WallClock,
+        random: Random,
     ) -> Self {
         let stopped = CancellationToken::new();
         let executor = TrackedExecutor::new(stopped.clone());
@@ -231,9 +235,9 @@ impl KubernetesState {
             executor,
             stopped,
             clock,
+            random,
             services: Live::new(Vec::new()),
             listed: Live::new(SortedMap::new()),
-            paused_until: Mutex::default(),
             workloads: Mutex::default(),
             owners: owners::OwnerCache::default(),
             pods: pod_cache::PodCache::default(),
@@ -244,6 +248,11 @@ impl KubernetesState {
 
     fn config(&self) -> Arc<AgentSpec> {
         self.config.now()
+    }
+
+    /// Lengthens a wait by up to a quarter, so that the watches that a server has ended together do not return together.
+    fn with_jitter(&self, wait: Duration) -> Duration {
+        wait.mul_f64(self.random.generator().random_range(1.0..1.25))
     }
 
     /// Returns the services of all namespaces for a workload in `namespace`, once that one has been listed.
@@ -290,16 +299,17 @@ impl KubernetesState {
         }
         let read = || async {
             let read = timeout_at(deadline, Box::pin(pod::read(client, selection, reused))).await;
+            if let Ok(Err(KubernetesError::Postponed(wait))) = &read {
+                let _ = shared.retry_at.set(Instant::now() + *wait);
+            }
             let result = match (
                 read.unwrap_or_else(|elapsed| Err(elapsed.into())),
                 &shared.previous,
             ) {
-                (Err(error @ KubernetesError::Unavailable(_)), Some(previous)) => {
-                    Ok(ReadContents {
-                        failure: Some(error.to_string()),
-                        ..previous.clone()
-                    })
-                }
+                (Err(error), Some(previous)) if error.is_outage() => Ok(ReadContents {
+                    failure: Some(error.to_string()),
+                    ..previous.clone()
+                }),
                 (read, _) => read.map(|pod| ReadContents {
                     pod: Arc::new(pod),
                     read_at: self.clock.unix_time(),
@@ -330,13 +340,13 @@ impl KubernetesState {
         }
         let shared = cache.entry(key).or_default();
         let last = shared.result.get();
-        if afresh
-            || last
-                .is_some_and(|(ended, result)| result.is_err() || ended.elapsed() >= CACHE_AGE_MAX)
-        {
+        let is_outdated =
+            last.is_some_and(|(ended, result)| result.is_err() || ended.elapsed() >= CACHE_AGE_MAX);
+        let is_postponed = shared.retry_at.get().is_some_and(|at| Instant::now() < *at);
+        if afresh || (is_outdated && !is_postponed) {
             *shared = Arc::new(SharedRead {
                 previous: last.map_or_else(|| shared.previous.clone(), |(_, it)| it.clone().ok()),
-                result: OnceCell::new(),
+                ..SharedRead::default()
             });
         }
         shared.clone()

@@ -63,6 +63,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the agent waits for a session to close its end of an unused reverse connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long the last bytes of a failed connection to a pod may take to reach the proxy.
+const TRUNCATE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The interval at which the sources of a workload are read while a session follows it.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -145,9 +148,9 @@ async fn serve_request(
         Ok(Some(Upgrade::Port(port))) => {
             drop(permit);
             if beside(&mut forwarding, Box::pin(port.serve(&mut socket))).await {
-                close(socket, forwarding, REQUEST_TIMEOUT).await;
+                return close(socket, forwarding, REQUEST_TIMEOUT).await;
             }
-            return;
+            return truncate(socket, forwarding).await;
         }
         Ok(None) => return close(socket, forwarding, REQUEST_TIMEOUT).await,
         Err(error) => {
@@ -179,6 +182,16 @@ async fn close(mut socket: Box<dyn Socket>, forwarding: impl Future, limit: Dura
         let _ = tokio::io::copy(&mut socket, &mut tokio::io::sink()).await;
     };
     let _ = timeout(limit, futures_util::future::join(finish, forwarding)).await;
+}
+
+/// Ends the stream in order, but without the end of its TLS. The session reads all data, and then resets its client.
+///
+/// A reset of the stream would arrive late if the client has closed its direction: the proxy could then not learn that
+/// the session has read the data, and would wait for that.
+async fn truncate(socket: Box<dyn Socket>, forwarding: impl Future) {
+    socket.set_reset_on_close(false);
+    drop(socket);
+    let _ = timeout(TRUNCATE_TIMEOUT, forwarding).await;
 }
 
 /// When a stream must close as soon as it is idle.

@@ -19,6 +19,12 @@ const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// Interval between these probes.
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
+/// The keepalive of [`Socket::shorten_keepalive`].
+const SHORT_KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(15))
+    .with_interval(Duration::from_secs(5))
+    .with_retries(3);
+
 /// Length of the queue of connections that are not accepted yet.
 const TCP_BACKLOG: i32 = 1024;
 
@@ -223,6 +229,12 @@ impl Socket for SystemSocket {
         if let Self::Tcp(tcp) = self {
             // The kernel would queue megabytes, and accept more only after a third of them was sent.
             tcp.stream.limit_unsent_bytes(128 << 10);
+        }
+    }
+
+    fn shorten_keepalive(&self) {
+        if let Self::Tcp(tcp) = self {
+            let _ = tcp.stream.socket().set_tcp_keepalive(&SHORT_KEEPALIVE);
         }
     }
 

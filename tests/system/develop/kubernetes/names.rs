@@ -132,7 +132,7 @@ fn a_role_without_endpoint_slices_is_reported_once() -> Result {
 }
 
 #[test]
-fn the_agent_obeys_retry_after() -> Result {
+fn each_request_obeys_its_own_retry_after() -> Result {
     let (mut office, _server) = start()?;
     let (laptop, remote) = (&office.laptop, &office.remote);
     remote.sh(ROOT, "echo deployments/web 3 >/shared/postponed")?;
@@ -141,21 +141,26 @@ fn the_agent_obeys_retry_after() -> Result {
         ROOT,
         "test ! -e /shared/postponed; echo deployments/partial 3600 >/shared/postponed",
     )?;
-    for _ in 0..2 {
-        laptop.exits(
-            DEV,
-            "mesh session env a1/partial",
-            1,
-            "limits the agent's requests",
-        )?;
-    }
+    let script = "mesh session env a1/partial";
+    laptop.exits(DEV, script, 1, "limits the agent's requests")?;
     assert_eq!(
         remote.sh(ROOT, "grep -c deployments/partial /shared/requests")?,
         "1"
     );
+    // Other requests do not wait.
+    laptop.sh(
+        DEV,
+        "mesh session env a1/web >out 2>&1; grep north-1 out && ! grep outdated out",
+    )?;
 
-    let event = json!({"type": "ERROR", "object": {"status": "Failure", "code": 500}});
-    remote.sh(ROOT, &format!("echo '{event}' >>/shared/events"))?;
+    // Each watch that resumes gets this event again.
+    let event = json!({"type": "ERROR", "object": {"code": 429}});
+    let script = format!(
+        r#"cd /shared; : >requests; echo '{event}' >>events
+        eventually "test \$(grep -c 'watch services' requests) -ge 2"; ! grep 'list services' requests"#
+    );
+    remote.sh(ROOT, &script)?;
+    remote.sh(ROOT, "sed -i s/429/500/ /shared/events")?;
     office
         .agent
         .wait_for_log("ended the watch with the status 500")

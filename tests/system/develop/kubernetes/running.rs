@@ -60,6 +60,52 @@ fn watches_resume_without_a_list() -> Result {
 }
 
 #[test]
+fn a_watch_resumes_after_its_server_has_vanished() -> Result {
+    let (mut office, _server) = start()?;
+    let script = "mesh session env a1/web | grep east";
+    office.laptop.sh(DEV, script)?;
+    // Drops the packets of the open connections, and none of later ones.
+    let vanish = r#"cd /shared; eventually "grep 'watch pods' requests"; : >requests
+        ports=$(ss -Htn state established dport = :6443 | awk '{ sub(/.*:/, "", $3); print $3 }' | paste -sd,)
+        nft "add table ip lost; add chain ip lost in { type filter hook input priority 0; }"
+        nft "add rule ip lost in tcp sport { $ports } drop; add rule ip lost in tcp dport { $ports } drop""#;
+    office.remote.sh(ROOT, vanish)?;
+    // The fake server never ends a watch by itself, and the agent's own time limit is minutes away.
+    office
+        .agent
+        .wait_for_log("watching Kubernetes pods again")?;
+    office.laptop.sh(DEV, script)?;
+    let requests = office.remote.sh(ROOT, "cat /shared/requests")?;
+    assert!(!requests.contains("list pods"), "{requests}");
+    Ok(())
+}
+
+/// The protocol of the API server cannot pass a half-close on, so a silence after one resets the client.
+#[test]
+fn a_sidecar_answers_after_a_half_close() -> Result {
+    let (mut office, _server) = start()?;
+    office.reconfigure("secrets_for", "pod_ports = [6432]\nsecrets_for")?;
+    let path = office.shared.dir().join("role.json");
+    let mut role: Value = serde_json::from_slice(&fs::read(&path)?)?;
+    let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]});
+    role["rules"].as_array_mut().unwrap().push(rule);
+    fs::write(path, role.to_string())?;
+    let client = "import socket
+client = socket.create_connection(('127.0.0.1', 6432))
+client.sendall(b'ping')
+client.shutdown(socket.SHUT_WR)
+print(client.recv(9))
+try:
+    print(client.recv(9))
+except ConnectionResetError:
+    print('reset')";
+    fs::write(office.shared.dir().join("client.py"), client)?;
+    let script = "mesh session exec a1/web -- /usr/bin/python3 /shared/client.py";
+    assert_eq!(office.laptop.sh(DEV, script)?, "b'ping'\nreset");
+    Ok(())
+}
+
+#[test]
 fn a_new_session_has_the_current_pod_without_the_right_to_watch() -> Result {
     let (mut office, _server) = start()?;
     office

@@ -17,7 +17,7 @@ use mesh_proto::name::NodeName;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::KubernetesState;
 use crate::develop::remedy::Installer;
@@ -34,7 +34,7 @@ pub(super) const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// The longest `Retry-After` that is obeyed.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// The longest rest of a pause for which a request waits. During a longer one it fails without being sent.
+/// The longest time for which a request waits in all. If the server postpones it further, it fails at once.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The most attempts of a request that the server postpones.
@@ -63,15 +63,27 @@ pub(super) enum KubernetesError {
     /// RBAC or an admission policy forbids a request for a pod's containers, with this message.
     #[error("the API server refuses: {0}")]
     Rejected(String),
+    /// The server wants this request again only after this time.
+    #[error("the API server is overloaded, or limits the agent's requests: try again later")]
+    Postponed(Duration),
     /// Another attempt may succeed.
     #[error("{0:#}")]
     Unavailable(anyhow::Error),
 }
 
 impl KubernetesError {
+    pub(super) fn postponed(seconds: u64) -> Self {
+        Self::Postponed(pause_of(seconds))
+    }
+
+    /// Whether the server has given no answer about the object.
+    pub(super) fn is_outage(&self) -> bool {
+        matches!(self, Self::Unavailable(_) | Self::Postponed(_))
+    }
+
     /// Whether another attempt to reach a pod may succeed. A pod that was removed usually gets a successor.
     pub(super) fn may_pass(&self) -> bool {
-        matches!(self, Self::Unavailable(_) | Self::NotFound(_))
+        self.is_outage() || matches!(self, Self::NotFound(_))
     }
 }
 
@@ -143,56 +155,46 @@ impl Client<'_> {
         Request::get(format!("/{group}/namespaces/{namespace}/{resource}{query}"))
     }
 
-    /// Returns the first response that does not postpone the request. Callers limit the time.
+    /// See [`send`].
     pub(super) async fn send(
         self,
         request: Builder,
         body: Bytes,
     ) -> Result<Response<Incoming>, KubernetesError> {
-        let sent = Box::pin(self.send_patiently(request, body)).await;
-        sent.map_err(KubernetesError::Unavailable)
+        Box::pin(send(self.kubernetes, request, body)).await
     }
+}
 
-    /// Holds back the requests of all clients of the agent, as the server has demanded.
-    pub(super) fn pause(self, seconds: u64) {
-        let end = Instant::now() + Duration::from_secs(seconds.max(1)).min(PAUSE_MAX);
-        let mut until = self.kubernetes.paused_until.lock();
-        *until = (*until).max(Some(end));
-    }
-
-    async fn send_patiently(
-        self,
-        request: Builder,
-        body: Bytes,
-    ) -> anyhow::Result<Response<Incoming>> {
-        let request = request.body(Full::new(body))?;
-        for _ in 0..ATTEMPTS_MAX {
-            if !self.wait_for_pause().await {
-                break;
-            }
-            let response = self.kubernetes.server.send(request.clone()).await?;
-            match retry_after(&response) {
-                Some(seconds) => self.pause(seconds),
-                None => return Ok(response),
-            }
+/// Returns the first response that does not postpone the request. Callers limit the time.
+///
+/// Each request waits only for its own `Retry-After`, because the server can postpone one kind of object and answer all
+/// others, as it does while it fills a cache.
+pub(super) async fn send(
+    kubernetes: &KubernetesState,
+    request: Builder,
+    body: Bytes,
+) -> Result<Response<Incoming>, KubernetesError> {
+    let request = request.body(Full::new(body));
+    let request = request.map_err(|error| KubernetesError::Unavailable(error.into()))?;
+    let deadline = Instant::now() + WAIT_MAX;
+    let mut attempts = 0;
+    loop {
+        let response = kubernetes.server.send(request.clone()).await;
+        let response = response.map_err(KubernetesError::Unavailable)?;
+        let Some(pause) = retry_after(&response).map(pause_of) else {
+            return Ok(response);
+        };
+        drop(response);
+        attempts += 1;
+        if attempts == ATTEMPTS_MAX || Instant::now() + pause > deadline {
+            return Err(KubernetesError::Postponed(pause));
         }
-        Err(anyhow!(
-            "the API server is overloaded, or limits the agent's requests: try again later"
-        ))
+        sleep(kubernetes.with_jitter(pause)).await;
     }
+}
 
-    /// Returns whether the pause has ended within [`WAIT_MAX`]. Other requests may extend it meanwhile.
-    async fn wait_for_pause(self) -> bool {
-        let deadline = Instant::now() + WAIT_MAX;
-        loop {
-            let until = *self.kubernetes.paused_until.lock();
-            match until.filter(|until| *until > Instant::now()) {
-                None => return true,
-                Some(until) if until > deadline => return false,
-                Some(until) => sleep_until(until).await,
-            }
-        }
-    }
+fn pause_of(retry_after_seconds: u64) -> Duration {
+    Duration::from_secs(retry_after_seconds.max(1)).min(PAUSE_MAX)
 }
 
 /// Returns why the server has rejected a request for a pod's containers. Only its message names the responsible policy.

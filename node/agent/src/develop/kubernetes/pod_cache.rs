@@ -49,11 +49,6 @@ pub(super) async fn pods(
     query: PodQuery,
     afresh: bool,
 ) -> Result<Result<Vec<Arc<Pod>>, String>, KubernetesError> {
-    // A watch that has been lost without a reset looks as if it worked.
-    if afresh && query != PodQuery::Outlines {
-        let key = (client.namespace.clone(), query.clone());
-        client.kubernetes.pods.0.lock().remove(&key);
-    }
     let mut pods = subscribe(client, query, afresh);
     let listed = pods.wait_for(|pods| pods.listed.is_some()).await;
     let listed = listed.map_err(std::io::Error::other)?;

@@ -9,7 +9,6 @@ use anyhow::{Context as _, bail, ensure};
 use certs::Renewed;
 use data_encoding::BASE64;
 use http::{Method, Request, StatusCode, header};
-use http_body_util::Full;
 use mesh_core::config::join::JoinFile;
 use mesh_core::config::{MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name};
 use mesh_core::link::renewal;
@@ -21,7 +20,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::KubernetesState;
-use super::client::{RESPONSE_BYTES_MAX, TIMEOUT, encode, parse};
+use super::client::{self, RESPONSE_BYTES_MAX, TIMEOUT, encode, parse};
 use super::server;
 
 #[derive(Deserialize)]
@@ -108,10 +107,7 @@ async fn request(
         .method(method)
         .uri(uri)
         .header(header::CONTENT_TYPE, "application/merge-patch+json");
-    let response = kubernetes
-        .server
-        .send(request.body(Full::from(body))?)
-        .await?;
+    let response = client::send(kubernetes, request, body.into()).await?;
     match response.status() {
         StatusCode::OK => Ok(fetch::read_body(response, RESPONSE_BYTES_MAX).await?),
         StatusCode::FORBIDDEN => {

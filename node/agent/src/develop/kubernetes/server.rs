@@ -34,7 +34,8 @@ const CREDENTIAL_BYTES_MAX: u64 = 1 << 20;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_CONNECTIONS_MAX: usize = 16;
 
-/// The time after which a read is repeated. Its connection may have been lost without a reset.
+/// The time after which a read is repeated. Its connection may have been lost without a reset. Keepalives do not
+/// notice that while a request is unacknowledged, and a new session must not fail because one of several servers is gone.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connections to the API server. Callers limit the time of all requests.
@@ -108,7 +109,11 @@ impl ApiConnector {
     pub(super) async fn connect(&self) -> anyhow::Result<Box<dyn Socket>> {
         let server = address()?;
         let socket = connector::connect(&*self.network, &server, Some(tls(&self.clock)?)).await;
-        socket.map_err(|error| anyhow!("cannot reach the API server at {server}: {error}"))
+        let socket =
+            socket.map_err(|error| anyhow!("cannot reach the API server at {server}: {error}"))?;
+        // A watch only receives, so nothing else would show that the server's host is gone.
+        socket.shorten_keepalive();
+        Ok(socket)
     }
 }
 

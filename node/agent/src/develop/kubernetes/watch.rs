@@ -26,8 +26,9 @@ use crate::develop::remedy::Remedy;
 
 const LOG_TARGET: &str = "node::agent::kubernetes::watch";
 
-/// The time after which the server ends a watch. It limits how long a silently lost connection goes unnoticed.
-const WATCH_DURATION: Duration = Duration::from_secs(120);
+/// The least time after which the server ends a watch. It limits how long a lost server goes unnoticed behind a load
+/// balancer that answers the keepalives.
+const WATCH_DURATION: Duration = Duration::from_secs(96);
 
 /// A watch that ends earlier, as after an `ERROR` event, lengthens the pause before the next one.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
@@ -189,14 +190,15 @@ pub(super) async fn follow<T: Watched>(client: Client<'_>, query: &str, all: &im
                 let (reached, count) = list(client, query, all).await?;
                 (version, listed) = (reached, Some(count));
             }
-            let events = start_watch::<T>(client, query, &mut version).await?;
+            let duration = client.kubernetes.with_jitter(WATCH_DURATION);
+            let events = start_watch::<T>(client, query, &mut version, duration).await?;
             started = Some(Instant::now());
             all.edit(|known| known.gap.take().is_some());
             if last_error.take().is_some() {
                 tracing::info!(target: LOG_TARGET, %namespace, "watching Kubernetes {kind} again");
             }
             let applying = apply_events(client, all, events, &mut version);
-            timeout(WATCH_DURATION + TIMEOUT, applying).await?
+            timeout(duration + TIMEOUT, applying).await?
         }
         .await;
         if started.is_some_and(|started| started.elapsed() >= STABLE_AFTER) {
@@ -204,6 +206,9 @@ pub(super) async fn follow<T: Watched>(client: Client<'_>, query: &str, all: &im
         }
         let mut pause = backoff.next_delay();
         if let Err(cause) = result {
+            if let KubernetesError::Postponed(wait) = cause {
+                pause = pause.max(wait);
+            }
             let is_forbidden = matches!(cause, KubernetesError::Forbidden(_));
             let error = if is_forbidden {
                 format!("{cause}, {}", T::WITHOUT_RIGHT)
@@ -233,7 +238,7 @@ pub(super) async fn follow<T: Watched>(client: Client<'_>, query: &str, all: &im
             }
             last_error = Some(error);
         }
-        sleep(pause).await;
+        sleep(client.kubernetes.with_jitter(pause)).await;
     }
 }
 
@@ -267,11 +272,12 @@ async fn start_watch<T: Watched>(
     client: Client<'_>,
     query: &str,
     version: &mut String,
+    duration: Duration,
 ) -> Result<Incoming, KubernetesError> {
     let query = format!(
         "{query}watch=true&allowWatchBookmarks=true&resourceVersion={}&timeoutSeconds={}",
         encode(version),
-        WATCH_DURATION.as_secs()
+        duration.as_secs()
     );
     let request = client.request(T::GROUP, T::RESOURCE, &query);
     let response = timeout(TIMEOUT, client.send(request, Bytes::new())).await??;
@@ -295,7 +301,7 @@ async fn apply_events<T: Watched>(
         if limited.read_until(b'\n', &mut line).await? == 0 {
             return Ok(());
         }
-        version.clear();
+        let previous = std::mem::take(version);
         let (event, reached) = parse_event::<T>(&line)?;
         match event {
             WatchEvent::Changed(object) => all.edit(|known| {
@@ -308,7 +314,13 @@ async fn apply_events<T: Watched>(
             WatchEvent::Deleted(object) => {
                 all.edit(|known| known.by_name.remove(object.name()).is_some());
             }
-            WatchEvent::Error(status) => return end_of_watch(client, &status),
+            WatchEvent::Error(status) => {
+                // A list would add to the load of a server that limits requests.
+                if status.code == StatusCode::TOO_MANY_REQUESTS.as_u16() {
+                    *version = previous;
+                }
+                return end_of_watch(&status);
+            }
             WatchEvent::Other => {}
         }
         *version = reached;
@@ -331,9 +343,9 @@ fn parse_event<T: DeserializeOwned + Default>(
     Ok((event, head.object.metadata.resource_version))
 }
 
-fn end_of_watch(client: Client<'_>, status: &Status) -> Result<(), KubernetesError> {
+fn end_of_watch(status: &Status) -> Result<(), KubernetesError> {
     if let Some(seconds) = status.details.retry_after_seconds {
-        client.pause(seconds);
+        return Err(KubernetesError::postponed(seconds));
     }
     // The server no longer has all events since the list.
     if status.code == StatusCode::GONE.as_u16() {

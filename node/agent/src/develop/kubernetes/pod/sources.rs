@@ -76,7 +76,9 @@ impl Sources {
             for (source, result) in chunk.iter().zip(results) {
                 let result = match result {
                     Err(
-                        error @ (KubernetesError::Unavailable(_) | KubernetesError::Unauthorized),
+                        error @ (KubernetesError::Unavailable(_)
+                        | KubernetesError::Postponed(_)
+                        | KubernetesError::Unauthorized),
                     ) => return Err(error),
                     Err(KubernetesError::Forbidden(object)) if source.is_secret => {
                         let remedy = secret_remedy(client, selection);
