@@ -45,6 +45,25 @@ fn a_rejected_secret_is_a_problem_until_it_works() -> Result {
 }
 
 #[test]
+fn a_busy_provider_is_no_verdict_on_the_secret() -> Result {
+    let mut sso = SsoFleet::start("")?;
+    sso.provider.set(|it| it.secret = Some("right".into()));
+    sso.fleet.write("secret", "wrong")?;
+    sso.configure("client_secret_file = 'secret'")?;
+    shows(&sso, "status", REJECTED, true)?;
+
+    sso.provider.set(|it| it.limits_requests = true);
+    let before = sso.provider.requests("/token");
+    wait_for("the signer's check", || {
+        (sso.provider.requests("/token") > before).then_some(())
+    })?;
+    assert_eq!(login(&sso)?.status, 502);
+    shows(&sso, "status", REJECTED, true)?;
+    assert!(!sso.logs().contains("was accepted"));
+    Ok(())
+}
+
+#[test]
 fn a_visitor_cannot_cause_the_problem() -> Result {
     let sso = SsoFleet::start("device = true")?;
     sso.provider

@@ -233,6 +233,11 @@ pub fn secure_url(text: &str) -> Option<Uri> {
     (is_secure && is_plain).then_some(url)
 }
 
+/// Whether this `error` of a provider reports its own failure, and no refusal (RFC 6749, section 4.1.2.1).
+pub fn is_temporary_error(code: &str) -> bool {
+    matches!(code, "temporarily_unavailable" | "server_error")
+}
+
 /// The value of `prompt` with which a provider lets the person choose another account.
 pub fn switch_prompt(authorization_endpoint: &str) -> &'static str {
     // Google lacks the second value, and many others reject the first.

@@ -117,6 +117,7 @@ impl Endpoints {
                 "invalid_client" | "invalid_token" => 401,
                 "unauthorized_client" => 403,
                 "not_found" => 404,
+                "too_many_requests" => 429,
                 "authorization_pending" | "slow_down" => self.behaviour.poll_status,
                 _ => 400,
             };
@@ -152,6 +153,7 @@ impl Endpoints {
                 return self.authorize(Form::parse(query.as_bytes())?);
             }
             ("POST", "/device") => self.begin_device(credential, &form()?)?,
+            ("POST", "/token") if self.behaviour.limits_requests => bail!("too_many_requests"),
             ("POST", "/token") => self.redeem(credential, &form()?)?,
             ("GET", "/userinfo") => {
                 let token = credential.strip_prefix("Bearer ").unwrap_or_default();
@@ -217,6 +219,10 @@ impl Endpoints {
         ensure!(is_valid, "invalid_request");
         let person = self.person(query.get("scope"))?;
         ensure!(!self.behaviour.refuses, "access_denied");
+        if let Some(left) = self.behaviour.postponed_logins.checked_sub(1) {
+            self.behaviour.postponed_logins = left;
+            bail!("temporarily_unavailable");
+        }
         let code = self.new_secret()?;
         self.codes
             .insert(code.clone(), Authorization { query, person });

@@ -89,6 +89,10 @@ pub struct Behaviour {
     pub published: Vec<Key>,
     /// Whether the browser returns with `access_denied`.
     pub refuses: bool,
+    /// How many of the next browsers return with `temporarily_unavailable`.
+    pub postponed_logins: usize,
+    /// Whether requests for tokens get 429.
+    pub limits_requests: bool,
     /// Whether it answers.
     pub health: Health,
 }
@@ -119,6 +123,8 @@ impl Default for Behaviour {
             signature: Signature::Valid(Key::Rsa),
             published: vec![Key::Rsa, Key::Ec],
             refuses: false,
+            postponed_logins: 0,
+            limits_requests: false,
             health: Health::Up,
         }
     }

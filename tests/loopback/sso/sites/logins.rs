@@ -282,6 +282,15 @@ fn an_outage_of_the_provider_ends_at_a_page(company: &Company) -> Result {
     company.provider.set(|it| it.health = Health::Down);
     visitor.open(&callback)?.expect_page(503, &[]);
     company.provider.reset();
+
+    company.provider.set(|it| it.limits_requests = true);
+    visitor.open(&url)?.expect_page(503, &[]);
+    company.provider.reset();
+
+    company.provider.set(|it| it.postponed_logins = 2);
+    let page = visitor.open(&url)?;
+    page.expect_page(503, &["The login is unavailable", "target=\"_top\""]);
+    company.provider.set(|it| it.postponed_logins = 1);
     visitor.open(&url)?.echoed();
     Ok(())
 }

@@ -44,10 +44,11 @@ pub(super) struct LoginPage {
 
 impl LoginPage {
     fn template(&self, is_error: bool) -> ErrorPage {
-        let link = self
-            .link
-            .as_ref()
-            .map(|(text, url)| format!("<p><a href=\"{}\">{text}</a></p>\n", escape::html(url)));
+        // A login cannot begin inside a frame.
+        let link = self.link.as_ref().map(|(text, url)| {
+            let url = escape::html(url);
+            format!("<p><a href=\"{url}\" target=\"_top\">{text}</a></p>\n")
+        });
         let footer = if is_error {
             "<footer>"
         } else {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use mesh_core::api::jws::Claims;
 use mesh_core::api::sso;
+use mesh_proto::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -21,8 +22,9 @@ use crate::identity::IdentityContext;
 /// The least time between two checks, however many logins fail.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 
-/// The further wait before a check is repeated, if the provider has rejected the client or has not answered.
-const RETRY_WAIT: Duration = Duration::from_secs(25);
+/// The waits before a check is repeated, if the provider has rejected the client or has not answered. Providers limit
+/// the failed requests of an address, and the logins of the other client need that allowance too.
+const RETRY_WAITS: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_mins(15));
 
 /// The code and the verifier of a check. A provider that accepts the client answers `invalid_grant`.
 const NO_CODE: &str = "mesh-checks-its-client-secret-with-this-invalid-code";
@@ -62,7 +64,10 @@ impl ClientCheck {
             {
                 self.conclude(agent, kind, Some(error));
             }
-            Err(error) if error.rejects_client() => self.requested[kind as usize].notify_one(),
+            // A further rejection of a client that is known to be rejected needs no check.
+            Err(error) if error.rejects_client() && self.errors.lock()[kind as usize].is_none() => {
+                self.requested[kind as usize].notify_one();
+            }
             Ok(_) | Err(_) => {}
         }
     }
@@ -138,6 +143,7 @@ async fn watch(agent: &IdentityContext, service: &SsoService, kind: ClientKind, 
     if !has_secret {
         requested.notified().await;
     }
+    let mut waits = RETRY_WAITS;
     loop {
         let verdict = check(agent, service, kind).await;
         if let Some(verdict) = &verdict
@@ -147,14 +153,15 @@ async fn watch(agent: &IdentityContext, service: &SsoService, kind: ClientKind, 
         }
         sleep(INTERVAL_MIN).await;
         if matches!(verdict, Some(Ok(()))) {
+            waits.reset();
             requested.notified().await;
         } else {
-            let _ = timeout(RETRY_WAIT, requested.notified()).await;
+            let _ = timeout(waits.next_delay(), requested.notified()).await;
         }
     }
 }
 
-/// Returns `None` if the provider does not answer.
+/// Returns `None` if the provider does not answer, or is too busy.
 async fn check(
     agent: &IdentityContext,
     service: &SsoService,
@@ -186,10 +193,8 @@ async fn check(
         // Some providers blame the client for an unknown redirect address, and this grant has none. The client may not
         // be permitted to use it, so only a clear answer counts.
         let fields = [("grant_type", "refresh_token"), ("refresh_token", NO_CODE)];
-        let answer = provider.post(TOKEN_ENDPOINT, client, &fields).await.ok();
-        answer
-            .and_then(Result::err)
-            .filter(OauthError::rejects_secret)
+        let answer = provider.post(TOKEN_ENDPOINT, client, &fields).await.ok()?;
+        answer.err().filter(OauthError::rejects_secret)
     };
     Some(rejection.map_or(Ok(()), Err))
 }

@@ -7,6 +7,7 @@ use data_encoding::BASE64;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, Response, StatusCode, request};
 use mesh_core::api::jws::{self, Claims, KeySet, text_of};
+use mesh_core::api::sso::is_temporary_error;
 use mesh_core::api::sso::secure_url;
 use mesh_core::config::{SsoKeys, truncated};
 use mesh_core::link::web::{WebClient, WebError};
@@ -66,6 +67,12 @@ pub(super) struct OauthError {
 }
 
 impl OauthError {
+    /// Whether the provider has judged neither the client nor the person. Some send 429 to a device that must keep polling.
+    fn is_outage(&self) -> bool {
+        let is_poll = matches!(&*self.code, "slow_down" | "authorization_pending");
+        (is_temporary(self.status) && !is_poll) || is_temporary_error(&self.code)
+    }
+
     /// Whether the provider blames the id or the secret of the client.
     pub(super) fn rejects_secret(&self) -> bool {
         // Some providers have a code of their own, with the status of RFC 6749, section 5.2.
@@ -239,7 +246,12 @@ impl Provider {
         let answer = answer.filter(|_| !status.is_server_error());
         match answer {
             Some(answer) if text_of(&answer, "error").is_some() => {
-                Ok(Err(redact(status, &answer, all)))
+                let error = redact(status, &answer, all);
+                if error.is_outage() {
+                    let why = format!("the provider is busy or down ({})", error.text);
+                    return Err(LoginError::Provider(why));
+                }
+                Ok(Err(error))
             }
             Some(answer) if status.is_success() => Ok(Ok(answer)),
             Some(_) | None => Err(LoginError::Provider(format!(

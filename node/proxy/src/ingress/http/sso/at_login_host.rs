@@ -7,6 +7,7 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac;
 use data_encoding::BASE64URL_NOPAD;
 use http::{Request, StatusCode};
+use mesh_core::api::sso::is_temporary_error;
 use mesh_core::api::sso::web::{
     self, CALLBACK_PATH, IssuedTicket, TicketRequest, WebStart, WebStartRequest, digest_of,
 };
@@ -245,6 +246,20 @@ impl Login<'_> {
         responses::redirect(state.url_at(&self.step.login_url))
     }
 
+    /// Repeats the login once, because Keycloak also reports an outage to a tab that has waited too long at its form.
+    fn retry(&self, why: &str) -> ErrorResponse {
+        let error = SignerError::Unavailable(format!("the provider is busy or down ({why})"));
+        if self.state.is_retry {
+            return self.explain(&error);
+        }
+        self.access.set_error(error.to_string());
+        let state = LoginState {
+            is_retry: true,
+            ..self.state.clone()
+        };
+        responses::redirect(state.url_at(&self.step.login_url))
+    }
+
     /// Dials the target as a request would, because the agent may be at a peer or in another cluster.
     async fn confirm_name(&self) -> Result<(), String> {
         let Destination {
@@ -289,6 +304,9 @@ impl Login<'_> {
                 .filter_map(Option::as_deref),
         );
         let why = truncated(&parts.join(": "), ERROR_CHARS_MAX);
+        if query.error.as_deref().is_some_and(is_temporary_error) {
+            return self.retry(&why);
+        }
         let contact = self.provider().await.ok().and_then(|it| it.contact);
         let contact = contact.as_deref().unwrap_or("the owner of the site");
         let text = format!("the provider refused the login ({why}); ask {contact}");

@@ -149,6 +149,7 @@ impl SiteLogin<'_> {
             path: path.to_owned(),
             restarts,
             switch: switch || Cookie::Ticket.get(headers) == Some(LOGGED_OUT.as_bytes()),
+            is_retry: false,
         };
         let is_long = state.encode().len() > STATE_BYTES_MAX;
         if is_long {

@@ -29,6 +29,10 @@ pub(super) struct LoginState {
     pub(super) restarts: u8,
     /// The provider must ask for the account, although it may have a session.
     pub(super) switch: bool,
+    /// The provider has reported an outage before. It is omitted otherwise, because the secrets of a login derive from the
+    /// encoded state, and proxies up to version 0.5.0 must get the same ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_retry: bool,
 }
 
 /// The query of any step. It has secrets, so it does not implement `Debug`.
