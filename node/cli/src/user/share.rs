@@ -187,6 +187,7 @@ impl ShareReporter {
         let print = |text| printer.line(false, text, &Value::Null);
         let (mut printed, mut waits) = (SortedSet::new(), SortedSet::new());
         let (mut hint_at, mut is_hint_printed) = (None, false);
+        let mut note = server.virtual_host_note().filter(|_| target_host.is_none());
         let (mut is_first_answer, mut suggests_target_host) = (true, true);
         loop {
             let event = tokio::select! {
@@ -208,6 +209,9 @@ impl ShareReporter {
                             }
                             print(format!("{url} leads to {}", server.description));
                         }
+                    }
+                    if let Some(note) = note.take_if(|_| !printed.is_empty()) {
+                        printer.line(true, note, &Value::Null);
                     }
                 }
                 Some(ShareEvent::NoCertificate(wait)) => {

@@ -9,16 +9,21 @@ use mesh_core::config::IngressProtocol;
 use mesh_io::changes::Changes;
 use mesh_io::ports::file_limits;
 use mesh_io::slots::{Application, ApplicationId, Slot, SlotLimit, Slots};
+use mesh_io::throttle::Throttle;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
-use super::{Ingress, IngressSettings};
+use super::{Ingress, IngressSettings, LOG_TARGET};
 use crate::router::room;
 
 /// How long a request waits when its application has its share. This serves a burst. A longer wait would occupy the
 /// connections that are kept for other applications.
 const SLOT_WAIT: Duration = Duration::from_secs(1);
+
+/// The least time between two warnings that an ingress is full.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The most connections beyond `connections_max`: those that wait, and those that no site has admitted yet. They take
 /// at most a quarter of the open files.
@@ -48,6 +53,16 @@ pub(super) struct Capacity {
     became_nearly_full: Changes,
     /// The connections that an application uses, which excludes idle ones.
     busy: Slots,
+    warnings: FullWarnings,
+}
+
+#[derive(Debug)]
+struct FullWarnings(Mutex<Throttle>);
+
+impl Default for FullWarnings {
+    fn default() -> Self {
+        Self(Mutex::new(Throttle::every(WARNING_INTERVAL)))
+    }
 }
 
 /// Counts a connection until it is dropped.
@@ -91,7 +106,22 @@ impl Ingress {
             {
                 return;
             }
+            if self.is_full() {
+                self.warn_that_full();
+            }
             changes.changed().await;
+        }
+    }
+
+    /// Logs that clients wait or are refused. Most of them never send a request, so the access log has no line for them.
+    fn warn_that_full(&self) {
+        let due = self.capacity.warnings.0.lock().record((), Instant::now());
+        if let Some(suppressed) = due {
+            tracing::warn!(
+                target: LOG_TARGET,
+                listen = %self.name, connections_max = self.connections_max(), suppressed,
+                "the ingress is full, so new clients wait or are refused; check whether a target hangs, or raise connections_max"
+            );
         }
     }
 
@@ -162,11 +192,9 @@ impl Ingress {
         if let Some(slot) = room::take_now(&self.capacity.busy, application, limit, make_room) {
             return Ok(slot);
         }
-        self.capacity
-            .busy
-            .take(application, limit)
-            .await
-            .ok_or(IngressFull)
+        let slot = self.capacity.busy.take(application, limit).await;
+        slot.ok_or(IngressFull)
+            .inspect_err(|_| self.warn_that_full())
     }
 
     fn has_several_applications(&self) -> bool {
@@ -221,6 +249,9 @@ impl ConnectionPermit {
             capacity.waiting.fetch_add(1, Ordering::AcqRel),
             Waiting(capacity),
         );
+        if ingress.is_full() {
+            ingress.warn_that_full();
+        }
         // The last fifth is for visitors from other addresses, which may be behind these in the kernel's queue.
         if ahead >= *EXTRA_MAX / 5 * 4 {
             return Err(IngressFull);

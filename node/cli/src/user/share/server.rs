@@ -66,6 +66,23 @@ impl SharedServer {
         target_host.map_or_else(|| self.target.to_string(), Authority::to_string)
     }
 
+    /// Returns the note for a server that was named by another host name than `localhost`. If that name selects one of
+    /// its virtual hosts, visitors get the default one instead, and no status shows that.
+    pub(super) fn virtual_host_note(&self) -> Option<String> {
+        let host = self.own_name()?;
+        Some(format!(
+            "note: the server receives the public host name, and not {host}; \
+             if it shows another site because of that, run this command with `--target-host {host}`"
+        ))
+    }
+
+    /// Returns `HOST:PORT`, if the host is a name other than `localhost`.
+    fn own_name(&self) -> Option<String> {
+        let is_named =
+            matches!(&self.target, Target::Host { host, .. } if host.as_str() != LOCAL_HOST);
+        is_named.then(|| self.target.to_string())
+    }
+
     /// Returns the warning for a status with which servers reject a host name, unless its remedy is already in use.
     pub(super) fn host_hint(
         &self,
@@ -80,7 +97,7 @@ impl SharedServer {
         let Self { target, port, .. } = self;
         let is_loopback = matches!(target, Target::Address(address) if address.ip().is_loopback());
         // The certificate of another machine is not valid for `localhost`.
-        let host = if self.has_tls && !is_loopback {
+        let host = if self.own_name().is_some() || (self.has_tls && !is_loopback) {
             target.to_string()
         } else {
             format!("{LOCAL_HOST}:{port}")
@@ -117,9 +134,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_name_can_select_a_virtual_host() {
+        for (text, has_note) in [
+            ("shop.test:8080", true),
+            ("https://shop.test:8080", true),
+            ("8080", false),
+            ("localhost:8080", false),
+            ("192.0.2.1:8080", false),
+        ] {
+            let note = SharedServer::parse(text).unwrap().virtual_host_note();
+            let names_option = note.map(|note| note.contains("`--target-host shop.test:8080`"));
+            assert_eq!(names_option, has_note.then_some(true), "{text}");
+        }
+    }
+
+    #[test]
     fn urls_have_default_ports_and_a_suitable_hint() {
         for (text, target, host) in [
-            ("http://app.test/", "app.test:80", "localhost:80"),
+            ("http://app.test/", "app.test:80", "app.test:80"),
+            ("192.0.2.1:3000", "192.0.2.1:3000", "localhost:3000"),
             ("HTTPS://app.test", "app.test:443", "app.test:443"),
             ("https://[::]:5001", "[::1]:5001", "localhost:5001"),
         ] {
