@@ -327,13 +327,14 @@ impl Pool {
     /// The numbers of current and wanted connections.
     #[must_use]
     pub fn counts(&self, now: Time) -> Counts {
-        let want = self.tracker.want();
+        let apart = self.connected_but_reported_down();
+        let want = self.tracker.want() + apart;
         Counts {
             desired: want.max(1),
             connected: match want {
                 // Only the connected proxies are known.
                 0 => self.in_use().count().min(1),
-                _ => self.tracker.claimed_desired(),
+                _ => self.tracker.claimed_desired() + apart,
             },
             held: self.connections.len() + self.silent.len(),
             dialling: self.dials.len(),

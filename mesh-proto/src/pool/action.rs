@@ -66,7 +66,8 @@ pub enum Verdict {
 /// The numbers of current and wanted connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Wanted connections: the tracker's `want`, or one while no proxy is known.
+    /// Wanted connections: the tracker's `want` and the connected proxies that are only cut off from their peers, or one
+    /// while no proxy is known.
     pub desired: usize,
     /// Desired proxies that are connected.
     pub connected: usize,

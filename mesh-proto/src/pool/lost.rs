@@ -104,6 +104,23 @@ impl Pool {
             && has_address
     }
 
+    /// Counts the proxies that answer this agent although a peer reports them as down, as far as the agent may have that
+    /// many connections. In a partition, each side reports that of the other.
+    pub(super) fn connected_but_reported_down(&self) -> usize {
+        let is_reported_down = |connection: &PooledConnection| {
+            let known = self.members.get(&connection.reached.proxy);
+            !connection.draining && known.is_some_and(|known| known.state == MemberState::Gone)
+        };
+        let room = match usize::try_from(self.count()) {
+            Ok(0) | Err(_) => usize::MAX,
+            Ok(count) => count.saturating_sub(self.tracker.want()),
+        };
+        self.in_use()
+            .filter(|(_, connection)| is_reported_down(connection))
+            .take(room)
+            .count()
+    }
+
     /// The times of the next probes.
     pub(super) fn lost_times(&self) -> impl Iterator<Item = Time> {
         self.lost.iter().filter_map(|lost| match lost.search {

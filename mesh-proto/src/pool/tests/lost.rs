@@ -70,3 +70,12 @@ fn no_probe_looks_for_a_proxy_that_is_not_needed() {
         assert_eq!(replaced.poll_probe(at(second)), None);
     }
 }
+
+#[test]
+fn proxies_that_report_each_other_as_down_both_count() {
+    let (mut pool, leases) = connected(None, 2, 2);
+    pool.members(at(10), Some(leases[0]), vec![member(0), gone(1)]);
+    pool.members(at(11), Some(leases[1]), vec![gone(0), member(1)]);
+    let counts = pool.counts(at(11));
+    assert_eq!((counts.connected, counts.desired), (2, 2));
+}
