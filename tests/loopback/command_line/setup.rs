@@ -109,6 +109,26 @@ fn runs_can_be_repeated_and_overwrite_nothing() -> Result {
     Ok(())
 }
 
+/// A running proxy applies the grants at once, and keeps its IPv4 listeners until it restarts.
+#[test]
+fn adding_ipv6_keeps_the_grants_of_the_former_listeners() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let line = cluster(free_port()?.port())?;
+    let port = free_port()?.port();
+    let publish = format!("setup port {port} --agent a1 --target service:db --dir first");
+    expect(dir, &line, 0, "wrote")?;
+    expect(dir, &publish, 0, "wrote")?;
+    expect(dir, &format!("{line} --ipv6 --replace"), 0, "wrote")?;
+    let again = format!("{publish} --replace --dry-run");
+    let output = expect(dir, &again, 0, &format!("\"ingress:[::]:{port}\""))?;
+    assert!(
+        output.contains(&format!("\"ingress:0.0.0.0:{port}\"")),
+        "{output}"
+    );
+    Ok(())
+}
+
 #[test]
 fn the_run_after_a_killed_one_completes_the_ca_and_leaves_no_key() -> Result {
     let temporary = tempfile::tempdir()?;
