@@ -27,7 +27,9 @@ pub struct NameMatch<'a, T> {
     pub covered: &'a str,
     /// Whether the name is `*`.
     pub is_catch_all: bool,
+    host: &'a str,
     paths: &'a Paths<T>,
+    stems: &'a SortedSet<String>,
 }
 
 impl<T> Default for SiteTable<T> {
@@ -61,7 +63,9 @@ impl<T> SiteTable<T> {
             return Some(NameMatch {
                 covered: "",
                 is_catch_all: false,
+                host,
                 paths,
+                stems: &self.stems,
             });
         }
         host.match_indices('.')
@@ -72,16 +76,11 @@ impl<T> SiteTable<T> {
                 Some(NameMatch {
                     covered,
                     is_catch_all: suffix.is_empty(),
+                    host,
                     paths: self.wildcards.get(suffix)?,
+                    stems: &self.stems,
                 })
             })
-    }
-
-    /// Whether an exact name in the domain of `host` begins with the same word, as `web.test` and `web-80.test` do.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_similar_name(&self, host: &str) -> bool {
-        self.stems.contains(&stem(host))
     }
 
     /// All sites, those with exact names first.
@@ -109,6 +108,20 @@ fn stem(host: &str) -> String {
 }
 
 impl<'a, T> NameMatch<'a, T> {
+    /// The host that was looked up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn host(&self) -> &'a str {
+        self.host
+    }
+
+    /// Whether an exact name in the domain of the host begins with the same word, as `web.test` and `web-80.test` do.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_similar_name(&self) -> bool {
+        self.stems.contains(&stem(self.host))
+    }
+
     /// All sites of this name, at least one, sorted by path.
     pub fn sites(&self) -> impl Iterator<Item = &'a T> + use<'a, T> {
         self.paths.values()
@@ -155,7 +168,7 @@ mod tests {
     #[test]
     fn similar_names_share_their_first_word_and_domain() {
         let mut table = SiteTable::default();
-        for name in ["*.test", "web.test", "db-80--data.test"] {
+        for name in ["*", "*.test", "web.test", "db-80--data.test"] {
             table.insert(name, "/", ());
         }
         for (host, is_similar) in [
@@ -165,7 +178,8 @@ mod tests {
             ("web-80.other.test", false),
             ("web", false),
         ] {
-            assert_eq!(table.has_similar_name(host), is_similar, "{host}");
+            let found = table.lookup(host).unwrap();
+            assert_eq!(found.has_similar_name(), is_similar, "{host}");
         }
     }
 

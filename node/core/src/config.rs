@@ -123,7 +123,7 @@ pub use sections::agent::{AgentBase, AgentKeys};
 pub use sections::agent_choice::{AgentChoice, Preference};
 pub use sections::auth::{AuthFile, AuthSpec};
 pub use sections::authorities::Authorities;
-pub use sections::backend::{AgentSelector, Backend, ProxyVersion};
+pub use sections::backend::{AgentSelector, AliasRule, Backend, ProxyVersion};
 pub use sections::clients::{ClientNetworks, RefusedAddress};
 pub use sections::common::CommonSpec;
 pub use sections::error_page::{ErrorPage, InvalidErrorPage, Placeholder};

@@ -10,6 +10,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `request.rs` | a request to dial, and its errors |
+//! | `extensions.rs` | the private fields of a request that travel to the next node |
 //! | `stream.rs` | the result of a dial |
 //! | `dialer.rs` | the dials of an embedding application |
 //! | `open_streams.rs`, `refusals.rs` | the lists of open and of refused dials |
@@ -44,6 +45,7 @@ mod candidates;
 mod destination;
 pub(crate) mod dialer;
 mod direct;
+mod extensions;
 mod failover;
 mod find;
 mod flow;
@@ -345,7 +347,7 @@ impl Router {
         early: &mut EarlyBytes<'_>,
     ) -> (Path, Result<Stream, Refusal>) {
         let mut search = Search::new(self, name, request, scope, early);
-        if scope == DialScope::Mesh && !request.is_probe && self.is_joining() {
+        if scope == DialScope::Mesh && !request.extensions.is_probe && self.is_joining() {
             let is_known = || self.directory.is_connected(name);
             Box::pin(self.wait_for_join(request.deadline, is_known)).await;
         }

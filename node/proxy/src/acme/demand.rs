@@ -65,8 +65,7 @@ impl OnDemandSites {
         };
         name.parse::<HostName>().is_ok_and(|it| it.as_str() == name)
             && found.sites().any(|site| {
-                site.backend(found.covered).is_some()
-                    && self.ingresses_for(site, name).next().is_some()
+                site.backend(&found).is_some() && self.ingresses_for(site, name).next().is_some()
             })
     }
 
@@ -94,7 +93,8 @@ impl OnDemandSites {
         };
         let name = site.name.replacen('*', label, 1);
         // A site with exactly this name takes precedence.
-        let serving = self.sites.lookup(&name)?.for_path(&site.path)?;
+        let found = self.sites.lookup(&name)?;
+        let serving = found.for_path(&site.path)?;
         let may_visit = |(ingress, visitor): &(IngressSpec, Actor)| match site.auth_at(ingress) {
             AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Sso(_) => {
                 let (scope, agent) = (DialScope::Agent(agent), agent.clone().into());
@@ -106,7 +106,7 @@ impl OnDemandSites {
             AuthSpec::Tokens(_) | AuthSpec::ClientCa(_) | AuthSpec::Users => true,
         };
         let is_published = serving.label == site.label
-            && site.backend(label)?.target == *service
+            && site.backend(&found)?.target == *service
             && self.covers(&name)
             && self.ingresses_for(site, &name).any(may_visit);
         is_published.then_some(name)

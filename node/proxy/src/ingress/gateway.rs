@@ -276,7 +276,7 @@ impl Gateway for GatewayClient {
         };
         let backend = Backend {
             sticky,
-            ..Backend::new(agents, target)
+            ..Backend::chosen_by_client(agents, target)
         };
         let client = peer.map(|peer| peer.ip().to_canonical());
         let application = backend.application(None, context.router.cluster());

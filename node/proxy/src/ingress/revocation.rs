@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use mesh_core::config::secret::Digest;
-use mesh_core::config::{AuthSpec, Backend, IngressProtocol, RefusedAddress, Site};
+use mesh_core::config::{AliasRule, AuthSpec, Backend, IngressProtocol, RefusedAddress, Site};
 use mesh_core::link::final_end;
 use mesh_io::tasks::or_pending;
 use mesh_proto::actor::Actor;
@@ -111,7 +111,7 @@ impl Ingress {
         Ok(Readmission {
             actor,
             backend: None,
-            forbids_alias: false,
+            aliases: AliasRule::Allow,
         })
     }
 
@@ -134,15 +134,15 @@ impl Ingress {
             })
         };
         let backend = if visit.is_http_target {
-            site.http_backend(found.covered)
+            site.http_backend(&found)
         } else {
-            site.backend(found.covered)
+            site.backend(&found)
         };
         if site.label == visit.label || backend.as_ref().is_some_and(is_destination) {
             return Ok(Readmission {
                 actor,
                 backend,
-                forbids_alias: site.forbids_alias(visit.host, &settings.sites),
+                aliases: site.alias_rule(&found),
             });
         }
         // The URL now leads to another application, whose rules cannot permit the use of the first one.
@@ -151,7 +151,7 @@ impl Ingress {
         Ok(Readmission {
             actor: self.check_site(&settings, first, client)?,
             backend: None,
-            forbids_alias: first.forbids_alias(visit.host, &settings.sites),
+            aliases: first.alias_rule(&found),
         })
     }
 

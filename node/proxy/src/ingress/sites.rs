@@ -191,12 +191,8 @@ impl Server {
         let why = if let Some(site) =
             site.filter(|site| matches!(site.scheme, SiteScheme::Passthrough))
         {
-            match (
-                auth,
-                found.as_ref().and_then(|found| site.backend(found.covered)),
-            ) {
-                (AuthSpec::Open, Some(mut backend)) => {
-                    backend.forbids_alias = site.forbids_alias(&name, &settings.sites);
+            match (auth, found.as_ref().and_then(|found| site.backend(found))) {
+                (AuthSpec::Open, Some(backend)) => {
                     let is_admitted = tcp::admits(&self.ingress, "sites", Some(site), &*socket);
                     let (label, host) = (site.label.clone(), name.clone());
                     let site = PassthroughSite {

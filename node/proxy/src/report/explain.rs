@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::api::admin_api::{DetailedExplanation, Explanation, StepState};
-use mesh_core::config::{AgentSelector, SiteScheme};
+use mesh_core::config::{AgentSelector, Backend, SiteScheme};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::{AgentRef, ServiceName};
 use mesh_proto::principal::Principal;
@@ -42,8 +42,8 @@ const NO_SERVICE: &str = "service:mesh-explain";
 
 /// A test dial.
 struct Probe<'a> {
-    agents: &'a AgentSelector,
-    target: &'a DialTarget,
+    backend: &'a Backend,
+    protocol: IpProtocol,
     actor: &'a Actor,
     served: Option<&'a ServedSite>,
     /// The caller, whom each node on the path logs.
@@ -58,6 +58,7 @@ impl Observer {
         let mut actor = query.actor.clone().unwrap_or_else(|| self.default_actor());
         self.explain_phase(&mut steps);
         let mut served = None;
+        let mut site_backend = None;
         let redirect = match &query.subject {
             Subject::Url(url) => self.explain_redirect(&mut steps, url),
             Subject::Agents(_) | Subject::Service(..) => None,
@@ -73,10 +74,9 @@ impl Observer {
                 Some((found, backend, of_site)) => {
                     served = Some(Box::new(found));
                     actor = of_site;
-                    (
-                        Some(backend.agents),
-                        Some(IpProtocol::Tcp.to(&backend.target)),
-                    )
+                    let backend: &Backend = site_backend.insert(backend);
+                    let target = IpProtocol::Tcp.to(&backend.target);
+                    (Some(backend.agents.clone()), Some(target))
                 }
                 None => (None, None),
             },
@@ -101,9 +101,11 @@ impl Observer {
             steps: Vec::new(),
         };
         if let (Some(agents), Some(target)) = (agents, target.or_else(|| NO_SERVICE.parse().ok())) {
+            let DialTarget { protocol, target } = target;
+            let backend = site_backend.unwrap_or_else(|| Backend::chosen_by_client(agents, target));
             let probe = Probe {
-                agents: &agents,
-                target: &target,
+                backend: &backend,
+                protocol,
                 actor: served.as_ref().map_or(&actor, |it| &it.dialer),
                 served: served.as_deref(),
                 requester: caller.to_string().into(),
@@ -130,18 +132,17 @@ impl Observer {
         probe: Probe<'_>,
     ) {
         let Probe {
-            agents,
-            target: DialTarget { protocol, target },
+            backend,
+            protocol,
             actor,
             served,
             requester,
         } = probe;
         let https = served.filter(|it| it.site.scheme == SiteScheme::Https);
         let names_target = explanation.target.is_some();
-        let choice = served.and_then(|it| it.site.choice());
-        let choice = choice.unwrap_or_else(|| agents.into());
-        let attempts = self.router.candidates(choice, target, actor, None);
-        let mut attempts = attempts.with_protocol(*protocol).probing(DEADLINE_MAX);
+        let choice = backend.choice();
+        let attempts = self.router.attempts(backend, actor);
+        let mut attempts = attempts.with_protocol(protocol).probing(DEADLINE_MAX);
         let mut attempt = match attempts.next() {
             Ok(attempt) => attempt,
             Err(error) => {
@@ -154,8 +155,7 @@ impl Observer {
         loop {
             let journal = Arc::new(Journal::default());
             attempt.request.journal = Some(journal.clone());
-            attempt.request.requester = Some(requester.clone());
-            attempt.request.forbids_alias = served.is_some_and(|it| it.forbids_alias);
+            attempt.request.extensions.requester = Some(requester.clone());
             let request = &attempt.request;
             explanation.agent = request.agent.to_string();
             let Some(destination) = self.explain_name(steps, request, names_target) else {

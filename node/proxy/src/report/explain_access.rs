@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mesh_core::api::admin_api::{AccessDecision, AccessRequest, StepState};
+use mesh_core::config::AliasRule;
 use mesh_proto::actor::Actor;
 use mesh_proto::diagnosis::Remedy;
 use mesh_proto::grant::GrantReview;
@@ -52,7 +53,14 @@ impl Observer {
         let actor = query.actor.unwrap_or_else(|| self.default_actor());
         let trace = self.router.traces.begin();
         let target = query.target.target.clone();
-        let mut request = DialRequest::of_actor(query.agent, target, actor, Duration::ZERO, trace);
+        let mut request = DialRequest::of_actor(
+            query.agent,
+            target,
+            AliasRule::Allow,
+            actor,
+            Duration::ZERO,
+            trace,
+        );
         request.protocol = query.target.protocol;
         let mut steps = Steps::default();
         let allowed = self.explain_name(&mut steps, &request, true).is_some();

@@ -55,7 +55,6 @@ impl SiteUrl {
 #[derive(Debug)]
 pub(super) struct ServedSite {
     pub(super) site: Site,
-    pub(super) forbids_alias: bool,
     pub(super) upstream_ca: Option<Authorities>,
     pub(super) target_identity: TargetIdentity,
     /// The principal that the grants check. For a person who logs in at the site, it is the ingress.
@@ -89,8 +88,8 @@ impl Observer {
         let config = self.settings.config();
         let found = config.sites.lookup(&url.host).and_then(|name| {
             let site = name.for_path(&url.path)?;
-            let plain = site.http_backend(name.covered).filter(|_| !url.is_tls);
-            let backend = plain.or_else(|| site.backend(name.covered))?;
+            let plain = site.http_backend(&name).filter(|_| !url.is_tls);
+            let backend = plain.or_else(|| site.backend(&name))?;
             Some((site.clone(), backend, site.target_identity_for(&url.host)?))
         });
         let Some((site, backend, target_identity)) = found else {
@@ -119,7 +118,6 @@ impl Observer {
             None => actor.clone(),
         };
         let served = ServedSite {
-            forbids_alias: site.forbids_alias(&url.host, &config.sites),
             site,
             upstream_ca: ingress.kind_keys.upstream_ca,
             target_identity,

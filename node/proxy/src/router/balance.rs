@@ -41,10 +41,12 @@ const UNANSWERED_MAX: u32 = 3;
 #[derive(Debug)]
 pub(crate) struct Attempts<'a> {
     router: &'a Router,
+    backend: &'a Backend,
+    /// The agents of the backend, unless the client is bound to one of them.
     choice: AgentChoice<'a>,
-    target: &'a Target,
     protocol: IpProtocol,
     actor: &'a Actor,
+    /// The address that determines the order of the agents, if the backend is sticky.
     sticky: Option<IpAddr>,
     client: Option<IpAddr>,
     entry: DialEntry,
@@ -77,22 +79,16 @@ pub(crate) struct Attempt {
 }
 
 impl Router {
-    /// Begins the attempts at the agents of `choice`. With `sticky`, that client address determines their order.
-    pub(crate) fn candidates<'a>(
-        &'a self,
-        choice: AgentChoice<'a>,
-        target: &'a Target,
-        actor: &'a Actor,
-        sticky: Option<IpAddr>,
-    ) -> Attempts<'a> {
+    /// Begins the attempts at the agents of `backend`. Each dial of a site or a port is built from its backend in this way.
+    pub(crate) fn attempts<'a>(&'a self, backend: &'a Backend, actor: &'a Actor) -> Attempts<'a> {
         let time_max = self.settings.config().dial_deadline;
         Attempts {
             router: self,
-            choice,
-            target,
+            backend,
+            choice: backend.choice(),
             actor,
             protocol: IpProtocol::Tcp,
-            sticky,
+            sticky: None,
             client: None,
             entry: DialEntry::Process,
             application: None,
@@ -118,15 +114,13 @@ impl Router {
         entry: DialEntry,
         mut early: EarlyBytes<'_>,
     ) -> Result<(Stream, TraceContext), FailedDial> {
-        let sticky = client.filter(|_| backend.sticky);
         let mut attempts = self
-            .candidates(backend.choice(), &backend.target, actor, sticky)
+            .attempts(backend, actor)
             .with_application(application)
             .with_client(client, entry);
         attempts.wait_for_candidates().await;
         loop {
             let mut attempt = attempts.next()?;
-            attempt.request.forbids_alias = backend.forbids_alias;
             // The stream keeps a copy of its request, and so counts as load until it ends.
             attempt.request.load.clone_from(&attempt.load);
             // Bytes that went to a silent agent could not be sent to another one.
@@ -155,9 +149,8 @@ impl Router {
         entry: DialEntry,
         first: Option<&[u8]>,
     ) -> Result<(DialledFlow, DialRequest), FailedDial> {
-        let sticky = backend.sticky.then_some(client);
         let mut attempts = self
-            .candidates(backend.choice(), &backend.target, actor, sticky)
+            .attempts(backend, actor)
             .with_client(Some(client), entry)
             .with_protocol(IpProtocol::Udp);
         attempts.wait_for_candidates().await;
@@ -181,7 +174,13 @@ impl Router {
     }
 }
 
-impl Attempts<'_> {
+impl<'a> Attempts<'a> {
+    /// Tries only these agents.
+    pub(crate) fn with_agents(mut self, choice: AgentChoice<'a>) -> Self {
+        self.choice = choice;
+        self
+    }
+
     /// Continues this trace in all attempts.
     pub(crate) fn with_trace(mut self, trace: TraceContext) -> Self {
         self.trace = Some(trace);
@@ -190,7 +189,9 @@ impl Attempts<'_> {
 
     /// Sets the address of the client, and where it has arrived, for all attempts.
     pub(crate) fn with_client(mut self, client: Option<IpAddr>, entry: DialEntry) -> Self {
-        (self.client, self.entry) = (client, entry);
+        self.sticky = client.filter(|_| self.backend.sticky);
+        self.client = client;
+        self.entry = entry;
         self
     }
 
@@ -223,7 +224,7 @@ impl Attempts<'_> {
             return;
         }
         let started = Instant::now();
-        let target = self.protocol.to(self.target);
+        let target = self.protocol.to(&self.backend.target);
         // A standby that is known first must not get the traffic of a healthy main agent.
         let is_known = || {
             !router
@@ -244,7 +245,7 @@ impl Attempts<'_> {
         if let Some(agent) = self.choice.only_agent() {
             return Ok(self.attempt(agent.clone()));
         }
-        let (router, target) = (self.router, self.protocol.to(self.target));
+        let (router, target) = (self.router, self.protocol.to(&self.backend.target));
         let matching = router.matching(self.choice, &target, self.actor);
         let Some(agent) = self.choose(&matching, &target) else {
             return match (failure, &matching.denied, self.choice.agents) {
@@ -376,7 +377,7 @@ impl Attempts<'_> {
         }
         // Only its refusal shows that an agent at a peer lacks the service.
         let may_lack_service =
-            self.choice.standby.is_some() && matches!(self.target, Target::Service(_));
+            self.choice.standby.is_some() && matches!(&self.backend.target, Target::Service(_));
         let may_continue = request.has_alternatives
             && !is_about_proxy
             && (error.reason != Reason::BadTarget || may_lack_service);
@@ -442,7 +443,7 @@ impl Attempts<'_> {
 
     fn site(&self) -> ApplicationId {
         self.application
-            .map_or_else(|| ApplicationId::of(self.target), |it| it.site)
+            .map_or_else(|| ApplicationId::of(&self.backend.target), |it| it.site)
     }
 
     /// Keeps further attempts away from the standby if `request` has failed at a main agent that is still healthy.
@@ -455,19 +456,21 @@ impl Attempts<'_> {
     }
 
     fn attempt(&mut self, agent: AgentRef) -> Attempt {
-        let (target, actor) = (self.target.clone(), self.actor.clone());
         let trace = self.router.traces.continue_trace(self.trace);
         self.trace = Some(trace);
+        let target = self.backend.target.clone();
+        let actor = self.actor.clone();
+        let aliases = self.backend.aliases;
+        let mut request =
+            DialRequest::of_actor(agent, target, aliases, actor, self.time_left, trace);
+        request.protocol = self.protocol;
+        request.entry = self.entry.clone();
+        request.extensions.is_probe = self.is_probe;
+        request.extensions.client = self.client;
+        request.extensions.application = self.application.map(|application| application.site);
+        request.extensions.backend = self.application.map(|application| application.target);
         Attempt {
-            request: DialRequest {
-                protocol: self.protocol,
-                is_probe: self.is_probe,
-                client: self.client,
-                entry: self.entry.clone(),
-                application: self.application.map(|it| it.site),
-                backend: self.application.map(|it| it.target),
-                ..DialRequest::of_actor(agent, target, actor, self.time_left, trace)
-            },
+            request,
             started: Instant::now(),
             load: None,
         }

@@ -15,6 +15,7 @@ use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::extensions::Neighbour;
 use super::record::record_end;
 use super::stream::Stream;
 use super::{DialRequest, Refusal, Router, open_streams, room};
@@ -149,7 +150,7 @@ impl NextHop {
         // `agent` is a cluster if the dial leaves this one, so the name within that cluster counts too.
         let first_label = request.agent.as_str().split('.').next();
         let application = Application {
-            site: request.application.unwrap_or_default(),
+            site: request.extensions.application.unwrap_or_default(),
             target: ApplicationId::of((agent, first_label, &request.target)),
         };
         let wait = until.saturating_duration_since(Instant::now());
@@ -204,7 +205,7 @@ impl NextHop {
         };
         // Flows have their own limit, and a stream that resumes was admitted before.
         let is_new_stream = request.protocol == IpProtocol::Tcp && request.resume().is_none();
-        match streams_max.filter(|_| is_new_stream && request.application.is_some()) {
+        match streams_max.filter(|_| is_new_stream && request.extensions.application.is_some()) {
             // quinn allows new streams only when more than an eighth of its limit have ended.
             Some(max) => SlotLimit::Shared {
                 capacity: (max - max / 8) as usize,
@@ -219,7 +220,7 @@ impl NextHop {
         // The other end gets an earlier deadline, so that its answer about the target arrives in time.
         let margin = self.rtt() + ANSWER_MARGIN;
         let remaining = remaining.saturating_sub(margin.min(remaining / 4));
-        let mut dial = Dial {
+        let dial = Dial {
             target: request.target.clone(),
             agent: request.agent.clone(),
             principal: request.principal.clone(),
@@ -229,29 +230,21 @@ impl NextHop {
             trace: Some(request.trace),
             ext: Vec::new(),
         };
-        if request.forbids_alias {
-            dial.forbid_alias();
-        }
         // Groups are valid only within this cluster.
         let dial = if self.leads_to_cluster() {
             dial
         } else {
             dial.with_attributes(&request.attributes)
         };
-        let dial = match (self, request.client) {
-            (Self::Peer(_), Some(client)) => match router.backend_for_peer(request) {
-                Some(backend) => dial.with_client(client).with_backend(backend.0),
-                None => dial.with_client(client),
-            },
-            _ => dial,
-        };
-        let dial = match request.application.filter(|_| self.leads_to_proxy()) {
-            Some(application) => dial.with_application(application.0),
-            None => dial,
-        };
-        match request.probe_by() {
-            Some(requester) => dial.as_probe_by(requester),
-            None => dial,
+        let makes_room = || router.peer_makes_room(request);
+        request.extensions.write(dial, self.neighbour(), makes_room)
+    }
+
+    fn neighbour(&self) -> Neighbour {
+        match self {
+            Self::Peer(_) => Neighbour::Peer,
+            Self::Agent(_) if self.leads_to_cluster() => Neighbour::Cluster,
+            Self::Agent(_) => Neighbour::Client,
         }
     }
 

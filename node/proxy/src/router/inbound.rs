@@ -12,7 +12,6 @@ use mesh_core::link::quic::frames::{FrameError, FrameReader};
 use mesh_core::link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
 use mesh_core::observe::metrics::StreamMeter;
 use mesh_io::forward;
-use mesh_io::slots::ApplicationId;
 use mesh_io::tasks::when_woken;
 use mesh_proto::actor::Actor;
 use mesh_proto::close::ResetCode;
@@ -23,6 +22,7 @@ use mesh_proto::wire::{
     Answer, Dial, DialKind, Frame, Open, Opened, Opening, Refused, Resume, WireError,
 };
 
+use super::extensions::{DialExtensions, Neighbour};
 use super::stream::Stream;
 use super::{DialEntry, DialRequest, DialScope, FailedDial, Router};
 use crate::context::lifecycle::Phase;
@@ -206,45 +206,29 @@ impl InboundStream<'_> {
         } = self;
         let deadline =
             Duration::from_millis(dial.deadline_ms).min(router.settings.config().dial_deadline);
-        // Any other sender could disguise its traffic as a probe, or as that of another address.
-        let is_from_peer = scope == DialScope::Here && !is_from_other_cluster;
-        let is_probe = is_from_peer && dial.is_probe();
-        let client = dial.client().filter(|_| is_from_peer);
-        let backend = dial.backend().filter(|_| is_from_peer).map(ApplicationId);
         let is_cluster = matches!(actor.principal, Principal::Cluster(_));
-        let is_from_proxy = scope == DialScope::Here || is_cluster;
-        let application = if is_from_proxy {
-            dial.application().map(ApplicationId)
-        } else {
-            Some(ApplicationId::of((&dial.agent, &dial.target)))
+        let sender = match scope {
+            DialScope::Here if !is_from_other_cluster => Neighbour::Peer,
+            DialScope::Here => Neighbour::Cluster,
+            DialScope::Mesh if is_cluster => Neighbour::Cluster,
+            DialScope::Mesh => Neighbour::Client,
         };
-        let requester = dial.probe_by().filter(|_| is_from_proxy).map(Arc::from);
+        let extensions = DialExtensions::read(&dial, sender);
         let resumption = kind.resume_request(&dial).map(Resumption::new);
-        let forbids_alias = dial.forbids_alias();
-        let claimed = is_cluster.then_some(dial.principal);
-        let entry = if is_from_peer {
+        let entry = if sender == Neighbour::Peer {
             DialEntry::Peer
         } else {
             DialEntry::Node(recv.remote_address().ip().to_canonical())
         };
+        let aliases = extensions.aliases;
+        let trace = router.traces.continue_trace(dial.trace);
         let request = DialRequest {
             entry,
-            claimed,
-            forbids_alias,
+            claimed: is_cluster.then_some(dial.principal),
             protocol: kind.protocol(),
             resumption: resumption.map(Arc::new),
-            is_probe,
-            requester,
-            client,
-            application,
-            backend,
-            ..DialRequest::of_actor(
-                dial.agent,
-                dial.target,
-                actor,
-                deadline,
-                router.traces.continue_trace(dial.trace),
-            )
+            extensions,
+            ..DialRequest::of_actor(dial.agent, dial.target, aliases, actor, deadline, trace)
         };
         let mut send = TunnelSend::new(send, meter.clone());
         if request.protocol == IpProtocol::Udp {
@@ -269,7 +253,7 @@ impl InboundStream<'_> {
                         Some(answer) => (Opened::default().with_resume_answer(answer), true),
                         None => (Opened::default(), false),
                     };
-                if is_from_proxy {
+                if sender != Neighbour::Client {
                     opened = opened.with_report(router.route_of(&request, &tunnel).report(&tunnel));
                 }
                 if !answer(&mut send, &Answer::Opened(opened)).await {

@@ -64,18 +64,11 @@ impl Router {
             return Reason::NoAgent;
         };
         let is_first_proxy = scope == DialScope::Mesh && matches!(principal, Principal::User(_));
-        let request = DialRequest {
-            resumption: Some(Arc::new(Resumption::notice(refused))),
-            // A probe tries each hop only once.
-            is_probe: true,
-            ..DialRequest::new(
-                agent,
-                target,
-                principal,
-                DEADLINE,
-                self.traces.continue_trace(None),
-            )
-        };
+        let trace = self.traces.continue_trace(None);
+        let mut request = DialRequest::new(agent, target, principal, DEADLINE, trace);
+        request.resumption = Some(Arc::new(Resumption::notice(refused)));
+        // A probe tries each hop only once.
+        request.extensions.is_probe = true;
         let mut reason = self.send_notice(&name, &request, scope).await;
         for pause in PAUSES_SECS.map(Duration::from_secs) {
             if !is_first_proxy || matches!(reason, Reason::BadTarget | Reason::NotAllowed) {

@@ -64,7 +64,7 @@ impl OpenStream {
     fn accounts<'a>(&'a self, site: Option<&'a str>) -> StreamAccounts<'a> {
         StreamAccounts {
             agent: &self.agent,
-            principal: (!self.request.is_probe).then_some(&self.request.principal),
+            principal: (!self.request.extensions.is_probe).then_some(&self.request.principal),
             ingress: self.request.ingress_and_site().0,
             site,
             is_from_peer: self.is_from_peer(),
@@ -91,7 +91,7 @@ impl OpenStream {
 
 impl StreamClient for OpenStream {
     fn name(&self) -> String {
-        client_name(&self.request.principal, self.request.client)
+        client_name(&self.request.principal, self.request.extensions.client)
     }
 }
 
@@ -156,7 +156,7 @@ impl Streams {
             }),
             lines: OpenLines::default(),
         });
-        let counts_as_dial = !request.is_probe && request.resume().is_none();
+        let counts_as_dial = !request.extensions.is_probe && request.resume().is_none();
         let accounts = stream.accounts(request.ingress_and_site().1);
         self.ledger.open(accounts, counts_as_dial);
         meter.set_client(&stream);
@@ -193,7 +193,7 @@ impl Streams {
         if usage.is_closed {
             return true;
         }
-        if let (Some(slot), Some(site)) = (&mut usage.slot, request.application)
+        if let (Some(slot), Some(site)) = (&mut usage.slot, request.extensions.application)
             && !slot.move_to(site, limit())
         {
             return false;

@@ -29,7 +29,7 @@ impl Router {
     fn count(&self, request: &DialRequest, path: Path, started: Instant, refused: Option<Reason>) {
         if request.resume().is_some() {
             self.env.metrics.resumed(refused);
-        } else if !request.is_probe {
+        } else if !request.extensions.is_probe {
             self.env.metrics.dialled(path, started.elapsed(), refused);
             if refused.is_some() {
                 self.streams.refused(
@@ -54,7 +54,9 @@ impl Router {
             return request.error(reason, diagnosis);
         }
         self.count(request, path, started, Some(reason));
-        if !request.is_probe && (request.resume().is_none() || reason == Reason::NotAllowed) {
+        if !request.extensions.is_probe
+            && (request.resume().is_none() || reason == Reason::NotAllowed)
+        {
             self.refusals.record(request, reason, &diagnosis);
         }
         let totals = StreamTotals::default();

@@ -4,9 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::ListenRange;
+use mesh_core::config::{AliasRule, ListenRange};
 use mesh_core::link::dial::Resumption;
-use mesh_io::slots::ApplicationId;
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::AgentRef;
@@ -15,6 +14,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use mesh_proto::wire::{Resume, ResumeRequest, TraceContext};
 
+use super::extensions::DialExtensions;
 use super::{Journal, LoadGuard};
 
 /// Through which connections a dial may go.
@@ -62,19 +62,8 @@ pub struct DialRequest {
     pub(crate) attributes: UserAttributes,
     /// For UDP, dial with `Router::dial_flow`.
     pub(crate) protocol: IpProtocol,
-    /// The address of the ingress's client, which distinguishes clients of one principal.
-    pub(crate) client: Option<IpAddr>,
     pub(crate) entry: DialEntry,
-    /// The agent must refuse `target` if it is the alias of a service.
-    pub(crate) forbids_alias: bool,
-    /// The site or target whose streams are limited together, so that it cannot fill a connection.
-    pub(super) application: Option<ApplicationId>,
-    /// The agents and the target, as the ingress of a site counts them.
-    pub(super) backend: Option<ApplicationId>,
-    /// A probe: its result is logged, but it is not counted, and a refusal is not remembered.
-    pub(crate) is_probe: bool,
-    /// The caller that has requested a probe. Without `is_probe`, this is the claim of another cluster.
-    pub(crate) requester: Option<Arc<str>>,
+    pub(crate) extensions: DialExtensions,
     /// Records the hops that the dial tries, if the caller needs them.
     pub(crate) journal: Option<Arc<Journal>>,
     /// An origin's offer of a resumable stream, or its request to resume one.
@@ -95,13 +84,22 @@ impl DialRequest {
         deadline: Duration,
         trace: TraceContext,
     ) -> Self {
-        Self::of_actor(agent, target, principal.into(), deadline, trace)
+        Self::of_actor(
+            agent,
+            target,
+            AliasRule::Allow,
+            principal.into(),
+            deadline,
+            trace,
+        )
     }
 
-    /// Like [`Self::new`], for a principal that can have groups.
+    /// The only place that builds a request. Dials of sites and ports come from [`Router::attempts`](super::Router::attempts),
+    /// which takes `target` and `aliases` from their backend.
     pub(crate) fn of_actor(
         agent: AgentRef,
         target: Target,
+        aliases: AliasRule,
         actor: Actor,
         deadline: Duration,
         trace: TraceContext,
@@ -115,13 +113,8 @@ impl DialRequest {
             trace,
             claimed: None,
             protocol: IpProtocol::Tcp,
-            client: None,
             entry: DialEntry::Process,
-            forbids_alias: false,
-            application: None,
-            backend: None,
-            is_probe: false,
-            requester: None,
+            extensions: DialExtensions::new(aliases),
             journal: None,
             resumption: None,
             has_alternatives: false,
@@ -138,20 +131,25 @@ impl DialRequest {
 
     /// The requester, if this dial is a probe.
     pub(crate) fn probe_by(&self) -> Option<&str> {
-        let requester = self.requester.as_deref().unwrap_or_default();
-        self.is_probe.then_some(requester)
+        let requester = self.extensions.requester.as_deref().unwrap_or_default();
+        self.extensions.is_probe.then_some(requester)
     }
 
     /// The requester, if another cluster calls this dial a probe. Only for the log.
     pub(crate) fn claimed_probe_by(&self) -> Option<&str> {
-        self.requester.as_deref().filter(|_| !self.is_probe)
+        self.extensions
+            .requester
+            .as_deref()
+            .filter(|_| !self.extensions.is_probe)
     }
 
     /// The address of the client that caused the dial.
     pub(crate) fn client_address(&self) -> Option<IpAddr> {
         match self.entry {
             DialEntry::Node(address) => Some(address),
-            DialEntry::Process | DialEntry::Peer | DialEntry::Ingress { .. } => self.client,
+            DialEntry::Process | DialEntry::Peer | DialEntry::Ingress { .. } => {
+                self.extensions.client
+            }
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use mesh_core::config::{AgentSelector, Backend};
+use mesh_core::config::{AgentSelector, AliasRule, Backend};
 use mesh_core::link::flow::FlowAddresses;
 use mesh_core::link::revocation;
 use mesh_proto::actor::Actor;
@@ -19,8 +19,8 @@ pub(crate) struct Readmission {
     pub(crate) actor: Actor,
     /// That of the site or port. `None` if the client chooses its target.
     pub(crate) backend: Option<Backend>,
-    /// The site would refuse the alias of a service.
-    pub(crate) forbids_alias: bool,
+    /// The rule with which the client would be dialled now.
+    pub(crate) aliases: AliasRule,
 }
 
 impl Router {
@@ -46,7 +46,7 @@ impl Router {
         direct_peer: Option<SocketAddr>,
         client: Readmission,
     ) -> Result<(), String> {
-        if client.forbids_alias {
+        if client.aliases == AliasRule::Forbid {
             self.check_alias(&request)?;
         }
         request.principal = client.actor.principal;
@@ -95,7 +95,7 @@ impl Router {
                 Some(service) => format!("is an alias of {}", service.name),
                 None => return Ok(()),
             },
-            None if request.forbids_alias => return Ok(()),
+            None if request.extensions.aliases == AliasRule::Forbid => return Ok(()),
             None => "may be an alias of a service".to_owned(),
         };
         Err(format!(

@@ -35,11 +35,11 @@ impl Router {
         visit.is_some_and(|(room, backend, client)| room.free_stream(backend, capacity, client))
     }
 
-    /// Returns the backend that a peer needs to make room for the visitors of this proxy.
-    pub(super) fn backend_for_peer(&self, request: &DialRequest) -> Option<ApplicationId> {
-        let (room, backend, _) = self.visit(request)?;
-        room.is_enabled(request.ingress_and_site().0?)
-            .then_some(backend)
+    /// Returns whether a peer must make room for this visitor, as this proxy would.
+    pub(super) fn peer_makes_room(&self, request: &DialRequest) -> bool {
+        let ingress = request.ingress_and_site().0;
+        let visit = self.visit(request).zip(ingress);
+        visit.is_some_and(|((room, ..), ingress)| room.is_enabled(ingress))
     }
 
     /// Completes when the stream that a peer has forwarded must make room.
@@ -51,8 +51,12 @@ impl Router {
     /// Returns `None` unless the dial is for the visitor of a site.
     fn visit(&self, request: &DialRequest) -> Option<(Arc<dyn MakeRoom>, ApplicationId, IpAddr)> {
         let may_be_of_site = request.site().is_some() || matches!(request.entry, DialEntry::Peer);
-        let backend = request.backend.filter(|_| may_be_of_site)?;
-        Some((self.room.get()?.upgrade()?, backend, request.client?))
+        let backend = request.extensions.backend.filter(|_| may_be_of_site)?;
+        Some((
+            self.room.get()?.upgrade()?,
+            backend,
+            request.extensions.client?,
+        ))
     }
 }
 

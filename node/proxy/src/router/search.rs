@@ -91,7 +91,8 @@ impl<'a, 'e> Search<'a, 'e> {
     /// Waits for a hop if the agent may only be paused or moving, and begins another round. Returns whether it did.
     pub(super) async fn next_round(&mut self) -> bool {
         let (router, agent, request) = (self.router, self.agent, self.request);
-        let is_patient = !request.has_alternatives && !request.is_probe && self.rounds < ROUNDS_MAX;
+        let is_patient =
+            !request.has_alternatives && !request.extensions.is_probe && self.rounds < ROUNDS_MAX;
         if self.end.is_some() || !is_patient || !(self.has_silent_hop || self.has_lost_its_proxy())
         {
             return false;

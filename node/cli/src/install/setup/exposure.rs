@@ -72,7 +72,7 @@ impl<'a> Entrance<'a> {
             name: format!("the site {}", site.label),
             is_open: ingresses.any(|it| *site.auth_at(it) == AuthSpec::Open),
             site: Some(site),
-            backends: backends_of(site, ANY_LABEL).collect(),
+            backends: backends_of(site, ANY_LABEL, spec),
         })
     }
 
@@ -128,24 +128,21 @@ impl<'a> Entrance<'a> {
                 labels.extend(label_for(template, &target).map(str::to_owned));
             }
         }
-        // A site with the exact name takes it away from the wildcard.
-        labels.retain(|label| {
-            let host = site.name.replacen('*', label, 1);
-            spec.sites
-                .lookup(&host)
-                .is_some_and(|it| it.covered == label)
-        });
         labels
             .iter()
-            .flat_map(|label| backends_of(site, label))
+            .flat_map(|label| backends_of(site, label, spec))
             .collect()
     }
 }
 
-fn backends_of(site: &Site, label: &str) -> impl Iterator<Item = Backend> {
-    site.backend(label)
-        .into_iter()
-        .chain(site.http_backend(label))
+/// Returns the backends of the host name that has `label` in place of the site's star.
+fn backends_of(site: &Site, label: &str, spec: &ProxySpec) -> Vec<Backend> {
+    let host = site.name.replacen('*', label, 1);
+    let found = spec.sites.lookup(&host);
+    // A site with the exact name takes it away from the wildcard.
+    let found = found.filter(|found| found.sites().any(|other| other.name == site.name));
+    let backends = found.map(|found| [site.backend(&found), site.http_backend(&found)]);
+    backends.into_iter().flatten().flatten().collect()
 }
 
 /// Returns the label with which `template` comes closest to the service `target`.

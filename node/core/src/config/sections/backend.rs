@@ -27,13 +27,22 @@ pub struct Backend {
     pub sticky: bool,
     /// The PROXY header that the target receives first.
     pub send_proxy: Option<ProxyVersion>,
-    /// Whether the agent must refuse `target` if it is the alias of a service.
-    pub forbids_alias: bool,
+    pub aliases: AliasRule,
+}
+
+/// Whether an agent accepts a target that is only the alias of a service.
+///
+/// A wildcard site derives its target from the host name, which a visitor chooses. With an alias, the visitor could reach
+/// a service that another site protects. The type has no default, so that each dial must state its rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum AliasRule {
+    Allow,
+    Forbid,
 }
 
 impl Backend {
-    /// Creates one with the defaults of all other keys.
-    pub fn new(agents: AgentSelector, target: Target) -> Self {
+    /// Creates one for a client that has named the agents and the target itself, and has only its own grants.
+    pub fn chosen_by_client(agents: AgentSelector, target: Target) -> Self {
         Self {
             agents,
             standby: None,
@@ -41,7 +50,7 @@ impl Backend {
             target,
             sticky: false,
             send_proxy: None,
-            forbids_alias: false,
+            aliases: AliasRule::Allow,
         }
     }
 

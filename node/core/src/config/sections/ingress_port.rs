@@ -8,7 +8,7 @@ use mesh_proto::{IpProtocol, Principal, Target};
 
 use super::agent_choice::{AgentChoice, Preference};
 use super::auth::AuthSpec;
-use super::backend::{AgentSelector, Backend, ProxyVersion};
+use super::backend::{AgentSelector, AliasRule, Backend, ProxyVersion};
 use super::ingress::ListenerSection;
 use super::ingress_kind::{KindSection, KindSpec};
 use super::ingress_spec::IngressProtocol;
@@ -60,7 +60,7 @@ impl PortSpec {
             target: self.targets.at(offset).target,
             sticky: self.sticky,
             send_proxy: self.send_proxy,
-            forbids_alias: false,
+            aliases: AliasRule::Allow,
         }
     }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderValue;
+use mesh_proto::site::NameMatch;
 use mesh_proto::{NodeName, Target};
 
 use self::ingresses::SiteIngresses;
@@ -262,21 +263,20 @@ impl Site {
         self.auth.as_ref().unwrap_or(&ingress.auth)
     }
 
-    /// Returns the destination for a host of which the `*.` of the name covers `covered`, or `None` if the
-    /// site does not serve that host, or redirects.
-    pub fn backend(&self, covered: &str) -> Option<Backend> {
+    /// Returns the destination for the host of `found`, or `None` if the site does not serve that host, or redirects.
+    pub fn backend(&self, found: &NameMatch<'_, Self>) -> Option<Backend> {
         if self.awaits_restart {
             return None;
         }
         let (agents, target) = self.parts()?;
         Some(Backend {
-            agents: agents.fill(covered)?,
+            agents: agents.fill(found.covered)?,
             standby: self.standby.clone(),
             prefer: self.prefer,
-            target: target.fill(covered)?,
+            target: target.fill(found.covered)?,
             sticky: self.sticky,
             send_proxy: self.send_proxy,
-            forbids_alias: false,
+            aliases: self.alias_rule(found),
         })
     }
 

@@ -42,7 +42,7 @@ fn a_redirect_keeps_path_and_query_on_its_host() {
         let config = files.proxy(&[local(), text]).config;
         let site = config.sites.iter().next().unwrap();
         assert_eq!(site.location("a.test", requested).unwrap(), location);
-        assert_eq!(site.backend("a"), None);
+        assert_eq!(site.backend(&config.sites.lookup("a.test").unwrap()), None);
         let is_own_host = location.contains("b.test");
         assert_eq!(site.location("b.test", requested).is_none(), is_own_host);
     }

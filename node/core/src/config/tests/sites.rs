@@ -31,7 +31,7 @@ impl Running {
 
     fn destination(&self, host: &str, path: &str) -> Option<String> {
         let name = self.config.sites.lookup(host)?;
-        let backend = name.for_path(path)?.backend(name.covered)?;
+        let backend = name.for_path(path)?.backend(&name)?;
         Some(format!("{}/{}", backend.agents, backend.target))
     }
 }

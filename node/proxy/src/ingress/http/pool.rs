@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mesh_core::config::{TargetIdentity, TargetTlsName};
+use mesh_core::config::{AliasRule, TargetIdentity, TargetTlsName};
 use mesh_io::http::web::is_loopback_name;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::AgentRef;
@@ -42,7 +42,7 @@ const UNREPEATABLE_AGE_MAX: Duration = Duration::from_secs(3);
 pub(super) struct PoolKey {
     pub(super) agent: AgentRef,
     pub(super) target: Target,
-    pub(super) forbids_alias: bool,
+    pub(super) aliases: AliasRule,
     pub(super) scheme: Scheme,
     pub(super) target_identity: TargetIdentity,
     /// With its groups, because another certificate of the same user can have other rights.

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_core::config::AliasRule;
 use mesh_core::config::secret::Digest;
 use mesh_core::link::revocation;
 use mesh_proto::actor::Actor;
@@ -24,8 +25,8 @@ const EXPIRY_GRACE_SECS: i64 = 2;
 /// What has admitted a request, beyond the fields of its log entry. It takes no allocation, and keeps no config alive.
 #[derive(Clone, Default)]
 pub(super) struct RequestAdmission {
-    /// The name that has selected the site.
-    pub(super) host: Option<String>,
+    /// At a site: the host name that has selected it, and the rule with which the request is dialled.
+    pub(super) site: Option<(String, AliasRule)>,
     /// Set if the client has a certificate.
     pub(super) tls: Option<Arc<ClientTls>>,
     pub(super) token: Option<Digest>,
@@ -34,8 +35,6 @@ pub(super) struct RequestAdmission {
     pub(super) reaches_below: bool,
     pub(super) has_login: bool,
     pub(super) is_open_preflight: bool,
-    /// The agent checks that the target is no alias.
-    pub(super) forbids_alias: bool,
     /// The rules of the HTTPS ingress apply, to which the request's own one redirects.
     pub(super) is_https_visit: bool,
     pub(super) direct_peer: Option<SocketAddr>,
@@ -133,7 +132,8 @@ impl AccessLogEntry {
             self.ingress.clone()
         };
         let destination = self.destination.lock().clone();
-        let readmitted = if let Some((host, label)) = admission.host.as_deref().zip(self.site()) {
+        let readmitted = if let Some(((host, _), label)) = admission.site.as_ref().zip(self.site())
+        {
             let of_http_target = label.strip_prefix("http://");
             let visit = SiteVisit {
                 label: of_http_target.unwrap_or(label),
@@ -155,8 +155,11 @@ impl AccessLogEntry {
             return Ok(());
         };
         let (router, actor) = (&ingress.context.router, readmitted.actor.clone());
-        let mut dial = DialRequest::of_actor(agent, target, actor, Duration::ZERO, self.trace);
-        dial.forbids_alias = admission.forbids_alias;
+        let aliases = admission
+            .site
+            .as_ref()
+            .map_or(AliasRule::Allow, |(_, aliases)| *aliases);
+        let dial = DialRequest::of_actor(agent, target, aliases, actor, Duration::ZERO, self.trace);
         router.check_readmitted(dial, admission.direct_peer, readmitted)
     }
 }

@@ -265,7 +265,7 @@ impl Lookup<'_> {
             PathError::Malformed(why) => ErrorResponse::bad_path(&why),
         })?;
         let client = self.client;
-        let backend = Backend::new(AgentSelector::One(path.agent), path.target);
+        let backend = Backend::chosen_by_client(AgentSelector::One(path.agent), path.target);
         let route = Route {
             login: login
                 .map(|login| LoginQuery::new(login, request, &client, client.host()))

@@ -190,7 +190,6 @@ impl Upstream {
             .and_then(|reserved| reserved.agent_for(route, &self.router))
             .map(AgentSelector::One);
         let agents = bound.as_ref().map_or(backend.choice(), AgentChoice::from);
-        let sticky = route.client.address.filter(|_| backend.sticky);
         let entry = DialEntry::Ingress {
             listen: self.ingress.name,
             site: route.site.clone(),
@@ -198,7 +197,8 @@ impl Upstream {
         };
         let mut attempts = self
             .router
-            .candidates(agents, &backend.target, &route.actor, sticky)
+            .attempts(backend, &route.actor)
+            .with_agents(agents)
             .with_application(route.application)
             .with_client(route.client.address, entry)
             .with_trace(access.trace);
@@ -219,12 +219,11 @@ impl Upstream {
                 let first = unanswered.take();
                 first.map_or(SendError::Dial(error), |first| *first)
             })?;
-            attempt.request.forbids_alias = backend.forbids_alias;
             access.set_target(&attempt.request.agent, &backend.target);
             let key = self.canonical(PoolKey {
                 agent: attempt.request.agent.clone(),
                 target: backend.target.clone(),
-                forbids_alias: backend.forbids_alias,
+                aliases: backend.aliases,
                 scheme: route.scheme,
                 target_identity: route.target_identity.clone(),
                 actor: route.actor.clone(),

@@ -23,7 +23,7 @@ impl Listing<'_> {
             Some(Selection::Host(host)) => match config.sites.lookup(host) {
                 Some(found) => (
                     found.sites().collect(),
-                    Some(found.covered).filter(|_| !host.contains('*')),
+                    Some(found).filter(|_| !host.contains('*')),
                 ),
                 None => return Ok(()),
             },
@@ -32,7 +32,7 @@ impl Listing<'_> {
         for turn in sites.chunks(SITES_PER_TURN) {
             for site in turn.iter().filter(|site| !site.is_suspended()) {
                 for ingress in &catalog.of_sites {
-                    self.add_site(site, covered, ingress)?;
+                    self.add_site(site, covered.as_ref(), ingress)?;
                 }
             }
             yield_now().await;
@@ -81,7 +81,7 @@ impl Listing<'_> {
     fn add_site(
         &mut self,
         site: &Site,
-        covered: Option<&str>,
+        covered: Option<&mesh_proto::site::NameMatch<'_, Site>>,
         ingress: &NamedIngress<'_>,
     ) -> Result<(), Truncated> {
         let plain = ingress.spec.serves_http_target(site).then(|| {

@@ -1,16 +1,28 @@
 //! Keeps a wildcard site from reaching the service of another site by its alias.
 
-use mesh_proto::site::SiteTable;
+use mesh_proto::site::NameMatch;
 
 use super::Site;
+use crate::config::AliasRule;
 
 impl Site {
-    /// Whether `host` must not select a service by its alias. Only agents know aliases, so this errs on the safe side.
-    pub fn forbids_alias(&self, host: &str, sites: &SiteTable<Self>) -> bool {
+    /// Returns whether the host of `found` may select a service by its alias. Only agents know aliases, so this errs on the
+    /// safe side.
+    pub fn alias_rule(&self, found: &NameMatch<'_, Self>) -> AliasRule {
         let target = self.parts().map(|(_, target)| target);
         let mut targets = target.into_iter().chain(&self.http_target);
+        let host_selects_target = targets.any(|target| target.fixed().is_none());
         // `admin-80` would bypass the site of `admin`, and `80` would lead `service:web-{}` to `web`.
-        targets.any(|it| it.fixed().is_none())
-            && (sites.has_similar_name(host) || host.starts_with(|it: char| it.is_ascii_digit()))
+        let may_be_alias = || {
+            let begins_with_digit = found
+                .host()
+                .starts_with(|first: char| first.is_ascii_digit());
+            begins_with_digit || found.has_similar_name()
+        };
+        if host_selects_target && may_be_alias() {
+            AliasRule::Forbid
+        } else {
+            AliasRule::Allow
+        }
     }
 }

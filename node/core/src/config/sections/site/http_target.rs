@@ -1,6 +1,7 @@
 //! `http_target`: plain HTTP for the name of a passthrough site.
 
 use mesh_proto::Target;
+use mesh_proto::site::NameMatch;
 
 use super::{Backend, IngressSpec, Site, SiteScheme, SiteSection, Templated};
 use crate::config::IngressProtocol;
@@ -9,11 +10,11 @@ use crate::config::key::full_key;
 
 impl Site {
     /// Like [`Self::backend`], for `http_target`.
-    pub fn http_backend(&self, covered: &str) -> Option<Backend> {
+    pub fn http_backend(&self, found: &NameMatch<'_, Self>) -> Option<Backend> {
         Some(Backend {
-            target: self.http_target.as_ref()?.fill(covered)?,
+            target: self.http_target.as_ref()?.fill(found.covered)?,
             send_proxy: None,
-            ..self.backend(covered)?
+            ..self.backend(found)?
         })
     }
 

@@ -3,13 +3,14 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use mesh_core::config::AliasRule;
 
 fn key(agent: &str) -> PoolKey {
     PoolKey {
         site: None,
         agent: agent.parse().unwrap(),
         target: "127.0.0.1:80".parse().unwrap(),
-        forbids_alias: false,
+        aliases: AliasRule::Allow,
         scheme: Scheme::Http,
         target_identity: TargetIdentity::default(),
         actor: Actor::from_list("user:alice").unwrap(),

@@ -126,7 +126,7 @@ impl Lookup<'_> {
         let Some((path, site)) = path.and_then(|path| Some((path, found.for_path(path)?))) else {
             return is_whole_target.then(|| requested.to_owned());
         };
-        let is_same_server = site.backend(found.covered) == own.backend(found.covered)
+        let is_same_server = site.backend(found) == own.backend(found)
             && (site.scheme, &site.target_host, &site.request_headers)
                 == (own.scheme, &own.target_host, &own.request_headers);
         if !is_same_server {

@@ -70,14 +70,13 @@ impl Lookup<'_> {
         let (backend, label): (_, Arc<str>) = if is_http_target {
             // Its own label keeps it out of the site's health, because the port may be open only during a challenge.
             (
-                site.http_backend(found.covered),
+                site.http_backend(&found),
                 format!("http://{}", site.label).into(),
             )
         } else {
-            (site.backend(found.covered), site.label.as_str().into())
+            (site.backend(&found), site.label.as_str().into())
         };
-        let mut backend = backend.ok_or_else(|| ErrorResponse::no_site(name))?;
-        backend.forbids_alias = site.forbids_alias(name, sites);
+        let backend = backend.ok_or_else(|| ErrorResponse::no_site(name))?;
         self.access.set_site(label.clone());
         if let Err(why) = site.check_client(self.client.address) {
             return Err(ErrorResponse::not_admitted(
@@ -182,8 +181,8 @@ impl Lookup<'_> {
         if webdav::has_urls(request.headers()) {
             self.map_webdav_urls(request, &route, site, &found)?;
         }
-        (admission.host, admission.is_open_preflight) = (Some(host_name), is_open_preflight);
-        admission.forbids_alias = route.backend.forbids_alias;
+        admission.site = Some((host_name, route.backend.aliases));
+        admission.is_open_preflight = is_open_preflight;
         self.access.set_admission(admission, self.version);
         Ok(route)
     }

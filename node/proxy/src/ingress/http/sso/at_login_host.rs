@@ -126,7 +126,7 @@ impl LoginStep {
         let requested = found.for_path(state.path.split('?').next()?);
         let mut sites = requested.into_iter().chain(found.sites());
         let (site, sso, backend) =
-            sites.find_map(|site| Some((site, site.sso()?, site.backend(found.covered)?)))?;
+            sites.find_map(|site| Some((site, site.sso()?, site.backend(&found)?)))?;
         let groups = found
             .sites()
             .filter_map(Site::sso)

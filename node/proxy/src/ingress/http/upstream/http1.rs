@@ -78,6 +78,7 @@ impl Connection {
         let dial = DialRequest::of_actor(
             key.agent,
             key.target,
+            key.aliases,
             key.actor,
             Duration::ZERO,
             self.dialled_by,

@@ -1,0 +1,97 @@
+//! The private fields of a request that travel to the next node, as extensions of its `Dial` frame.
+//!
+//! Both conversions are here, so that a new field is written and read in one place.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use mesh_core::config::AliasRule;
+use mesh_io::slots::ApplicationId;
+use mesh_proto::wire::Dial;
+
+#[derive(Debug, Clone)]
+pub(crate) struct DialExtensions {
+    pub(crate) aliases: AliasRule,
+    /// The address of the ingress's client, which distinguishes clients of one principal.
+    pub(crate) client: Option<IpAddr>,
+    /// The site or target whose streams are limited together, so that it cannot fill a connection.
+    pub(super) application: Option<ApplicationId>,
+    /// The agents and the target, as the ingress of a site counts them.
+    pub(super) backend: Option<ApplicationId>,
+    /// A probe: its result is logged, but it is not counted, and a refusal is not remembered.
+    pub(crate) is_probe: bool,
+    /// The caller that has requested a probe. Without `is_probe`, this is the claim of another cluster.
+    pub(crate) requester: Option<Arc<str>>,
+}
+
+/// The node at the other end of a hop. It decides which extensions are sent to it, and which of its own are believed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Neighbour {
+    /// Another proxy of this cluster.
+    Peer,
+    /// A proxy of another cluster.
+    Cluster,
+    /// An agent or a user.
+    Client,
+}
+
+impl DialExtensions {
+    pub(super) const fn new(aliases: AliasRule) -> Self {
+        Self {
+            aliases,
+            client: None,
+            application: None,
+            backend: None,
+            is_probe: false,
+            requester: None,
+        }
+    }
+
+    /// Reads the extensions that `sender` may set.
+    pub(super) fn read(dial: &Dial, sender: Neighbour) -> Self {
+        let mut read = Self::new(if dial.forbids_alias() {
+            AliasRule::Forbid
+        } else {
+            AliasRule::Allow
+        });
+        if sender == Neighbour::Client {
+            read.application = Some(ApplicationId::of((&dial.agent, &dial.target)));
+        } else {
+            read.application = dial.application().map(ApplicationId);
+            read.requester = dial.probe_by().map(Arc::from);
+        }
+        // Any other sender could disguise its traffic as a probe, or as that of another address.
+        if sender == Neighbour::Peer {
+            read.is_probe = dial.is_probe();
+            read.client = dial.client();
+            read.backend = dial.backend().map(ApplicationId);
+        }
+        read
+    }
+
+    /// Adds the extensions that `receiver` needs. `makes_room` returns whether a peer may end other streams of the backend
+    /// for this client.
+    pub(super) fn write(
+        &self,
+        mut dial: Dial,
+        receiver: Neighbour,
+        makes_room: impl FnOnce() -> bool,
+    ) -> Dial {
+        if self.aliases == AliasRule::Forbid {
+            dial.forbid_alias();
+        }
+        if let Some(client) = self.client.filter(|_| receiver == Neighbour::Peer) {
+            dial = dial.with_client(client);
+            if let Some(backend) = self.backend.filter(|_| makes_room()) {
+                dial = dial.with_backend(backend.0);
+            }
+        }
+        if let Some(application) = self.application.filter(|_| receiver != Neighbour::Client) {
+            dial = dial.with_application(application.0);
+        }
+        if self.is_probe {
+            dial = dial.as_probe_by(self.requester.as_deref().unwrap_or_default());
+        }
+        dial
+    }
+}
