@@ -2,6 +2,7 @@
 
 mod balance;
 mod bandwidth;
+mod entrances;
 mod errors;
 mod expiry;
 mod grpc;

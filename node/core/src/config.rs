@@ -22,7 +22,7 @@
 //! | `show`, `annotate` | the effective configuration, with the origin of each value |
 //! | `reload` | the keys that a reload has changed |
 //! | `plan`, `digests`, `rights` | the effects of a staged config; the digests that peers compare; the form of grants for both |
-//! | `access` | the summary by which proxies find that they admit different clients |
+//! | `access` | who can reach what: the list of entrances, and the summary that proxies compare |
 //! | `auth_files` | removals from files of tokens and authorities, which need no valid config |
 //! | [`snapshot`], `sharing` | what a source sends to its followers; how a load collects it or includes it |
 //! | [`join`] | the file that `mesh certs bundle` writes |
@@ -87,7 +87,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use access::{AccessRules, AccessSummary};
+pub use access::{AccessRules, AccessSummary, Closed, Coverage, Credential, Entrance, Offer, Via};
 pub use auth_files::AuthFiles;
 pub use checker::LINES_FILE_BYTES_MAX;
 pub use cores::DefaultShards;
@@ -123,7 +123,7 @@ pub use sections::agent::{AgentBase, AgentKeys};
 pub use sections::agent_choice::{AgentChoice, Preference};
 pub use sections::auth::{AuthFile, AuthSpec};
 pub use sections::authorities::Authorities;
-pub use sections::backend::{AgentSelector, AliasRule, Backend, ProxyVersion};
+pub use sections::backend::{AgentSelector, AliasRule, Backend, KnownClusters, ProxyVersion};
 pub use sections::clients::{ClientNetworks, RefusedAddress};
 pub use sections::common::CommonSpec;
 pub use sections::error_page::{ErrorPage, InvalidErrorPage, Placeholder};

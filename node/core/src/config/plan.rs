@@ -1,8 +1,8 @@
 //! What a new config would do to a node that runs with the installed one.
 
 mod access;
+mod admissions;
 mod changes;
-mod entrances;
 mod grants;
 mod site_grants;
 mod sites;

@@ -421,13 +421,11 @@ fn read_proxy(
     if let Some((own, grants)) = own.zip(grants.as_deref()) {
         auth::warn_of_node_certificates(check, own, grants, dial_needs_grant);
         let sites = Vec::from_iter(spec.sites.iter().filter(|it| it.sso().is_some()));
-        sso_bypass::warn(
-            check,
-            &own.identity().cluster,
-            grants,
-            dial_needs_grant,
-            &sites,
-        );
+        let clusters = KnownClusters {
+            own: &own.identity().cluster,
+            trust: trust.as_deref().unwrap_or_default(),
+        };
+        sso_bypass::warn(check, clusters, grants, dial_needs_grant, &sites);
     }
     if let Some(ingresses) = &ingresses {
         acme::check_rules(check, &proxy, ingresses, &spec.sites);

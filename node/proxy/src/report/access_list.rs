@@ -59,9 +59,9 @@ impl Clients<'_> {
     }
 }
 
-/// A place at which clients arrive, and what they can request there.
+/// What the rows of one entrance and one of its offers have in common.
 #[derive(Clone, Copy)]
-struct Entrance<'a> {
+struct RowHead<'a> {
     kind: EntranceKind,
     via: &'a str,
     /// `None` if the client chooses any agent or cluster.
@@ -69,7 +69,7 @@ struct Entrance<'a> {
     targets: OfferedTargets<'a>,
 }
 
-impl Entrance<'_> {
+impl RowHead<'_> {
     fn path(&self, who: &str, agent: &str, target: &str, needs: &[&str]) -> AccessPath {
         AccessPath {
             kind: self.kind,
@@ -97,6 +97,8 @@ struct Listing<'a> {
     rule_count: usize,
     /// The principals that a grant names in vain.
     denied: SortedSet<String>,
+    /// Whether an entrance with rows has a `deny_from`.
+    denies_networks: bool,
     /// The selected principals of each table by its address, because thousands of sites can share one.
     tokens: HashMap<usize, Vec<Principal>>,
 }
@@ -123,6 +125,7 @@ impl Observer {
             rows: SortedMap::new(),
             rule_count: 0,
             denied: SortedSet::new(),
+            denies_networks: false,
             tokens: HashMap::new(),
         };
         let is_accepted = filter
@@ -143,20 +146,20 @@ impl Listing<'_> {
     /// Adds what the grants and the defaults permit to these clients of an entrance.
     fn add_grants(
         &mut self,
-        entrance: Entrance<'_>,
+        head: RowHead<'_>,
         clients: Clients<'_>,
         needs: &[&str],
     ) -> Result<(), Truncated> {
         let (proxy, filter) = (self.proxy, self.filter);
         let own = &proxy.settings.cluster;
-        let one = match (&filter.agent, entrance.agents) {
+        let one = match (&filter.agent, head.agents) {
             _ if !filter.may_select(clients) => return Ok(()),
             (Some(agent), Some(offered)) if !offered.matches(agent, own) => return Ok(()),
             (Some(agent), _) | (None, Some(AgentSelector::One(agent))) => Some(agent),
             (None, Some(AgentSelector::Pattern(_)) | None) => None,
         };
         let destination = one.and_then(|agent| proxy.router.resolve(agent));
-        let pattern = entrance.agents.map(ToString::to_string);
+        let pattern = head.agents.map(ToString::to_string);
         let offered = match (one, &destination, &pattern) {
             (Some(agent), Some(destination), _) => OfferedAgents::One(destination.scope(agent)),
             (Some(_), None, _) => return Ok(()),
@@ -181,7 +184,7 @@ impl Listing<'_> {
                     ("cluster", OfferedAgents::Any) => OfferedAgents::Matching("*"),
                     _ => offered,
                 };
-                let targets = grant.targets_among(entrance.targets);
+                let targets = grant.targets_among(head.targets);
                 if targets.is_empty() {
                     break;
                 }
@@ -197,7 +200,7 @@ impl Listing<'_> {
                 for agent in grant.agents_among(offered, own) {
                     for holder in &holders {
                         for target in &targets {
-                            self.add(entrance.path(holder, &agent, target, needs), &rule)?;
+                            self.add(head.path(holder, &agent, target, needs), &rule)?;
                         }
                     }
                 }

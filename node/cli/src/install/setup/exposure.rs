@@ -1,4 +1,4 @@
-//! Finds the targets that need authentication at one site or port of a proxy, and are open at another one.
+//! Finds the targets that are protected at one entrance of a proxy, and open at another one.
 //!
 //! Grants do not count as a protection of sites and ports, because the grant for visitors usually covers all targets.
 
@@ -6,11 +6,11 @@ use std::borrow::Cow;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use mesh_core::config::{
-    AgentSelector, AuthSpec, Backend, IngressProtocol, IngressSpec, ProxySpec, RoleSpec, Settings,
-    Site,
+    AgentSelector, Backend, Entrance, IngressSpec, ProxySpec, RoleSpec, Settings, Site, Via,
 };
 use mesh_core::observe::problems::listed;
 use mesh_proto::actor::UserAttributes;
+use mesh_proto::grant::Policy;
 use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::{IpProtocol, Target};
@@ -30,21 +30,29 @@ pub(super) fn findings(settings: Settings) -> Vec<Finding> {
 }
 
 pub(super) fn of_proxy(spec: &ProxySpec) -> Vec<Finding> {
-    let sites = spec
-        .sites
-        .iter()
-        .filter_map(|it| Entrance::of_site(it, spec));
-    let ports = spec.ingresses.iter().filter_map(Entrance::of_port);
-    let (open, protected): (Vec<_>, Vec<_>) = sites.chain(ports).partition(|it| it.is_open);
-    let findings = protected.iter().filter_map(|protected| {
-        let others = open.iter().filter(|it| it.bypasses(protected, spec));
-        let mut others = Vec::from_iter(others.map(|it| it.name.clone()));
-        let gateways = spec.ingresses.iter().filter(|it| is_open_gateway(it, protected, spec));
-        others.extend(gateways.map(|it| format!("the ingress {}", it.range())));
+    let all = published(spec);
+    let is_open_gateway = |entrance: &Entrance<'_>| {
+        matches!(entrance.via, Via::Gateway(_))
+            && entrance.is_open()
+            && !entrance.ingress.is_local()
+    };
+    let gateways: Vec<Entrance<'_>> = spec.entrances().filter(is_open_gateway).collect();
+    let open: Vec<&Published<'_>> = all.iter().filter(|one| !one.open_at.is_empty()).collect();
+    let policy = spec.policy();
+    let findings = all.iter().filter(|one| one.is_protected()).filter_map(|protected| {
+        let is_other = |other: &&&Published<'_>| other.name != protected.name;
+        let others = open.iter().filter(is_other).filter(|other| other.bypasses(protected, spec));
+        let own = protected.open_at.iter().filter(|ingress| !ingress.is_local());
+        let gateways = gateways.iter().filter(|gateway| leads_to(**gateway, protected, &policy, spec));
+        let ingresses = own.copied().chain(gateways.map(|gateway| gateway.ingress));
+        let ways: Vec<String> = others
+            .map(|other| other.name.clone())
+            .chain(ingresses.map(|ingress| format!("the ingress {}", ingress.range())))
+            .collect();
         let found = format!(
             "{} is protected, but its name or its target can be reached without a password, through {}",
             protected.name,
-            listed(&others)?
+            listed(&ways)?
         );
         let remedy = "protect or remove that too, unless it is intended";
         Some(Finding::warning("password", found, remedy))
@@ -52,42 +60,66 @@ pub(super) fn of_proxy(spec: &ProxySpec) -> Vec<Finding> {
     findings.take(WARNINGS_MAX).collect()
 }
 
-/// A site or a TCP port.
-struct Entrance<'a> {
+/// A site or a TCP port, with the results of all its entrances.
+struct Published<'a> {
     name: String,
-    is_open: bool,
     site: Option<&'a Site>,
     /// Only examples, if the host name selects them.
     backends: Vec<Backend>,
+    /// The ingresses at which it needs neither credentials nor an address in `allow_from`.
+    open_at: Vec<&'a IngressSpec>,
+    /// Whether another ingress admits some clients, and demands one of those.
+    has_protected_entrance: bool,
 }
 
-impl<'a> Entrance<'a> {
-    fn of_site(site: &'a Site, spec: &ProxySpec) -> Option<Self> {
-        // The site of logins authenticates people itself, and a redirect reaches no target.
-        if site.is_for_logins() || site.redirect().is_some() {
-            return None;
+fn published(spec: &ProxySpec) -> Vec<Published<'_>> {
+    let mut all: Vec<Published<'_>> = Vec::new();
+    for entrance in spec.entrances() {
+        let name = match entrance.via {
+            // The site of logins authenticates people itself, and a redirect reaches no target.
+            Via::Site(site) | Via::HttpTarget(site)
+                if !site.is_for_logins() && site.redirect().is_none() =>
+            {
+                format!("the site {}", site.label)
+            }
+            Via::Ports(_) if entrance.ingress.range().protocol == IpProtocol::Tcp => {
+                format!("the port {}", entrance.ingress.range())
+            }
+            Via::Site(_) | Via::HttpTarget(_) | Via::Ports(_) | Via::Gateway(_) => continue,
+        };
+        // The entrances of a site follow each other.
+        let known = all.pop_if(|last| entrance.site().is_some() && last.name == name);
+        let mut one = known.unwrap_or_else(|| Published::new(name, entrance, spec));
+        if entrance.is_open() {
+            one.open_at.push(entrance.ingress);
+        } else if entrance.credentials().is_ok() {
+            one.has_protected_entrance = true;
         }
-        let mut ingresses = spec.ingresses.iter().filter(|it| it.serves(site));
-        Some(Self {
-            name: format!("the site {}", site.label),
-            is_open: ingresses.any(|it| *site.auth_at(it) == AuthSpec::Open),
-            site: Some(site),
-            backends: backends_of(site, ANY_LABEL, spec),
-        })
+        all.push(one);
+    }
+    all
+}
+
+impl<'a> Published<'a> {
+    fn new(name: String, entrance: Entrance<'a>, spec: &ProxySpec) -> Self {
+        let backends = match entrance.via {
+            Via::Site(site) | Via::HttpTarget(site) => backends_of(site, ANY_LABEL, spec),
+            Via::Ports(ports) => (0..ports.targets.count())
+                .map(|offset| ports.backend(offset))
+                .collect(),
+            Via::Gateway(_) => Vec::new(),
+        };
+        Self {
+            name,
+            site: entrance.site(),
+            backends,
+            open_at: Vec::new(),
+            has_protected_entrance: false,
+        }
     }
 
-    fn of_port(ingress: &IngressSpec) -> Option<Self> {
-        let IngressProtocol::Tcp(port) = &ingress.protocol else {
-            return None;
-        };
-        Some(Self {
-            name: format!("the port {}", ingress.range()),
-            is_open: ingress.auth == AuthSpec::Open,
-            site: None,
-            backends: (0..port.targets.count())
-                .map(|it| port.backend(it))
-                .collect(),
-        })
+    fn is_protected(&self) -> bool {
+        self.has_protected_entrance || self.open_at.is_empty()
     }
 
     fn bypasses(&self, protected: &Self, spec: &ProxySpec) -> bool {
@@ -154,22 +186,17 @@ fn label_for<'t>(template: &str, target: &'t str) -> Option<&'t str> {
     Some(rest.strip_suffix(end).unwrap_or(rest))
 }
 
-/// Whether anonymous clients on other hosts choose their target at this ingress, and may choose a protected one.
-fn is_open_gateway(ingress: &IngressSpec, protected: &Entrance<'_>, spec: &ProxySpec) -> bool {
-    let agents = match &ingress.protocol {
-        IngressProtocol::Http => None,
-        IngressProtocol::Socks5(it) | IngressProtocol::Connect(it) => it.agents.as_ref(),
-        IngressProtocol::Sites { .. } | IngressProtocol::Tcp(_) | IngressProtocol::Udp(_) => {
-            return false;
-        }
-    };
-    if ingress.auth != AuthSpec::Open || ingress.listen.ip().is_loopback() {
+/// Whether the anonymous clients of a gateway may choose a target of `protected`.
+fn leads_to(
+    gateway: Entrance<'_>,
+    protected: &Published<'_>,
+    policy: &Policy,
+    spec: &ProxySpec,
+) -> bool {
+    let Via::Gateway(agents) = gateway.via else {
         return false;
-    }
-    let (policy, client) = (
-        spec.policy(),
-        Principal::Ingress(ingress.range().to_string()),
-    );
+    };
+    let client = Principal::Ingress(gateway.ingress.range().to_string());
     let permissions = policy.of(&client, UserAttributes::NONE);
     protected.backends.iter().any(|backend| {
         agents.is_none_or(|it| selects(it, backend, &spec.common.cluster))

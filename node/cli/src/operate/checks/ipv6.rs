@@ -113,8 +113,7 @@ fn lacks_ipv6(ingress: &IngressSpec, all: &[IngressSpec]) -> bool {
                 && other.ports().contains(&range.first.port())
         });
     // A CDN or a load balancer can accept IPv6, and connect by IPv4.
-    let has_front =
-        !ingress.trusted_proxies().is_empty() || !ingress.kind_keys.accept_proxy.is_empty();
+    let has_front = ingress.has_front();
     range.first.is_ipv4() && !range.first.ip().is_loopback() && !has_twin && !has_front
 }
 

@@ -8,7 +8,7 @@ use data_encoding::HEXLOWER;
 use mesh_io::message::shortened;
 use mesh_proto::sorted::{SortedMap, SortedSet};
 
-use super::AccessSummary;
+use super::{AccessSummary, Entrance, Via};
 use crate::config::digests::without_host;
 use crate::config::rights::{listed, texts};
 use crate::config::secret::digest_of;
@@ -45,7 +45,7 @@ pub struct AccessRules {
     lists: SortedMap<usize, String>,
 }
 
-/// See [`super::Rule`].
+/// See `Rule` in [`super::summary`].
 #[derive(Debug, Clone, Default)]
 struct Scope {
     leads_to: String,
@@ -65,29 +65,38 @@ impl Scope {
 
 impl AccessRules {
     pub fn of(spec: &ProxySpec) -> Self {
-        let (mut rules, mut for_sites) = (Self::default(), Vec::new());
-        for ingress in &spec.ingresses {
-            let mut clients = ingress
-                .allow_from
-                .networks()
-                .map(digest)
-                .unwrap_or_default();
-            if let Some(denied) = ingress.deny_from.non_empty() {
-                let _ = write!(clients, " except {}", digest(denied));
-            }
-            if matches!(ingress.protocol, IngressProtocol::Sites { .. }) {
-                for_sites.push((ingress, clients));
-            } else {
-                let (subject, leads_to) = describe(ingress);
+        let mut rules = Self::default();
+        // Thousands of sites can share an ingress with long lists.
+        let networks: SortedMap<*const IngressSpec, String> = spec
+            .ingresses
+            .iter()
+            .map(|ingress| (std::ptr::from_ref(ingress), networks_digest(ingress)))
+            .collect();
+        let networks_of = |entrance: Entrance<'_>| {
+            let found = networks.get(&std::ptr::from_ref(entrance.ingress));
+            found.map_or("", String::as_str)
+        };
+        let mut entrances = spec.entrances().peekable();
+        while let Some(first) = entrances.next() {
+            let Some(site) = first.site() else {
+                let (subject, leads_to) = describe(first.ingress);
                 let scope = Scope {
                     leads_to,
                     ..Scope::of(&subject)
                 };
-                rules.add_auth(&subject, &scope, &ingress.auth, &clients);
-            }
-        }
-        for site in spec.sites.iter() {
-            rules.add_site(site, &for_sites);
+                rules.add_auth(&subject, &scope, first.auth(), networks_of(first));
+                continue;
+            };
+            let is_of_site =
+                |next: &Entrance<'_>| next.site().is_some_and(|other| other.label == site.label);
+            let others = std::iter::from_fn(|| entrances.next_if(is_of_site));
+            // The keys of the site cover its `http_target`.
+            let serving = [first]
+                .into_iter()
+                .chain(others)
+                .filter(|entrance| matches!(entrance.via, Via::Site(_)))
+                .map(|entrance| (entrance, networks_of(entrance)));
+            rules.add_site(site, serving.collect());
         }
         rules.add_grants(spec);
         rules
@@ -162,14 +171,16 @@ impl AccessRules {
         self.add(&format!("the {kind} of {subject}"), scope, list);
     }
 
-    fn add_site(&mut self, site: &Site, ingresses: &[(&IngressSpec, String)]) {
-        let mut serving = Vec::from_iter(ingresses.iter().filter(|(it, _)| it.serves(site)));
+    /// `serving` has the entrances of the site, each with the digest of its ingress's networks.
+    fn add_site(&mut self, site: &Site, mut serving: Vec<(Entrance<'_>, &str)>) {
         if serving.is_empty() {
             return;
         }
         // A further ingress on loopback concerns only its own host.
-        if serving.iter().any(|(it, _)| !is_loopback(it.listen)) {
-            serving.retain(|(it, _)| !is_loopback(it.listen));
+        let is_for_other_hosts =
+            |(entrance, _): &(Entrance<'_>, &str)| !is_loopback(entrance.ingress.listen);
+        if serving.iter().any(is_for_other_hosts) {
+            serving.retain(is_for_other_hosts);
         }
         let subject = format!("the site {}", site.label);
         let mut scope = Scope {
@@ -187,8 +198,8 @@ impl AccessRules {
                 self.add(&subject, &scope, format!("{key} {value}"));
             }
         }
-        for (ingress, clients) in serving {
-            self.add_auth(&subject, &scope, site.auth_at(ingress), clients);
+        for (entrance, clients) in serving {
+            self.add_auth(&subject, &scope, entrance.auth(), clients);
         }
     }
 
@@ -255,6 +266,18 @@ impl AccessRules {
             }
         }
     }
+}
+
+fn networks_digest(ingress: &IngressSpec) -> String {
+    let mut text = ingress
+        .allow_from
+        .networks()
+        .map(digest)
+        .unwrap_or_default();
+    if let Some(denied) = ingress.deny_from.non_empty() {
+        let _ = write!(text, " except {}", digest(denied));
+    }
+    text
 }
 
 /// Returns the name that the same ingress has at each proxy, and the destination of a port.

@@ -7,7 +7,7 @@ use mesh_proto::allow::AllowList;
 use mesh_proto::sorted::SortedMap;
 use serde::Serialize;
 
-use super::entrances::Entrances;
+use super::admissions::AdmissionChanges;
 use super::{grants, sites};
 use crate::api::sso::{PERSON_PREFIX, RENAMES_PEOPLE};
 use crate::config::rights::{listed, texts};
@@ -76,9 +76,9 @@ pub(super) fn directions<T: Copy>(old: T, new: T) -> [(AccessEffect, T, T); 2] {
 pub(super) fn of_proxy(keys: &[String], old: &ProxySpec, new: &ProxySpec) -> Vec<AccessChange> {
     let mut changes = grants::compare(old, new);
     changes.extend(of_allow_list("proxy.allow", &old.allow, &new.allow));
-    let mut entrances = Entrances::of_listeners(old, new);
-    sites::compare([old, new], &mut entrances);
-    changes.extend(of_node(keys, old, new, entrances));
+    let mut admissions = AdmissionChanges::of_listeners(old, new);
+    sites::compare([old, new], &mut admissions);
+    changes.extend(of_node(keys, old, new, admissions));
     changes
 }
 
@@ -120,7 +120,12 @@ pub(super) fn of_agent(keys: &[String], old: &AgentSpec, new: &AgentSpec) -> Vec
         let what = format!("{key} {RENAMES_PEOPLE}");
         changes.push(AccessEffect::MayChange.of(format!("user:{PERSON_PREFIX}*"), what));
     }
-    changes.extend(of_node(keys, old, new, Entrances::of_listeners(old, new)));
+    changes.extend(of_node(
+        keys,
+        old,
+        new,
+        AdmissionChanges::of_listeners(old, new),
+    ));
     changes
 }
 
@@ -138,7 +143,7 @@ fn of_node<C: RoleConfig>(
     keys: &[String],
     old: &NodeSpec<C>,
     new: &NodeSpec<C>,
-    entrances: Entrances,
+    admissions: AdmissionChanges,
 ) -> Vec<AccessChange> {
     let mut changes = Vec::new();
     for (effect, with, without) in directions(old, new) {
@@ -155,7 +160,7 @@ fn of_node<C: RoleConfig>(
             changes.push(effect.of(entry.to_string(), "connections to this node (tls.deny)"));
         }
     }
-    changes.extend(entrances.into_changes());
+    changes.extend(admissions.into_changes());
     for key in keys {
         if UNEXAMINED_KEYS.iter().any(|start| key.starts_with(*start)) {
             changes.push(AccessChange::unknown(key));

@@ -9,14 +9,12 @@ use mesh_proto::actor::{GROUP_PREFIX, UserAttributes};
 use mesh_proto::grant::{Grant, Permission, Policy};
 use mesh_proto::principal::Principal;
 use mesh_proto::sorted::{SortedMap, SortedSet};
-use mesh_proto::target::Target;
-use mesh_proto::{AgentPattern, AgentRef, Cluster};
 
 use super::access::AccessEffect;
 use super::{LISTED_MAX, count_step, differences};
 use crate::config::rights::{Patterns, texts};
 use crate::config::secret::TokenTable;
-use crate::config::{AgentSelector, AuthSpec, IngressSpec, ProxySpec, Site};
+use crate::config::{AuthSpec, Coverage, Entrance, IngressSpec, Offer, ProxySpec};
 
 /// Replaces the star of a pattern, which gives a name that no narrower pattern is likely to match.
 const ANY_NAME: &str = "x0x0";
@@ -41,14 +39,6 @@ enum Audience {
     Users,
     /// The users of this cluster, and other holders of a certificate, who are anonymous.
     Certificates(String),
-}
-
-/// How many of the possible destinations of a site a right covers.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Coverage {
-    Nothing,
-    Unknown,
-    All,
 }
 
 pub(super) struct SiteGrants<'a> {
@@ -160,36 +150,20 @@ impl<'a> SiteGrants<'a> {
         affected
     }
 
-    /// Returns how the access of `clients` to `site` changes.
-    pub(super) fn effect(
-        &self,
-        clients: &Clients,
-        site: &Site,
-        ingress: &IngressSpec,
-    ) -> Option<AccessEffect> {
-        let effect = self.effect_at(clients, site, ingress, site.fixed_parts().0);
-        effect.or_else(|| {
-            self.effect_at(clients, site, ingress, Some(site.standby.as_deref()?))?;
+    /// Returns how the access of `clients` through `entrance` changes.
+    pub(super) fn effect(&self, clients: &Clients, entrance: Entrance<'_>) -> Option<AccessEffect> {
+        let offers = entrance.via.offers(self.specs[1].clusters(), None);
+        let (main, standby) = offers.split_first()?;
+        self.effect_on(clients, main).or_else(|| {
+            self.effect_on(clients, standby.first()?)?;
             Some(AccessEffect::MayChange)
         })
     }
 
-    fn effect_at(
-        &self,
-        clients: &Clients,
-        site: &Site,
-        ingress: &IngressSpec,
-        agents: Option<&AgentSelector>,
-    ) -> Option<AccessEffect> {
-        let mut target = site.fixed_parts().1;
-        if ingress.serves_http_target(site) {
-            target = site.fixed_http_target();
-        }
-        let own = &self.specs[1].common.cluster;
+    fn effect_on(&self, clients: &Clients, offer: &Offer<'_>) -> Option<AccessEffect> {
         let coverage = |scope: &usize| {
             count_step();
-            let grant = self.scopes[*scope];
-            of_agents(grant, agents, own).min(of_target(grant, target))
+            offer.coverage(self.scopes[*scope])
         };
         if let Some(changed) = &clients.changed
             && changed
@@ -252,40 +226,6 @@ impl<'a> SiteGrants<'a> {
             })
         }))
     }
-}
-
-/// `agents` is `None` if the host name of a request selects the agent.
-fn of_agents(grant: &Grant, agents: Option<&AgentSelector>, own: &Cluster) -> Coverage {
-    let of_pattern = |granted: &AgentPattern| {
-        let pattern = match agents {
-            Some(AgentSelector::One(agent)) if granted.matches(agent, own) => return Coverage::All,
-            Some(AgentSelector::One(_)) => return Coverage::Nothing,
-            Some(AgentSelector::Pattern(pattern)) => Some(pattern),
-            None => None,
-        };
-        let text = granted.to_string();
-        match (pattern, text.parse::<AgentRef>()) {
-            _ if text == "*" || pattern == Some(granted) => Coverage::All,
-            (Some(pattern), Ok(agent)) if !pattern.matches(&agent, own) => Coverage::Nothing,
-            _ => Coverage::Unknown,
-        }
-    };
-    match &grant.agents {
-        Some(granted) => best(granted.iter().map(of_pattern)),
-        None => Coverage::All,
-    }
-}
-
-/// `target` is `None` if the host name of a request selects it.
-fn of_target(grant: &Grant, target: Option<&Target>) -> Coverage {
-    let Some(granted) = &grant.targets else {
-        return Coverage::All;
-    };
-    best(granted.iter().map(|granted| match target {
-        Some(target) if granted.matches(target) => Coverage::All,
-        Some(_) => Coverage::Nothing,
-        None => Coverage::Unknown,
-    }))
 }
 
 fn best(coverages: impl Iterator<Item = Coverage>) -> Coverage {

@@ -6,10 +6,10 @@ use std::rc::Rc;
 use mesh_io::message::list_first;
 use mesh_proto::sorted::SortedMap;
 
-use super::entrances::{Entrance, Entrances, by_address, clients};
+use super::admissions::{Admission, AdmissionChanges, by_address, clients};
 use super::site_grants::{Clients, SiteGrants};
 use super::{LISTED_MAX, count_step};
-use crate::config::{AuthSpec, IngressProtocol, IngressSpec, ProxySpec, Site};
+use crate::config::{AuthSpec, Entrance, IngressProtocol, IngressSpec, ProxySpec, Site};
 
 /// An address at which at least one of the configs has an ingress for sites.
 struct IngressPair<'a> {
@@ -17,6 +17,8 @@ struct IngressPair<'a> {
     specs: [Option<&'a IngressSpec>; 2],
     /// Equal for equal `auth`.
     auth_ids: [Option<usize>; 2],
+    /// Equal for equal `allow_from` and `deny_from`.
+    network_ids: [Option<usize>; 2],
     /// Equal for ingresses on whose clients the changed grants have the same effect.
     grants_id: usize,
 }
@@ -28,7 +30,7 @@ struct IngressGroup<'a> {
     specs: [Option<&'a IngressSpec>; 2],
 }
 
-pub(super) fn compare(specs: [&ProxySpec; 2], entrances: &mut Entrances) {
+pub(super) fn compare(specs: [&ProxySpec; 2], admissions: &mut AdmissionChanges) {
     let mut grants = SiteGrants::new(specs);
     let pairs = ingress_pairs(specs, &mut grants);
     let all = specs.into_iter().flat_map(|spec| spec.sites.iter());
@@ -43,37 +45,45 @@ pub(super) fn compare(specs: [&ProxySpec; 2], entrances: &mut Entrances) {
         for group in groups.iter() {
             count_step();
             let name = format!("site {label} at {}", group.at);
-            let sides = [0, 1].map(|side| sites[side].zip(group.specs[side]));
-            let [old, new] = sides.map(|side| side.and_then(preflights));
-            entrances.compare(
+            let sides = [0, 1].map(|side| group.specs[side]?.entrances_to(sites[side]?).last());
+            let [old, new] = sides.map(|side| side.and_then(Admission::of_preflights));
+            admissions.compare(
                 &format!("CORS preflights of {name}"),
                 old.as_ref(),
                 new.as_ref(),
             );
-            let [old, new] = sides.map(|side| side.map(entrance));
-            entrances.compare(&name, old.as_ref(), new.as_ref());
-            // Another destination has been reported, and need not depend on the same grants. A redirect needs none.
-            if let [Some((old, old_ingress)), Some((site, ingress))] = sides
-                && old.destination() == site.destination()
-                && site.redirect().is_none()
+            let [old, new] = sides.map(|side| side.and_then(Admission::of_site));
+            admissions.compare(&name, old.as_ref(), new.as_ref());
+            // Another destination has been reported, and need not depend on the same grants.
+            if let [Some(old), Some(new)] = sides
+                && old.site().map(Site::destination) == new.site().map(Site::destination)
             {
-                let auths = [old.auth_at(old_ingress), site.auth_at(ingress)];
-                let has_sso = auths.iter().any(|it| it.sso().is_some());
-                // The grants of the ingress apply to people, and tokens have their own.
-                let of_tokens = match auths.map(|it| it.tokens().cloned().map(AuthSpec::Tokens)) {
-                    [Some(old), Some(new)] if has_sso => grants.affected([&old, &new], ingress),
-                    _ => Rc::default(),
-                };
-                for clients in grants
-                    .affected(auths, ingress)
-                    .iter()
-                    .chain(of_tokens.iter())
-                {
-                    if let Some(effect) = grants.effect(clients, site, ingress) {
-                        entrances.push(effect.of(&clients.who, format!("{name} (grants)")));
-                    }
-                }
+                compare_grants(&name, old, new, &mut grants, admissions);
             }
+        }
+    }
+}
+
+fn compare_grants(
+    name: &str,
+    old: Entrance<'_>,
+    new: Entrance<'_>,
+    grants: &mut SiteGrants<'_>,
+    admissions: &mut AdmissionChanges,
+) {
+    let auths = [old.auth(), new.auth()];
+    let has_sso = auths.iter().any(|auth| auth.sso().is_some());
+    // The grants of the ingress apply to people, and tokens have their own.
+    let of_tokens = match auths.map(|auth| auth.tokens().cloned().map(AuthSpec::Tokens)) {
+        [Some(old_tokens), Some(new_tokens)] if has_sso => {
+            grants.affected([&old_tokens, &new_tokens], new.ingress)
+        }
+        _ => Rc::default(),
+    };
+    let affected = grants.affected(auths, new.ingress);
+    for clients in affected.iter().chain(of_tokens.iter()) {
+        if let Some(effect) = grants.effect(clients, new) {
+            admissions.push(effect.of(&clients.who, format!("{name} (grants)")));
         }
     }
 }
@@ -82,30 +92,6 @@ pub(super) fn compare(specs: [&ProxySpec; 2], entrances: &mut Entrances) {
 fn serving<'a>(spec: &'a ProxySpec, place: &'a Site) -> Option<&'a Site> {
     let site = spec.sites.lookup(&place.name)?.for_path(&place.path)?;
     (!site.is_suspended()).then_some(site)
-}
-
-fn entrance((site, ingress): (&Site, &IngressSpec)) -> Entrance {
-    let mut destination = site.destination() + site.target_path.as_deref().unwrap_or_default();
-    if let Some(standby) = &site.standby {
-        destination += &format!(" (standby: {standby})");
-    }
-    Entrance::new(
-        site.auth_at(ingress),
-        &site.allow_from,
-        &site.deny_from,
-        destination,
-    )
-}
-
-fn preflights((site, _): (&Site, &IngressSpec)) -> Option<Entrance> {
-    site.open_preflight.then(|| {
-        Entrance::new(
-            &AuthSpec::Open,
-            &site.allow_from,
-            &site.deny_from,
-            String::new(),
-        )
-    })
 }
 
 fn ingress_pairs<'a>(
@@ -121,6 +107,7 @@ fn ingress_pairs<'a>(
         }
     }
     let mut auths: Vec<&AuthSpec> = Vec::new();
+    let mut networks = Vec::new();
     let mut effects: Vec<Option<[Rc<[Clients]>; 2]>> = Vec::new();
     let numbered = pairs.into_iter().map(|(at, specs)| {
         // A site has either the clients of the ingress's `auth`, or its anonymous ones, or its own.
@@ -131,6 +118,9 @@ fn ingress_pairs<'a>(
             at,
             specs,
             auth_ids: specs.map(|spec| spec.map(|it| number(&mut auths, &it.auth))),
+            network_ids: specs.map(|spec| {
+                spec.map(|ingress| number(&mut networks, (&ingress.allow_from, &ingress.deny_from)))
+            }),
             grants_id: number(&mut effects, effect),
         }
     });
@@ -157,7 +147,7 @@ fn ingress_groups<'a>(
         count_step();
         let served = [0, 1].map(|side| {
             let both = sites[side].zip(pair.specs[side]);
-            both.filter(|(site, ingress)| ingress.serves(site) || ingress.serves_http_target(site))
+            both.filter(|(site, ingress)| ingress.entrances_to(site).next().is_some())
         });
         let is_common = served.iter().all(Option::is_some);
         let inherits = served.map(|it| it.is_some_and(|(site, _)| site.auth.is_none()));
@@ -170,6 +160,8 @@ fn ingress_groups<'a>(
                 inherits[side].then(|| clients(&ingress.auth)),
                 pair.auth_ids[side].filter(|_| inherits[side] && is_common && !is_unchanged),
                 is_common.then_some(pair.grants_id),
+                // A site that is added or removed is described with the networks of its ingress.
+                pair.network_ids[side].filter(|_| !is_common),
             ))
         });
         let specs = served.map(|it| it.map(|(_, ingress)| ingress));

@@ -6,10 +6,11 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use mesh_io::slots::{Application, ApplicationId};
-use mesh_proto::{AgentPattern, AgentRef, Cluster, InvalidName, InvalidPattern, Target};
+use mesh_proto::{AgentPattern, AgentRef, Cluster, InvalidName, InvalidPattern, NodeName, Target};
 
 use super::agent_choice::{AgentChoice, Preference};
 use super::trust::TrustConfig;
+use crate::config::ProxySpec;
 use crate::config::checker::Checker;
 use crate::config::errors::quoted;
 use crate::config::key::full_key;
@@ -132,13 +133,33 @@ impl fmt::Display for AgentSelector {
 }
 
 /// The clusters that a proxy can reach.
-#[derive(Clone, Copy)]
-pub(super) struct KnownClusters<'a> {
-    pub(super) own: &'a Cluster,
+#[derive(Debug, Clone, Copy)]
+pub struct KnownClusters<'a> {
+    pub(in crate::config) own: &'a Cluster,
     pub(super) trust: &'a [TrustConfig],
 }
 
+impl ProxySpec {
+    pub fn clusters(&self) -> KnownClusters<'_> {
+        KnownClusters {
+            own: &self.common.cluster,
+            trust: &self.trust,
+        }
+    }
+}
+
 impl KnownClusters<'_> {
+    /// Returns the name of an agent of this cluster. If a trusted cluster has the same full name, it is that cluster.
+    pub(in crate::config) fn local_name(self, agent: &AgentRef) -> Option<NodeName> {
+        let is_cluster = self
+            .trust
+            .iter()
+            .any(|trust| agent.is_cluster(&trust.cluster));
+        agent
+            .local_name(self.own)
+            .filter(|_| !is_cluster && !agent.is_cluster(self.own))
+    }
+
     /// Checks the key `agent` of `table`: one agent is of a known cluster, and a pattern covers a part
     /// of this cluster.
     pub(super) fn check_agents(self, check: &mut Checker<'_>, table: &str, agents: &AgentSelector) {

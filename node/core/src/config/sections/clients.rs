@@ -1,6 +1,6 @@
 //! `allow_from` and `deny_from`: the addresses of the clients that an ingress or a site admits.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -56,6 +56,12 @@ fn check_client(
 }
 
 impl ClientNetworks {
+    /// All of IPv4, and all of IPv6.
+    pub(in crate::config) const FAMILIES: [IpNet; 2] = [
+        IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 0)),
+        IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::UNSPECIFIED, 0)),
+    ];
+
     pub(crate) fn empty() -> Self {
         Self(Some(Arc::default()))
     }
@@ -79,16 +85,39 @@ impl ClientNetworks {
         self.networks().is_some_and(<[_]>::is_empty)
     }
 
-    /// Whether both lists admit all of IPv4, or all of IPv6.
-    pub fn shares_whole_family(&self, other: &Self) -> bool {
-        let families = [IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())];
-        families
-            .iter()
-            .any(|family| self.covers(family) && other.covers(family))
+    /// Whether the lists all admit the whole of IPv4, or the whole of IPv6.
+    pub(in crate::config) fn share_whole_family(lists: &[&Self]) -> bool {
+        let is_shared = |family| lists.iter().all(|list| list.covers(family));
+        Self::FAMILIES.iter().any(is_shared)
+    }
+
+    /// Whether `network` has an address that is in all `allowed` lists, and in no `denied` one.
+    ///
+    /// It halves the network only where the lists divide it, and ends at the first such address.
+    pub(in crate::config) fn leave_address(
+        network: &IpNet,
+        allowed: &[&Self],
+        denied: &[&Self],
+    ) -> bool {
+        if denied.iter().any(|list| list.covers(network))
+            || !allowed.iter().all(|list| list.overlaps(network))
+        {
+            return false;
+        }
+        if allowed.iter().all(|list| list.covers(network))
+            && !denied.iter().any(|list| list.overlaps(network))
+        {
+            return true;
+        }
+        let mut halves = network
+            .subnets(network.prefix_len() + 1)
+            .into_iter()
+            .flatten();
+        halves.any(|half| Self::leave_address(&half, allowed, denied))
     }
 
     /// Returns the networks whose clients both lists admit.
-    pub(super) fn intersection(&self, other: &Self) -> Self {
+    pub(in crate::config) fn intersection(&self, other: &Self) -> Self {
         let (Some(own), Some(others)) = (&self.0, &other.0) else {
             return Self(self.0.clone().or_else(|| other.0.clone()));
         };
@@ -98,7 +127,10 @@ impl ClientNetworks {
         Self::only(&own.chain(others).copied().collect())
     }
 
-    pub(super) fn union(&self, other: &Self) -> Self {
+    pub(in crate::config) fn union(&self, other: &Self) -> Self {
+        if self.admits_none() {
+            return other.clone();
+        }
         let both = self.networks().zip(other.networks());
         both.map(|(own, others)| Self::only(&[own, others].concat()))
             .unwrap_or_default()
@@ -130,6 +162,15 @@ impl ClientNetworks {
             clients
         } else {
             format!("{clients} outside {excepted}")
+        })
+    }
+
+    fn overlaps(&self, other: &IpNet) -> bool {
+        self.0.as_ref().is_none_or(|networks| {
+            let below = networks.partition_point(|network| network.addr() <= other.broadcast());
+            networks[..below]
+                .last()
+                .is_some_and(|network| network.broadcast() >= other.addr())
         })
     }
 
@@ -206,6 +247,37 @@ mod tests {
             assert_eq!(networks.admits(client), is_admitted, "{client:?}");
             assert!(ClientNetworks::default().admits(client));
             assert!(!ClientNetworks::only(&Vec::new()).admits(client));
+        }
+    }
+
+    #[test]
+    fn lists_together_can_leave_no_address() {
+        let list = |text: &str| {
+            let networks = text.split_whitespace().map(|word| word.parse().unwrap());
+            ClientNetworks::only(&networks.collect())
+        };
+        for (allowed, denied, has_address) in [
+            (["10.0.0.0/8", "10.1.0.0/16"], ["", ""], true),
+            (["10.0.0.0/8", "11.0.0.0/8 ::/0"], ["", ""], false),
+            (["0.0.0.0/0", "10.0.0.0/31"], ["10.0.0.0/32", ""], true),
+            (
+                ["0.0.0.0/0", "10.0.0.0/31"],
+                ["10.0.0.0/32", "10.0.0.1/32"],
+                false,
+            ),
+            (
+                ["0.0.0.0/0", "0.0.0.0/0"],
+                ["0.0.0.0/1", "128.0.0.0/1"],
+                false,
+            ),
+            (["0.0.0.0/0", "0.0.0.0/0"], ["::/0", "128.0.0.0/1"], true),
+        ] {
+            let allowed = allowed.map(list);
+            let denied = denied.map(list);
+            let ipv4 = &ClientNetworks::FAMILIES[0];
+            let found =
+                ClientNetworks::leave_address(ipv4, &allowed.each_ref(), &denied.each_ref());
+            assert_eq!(found, has_address, "{allowed:?} without {denied:?}");
         }
     }
 }

@@ -2,13 +2,12 @@
 //! headers of any person.
 
 use mesh_io::message::list_first;
-use mesh_proto::grant::{DialScope, Grant, OfferedAgents, OfferedTargets, Permission, Policy};
-use mesh_proto::name::Cluster;
+use mesh_proto::grant::{Grant, Permission, Policy};
 use mesh_proto::sorted::SortedMap;
 
 use crate::config::checker::Checker;
 use crate::config::rights::texts;
-use crate::config::{AgentSelector, Site, WarningKind};
+use crate::config::{Coverage, KnownClusters, Site, Via, WarningKind};
 
 /// Bounds the time of a load. A site is compared only with the distinct grants for its agent, so this needs about a
 /// thousand of each on one agent.
@@ -21,7 +20,7 @@ const NAMES_MAX: usize = 3;
 
 pub(super) fn warn(
     check: &mut Checker<'_>,
-    own: &Cluster,
+    clusters: KnownClusters<'_>,
     grants: &[Grant],
     dial_needs_grant: bool,
     sites: &[&Site],
@@ -40,7 +39,7 @@ pub(super) fn warn(
     }
     let scopes = distinct_scopes(grants);
     let policy = Policy::new(
-        own.clone(),
+        clusters.own.clone(),
         scopes.iter().map(|it| grants[it[0]].clone()).collect(),
     );
     let (mut covered, mut comparisons) = (SortedMap::<usize, Vec<&str>>::new(), 0);
@@ -52,7 +51,7 @@ pub(super) fn warn(
             );
             break;
         }
-        for scope in covering(&policy, own, site, &mut comparisons) {
+        for scope in covering(&policy, clusters, site, &mut comparisons) {
             let labels = covered.entry(scope).or_default();
             // The agent and the standby can have the same grant.
             if labels.last() != Some(&site.label.as_str()) {
@@ -111,35 +110,17 @@ fn distinct_scopes(grants: &[Grant]) -> Vec<Vec<usize>> {
 }
 
 /// Returns the positions of the grants of `policy` that cover a destination of `site`.
-fn covering(policy: &Policy, own: &Cluster, site: &Site, comparisons: &mut usize) -> Vec<usize> {
-    let (agents, target) = site.fixed_parts();
-    let services = site.target_text().unwrap_or_default().replace("{}", "*");
-    let targets = target.map_or(OfferedTargets::Services(&services), OfferedTargets::One);
+fn covering(
+    policy: &Policy,
+    clusters: KnownClusters<'_>,
+    site: &Site,
+    comparisons: &mut usize,
+) -> Vec<usize> {
     let mut found = Vec::new();
-    for agents in [agents]
-        .into_iter()
-        .chain(site.standby.as_deref().map(Some))
-    {
-        let (name, pattern);
-        let agents = match agents {
-            Some(AgentSelector::One(agent)) => {
-                name = agent.local_name(own);
-                OfferedAgents::One(
-                    name.as_ref()
-                        .map_or(DialScope::Cluster(agent), DialScope::Agent),
-                )
-            }
-            Some(AgentSelector::Pattern(agents)) => {
-                pattern = agents.to_string();
-                OfferedAgents::Matching(&pattern)
-            }
-            None => OfferedAgents::Matching("*"),
-        };
-        for (position, grant) in policy.dial_grants_for(None, agents) {
+    for offer in Via::Site(site).offers(clusters, None) {
+        for (position, grant) in policy.dial_grants_for(None, offer.agents()) {
             *comparisons += 1;
-            if !grant.targets_among(targets).is_empty()
-                && !grant.agents_among(agents, own).is_empty()
-            {
+            if offer.coverage(grant) != Coverage::Nothing {
                 found.push(position);
             }
         }

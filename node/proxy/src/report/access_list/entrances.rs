@@ -1,15 +1,14 @@
-//! Finds the entrances of a proxy, and the clients of each. It must follow the checks of the ingresses.
+//! Turns each entrance of a proxy into rows.
 
 use mesh_core::api::admin_api::EntranceKind;
-use mesh_core::config::{
-    AgentSelector, AuthSpec, ClientNetworks, IngressProtocol, Site, SiteScheme,
-};
+use mesh_core::config::{Credential, Entrance, IngressProtocol, Site, Via};
 use mesh_proto::grant::{OfferedTargets, PrincipalPattern};
 use mesh_proto::principal::Principal;
+use mesh_proto::site::NameMatch;
 use tokio::task::yield_now;
 
-use super::{ANYONE, Clients, Entrance, Listing, Truncated, rule_of_kind};
-use crate::report::sites::access::needs;
+use super::{ANYONE, Clients, Listing, RowHead, Truncated, rule_of_kind};
+use crate::report::sites::access::Conditions;
 use crate::report::sites::list::{Catalog, NamedIngress, Selection};
 
 /// The number of sites after which other tasks of the thread can run.
@@ -18,7 +17,7 @@ const SITES_PER_TURN: usize = 16;
 impl Listing<'_> {
     pub(super) async fn add_entrances(&mut self, catalog: &Catalog<'_>) -> Result<(), Truncated> {
         let (config, selection) = (self.config, self.filter.site.as_ref());
-        let (sites, covered): (Vec<&Site>, _) = match selection {
+        let (sites, host): (Vec<&Site>, _) = match selection {
             None => (config.sites.iter().collect(), None),
             Some(Selection::Host(host)) => match config.sites.lookup(host) {
                 Some(found) => (
@@ -30,14 +29,16 @@ impl Listing<'_> {
             Some(Selection::Port(..)) => (Vec::new(), None),
         };
         for turn in sites.chunks(SITES_PER_TURN) {
-            for site in turn.iter().filter(|site| !site.is_suspended()) {
+            for site in turn {
                 for ingress in &catalog.of_sites {
-                    self.add_site(site, covered.as_ref(), ingress)?;
+                    for entrance in ingress.spec.entrances_to(site) {
+                        self.add_entrance(entrance, ingress, &site.label, host.as_ref())?;
+                    }
                 }
             }
             yield_now().await;
         }
-        for (ingress, ports) in &catalog.ports {
+        for (ingress, _) in &catalog.ports {
             if selection.is_some_and(|it| !it.has_port_of(ingress.name)) {
                 continue;
             }
@@ -50,136 +51,82 @@ impl Listing<'_> {
                 (first, last) if first == last => format!("{kind}:{first}"),
                 (first, last) => format!("{kind}:{first}-{last}"),
             };
-            for agents in ports.choice().selectors() {
-                let entrance = Entrance {
-                    kind: EntranceKind::Port,
-                    via: &via,
-                    agents: Some(agents),
-                    targets: OfferedTargets::Range(&ports.targets),
-                };
-                self.add_ingress(entrance, ingress, None)?;
+            if let Some(entrance) = ingress.spec.entrance() {
+                self.add_entrance(entrance, ingress, &via, None)?;
             }
             yield_now().await;
         }
         if selection.is_some() {
             return Ok(());
         }
-        for (ingress, via, agents) in &catalog.gateways {
-            let entrance = Entrance {
-                kind: EntranceKind::Ingress,
-                via,
-                agents: *agents,
-                targets: OfferedTargets::AnyTcp,
-            };
-            self.add_ingress(entrance, ingress, None)?;
+        for (ingress, via) in &catalog.gateways {
+            if let Some(entrance) = ingress.spec.entrance() {
+                self.add_entrance(entrance, ingress, via, None)?;
+            }
             yield_now().await;
         }
         self.add_certificates()
     }
 
-    /// `covered` is the part of the requested host name that the site's `*.` covers.
-    fn add_site(
-        &mut self,
-        site: &Site,
-        covered: Option<&mesh_proto::site::NameMatch<'_, Site>>,
-        ingress: &NamedIngress<'_>,
-    ) -> Result<(), Truncated> {
-        let plain = ingress.spec.serves_http_target(site).then(|| {
-            let backend = covered.map(|it| site.http_backend(it));
-            (backend, site.fixed_http_target(), site.http_target_text())
-        });
-        let main = ingress.spec.serves(site).then(|| {
-            let backend = covered.map(|it| site.backend(it));
-            (backend, site.fixed_parts().1, site.target_text())
-        });
-        let each_agent = "*".parse::<AgentSelector>().ok();
-        for (backend, fixed, text) in main.into_iter().chain(plain) {
-            let (agents, target) = match &backend {
-                Some(Some(backend)) => (Some(&backend.agents), Some(&backend.target)),
-                Some(None) if site.redirect().is_none() => continue,
-                Some(None) | None => (site.fixed_parts().0.or(each_agent.as_ref()), fixed),
-            };
-            let services = text.unwrap_or_default().replace("{}", "*");
-            for agents in agents.into_iter().chain(site.standby.as_deref()) {
-                let entrance = Entrance {
-                    kind: EntranceKind::Site,
-                    via: &site.label,
-                    agents: Some(agents),
-                    targets: target
-                        .map_or(OfferedTargets::Services(&services), OfferedTargets::One),
-                };
-                self.add_ingress(entrance, ingress, Some(site))?;
-            }
-        }
-        Ok(())
-    }
-
-    fn add_ingress(
+    /// `via` names the entrance in its rows. `host` is the one host name of a site that the query asks about.
+    fn add_entrance(
         &mut self,
         entrance: Entrance<'_>,
         ingress: &NamedIngress<'_>,
-        site: Option<&Site>,
+        via: &str,
+        host: Option<&NameMatch<'_, Site>>,
     ) -> Result<(), Truncated> {
-        let all_networks = ClientNetworks::default();
-        let (auth, reads_http, networks) = match site {
-            Some(site) => (
-                site.auth_at(ingress.spec),
-                site.scheme != SiteScheme::Passthrough,
-                &site.allow_from,
-            ),
-            None => (
-                &ingress.spec.auth,
-                entrance.kind != EntranceKind::Port,
-                &all_networks,
-            ),
-        };
-        let Some(needed) = needs(ingress, auth, reads_http, networks) else {
-            return Ok(());
-        };
+        let rules_before = self.rule_count;
         let anonymous = Clients::Anonymous(&ingress.anonymous);
-        if let Some(url) = site.and_then(Site::redirect) {
-            if self.filter.agent.is_none() && self.filter.may_select(anonymous) {
-                let path = entrance.path(ANYONE, "", &url.to_string(), &needed);
+        let head = RowHead {
+            kind: match entrance.via {
+                Via::Site(_) | Via::HttpTarget(_) => EntranceKind::Site,
+                Via::Ports(_) => EntranceKind::Port,
+                Via::Gateway(_) => EntranceKind::Ingress,
+            },
+            via,
+            agents: None,
+            targets: OfferedTargets::Any,
+        };
+        let offers = entrance.via.offers(self.config.clusters(), host);
+        for credential in entrance.credentials().unwrap_or_default() {
+            let mut needs = Conditions::of(entrance, credential).names();
+            if let Some(url) = entrance.site().and_then(Site::redirect)
+                && self.filter.agent.is_none()
+                && self.filter.may_select(anonymous)
+            {
+                let path = head.path(ANYONE, "", &url.to_string(), &needs);
                 self.add(path, &rule_of_kind("redirect"))?;
             }
-            return Ok(());
-        }
-        if site.is_some_and(|site| site.open_preflight)
-            && matches!(
-                auth,
-                AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_)
-            )
-            && let Some(mut needed) = needs(ingress, &AuthSpec::Open, reads_http, networks)
-        {
-            needed.push("open_preflight");
-            self.add_grants(entrance, anonymous, &needed)?;
-        }
-        match auth {
-            AuthSpec::Open | AuthSpec::Login(_) => self.add_grants(entrance, anonymous, &needed),
-            AuthSpec::Sso(sso) => {
-                if let Some(table) = &sso.tokens
-                    && let Some(needed) = needs(
-                        ingress,
-                        &AuthSpec::Tokens(table.clone()),
-                        reads_http,
-                        networks,
-                    )
-                {
-                    self.add_grants(entrance, Clients::Tokens(table), &needed)?;
+            let all_clients = match credential {
+                Credential::None | Credential::LoginService => vec![anonymous],
+                Credential::Preflight => {
+                    needs.push("open_preflight");
+                    vec![anonymous]
                 }
-                self.add_grants(entrance, Clients::People(&ingress.anonymous, sso), &needed)
-            }
-            AuthSpec::Tokens(table) => self.add_grants(entrance, Clients::Tokens(table), &needed),
-            AuthSpec::Users => self.add_grants(entrance, Clients::Users, &needed),
-            AuthSpec::ClientCa(_) => {
-                self.add_grants(entrance, anonymous, &needed)?;
-                self.add_grants(entrance, Clients::Users, &needed)
+                Credential::Token(table) => vec![Clients::Tokens(table)],
+                Credential::Sso(sso) => vec![Clients::People(&ingress.anonymous, sso)],
+                Credential::UserCertificate => vec![Clients::Users],
+                // The authority can be that of the cluster, whose users keep their principals.
+                Credential::ClientCertificate => vec![anonymous, Clients::Users],
+            };
+            for offer in &offers {
+                let head = RowHead {
+                    agents: offer.selector.as_ref(),
+                    targets: offer.targets(),
+                    ..head
+                };
+                for clients in &all_clients {
+                    self.add_grants(head, *clients, &needs)?;
+                }
             }
         }
+        self.denies_networks |= self.rule_count > rules_before && entrance.denies_networks();
+        Ok(())
     }
 
     fn add_certificates(&mut self) -> Result<(), Truncated> {
-        let entrance = Entrance {
+        let head = RowHead {
             kind: EntranceKind::Certificate,
             via: "certificate",
             agents: None,
@@ -191,12 +138,11 @@ impl Listing<'_> {
             let who = PrincipalPattern::exactly(&Principal::Cluster(cluster));
             if filter.selects(&who) && filter.agent.as_ref().is_none_or(|it| it.is_cluster(own)) {
                 for target in &allow.0 {
-                    let path =
-                        entrance.path(&who.to_string(), own.as_str(), &target.to_string(), &[]);
+                    let path = head.path(&who.to_string(), own.as_str(), &target.to_string(), &[]);
                     self.add(path, &rule_of_kind("trust"))?;
                 }
             }
         }
-        self.add_grants(entrance, Clients::Certificates, &[])
+        self.add_grants(head, Clients::Certificates, &[])
     }
 }

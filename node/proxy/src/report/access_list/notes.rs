@@ -43,6 +43,11 @@ impl Listing<'_> {
             "a proxy does not know whom the login service of forward_auth accepts",
         );
         add(
+            self.denies_networks,
+            "deny_from",
+            "some of these sites or ingresses refuse the addresses in their deny_from",
+        );
+        add(
             self.proxy.env.hooks.authorizer.is_some(),
             "authorizer",
             "the application that embeds the proxy can refuse further dials",

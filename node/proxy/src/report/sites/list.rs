@@ -8,7 +8,7 @@ use mesh_core::api::admin_api::{
     AccessLevel, SiteAccess, SiteEntry, SiteList, SiteState, SiteTls, SiteTlsState, SitesQuery,
 };
 use mesh_core::config::{
-    AgentSelector, IngressProtocol, IngressSpec, ListenRange, PortSpec, Preference, ProxySpec,
+    IngressProtocol, IngressSpec, KnownClusters, ListenRange, PortSpec, Preference, ProxySpec,
     Site, SiteScheme,
 };
 use mesh_proto::grant::Policy;
@@ -31,20 +31,10 @@ pub(in crate::report) struct NamedIngress<'a> {
     pub(super) expiries: HashMap<&'a str, i64>,
 }
 
-impl NamedIngress<'_> {
-    fn has_front(&self) -> bool {
-        !self.spec.kind_keys.accept_proxy.is_empty() || !self.spec.trusted_proxies().is_empty()
-    }
-
-    /// Whether only this host can connect. A load balancer on this host brings the clients of other hosts.
-    pub(super) fn is_local(&self) -> bool {
-        self.spec.listen.ip().to_canonical().is_loopback() && !self.has_front()
-    }
-}
-
 /// One version of the config, prepared for the description of many sites.
 pub(in crate::report) struct Catalog<'a> {
     pub(super) proxy: &'a Observer,
+    pub(in crate::report) clusters: KnownClusters<'a>,
     pub(in crate::report) policy: Arc<Policy>,
     /// In Unix seconds.
     pub(super) now: i64,
@@ -53,9 +43,8 @@ pub(in crate::report) struct Catalog<'a> {
     /// The ingresses of the kind `sites`.
     pub(in crate::report) of_sites: Vec<NamedIngress<'a>>,
     pub(in crate::report) ports: Vec<(NamedIngress<'a>, &'a PortSpec)>,
-    /// The ingresses at which the client chooses the target, each with its description and its agents.
-    pub(in crate::report) gateways:
-        Vec<(NamedIngress<'a>, &'static str, Option<&'a AgentSelector>)>,
+    /// The ingresses at which the client chooses the target, each with its description.
+    pub(in crate::report) gateways: Vec<(NamedIngress<'a>, &'static str)>,
 }
 
 impl<'a> Catalog<'a> {
@@ -76,19 +65,18 @@ impl<'a> Catalog<'a> {
                 IngressProtocol::Sites { .. } => of_sites.push(named(tls::expiries_by_name(spec))),
                 IngressProtocol::Tcp(tcp) => ports.push((named(HashMap::new()), tcp)),
                 IngressProtocol::Udp(udp) => ports.push((named(HashMap::new()), &udp.ports)),
-                IngressProtocol::Http => {
-                    gateways.push((named(HashMap::new()), "http ingress", None));
+                IngressProtocol::Http => gateways.push((named(HashMap::new()), "http ingress")),
+                IngressProtocol::Socks5(_) => {
+                    gateways.push((named(HashMap::new()), "socks5 ingress"));
                 }
-                IngressProtocol::Socks5(it) => {
-                    gateways.push((named(HashMap::new()), "socks5 ingress", it.agents.as_ref()));
-                }
-                IngressProtocol::Connect(it) => {
-                    gateways.push((named(HashMap::new()), "connect ingress", it.agents.as_ref()));
+                IngressProtocol::Connect(_) => {
+                    gateways.push((named(HashMap::new()), "connect ingress"));
                 }
             }
         }
         Self {
             proxy,
+            clusters: config.clusters(),
             policy: proxy.settings.policy(),
             now: proxy.env.clock.unix_time(),
             host: None,
@@ -120,11 +108,11 @@ impl<'a> Catalog<'a> {
     /// Returns the URL at the ingress that most visitors can use. A load balancer is assumed to serve HTTPS at port 443.
     pub(super) fn site_url(&self, site: &Site) -> Option<String> {
         let serving = self.of_sites.iter().filter(|it| it.spec.serves(site));
-        let ingress = serving.min_by_key(|it| (it.is_local(), !it.spec.has_tls()))?;
+        let ingress = serving.min_by_key(|it| (it.spec.is_local(), !it.spec.has_tls()))?;
         let has_tls = ingress.spec.has_tls() || site.scheme == SiteScheme::Passthrough;
         let (name, path) = (&site.name, &site.path);
         (!name.contains('*')).then(|| match (has_tls, ingress.name.first.port()) {
-            _ if ingress.has_front() => format!("https://{name}{path}"),
+            _ if ingress.spec.has_front() => format!("https://{name}{path}"),
             (true, port) => format!("https://{name}:{port}{path}"),
             (false, port) => format!("http://{name}:{port}{path}"),
         })
@@ -135,7 +123,7 @@ impl<'a> Catalog<'a> {
         (ingress, ports): &(NamedIngress<'_>, &PortSpec),
         health: Option<&SiteHealth>,
     ) -> SiteEntry {
-        let access = self.port_access(ingress, ports);
+        let access = self.port_access(ingress);
         let certificate = self.port_tls(ingress.spec);
         let health = health.filter(|it| it.destination == ports.destination());
         SiteEntry {

@@ -9,36 +9,73 @@ use super::differences;
 use crate::config::rights::listed;
 use crate::config::secret::TokenTable;
 use crate::config::{
-    AdminListen, AuthSpec, ClientNetworks, IngressProtocol, IngressSpec, NodeSpec, RoleConfig,
-    SsoEntry, https_ingresses,
+    AdminListen, AuthSpec, ClientNetworks, Entrance, IngressProtocol, IngressSpec, NodeSpec,
+    RoleConfig, SsoEntry, https_ingresses,
 };
 
-/// An ingress, a site at some ingresses, or the admin listener.
+/// The clients of an ingress, of a site at some ingresses, or of the admin listener, in the form that a plan compares.
 #[derive(PartialEq)]
-pub(super) struct Entrance {
+pub(super) struct Admission {
     auth: AuthSpec,
+    /// Its own lists. A change of those of a site's ingress is reported once, for the ingress.
     allow_from: ClientNetworks,
     deny_from: ClientNetworks,
+    /// For a site, the `allow_from` and `deny_from` of its ingress.
+    of_ingress: Option<(ClientNetworks, ClientNetworks)>,
     /// Empty if there is no fixed one.
     destination: String,
 }
 
-impl Entrance {
-    pub(super) fn new(
-        auth: &AuthSpec,
-        allow_from: &ClientNetworks,
-        deny_from: &ClientNetworks,
-        destination: String,
-    ) -> Self {
+impl Admission {
+    fn of_ingress(ingress: &IngressSpec, destination: String) -> Self {
         Self {
-            auth: auth.clone(),
-            allow_from: allow_from.clone(),
-            deny_from: deny_from.clone(),
+            auth: ingress.auth.clone(),
+            allow_from: ingress.allow_from.clone(),
+            deny_from: ingress.deny_from.clone(),
+            of_ingress: None,
             destination,
         }
     }
 
-    fn admitted(&self) -> String {
+    /// Returns `None` unless `entrance` is that of a site.
+    pub(super) fn of_site(entrance: Entrance<'_>) -> Option<Self> {
+        let site = entrance.site()?;
+        let ingress = entrance.ingress;
+        let mut destination = site.destination() + site.target_path.as_deref().unwrap_or_default();
+        if let Some(standby) = &site.standby {
+            destination += &format!(" (standby: {standby})");
+        }
+        Some(Self {
+            auth: entrance.auth().clone(),
+            allow_from: site.allow_from.clone(),
+            deny_from: site.deny_from.clone(),
+            of_ingress: Some((ingress.allow_from.clone(), ingress.deny_from.clone())),
+            destination,
+        })
+    }
+
+    /// Returns `None` unless `entrance` is that of a site with `open_preflight`.
+    pub(super) fn of_preflights(entrance: Entrance<'_>) -> Option<Self> {
+        entrance.site().filter(|site| site.open_preflight)?;
+        Some(Self {
+            auth: AuthSpec::Open,
+            destination: String::new(),
+            ..Self::of_site(entrance)?
+        })
+    }
+
+    /// Describes the clients, unless the lists of networks leave none.
+    fn admitted(&self) -> Option<String> {
+        let mut allowed = self.allow_from.clone();
+        let mut denied = self.deny_from.clone();
+        if let Some((allow_from, deny_from)) = &self.of_ingress {
+            allowed = allowed.intersection(allow_from);
+            denied = denied.union(deny_from);
+        }
+        let has_address = |family| ClientNetworks::leave_address(family, &[&allowed], &[&denied]);
+        if allowed.is_restricted() && !ClientNetworks::FAMILIES.iter().any(has_address) {
+            return None;
+        }
         let who = match self.auth.sso() {
             Some(sso) if sso.tokens.is_some() => {
                 format!("{} and clients with a token", logins(&sso.people))
@@ -46,27 +83,27 @@ impl Entrance {
             Some(sso) => logins(&sso.people),
             None => clients(&self.auth).to_owned(),
         };
-        let who = match self.allow_from.networks() {
+        let who = match allowed.networks() {
             Some(networks) => format!("{who} in {}", listed(networks)),
             None => who,
         };
-        match self.deny_from.non_empty() {
+        Some(match denied.non_empty() {
             Some(networks) => format!("{who} outside {}", listed(networks)),
             None => who,
-        }
+        })
     }
 }
 
-/// Collects the changes of entrances.
+/// Collects the changes of admissions.
 #[derive(Default)]
-pub(super) struct Entrances {
+pub(super) struct AdmissionChanges {
     changes: Vec<AccessChange>,
     /// Thousands of sites can share a file of tokens, so each pair of files is compared once.
     token_files: Vec<([Arc<TokenTable>; 2], Vec<String>)>,
     positions: SortedMap<[*const TokenTable; 2], usize>,
 }
 
-impl Entrances {
+impl AdmissionChanges {
     /// Compares the ingresses and the admin listener.
     pub(super) fn of_listeners<C: RoleConfig>(old: &NodeSpec<C>, new: &NodeSpec<C>) -> Self {
         let mut all = Self::default();
@@ -80,11 +117,13 @@ impl Entrances {
         self.changes.push(change);
     }
 
-    pub(super) fn compare(&mut self, name: &str, old: Option<&Entrance>, new: Option<&Entrance>) {
+    pub(super) fn compare(&mut self, name: &str, old: Option<&Admission>, new: Option<&Admission>) {
         let changes = &mut self.changes;
         let (Some(old), Some(new)) = (old, new) else {
-            changes.extend(old.map(|it| AccessEffect::Loses.of(it.admitted(), name)));
-            changes.extend(new.map(|it| AccessEffect::Gains.of(it.admitted(), name)));
+            for (effect, side) in [(AccessEffect::Loses, old), (AccessEffect::Gains, new)] {
+                let who = side.and_then(Admission::admitted);
+                changes.extend(who.map(|who| effect.of(who, name)));
+            }
             return;
         };
         self.compare_auth(name, &old.auth, &new.auth);
@@ -163,43 +202,32 @@ impl Entrances {
     }
 }
 
-fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> SortedMap<String, Entrance> {
+fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> SortedMap<String, Admission> {
     let mut all = SortedMap::new();
     if let Some(admin) = &spec.base.common().admin
         && let AdminListen::Tcp(address) = &admin.listen
     {
-        let auth = AuthSpec::from(admin.auth.clone());
-        let entrance = Entrance::new(
-            &auth,
-            &ClientNetworks::default(),
-            &ClientNetworks::empty(),
-            String::new(),
-        );
-        all.insert(format!("the admin API at {address}"), entrance);
+        let admission = Admission {
+            auth: AuthSpec::from(admin.auth.clone()),
+            allow_from: ClientNetworks::default(),
+            deny_from: ClientNetworks::empty(),
+            of_ingress: None,
+            destination: String::new(),
+        };
+        all.insert(format!("the admin API at {address}"), admission);
     }
     let ingresses = by_address(&spec.ingresses);
     for (plain, https) in https_ingresses(&spec.ingresses) {
-        let ((from, _), (at, https)) = (&ingresses[plain], &ingresses[https]);
-        let entrance = Entrance::new(
-            &https.auth,
-            &https.allow_from,
-            &https.deny_from,
-            String::new(),
-        );
+        let (from, _) = &ingresses[plain];
+        let (at, https) = &ingresses[https];
         all.insert(
             format!("ingress {at} through the trusted proxies of ingress {from}"),
-            entrance,
+            Admission::of_ingress(https, String::new()),
         );
     }
     for (at, ingress) in ingresses {
-        let destination = destination(&ingress.protocol);
-        let entrance = Entrance::new(
-            &ingress.auth,
-            &ingress.allow_from,
-            &ingress.deny_from,
-            destination,
-        );
-        all.insert(format!("ingress {at}"), entrance);
+        let admission = Admission::of_ingress(ingress, destination(&ingress.protocol));
+        all.insert(format!("ingress {at}"), admission);
     }
     all
 }
