@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
+use mesh_proto::labels;
 use mesh_proto::name::{Cluster, NodeName};
 use rustls_pki_types::{CertificateDer, DnsName, ServerName};
 use x509_parser::certificate::X509Certificate;
@@ -15,30 +16,18 @@ const SHOWN_CHARS_MAX: usize = 120;
 /// The prefix before the cluster.
 const SCHEME: &str = "spiffe://";
 
-/// The kind of an identity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
-    /// A proxy, which is a server for all others and a client of its peers.
-    Proxy,
-    /// An agent.
-    Agent,
-    /// A user.
-    User,
-}
-
-impl Kind {
-    /// All kinds.
-    pub const ALL: [Self; 3] = [Self::Proxy, Self::Agent, Self::User];
-
-    /// The name in identities: `proxy`, `agent` or `user`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Proxy => "proxy",
-            Self::Agent => "agent",
-            Self::User => "user",
-        }
+labels! {
+    /// The kind of an identity.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    pub enum Kind {
+        /// A proxy, which is a server for all others and a client of its peers.
+        Proxy = "proxy",
+        /// An agent.
+        Agent = "agent",
+        /// A user.
+        User = "user",
     }
+    pub const ALL;
 }
 
 impl fmt::Display for Kind {

@@ -37,6 +37,7 @@ pub use self::permissions::Permissions;
 pub use self::review::GrantReview;
 use crate::actor::UserAttributes;
 use crate::diagnosis::{Diagnosis, Remedy};
+use crate::labels;
 use crate::name::{AgentRef, Cluster};
 use crate::principal::Principal;
 use crate::sorted::SortedMap;
@@ -50,17 +51,20 @@ pub use self::DialScope as Whose;
 #[deprecated(note = "use `PrincipalPattern`")]
 pub type WhoPattern = PrincipalPattern;
 
-/// A permission.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Permission {
-    /// Read the state of the fleet.
-    Read,
-    /// Dial targets of agents.
-    Dial,
-    /// Change tunnel resources.
-    Tunnel,
-    /// Operate proxies: drain them, end connections of agents.
-    Admin,
+labels! {
+    /// A permission.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    pub enum Permission {
+        /// Read the state of the fleet.
+        Read = "read",
+        /// Dial targets of agents.
+        Dial = "dial",
+        /// Change tunnel resources.
+        Tunnel = "tunnel",
+        /// Operate proxies: drain them, end connections of agents.
+        Admin = "admin",
+    }
+    pub const ALL;
 }
 
 /// Alias of [`Permission`].
@@ -78,22 +82,6 @@ pub struct UnknownPermission {
 /// Alias of [`UnknownPermission`].
 #[deprecated(note = "use `UnknownPermission`")]
 pub type UnknownMay = UnknownPermission;
-
-impl Permission {
-    /// All permissions.
-    pub const ALL: [Self; 4] = [Self::Read, Self::Dial, Self::Tunnel, Self::Admin];
-
-    /// The name in config files.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Dial => "dial",
-            Self::Tunnel => "tunnel",
-            Self::Admin => "admin",
-        }
-    }
-}
 
 impl fmt::Display for Permission {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -11,6 +11,7 @@ pub use self::rule::{
     BAGGAGE_KEY, FLAG_HEADER, Flag, HeaderMatch, InterceptRule, InvalidRule, PathPrefix,
     SERVED_BY_HEADER, exposed_name, flags,
 };
+use crate::labels;
 use crate::name::ServiceName;
 use crate::sorted::SortedMap;
 use crate::time::Time;
@@ -56,34 +57,38 @@ pub struct InterceptEntry<T> {
     is_unresponsive: bool,
 }
 
-/// Whether a session gets the requests that match its intercept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum InterceptState {
-    /// It gets them.
-    Active,
-    /// It has missed an answer, and has opened no connection since.
-    Unresponsive,
-    /// It has no connection.
-    Reserved,
+labels! {
+    /// Whether a session gets the requests that match its intercept.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    #[non_exhaustive]
+    pub enum InterceptState {
+        /// It gets them.
+        Active = "active",
+        /// It has missed an answer, and has opened no connection since.
+        Unresponsive = "unresponsive",
+        /// It has no connection.
+        Reserved = "reserved",
+    }
 }
 
-/// Why an intercept has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum EndReason {
-    /// Its session ended it.
-    Session,
-    /// The agent's operator ended it.
-    Operator,
-    /// The config does not permit it any more.
-    Config,
-    /// Its reservation has expired.
-    Expired,
-    /// It was not active, and its user started a conflicting one.
-    Replaced,
-    /// The agent shuts down.
-    Shutdown,
+labels! {
+    /// Why an intercept has ended.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    #[non_exhaustive]
+    pub enum EndReason {
+        /// Its session ended it.
+        Session = "session",
+        /// The agent's operator ended it.
+        Operator = "operator",
+        /// The config does not permit it any more.
+        Config = "config",
+        /// Its reservation has expired.
+        Expired = "expired",
+        /// It was not active, and its user started a conflicting one.
+        Replaced = "replaced",
+        /// The agent shuts down.
+        Shutdown = "shutdown",
+    }
 }
 
 /// Why a reverse connection was rejected.
@@ -263,33 +268,6 @@ impl<T> InterceptEntry<T> {
             InterceptState::Unresponsive
         } else {
             InterceptState::Active
-        }
-    }
-}
-
-impl InterceptState {
-    /// Returns the name in reports.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Active => "active",
-            Self::Unresponsive => "unresponsive",
-            Self::Reserved => "reserved",
-        }
-    }
-}
-
-impl EndReason {
-    /// Returns the name in the audit log.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Session => "session",
-            Self::Operator => "operator",
-            Self::Config => "config",
-            Self::Expired => "expired",
-            Self::Replaced => "replaced",
-            Self::Shutdown => "shutdown",
         }
     }
 }

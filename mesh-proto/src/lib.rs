@@ -59,6 +59,7 @@ pub mod flow;
 pub mod fuzzing;
 pub mod grant;
 pub mod intercept;
+mod labels;
 pub mod membership;
 pub mod name;
 pub mod pool;

@@ -5,35 +5,39 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::labels;
 use crate::text::quote;
 
-/// Why a dial was refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Reason {
-    /// The target is malformed, or the agent offers no such service.
-    BadTarget,
-    /// The principal has no permission, or the agent's allow list does not permit the target.
-    NotAllowed,
-    /// No proxy has a connection to an agent of that name.
-    NoAgent,
-    /// The target refused the connection.
-    Refused,
-    /// The target's host or network is unreachable.
-    Unreachable,
-    /// The target's name does not resolve.
-    ResolveFailed,
-    /// The connection to the agent or the peer was lost before the answer arrived.
-    Lost,
-    /// The other node does not support this request.
-    Unsupported,
-    /// The other node is draining and accepts no new streams.
-    Draining,
-    /// The other node has reached a limit.
-    Overloaded,
-    /// The deadline passed before the answer arrived.
-    Timeout,
-    /// An internal error of the mesh.
-    Internal,
+labels! {
+    /// Why a dial was refused.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    pub enum Reason {
+        /// The target is malformed, or the agent offers no such service.
+        BadTarget = "bad_target",
+        /// The principal has no permission, or the agent's allow list does not permit the target.
+        NotAllowed = "not_allowed",
+        /// No proxy has a connection to an agent of that name.
+        NoAgent = "no_agent",
+        /// The target refused the connection.
+        Refused = "refused",
+        /// The target's host or network is unreachable.
+        Unreachable = "unreachable",
+        /// The target's name does not resolve.
+        ResolveFailed = "resolve_failed",
+        /// The connection to the agent or the peer was lost before the answer arrived.
+        Lost = "lost",
+        /// The other node does not support this request.
+        Unsupported = "unsupported",
+        /// The other node is draining and accepts no new streams.
+        Draining = "draining",
+        /// The other node has reached a limit.
+        Overloaded = "overloaded",
+        /// The deadline passed before the answer arrived.
+        Timeout = "timeout",
+        /// An internal error of the mesh.
+        Internal = "internal",
+    }
+    pub const ALL;
 }
 
 /// A text that is not the name of a [`Reason`].
@@ -45,41 +49,6 @@ pub struct UnknownReason {
 }
 
 impl Reason {
-    /// All reasons, in the order of their codes.
-    pub const ALL: [Self; 12] = [
-        Self::BadTarget,
-        Self::NotAllowed,
-        Self::NoAgent,
-        Self::Refused,
-        Self::Unreachable,
-        Self::ResolveFailed,
-        Self::Lost,
-        Self::Unsupported,
-        Self::Draining,
-        Self::Overloaded,
-        Self::Timeout,
-        Self::Internal,
-    ];
-
-    /// The name in metrics, logs and `X-Mesh-Error`, in snake case.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::BadTarget => "bad_target",
-            Self::NotAllowed => "not_allowed",
-            Self::NoAgent => "no_agent",
-            Self::Refused => "refused",
-            Self::Unreachable => "unreachable",
-            Self::ResolveFailed => "resolve_failed",
-            Self::Lost => "lost",
-            Self::Unsupported => "unsupported",
-            Self::Draining => "draining",
-            Self::Overloaded => "overloaded",
-            Self::Timeout => "timeout",
-            Self::Internal => "internal",
-        }
-    }
-
     /// The code as sent on the wire. A released code never changes.
     #[must_use]
     pub const fn code(self) -> u16 {

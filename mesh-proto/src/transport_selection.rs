@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use self::cuts::{CutSeries, SilentFlow};
 use crate::backoff::Backoff;
+use crate::labels;
 use crate::name::NodeName;
 use crate::pool::JitterSource;
 use crate::sorted::SortedMap;
@@ -43,27 +44,16 @@ const TRIAL_BYTES_MAX: u64 = 4 << 20;
 /// The most proxies with a schedule. Beyond that, the schedule that was due first is removed.
 const SCHEDULES_MAX: usize = 1024;
 
-/// What carries the packets of a QUIC connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PacketTransport {
-    /// UDP datagrams.
-    Udp,
-    /// The messages of a WebSocket.
-    WebSocket,
-}
-
-impl PacketTransport {
-    /// All transports.
-    pub const ALL: [Self; 2] = [Self::Udp, Self::WebSocket];
-
-    /// Returns the name in logs, metrics and the admin API.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Udp => "udp",
-            Self::WebSocket => "websocket",
-        }
+labels! {
+    /// What carries the packets of a QUIC connection.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum PacketTransport {
+        /// UDP datagrams.
+        Udp = "udp",
+        /// The messages of a WebSocket.
+        WebSocket = "websocket",
     }
+    pub const ALL;
 }
 
 /// What is known about UDP on the path to the proxies.

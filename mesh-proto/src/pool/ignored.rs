@@ -2,45 +2,26 @@
 
 use std::net::SocketAddr;
 
+use crate::labels;
 use crate::target::HostName;
 
-/// Why a part of a list of members is ignored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Ignored {
-    /// There are more proxies than [`Limits::members_max`](super::Limits::members_max).
-    OverLimit,
-    /// The same list has another entry for the same proxy.
-    Duplicate,
-    /// It is older than the known entry: from an earlier start, or with an earlier generation of the same
-    /// start. The latter is still accepted if the proxy sent it itself.
-    Stale,
-    /// An address that cannot be dialled.
-    Address,
-    /// A time to live outside the limits. The nearest limit applies instead.
-    Ttl,
-}
-
-impl Ignored {
-    /// All reasons.
-    pub const ALL: [Self; 5] = [
-        Self::OverLimit,
-        Self::Duplicate,
-        Self::Stale,
-        Self::Address,
-        Self::Ttl,
-    ];
-
-    /// The name in logs and metrics, in snake case.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::OverLimit => "over_limit",
-            Self::Duplicate => "duplicate",
-            Self::Stale => "stale",
-            Self::Address => "address",
-            Self::Ttl => "ttl",
-        }
+labels! {
+    /// Why a part of a list of members is ignored.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Ignored {
+        /// There are more proxies than [`Limits::members_max`](super::Limits::members_max).
+        OverLimit = "over_limit",
+        /// The same list has another entry for the same proxy.
+        Duplicate = "duplicate",
+        /// It is older than the known entry: from an earlier start, or with an earlier generation of the same
+        /// start. The latter is still accepted if the proxy sent it itself.
+        Stale = "stale",
+        /// An address that cannot be dialled.
+        Address = "address",
+        /// A time to live outside the limits. The nearest limit applies instead.
+        Ttl = "ttl",
     }
+    pub const ALL;
 }
 
 /// The number of ignored parts of one list, by reason.

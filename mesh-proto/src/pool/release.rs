@@ -1,5 +1,6 @@
 //! The choice of the next connection to release. Its replacement must be open first.
 
+use crate::labels;
 use crate::name::{Generation, Group, NodeName};
 use crate::time::Time;
 use crate::tracker::LeaseId;
@@ -7,30 +8,19 @@ use crate::tracker::LeaseId;
 use super::{Action, Pool, PooledConnection};
 use crate::sorted::{SortedMap, SortedSet};
 
-/// Why a connection is released: the proxy is notified, and the connection closed after its last stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReleaseReason {
-    /// The agent has a connection to a newer start of the same proxy.
-    Stale,
-    /// Its proxy is draining and has been replaced.
-    Drained,
-    /// A newer generation has replaced its proxy's.
-    OldGeneration,
-    /// There are more connections than wanted, and this is the slowest, or the lowest-ranked one of a pool that
-    /// rebalances.
-    Surplus,
-}
-
-impl ReleaseReason {
-    /// The name in logs and metrics, in snake case.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Stale => "stale",
-            Self::Drained => "drained",
-            Self::OldGeneration => "old_generation",
-            Self::Surplus => "surplus",
-        }
+labels! {
+    /// Why a connection is released: the proxy is notified, and the connection closed after its last stream.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum ReleaseReason {
+        /// The agent has a connection to a newer start of the same proxy.
+        Stale = "stale",
+        /// Its proxy is draining and has been replaced.
+        Drained = "drained",
+        /// A newer generation has replaced its proxy's.
+        OldGeneration = "old_generation",
+        /// There are more connections than wanted, and this is the slowest, or the lowest-ranked one of a pool that
+        /// rebalances.
+        Surplus = "surplus",
     }
 }
 

@@ -4,46 +4,27 @@
 
 use super::{Connections, ext};
 
+use crate::labels;
+
 const PROBLEMS: u16 = 3;
 
-/// A problem that leaves an agent connected for now. The number is its bit on the wire.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum AgentProblem {
-    Config = 0,
-    DenyList = 1,
-    ProxyAddresses = 2,
-    RenewalFailed = 3,
-    RenewalUnsaved = 4,
-    /// Normal in a cluster without a signer, which only the proxy can recognize.
-    SignerUnreachable = 5,
-    RestartPending = 6,
+labels! {
+    /// A problem that leaves an agent connected for now. Its position is its bit on the wire, so a new one goes last.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum AgentProblem {
+        Config = "config",
+        DenyList = "deny_list",
+        ProxyAddresses = "proxy_addresses",
+        RenewalFailed = "renewal_failed",
+        RenewalUnsaved = "renewal_unsaved",
+        /// Normal in a cluster without a signer, which only the proxy can recognize.
+        SignerUnreachable = "signer_unreachable",
+        RestartPending = "restart_pending",
+    }
+    pub const ALL;
 }
 
 impl AgentProblem {
-    pub const ALL: [Self; 7] = [
-        Self::Config,
-        Self::DenyList,
-        Self::ProxyAddresses,
-        Self::RenewalFailed,
-        Self::RenewalUnsaved,
-        Self::SignerUnreachable,
-        Self::RestartPending,
-    ];
-
-    /// The name in JSON and in metrics.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Config => "config",
-            Self::DenyList => "deny_list",
-            Self::ProxyAddresses => "proxy_addresses",
-            Self::RenewalFailed => "renewal_failed",
-            Self::RenewalUnsaved => "renewal_unsaved",
-            Self::SignerUnreachable => "signer_unreachable",
-            Self::RestartPending => "restart_pending",
-        }
-    }
-
     /// `None` for a kind of a later version.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mesh_core::link::connect::ConnectErrorKind;
 use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
+use mesh_proto::labels;
 use mesh_proto::name::ServiceName;
 use mesh_proto::pool::{Counts, Ignored, IgnoredCounts};
 use mesh_proto::refusal::Reason;
@@ -16,49 +17,26 @@ use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge, IntGauge
 
 use self::disconnect::DisconnectReason;
 
-/// The result of an attempt to connect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ConnectResult {
-    /// The proxy's hello has arrived.
-    Ok,
-    /// The name has no address.
-    ResolveFailed,
-    /// There was no response in time.
-    Timeout,
-    /// The agent does not trust the peer, or the peer does not trust the agent.
-    Untrusted,
-    /// The proxy does not accept connections now.
-    Refused,
-    /// The address belongs to a proxy that is already connected.
-    Duplicate,
-    /// Another failure.
-    Failed,
-}
-
-impl ConnectResult {
-    const ALL: [Self; 7] = [
-        Self::Ok,
-        Self::ResolveFailed,
-        Self::Timeout,
-        Self::Untrusted,
-        Self::Refused,
-        Self::Duplicate,
-        Self::Failed,
-    ];
-
-    /// Returns the label's value.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::ResolveFailed => "resolve_failed",
-            Self::Timeout => "timeout",
-            Self::Untrusted => "untrusted",
-            Self::Refused => "refused",
-            Self::Duplicate => "duplicate",
-            Self::Failed => "failed",
-        }
+labels! {
+    /// The result of an attempt to connect.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum ConnectResult {
+        /// The proxy's hello has arrived.
+        Ok = "ok",
+        /// The name has no address.
+        ResolveFailed = "resolve_failed",
+        /// There was no response in time.
+        Timeout = "timeout",
+        /// The agent does not trust the peer, or the peer does not trust the agent.
+        Untrusted = "untrusted",
+        /// The proxy does not accept connections now.
+        Refused = "refused",
+        /// The address belongs to a proxy that is already connected.
+        Duplicate = "duplicate",
+        /// Another failure.
+        Failed = "failed",
     }
+    const ALL;
 }
 
 impl From<ConnectErrorKind> for ConnectResult {

@@ -31,6 +31,7 @@ use mesh_core::config::{ConfigErrors, Loaded, NodeSpec, RoleBase, WebSocketListe
 use mesh_core::link::connect::ClientRole;
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
+use mesh_proto::labels;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::access::check_access;
@@ -70,27 +71,17 @@ pub struct Finding {
     pub remedy: Option<String>,
 }
 
-/// Severity of a finding.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Health {
-    /// No problem.
-    Ok,
-    /// The node works, but not as well as it could, or may soon fail.
-    Warning,
-    /// Something does not work.
-    Error,
-}
-
-impl Health {
-    /// Returns the name of the severity.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Warning => "warning",
-            Self::Error => "error",
-        }
+labels! {
+    /// Severity of a finding.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Health {
+        /// No problem.
+        Ok = "ok",
+        /// The node works, but not as well as it could, or may soon fail.
+        Warning = "warning",
+        /// Something does not work.
+        Error = "error",
     }
 }
 

@@ -5,24 +5,17 @@ use std::str::FromStr;
 
 use super::errors::quoted;
 
-/// The role of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
-pub enum Role {
-    /// Accepts agents and users.
-    Proxy,
-    /// Dials proxies, and targets for them.
-    Agent,
-}
+use mesh_proto::labels;
 
-impl Role {
-    /// The role as written in a config.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Proxy => "proxy",
-            Self::Agent => "agent",
-        }
+labels! {
+    /// The role of a node.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
+    pub enum Role {
+        /// Accepts agents and users.
+        Proxy = "proxy",
+        /// Dials proxies, and targets for them.
+        Agent = "agent",
     }
 }
 

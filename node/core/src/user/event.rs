@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_proto::labels;
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;
 
@@ -167,23 +168,14 @@ pub struct ConnectFailure {
     pub message: String,
 }
 
-/// Why an open connection is replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MoveReason {
-    /// The proxy is about to leave: it has announced this, or refuses new streams.
-    Draining,
-    /// The proxy does not respond.
-    Silent,
-}
-
-impl MoveReason {
-    /// Returns the name for programs.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Draining => "draining",
-            Self::Silent => "silent",
-        }
+labels! {
+    /// Why an open connection is replaced.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum MoveReason {
+        /// The proxy is about to leave: it has announced this, or refuses new streams.
+        Draining = "draining",
+        /// The proxy does not respond.
+        Silent = "silent",
     }
 }
 

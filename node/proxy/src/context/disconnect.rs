@@ -2,60 +2,35 @@
 
 use mesh_core::link::quic::{CloseReason, ConnectionError};
 use mesh_proto::close::{CloseCode, EXITED};
+use mesh_proto::labels;
 
-/// Why a connection ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DisconnectReason {
-    /// The agent announced that it leaves.
-    Left,
-    /// This proxy closed it at the end of a drain.
-    Drained,
-    /// No packet arrived from the agent for the idle timeout.
-    IdleTimeout,
-    /// The agent closed the connection without announcing that it leaves.
-    ClosedByAgent,
-    /// The agent's host sent a stateless reset, because it no longer knows the connection.
-    Reset,
-    /// The agent violated the protocol.
-    ProtocolError,
-    /// Another failure of QUIC.
-    TransportError,
-    /// The agent is denied, its certificate has reached its final end, or its cluster is no longer trusted.
-    Untrusted,
-    /// An operator closed it.
-    Kicked,
+labels! {
+    /// Why a connection ended.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum DisconnectReason {
+        /// The agent announced that it leaves.
+        Left = "left",
+        /// This proxy closed it at the end of a drain.
+        Drained = "drained",
+        /// No packet arrived from the agent for the idle timeout.
+        IdleTimeout = "idle_timeout",
+        /// The agent closed the connection without announcing that it leaves.
+        ClosedByAgent = "closed_by_agent",
+        /// The agent's host sent a stateless reset, because it no longer knows the connection.
+        Reset = "reset",
+        /// The agent violated the protocol.
+        ProtocolError = "protocol_error",
+        /// Another failure of QUIC.
+        TransportError = "transport_error",
+        /// The agent is denied, its certificate has reached its final end, or its cluster is no longer trusted.
+        Untrusted = "untrusted",
+        /// An operator closed it.
+        Kicked = "kicked",
+    }
+    pub const ALL;
 }
 
 impl DisconnectReason {
-    /// All reasons.
-    pub const ALL: [Self; 9] = [
-        Self::Left,
-        Self::Drained,
-        Self::IdleTimeout,
-        Self::ClosedByAgent,
-        Self::Reset,
-        Self::ProtocolError,
-        Self::TransportError,
-        Self::Untrusted,
-        Self::Kicked,
-    ];
-
-    /// The value of the label `reason`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Left => "left",
-            Self::Drained => "drained",
-            Self::IdleTimeout => "idle_timeout",
-            Self::ClosedByAgent => "closed_by_agent",
-            Self::Reset => "reset",
-            Self::ProtocolError => "protocol_error",
-            Self::TransportError => "transport_error",
-            Self::Untrusted => "untrusted",
-            Self::Kicked => "kicked",
-        }
-    }
-
     pub(crate) fn of(error: &ConnectionError) -> Self {
         if matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == EXITED.into())
         {

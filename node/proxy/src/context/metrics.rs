@@ -15,6 +15,7 @@ use std::time::Duration;
 use mesh_core::config::{ListenRange, QuicConfig};
 use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
 use mesh_io::http::http2::malformed::Malformed;
+use mesh_proto::labels;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use prometheus::{
@@ -88,94 +89,50 @@ pub struct ProxyMetrics {
     pub gossip_refused: IntCounter,
 }
 
-/// The path that a dial took.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Path {
-    /// An agent's connection to this proxy, or a socket of its own.
-    Local,
-    /// A peer.
-    Peer,
-    /// None, because the dial failed before it.
-    None,
-}
-
-impl Path {
-    const ALL: [Self; 3] = [Self::Local, Self::Peer, Self::None];
-
-    /// The label's value.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Local => "local",
-            Self::Peer => "peer",
-            Self::None => "none",
-        }
+labels! {
+    /// The path that a dial took.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Path {
+        /// An agent's connection to this proxy, or a socket of its own.
+        Local = "local",
+        /// A peer.
+        Peer = "peer",
+        /// None, because the dial failed before it.
+        None = "none",
     }
+    const ALL;
 }
 
-/// Why a connection was refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HandshakeRefusal {
-    /// The client offered no protocol that the proxy supports.
-    WrongProtocol,
-    /// The client sent no certificate.
-    NoCertificate,
-    /// The certificate has expired or is not valid yet.
-    Expired,
-    /// The certificate is from an untrusted authority.
-    UnknownAuthority,
-    /// The certificate is invalid for another reason.
-    BadCertificate,
-    /// This kind of identity must not use the protocol.
-    WrongKind,
-    /// The identity is on the list `tls.deny`.
-    Denied,
-    /// The handshake or the hello took too long.
-    Timeout,
-    /// Another failure of TLS or QUIC, or a first message that is not a hello.
-    Protocol,
-    /// The client closed the connection during the handshake.
-    Abandoned,
-    /// Another process is connected under the agent's name.
-    Duplicate,
-    /// There are too many connections, or the proxy drains.
-    Overloaded,
-}
-
-impl HandshakeRefusal {
-    const ALL: [Self; 12] = [
-        Self::WrongProtocol,
-        Self::NoCertificate,
-        Self::Expired,
-        Self::UnknownAuthority,
-        Self::BadCertificate,
-        Self::WrongKind,
-        Self::Denied,
-        Self::Timeout,
-        Self::Protocol,
-        Self::Abandoned,
-        Self::Duplicate,
-        Self::Overloaded,
-    ];
-
-    /// The label's value.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::WrongProtocol => "wrong_protocol",
-            Self::NoCertificate => "no_certificate",
-            Self::Expired => "expired",
-            Self::UnknownAuthority => "unknown_authority",
-            Self::BadCertificate => "bad_certificate",
-            Self::WrongKind => "wrong_kind",
-            Self::Denied => "denied",
-            Self::Timeout => "timeout",
-            Self::Protocol => "protocol",
-            Self::Abandoned => "abandoned",
-            Self::Duplicate => "duplicate",
-            Self::Overloaded => "overloaded",
-        }
+labels! {
+    /// Why a connection was refused.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum HandshakeRefusal {
+        /// The client offered no protocol that the proxy supports.
+        WrongProtocol = "wrong_protocol",
+        /// The client sent no certificate.
+        NoCertificate = "no_certificate",
+        /// The certificate has expired or is not valid yet.
+        Expired = "expired",
+        /// The certificate is from an untrusted authority.
+        UnknownAuthority = "unknown_authority",
+        /// The certificate is invalid for another reason.
+        BadCertificate = "bad_certificate",
+        /// This kind of identity must not use the protocol.
+        WrongKind = "wrong_kind",
+        /// The identity is on the list `tls.deny`.
+        Denied = "denied",
+        /// The handshake or the hello took too long.
+        Timeout = "timeout",
+        /// Another failure of TLS or QUIC, or a first message that is not a hello.
+        Protocol = "protocol",
+        /// The client closed the connection during the handshake.
+        Abandoned = "abandoned",
+        /// Another process is connected under the agent's name.
+        Duplicate = "duplicate",
+        /// There are too many connections, or the proxy drains.
+        Overloaded = "overloaded",
     }
+    const ALL;
 }
 
 /// The results of dials.
@@ -184,40 +141,19 @@ fn results() -> impl Iterator<Item = &'static str> {
     reasons.chain(["ok"])
 }
 
-/// The result of a TCP connection of a node.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum WebSocketResult {
-    Opened,
-    Resumed,
-    Unknown,
-    Refused,
-    Timeout,
-    Protocol,
-    Evicted,
-}
-
-impl WebSocketResult {
-    const ALL: [Self; 7] = [
-        Self::Opened,
-        Self::Resumed,
-        Self::Unknown,
-        Self::Refused,
-        Self::Timeout,
-        Self::Protocol,
-        Self::Evicted,
-    ];
-
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Opened => "opened",
-            Self::Resumed => "resumed",
-            Self::Unknown => "unknown",
-            Self::Refused => "refused",
-            Self::Timeout => "timeout",
-            Self::Protocol => "protocol",
-            Self::Evicted => "evicted",
-        }
+labels! {
+    /// The result of a TCP connection of a node.
+    #[derive(Debug, Clone, Copy)]
+    pub(crate) enum WebSocketResult {
+        Opened = "opened",
+        Resumed = "resumed",
+        Unknown = "unknown",
+        Refused = "refused",
+        Timeout = "timeout",
+        Protocol = "protocol",
+        Evicted = "evicted",
     }
+    const ALL;
 }
 
 impl ProxyMetrics {

@@ -3,33 +3,25 @@
 use std::sync::{Arc, Weak};
 
 use mesh_core::observe::metrics::{self, MetricsError};
+use mesh_proto::labels;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
 use super::Resources;
 
-/// An operation on the store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Operation {
-    /// Receiving changes.
-    Watch,
-    /// Reading a value.
-    Read,
-    /// Writing or deleting a value.
-    Write,
-}
-
-impl Operation {
-    const ALL: [Self; 3] = [Self::Watch, Self::Read, Self::Write];
-
-    const fn as_str(self) -> &'static str {
-        match self {
-            Self::Watch => "watch",
-            Self::Read => "read",
-            Self::Write => "write",
-        }
+labels! {
+    /// An operation on the store.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum Operation {
+        /// Receiving changes.
+        Watch = "watch",
+        /// Reading a value.
+        Read = "read",
+        /// Writing or deleting a value.
+        Write = "write",
     }
+    const ALL;
 }
 
 /// Counts failed operations of the store.

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use mesh_proto::labels;
+
 /// The body of `POST /api/v1/explain`
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -115,26 +117,16 @@ pub struct Step {
     pub seconds: Option<f64>,
 }
 
-/// The result of a step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum StepState {
-    /// No problem.
-    Ok,
-    /// A problem that does not prevent the dial.
-    Warning,
-    /// The dial fails at this step.
-    Blocked,
-}
-
-impl StepState {
-    /// The name of the state, as in JSON.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Warning => "warning",
-            Self::Blocked => "blocked",
-        }
+labels! {
+    /// The result of a step.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+    #[serde(rename_all = "snake_case")]
+    pub enum StepState {
+        /// No problem.
+        Ok = "ok",
+        /// A problem that does not prevent the dial.
+        Warning = "warning",
+        /// The dial fails at this step.
+        Blocked = "blocked",
     }
 }

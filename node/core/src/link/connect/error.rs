@@ -5,6 +5,7 @@ use std::{fmt, io};
 
 use certs::Identity;
 use mesh_proto::close::CloseCode;
+use mesh_proto::labels;
 
 use super::WebSocketError;
 use crate::link::quic::endpoint::EndpointError;
@@ -65,19 +66,21 @@ pub enum ConnectError {
     Endpoint(#[from] EndpointError),
 }
 
-/// The kind of a failed attempt. It is equal for all attempts with the same cause.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ConnectErrorKind {
-    /// The name has no address.
-    ResolveFailed,
-    /// There was no response.
-    Timeout,
-    /// One side does not trust the other's certificate. Further attempts cannot succeed.
-    Untrusted,
-    /// The proxy is overloaded or about to leave.
-    Refused,
-    /// Another failure.
-    Failed,
+labels! {
+    /// The kind of a failed attempt. It is equal for all attempts with the same cause.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum ConnectErrorKind {
+        /// The name has no address.
+        ResolveFailed = "resolve_failed",
+        /// There was no response.
+        Timeout = "timeout",
+        /// One side does not trust the other's certificate. Further attempts cannot succeed.
+        Untrusted = "untrusted",
+        /// The proxy is overloaded or about to leave.
+        Refused = "refused",
+        /// Another failure.
+        Failed = "failed",
+    }
 }
 
 impl ConnectErrorKind {
@@ -93,18 +96,6 @@ impl ConnectErrorKind {
             Self::Refused
         } else {
             Self::Failed
-        }
-    }
-
-    /// Returns the name for programs.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::ResolveFailed => "resolve_failed",
-            Self::Timeout => "timeout",
-            Self::Untrusted => "untrusted",
-            Self::Refused => "refused",
-            Self::Failed => "failed",
         }
     }
 }

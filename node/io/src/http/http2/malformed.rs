@@ -13,6 +13,8 @@ use std::pin::Pin;
 use tracing::field::Field;
 use tracing::{Event, Level, Metadata};
 
+use mesh_proto::labels;
+
 /// How h2's messages begin. The first match applies.
 const MESSAGES: [(&str, Malformed); 3] = [
     ("malformed headers: malformed path", Malformed::Url),
@@ -28,25 +30,16 @@ thread_local! {
     static RESETS: Cell<[u32; 2]> = const { Cell::new([0; 2]) };
 }
 
-/// The part of a request that h2 has rejected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Malformed {
-    /// The path or the query.
-    Url,
-    /// Another field of the head, the size of the head, or the framing of the body.
-    Other,
-}
-
-impl Malformed {
-    pub const ALL: [Self; 2] = [Self::Url, Self::Other];
-
-    /// The value in metrics and in the log.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Url => "url",
-            Self::Other => "other",
-        }
+labels! {
+    /// The part of a request that h2 has rejected.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Malformed {
+        /// The path or the query.
+        Url = "url",
+        /// Another field of the head, the size of the head, or the framing of the body.
+        Other = "other",
     }
+    pub const ALL;
 }
 
 /// Runs `connection`, and calls `report` for each of its resets. It must poll no other HTTP/2 connection.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use mesh_core::config::{Site, SiteScheme};
 use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS};
 use mesh_io::live::Live;
+use mesh_proto::labels;
 use mesh_proto::refusal::Reason;
 use mesh_proto::sorted::SortedMap;
 use prometheus::{
@@ -137,26 +138,16 @@ impl SiteMetrics {
     }
 }
 
-/// The result of reading a PROXY header.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum ProxyHeaderResult {
-    Ok,
-    Missing,
-    Malformed,
-    Timeout,
-}
-
-impl ProxyHeaderResult {
-    const ALL: [Self; 4] = [Self::Ok, Self::Missing, Self::Malformed, Self::Timeout];
-
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Missing => "missing",
-            Self::Malformed => "malformed",
-            Self::Timeout => "timeout",
-        }
+labels! {
+    /// The result of reading a PROXY header.
+    #[derive(Debug, Clone, Copy)]
+    pub(crate) enum ProxyHeaderResult {
+        Ok = "ok",
+        Missing = "missing",
+        Malformed = "malformed",
+        Timeout = "timeout",
     }
+    const ALL;
 }
 
 impl ProxyMetrics {

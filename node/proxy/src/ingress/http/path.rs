@@ -4,6 +4,7 @@ use std::fmt;
 
 use http::uri::PathAndQuery;
 use mesh_io::http::request_target;
+use mesh_proto::labels;
 use mesh_proto::name::AgentRef;
 use mesh_proto::target::Target;
 use percent_encoding::percent_decode_str;
@@ -14,24 +15,18 @@ pub(super) const FORM: &str = "/client/<agent>/<http or https>/<host:port>/<path
 /// The part before the agent.
 const PREFIX: &str = "/client/";
 
-/// The scheme of a target.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Scheme {
-    /// HTTP without TLS.
-    Http,
-    /// HTTP over TLS.
-    Https,
+labels! {
+    /// The scheme of a target.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    pub(super) enum Scheme {
+        /// HTTP without TLS.
+        Http = "http",
+        /// HTTP over TLS.
+        Https = "https",
+    }
 }
 
 impl Scheme {
-    /// Returns the scheme as in a URI.
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Self::Http => "http",
-            Self::Https => "https",
-        }
-    }
-
     /// Returns the port of targets without an explicit one.
     pub(super) fn default_port(self) -> u16 {
         match self {

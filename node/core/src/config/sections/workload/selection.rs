@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use mesh_proto::labels;
 use mesh_proto::name::{NodeName, ServiceName};
 
 use super::{SessionsConfig, WorkloadConfig, WorkloadSection};
@@ -98,38 +99,21 @@ impl fmt::Display for KindName {
     }
 }
 
-/// A kind of workloads that is built into Kubernetes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum WorkloadKind {
-    Deployment,
-    StatefulSet,
-    DaemonSet,
-    Job,
-    CronJob,
-    Pod,
+labels! {
+    /// A kind of workloads that is built into Kubernetes.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum WorkloadKind {
+        Deployment = "Deployment",
+        StatefulSet = "StatefulSet",
+        DaemonSet = "DaemonSet",
+        Job = "Job",
+        CronJob = "CronJob",
+        Pod = "Pod",
+    }
+    pub const ALL;
 }
 
 impl WorkloadKind {
-    pub const ALL: [Self; 6] = [
-        Self::Deployment,
-        Self::StatefulSet,
-        Self::DaemonSet,
-        Self::Job,
-        Self::CronJob,
-        Self::Pod,
-    ];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Deployment => "Deployment",
-            Self::StatefulSet => "StatefulSet",
-            Self::DaemonSet => "DaemonSet",
-            Self::Job => "Job",
-            Self::CronJob => "CronJob",
-            Self::Pod => "Pod",
-        }
-    }
-
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.as_str() == name)
     }
