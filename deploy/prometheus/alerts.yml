@@ -533,10 +533,10 @@ groups:
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshsignermissing
 
       - alert: MeshProblem
-        # The other kinds have alerts of their own. So have the certificates of connected agents, at a proxy that names
+        # The excluded kinds have alerts of their own. So have the certificates of connected agents, at a proxy that names
         # them; a second problem of that kind is an expired agent that tries to connect.
         expr: |-
-          mesh_problems{kind=~"acme_limit|agent_certificates|default_access|failed_over|generation|imbalance|shared_config|slow_readers|standby_in_use|standby_missing|state_dir|superseded|tunnels"} > 0
+          mesh_problems{kind!~"access_differs|agents_cloned|agents_missing|certificates|config|connections|denials_unsaved|deny_list|deny_lists_differ|file_overdue|health_checks|peers|ports_failing|ports_unavailable|proxy_addresses|reload_delayed|renewal_failed|renewal_unsaved|restart_pending|signer_missing|sites_failing|sites_unavailable|store"} > 0
           unless on (job, namespace, instance, kind) ALERTS{alertname="MeshSharedConfig", alertstate="firing"}
           unless (
             mesh_problems{kind="agent_certificates"} == 1

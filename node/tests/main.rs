@@ -8,6 +8,7 @@ mod documents;
 mod examples;
 mod layout;
 mod library;
+mod metric_tables;
 mod profiles;
 mod released;
 #[allow(deprecated, reason = "checks the released fields of `Loaded`")]

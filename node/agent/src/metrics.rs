@@ -1,20 +1,22 @@
 //! The metrics of an agent.
 
+mod catalog;
 pub(crate) mod disconnect;
 
 use std::time::Duration;
 
 use mesh_core::link::connect::ConnectErrorKind;
-use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
+use mesh_core::observe::metrics::{self, MetricsError, gauge_value};
 use mesh_proto::labels;
 use mesh_proto::name::ServiceName;
-use mesh_proto::pool::{Counts, Ignored, IgnoredCounts};
-use mesh_proto::refusal::Reason;
+use mesh_proto::pool::{Counts, IgnoredCounts};
 use mesh_proto::sorted::SortedMap;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Refused;
 use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 
+#[doc(hidden)]
+pub use self::catalog::METRIC_TABLES;
 use self::disconnect::DisconnectReason;
 
 labels! {
@@ -86,127 +88,25 @@ impl AgentMetrics {
     /// Returns an error if the registry already has them.
     pub fn new(registry: &Registry) -> Result<Self, MetricsError> {
         Ok(Self {
-            desired_proxies: metrics::gauge(
-                registry,
-                "mesh_agent_desired_proxies",
-                "Proxies that this agent wants to be connected to.",
-            )?,
-            connected_proxies: metrics::gauge(
-                registry,
-                "mesh_agent_connected_proxies",
-                "Desired proxies that this agent is connected to.",
-            )?,
-            connections: metrics::gauge(
-                registry,
-                "mesh_agent_connections",
-                "All connections to proxies, those to draining proxies and old generations too.",
-            )?,
-            inflight_leases: metrics::gauge(
-                registry,
-                "mesh_agent_inflight_leases",
-                "Attempts to connect to proxies that are in progress.",
-            )?,
-            cooling_proxies: metrics::gauge(
-                registry,
-                "mesh_agent_cooling_proxies",
-                "Proxies that are not dialled for a while after a failure.",
-            )?,
-            backoff_seconds: metrics::registered(
-                registry,
-                Gauge::new(
-                    "mesh_agent_backoff_seconds",
-                    "Time until a configured address is dialled again after a failure, as of the last change.",
-                )?,
-            )?,
-            connects: metrics::counter_vec(
-                registry,
-                "mesh_agent_connects_total",
-                "Attempts to connect to a proxy, by result.",
-                "result",
-                ConnectResult::ALL.map(ConnectResult::as_str),
-            )?,
-            disconnects: metrics::counter_vec(
-                registry,
-                "mesh_agent_disconnects_total",
-                "Connections to proxies that have ended, by reason.",
-                "reason",
-                DisconnectReason::ALL.map(DisconnectReason::as_str),
-            )?,
-            ignored_members: metrics::counter_vec(
-                registry,
-                "mesh_agent_members_ignored_total",
-                "Members that proxies reported and this agent ignored, by reason.",
-                "reason",
-                Ignored::ALL.map(Ignored::as_str),
-            )?,
-            dials: metrics::counter_vec(
-                registry,
-                "mesh_agent_dials_total",
-                "Dials that proxies requested from this agent, by result.",
-                "result",
-                Reason::ALL
-                    .iter()
-                    .map(|reason| reason.as_str())
-                    .chain(["ok"]),
-            )?,
-            resumptions: metrics::counter_vec(
-                registry,
-                "mesh_agent_resumptions_total",
-                "Requests to continue a stream on a new path, by result.",
-                "result",
-                Reason::ALL.map(Reason::as_str).into_iter().chain(["ok"]),
-            )?,
-            detached_streams: metrics::gauge(
-                registry,
-                "mesh_agent_detached_streams",
-                "Streams that have lost their path, and whose targets wait for a new one.",
-            )?,
-            unresumed_streams: metrics::counter(
-                registry,
-                "mesh_agent_unresumed_streams_total",
-                "Streams that lost their path, and were reset without a new one.",
-            )?,
-            dial_duration: metrics::histogram(
-                registry,
-                "mesh_agent_dial_duration_seconds",
-                "From the request of a dial to the connection with its target, or to the refusal.",
-                NETWORK_SECONDS,
-            )?,
-            transport_changes: metrics::counter_vec(
-                registry,
-                "mesh_agent_transport_changes_total",
-                "Connections to a proxy that changed the transport, by the new one.",
-                "to",
-                PacketTransport::ALL.map(PacketTransport::as_str),
-            )?,
-            checks_failing: metrics::gauge_vec(
-                registry,
-                "mesh_agent_health_check_failing",
-                "1 while a service fails its health check, else 0; for each service with a check.",
-                &["service"],
-            )?,
-            intercepts: metrics::gauge(
-                registry,
-                "mesh_agent_intercepts",
-                "Intercepts of developer sessions.",
-            )?,
-            intercepted: metrics::counter_vec(
-                registry,
-                "mesh_agent_intercepted_total",
-                "Requests that matched an intercept, by result.",
-                "result",
-                ["developer", "original", "refused"],
-            )?,
-            own_dials: metrics::counter_vec(
-                registry,
-                "mesh_agent_own_dials_total",
-                "Dials of other agents' targets that this agent requested from its proxies, by result.",
-                "result",
-                Reason::ALL
-                    .iter()
-                    .map(|reason| reason.as_str())
-                    .chain(["ok", NOT_CONNECTED]),
-            )?,
+            desired_proxies: catalog::DESIRED_PROXIES.register(registry)?,
+            connected_proxies: catalog::CONNECTED_PROXIES.register(registry)?,
+            connections: catalog::CONNECTIONS.register(registry)?,
+            inflight_leases: catalog::INFLIGHT_LEASES.register(registry)?,
+            cooling_proxies: catalog::COOLING_PROXIES.register(registry)?,
+            backoff_seconds: catalog::BACKOFF_SECONDS.register(registry)?,
+            connects: catalog::CONNECTS.register(registry)?,
+            disconnects: catalog::DISCONNECTS.register(registry)?,
+            ignored_members: catalog::MEMBERS_IGNORED.register(registry)?,
+            dials: catalog::DIALS.register(registry)?,
+            resumptions: catalog::RESUMPTIONS.register(registry)?,
+            detached_streams: catalog::DETACHED_STREAMS.register(registry)?,
+            unresumed_streams: catalog::UNRESUMED_STREAMS.register(registry)?,
+            dial_duration: catalog::DIAL_DURATION_SECONDS.register(registry)?,
+            transport_changes: catalog::TRANSPORT_CHANGES.register(registry)?,
+            checks_failing: catalog::HEALTH_CHECK_FAILING.register(registry)?,
+            intercepts: catalog::INTERCEPTS.register(registry)?,
+            intercepted: catalog::INTERCEPTED.register(registry)?,
+            own_dials: catalog::OWN_DIALS.register(registry)?,
         })
     }
 

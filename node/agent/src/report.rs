@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use mesh_core::api::admin_api::{
-    AgentStatusFields, ConfiguredServiceFields, DenyMatches, FAILED_OVER, Problem, ProblemKind,
-    Status, StatusFields, Traffic,
+    AgentStatusFields, ConfiguredServiceFields, DenyMatches, KnownKind, Problem, Status,
+    StatusFields, Traffic,
 };
 use mesh_core::config::{DenyEntry, InvalidDenyEntry};
 use mesh_core::link::denied::{self, AddEntryError};
@@ -134,7 +134,7 @@ impl Observer {
         if !self.is_leaving() && counts.connected < counts.desired {
             let why = failing.map_or_else(String::new, |why| format!(": {why}"));
             problems.push(Problem::new(
-                ProblemKind::Connections,
+                KnownKind::Connections,
                 format!(
                     "connected to {} of {} proxies{why}",
                     counts.connected, counts.desired
@@ -163,8 +163,8 @@ impl Observer {
 }
 
 fn failover_problem(Failover { from, to }: Failover) -> Problem {
-    Problem::named(
-        FAILED_OVER,
+    Problem::new(
+        KnownKind::FailedOver,
         format!(
             "failed over to another zone: the nearest connected proxy, {}, is {} ms away, and {} was {} ms away",
             to.0,

@@ -69,6 +69,8 @@ pub use self::context::disconnect::DisconnectReason;
 use self::context::environment::Environment;
 use self::context::lifecycle::Lifecycle;
 pub use self::context::lifecycle::{Closure, Phase};
+#[doc(hidden)]
+pub use self::context::metrics::catalog::METRIC_TABLES;
 pub use self::context::metrics::{HandshakeRefusal, Path, ProxyMetrics};
 pub use self::context::settings::ProxySettings;
 use self::directory::AgentDirectory;

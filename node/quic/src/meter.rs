@@ -1,6 +1,7 @@
 //! Counts streams, their payload and the time for which they were blocked.
 
 mod blocked;
+mod catalog;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -8,10 +9,12 @@ use std::time::Duration;
 
 use mesh_proto::close::ResetCode;
 use mesh_proto::wire::measured::DialReport;
-use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use prometheus::{IntCounter, IntGauge, Registry};
 use tokio::sync::Notify;
 
 use self::blocked::{BlockedCollector, BlockedTime};
+#[doc(hidden)]
+pub use self::catalog::METRIC_TABLES;
 use crate::stall::StreamClient;
 
 /// The metrics of all streams of a node. Clones share the counters.
@@ -35,20 +38,10 @@ impl StreamMetrics {
     /// # Errors
     /// Returns an error if these metrics are already in the registry.
     pub fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let streams_open = IntGauge::new("mesh_streams_open", "Open tunnel streams.")?;
-        let streams_waited = IntCounter::new(
-            "mesh_streams_waited_total",
-            "Streams that waited to open because the peer's stream limit was reached.",
-        )?;
-        let bytes = Opts::new(
-            "mesh_stream_bytes_total",
-            "Payload carried by tunnel streams, by direction as this node sees it.",
-        );
-        let bytes = IntCounterVec::new(bytes, &["direction"])?;
+        let streams_open = catalog::STREAMS_OPEN.register(registry)?;
+        let streams_waited = catalog::STREAMS_WAITED.register(registry)?;
+        let bytes = catalog::STREAM_BYTES.register(registry)?;
         let blocked = BlockedTime::new();
-        registry.register(Box::new(streams_open.clone()))?;
-        registry.register(Box::new(streams_waited.clone()))?;
-        registry.register(Box::new(bytes.clone()))?;
         registry.register(Box::new(BlockedCollector::new(blocked.clone())?))?;
         Ok(Self(Arc::new(Counters {
             streams_open,

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use mesh_core::api::admin_api::{Problem, ProblemKind};
+use mesh_core::api::admin_api::{KnownKind, Problem};
 use mesh_core::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
@@ -36,6 +36,6 @@ impl CloneReport {
         let what = format!(
             "another process has this agent's identity, and may get its traffic: it connects from {others}, and this one from {own}"
         );
-        Some(Problem::new(ProblemKind::AgentsCloned, what, REMEDY.into()))
+        Some(Problem::new(KnownKind::AgentsCloned, what, REMEDY.into()))
     }
 }

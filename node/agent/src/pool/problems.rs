@@ -1,6 +1,6 @@
 //! The problems that the agent reports to its proxies.
 
-use mesh_core::api::admin_api::Problem;
+use mesh_core::api::admin_api::{KnownKind, Problem};
 use mesh_core::api::agent_problems::remedy;
 use mesh_io::changes::{Changes, Watcher};
 use mesh_proto::sorted::SortedMap;
@@ -38,8 +38,8 @@ impl ReportedProblems {
     /// Those for the agent's own status.
     pub(crate) fn described(&self) -> Vec<Problem> {
         let problem = |(kind, what): (&AgentProblem, &Option<String>)| {
-            Some(Problem::named(
-                kind.as_str(),
+            Some(Problem::new(
+                own_kind(*kind),
                 what.clone()?,
                 remedy(*kind).into(),
             ))
@@ -54,5 +54,17 @@ impl ReportedProblems {
     /// Watches [`Self::kinds`].
     pub(super) fn changes(&self) -> Watcher {
         self.changes.watch()
+    }
+}
+
+/// Returns the kind under which the agent's own status shows a problem.
+const fn own_kind(problem: AgentProblem) -> KnownKind {
+    match problem {
+        AgentProblem::Config => KnownKind::Config,
+        AgentProblem::DenyList => KnownKind::DenyList,
+        AgentProblem::ProxyAddresses => KnownKind::ProxyAddresses,
+        AgentProblem::RenewalFailed | AgentProblem::SignerUnreachable => KnownKind::RenewalFailed,
+        AgentProblem::RenewalUnsaved => KnownKind::RenewalUnsaved,
+        AgentProblem::RestartPending => KnownKind::RestartPending,
     }
 }

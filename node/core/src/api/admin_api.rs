@@ -14,6 +14,7 @@ mod fields;
 mod fleet;
 mod intercepts;
 mod problem;
+mod problem_kinds;
 mod shared_config;
 mod sites;
 mod streams;
@@ -37,6 +38,8 @@ use self::fields::built_from;
 pub use self::fleet::*;
 pub use self::intercepts::*;
 pub use self::problem::*;
+#[doc(hidden)]
+pub use self::problem_kinds::{KnownKind, ProblemReporter};
 pub use self::shared_config::*;
 pub use self::sites::*;
 pub use self::streams::*;

@@ -25,6 +25,7 @@ use self::line::{TextFields, Utc};
 pub use self::queue::LineQueue;
 pub(crate) use self::recent::LastLines;
 use self::recent::{LineFormat, LogWriter};
+use super::metrics::catalog::LOG_LINES_DROPPED;
 use crate::api::admin_api::LogLevel;
 use crate::config::{InvalidFilter, LogConfig, LogFormat, log_filter, log_filter_with_audit};
 use crate::observe::metrics::MetricsError;
@@ -51,10 +52,7 @@ struct State {
 /// Returns the counter of lines dropped because standard error was not read. It is global because the log is.
 pub(crate) fn dropped_lines() -> Result<IntCounter, MetricsError> {
     static LINES: OnceLock<IntCounter> = OnceLock::new();
-    let lines = IntCounter::new(
-        "mesh_log_lines_dropped_total",
-        "Lines of the log that were dropped because standard error was not read.",
-    )?;
+    let lines = LOG_LINES_DROPPED.create()?;
     Ok(LINES.get_or_init(|| lines).clone())
 }
 

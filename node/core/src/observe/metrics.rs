@@ -1,4 +1,4 @@
-//! Metrics of both roles, and helpers that create series.
+//! Metrics of both roles. `catalog.rs` declares them.
 //!
 //! Each role owns its metrics (`proxy::metrics`, `agent::metrics`), and `node::app` registers them. Label values
 //! come from closed sets or from the config, and each counter exists from the start, so that a rate over it is right
@@ -7,6 +7,7 @@
 //! **A scrape does not slow down traffic.** The tasks that carry traffic update the counters; a scrape only reads
 //! these, and visits no agent, connection or stream. The number of series does not grow with the fleet.
 
+pub(crate) mod catalog;
 mod flows;
 mod packets;
 pub mod shards;
@@ -18,16 +19,16 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use certs::Credentials;
 use mesh_proto::sorted::SortedMap;
-use mesh_proto::transport_selection::PacketTransport;
 use mesh_quic::meter::StreamMetrics;
 #[doc(hidden)]
 pub use mesh_quic::meter::{OnEnd, StreamMeter, StreamTotals};
+pub use mesh_quic::metric::{Declaration, Label, Metric, Table};
+pub use mesh_quic::metrics;
 pub use prometheus::Registry;
 use prometheus::core::Collector;
-use prometheus::{
-    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, TextEncoder,
-};
+use prometheus::{Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, TextEncoder};
 
+pub use self::catalog::METRIC_TABLES;
 pub(crate) use self::flows::{FlowMetrics, PacketCounters};
 pub use self::packets::Packets;
 use crate::api::admin_api::{Expiry, Traffic};
@@ -44,50 +45,6 @@ pub fn encode(registry: &Registry) -> Result<String, MetricsError> {
     TextEncoder::new().encode_to_string(&registry.gather())
 }
 
-/// Registers a collector and returns it.
-pub fn registered<C: Collector + Clone + 'static>(
-    registry: &Registry,
-    collector: C,
-) -> Result<C, MetricsError> {
-    registry.register(Box::new(collector.clone()))?;
-    Ok(collector)
-}
-
-/// Registers a counter with one label, and creates the series for `values`.
-pub fn counter_vec(
-    registry: &Registry,
-    name: &str,
-    help: &str,
-    label: &str,
-    values: impl IntoIterator<Item = &'static str>,
-) -> Result<IntCounterVec, MetricsError> {
-    let counter = registered(
-        registry,
-        IntCounterVec::new(Opts::new(name, help), &[label])?,
-    )?;
-    for value in values {
-        counter.with_label_values(&[value]);
-    }
-    Ok(counter)
-}
-
-pub fn counter(registry: &Registry, name: &str, help: &str) -> Result<IntCounter, MetricsError> {
-    registered(registry, IntCounter::new(name, help)?)
-}
-
-pub fn gauge(registry: &Registry, name: &str, help: &str) -> Result<IntGauge, MetricsError> {
-    registered(registry, IntGauge::new(name, help)?)
-}
-
-pub fn gauge_vec(
-    registry: &Registry,
-    name: &str,
-    help: &str,
-    labels: &[&str],
-) -> Result<IntGaugeVec, MetricsError> {
-    registered(registry, IntGaugeVec::new(Opts::new(name, help), labels)?)
-}
-
 /// Replaces the series of a gauge with one label. A concurrent scrape misses none of those that remain.
 pub fn set_series(gauge: &IntGaugeVec, values: &SortedMap<&str, i64>) {
     for label in values_by_label(gauge).keys() {
@@ -100,21 +57,6 @@ pub fn set_series(gauge: &IntGaugeVec, values: &SortedMap<&str, i64>) {
         gauge.with_label_values(&[label]).set(*value);
     }
 }
-
-pub fn histogram(
-    registry: &Registry,
-    name: &str,
-    help: &str,
-    buckets: &[f64],
-) -> Result<Histogram, MetricsError> {
-    let opts = HistogramOpts::new(name, help).buckets(buckets.to_vec());
-    registered(registry, Histogram::with_opts(opts)?)
-}
-
-/// Buckets for network latencies, in seconds: from loopback to a request deadline.
-pub const NETWORK_SECONDS: &[f64] = &[
-    0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-];
 
 /// Guard that increments a gauge, and decrements it on drop.
 #[derive(Debug)]
@@ -136,14 +78,6 @@ impl Drop for GaugeGuard {
 /// Converts a number to a gauge value; numbers above `i64::MAX` become `i64::MAX`.
 pub fn gauge_value(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
-}
-
-fn certificate_gauge(
-    registry: &Registry,
-    name: &str,
-    help: &str,
-) -> Result<IntGaugeVec, MetricsError> {
-    gauge_vec(registry, name, help, &["certificate"])
 }
 
 /// Returns the values of a gauge with one label.
@@ -205,28 +139,8 @@ impl NodeMetrics {
     /// # Errors
     /// Returns an error if these metrics are already in the registry.
     pub fn new(registry: &Registry) -> Result<Self, MetricsError> {
-        let cut = counter_vec(
-            registry,
-            "mesh_streams_cut_total",
-            "Streams that this node reset, by reason.",
-            "reason",
-            ["stalled", "drain_deadline"],
-        )?;
-        let transport_connections = gauge_vec(
-            registry,
-            "mesh_transport_connections",
-            "Open QUIC connections, by transport.",
-            &["transport"],
-        )?;
-        for transport in PacketTransport::ALL {
-            transport_connections.with_label_values(&[transport.as_str()]);
-        }
-        let build = gauge_vec(
-            registry,
-            "mesh_build_info",
-            "Always 1; the label identifies the build.",
-            &["version"],
-        )?;
+        let cut = catalog::STREAMS_CUT.register(registry)?;
+        let build = catalog::BUILD_INFO.register(registry)?;
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         registry.register(Box::new(crate::observe::log::dropped_lines()?))?;
         Ok(Self {
@@ -234,72 +148,21 @@ impl NodeMetrics {
             flows: Arc::new(FlowMetrics::new(registry)?),
             cut_as_stalled: cut.with_label_values(&["stalled"]),
             cut_at_drain_deadline: cut.with_label_values(&["drain_deadline"]),
-            cert_expiry: certificate_gauge(
-                registry,
-                "mesh_cert_expiry_timestamp_seconds",
-                "Unix time at which a certificate of this node, or the authority of a cluster that it trusts, expires.",
-            )?,
+            cert_expiry: catalog::CERT_EXPIRY.register(registry)?,
             next_renewal: Arc::default(),
             config_loads: Arc::default(),
-            cert_not_before: certificate_gauge(
-                registry,
-                "mesh_cert_not_before_timestamp_seconds",
-                "Unix time at which the validity of a certificate of this node starts.",
-            )?,
-            rtt: histogram(
-                registry,
-                "mesh_quic_rtt_seconds",
-                "Smoothed round-trip time of a QUIC connection, observed when a stream opens.",
-                NETWORK_SECONDS,
-            )?,
-            packets_sent: counter(
-                registry,
-                "mesh_quic_sent_packets_total",
-                "Packets that QUIC connections of this node sent; added when a stream opens, about once a minute, and when a connection ends.",
-            )?,
-            packets_lost: counter(
-                registry,
-                "mesh_quic_lost_packets_total",
-                "Packets that QUIC connections of this node sent and declared lost; added as those that were sent.",
-            )?,
-            last_reload_successful: gauge(
-                registry,
-                "mesh_config_last_reload_successful",
-                "1 when the config was last read without an error, at the start or later.",
-            )?,
-            last_reload_success: gauge(
-                registry,
-                "mesh_config_last_reload_success_timestamp_seconds",
-                "Unix time at which the config was last read without an error.",
-            )?,
-            draining: gauge(
-                registry,
-                "mesh_draining",
-                "1 while this node drains, else 0.",
-            )?,
-            drain_deadline: gauge(
-                registry,
-                "mesh_drain_deadline_timestamp_seconds",
-                "Unix time of the deadline of the current drain; 0 if the node is not draining.",
-            )?,
-            transport_connections,
-            cert_renewals: counter_vec(
-                registry,
-                "mesh_cert_renewals_total",
-                "Attempts of this node to renew its certificate, by result.",
-                "result",
-                ["ok", "unreachable", "refused", "invalid", "not_saved"],
-            )?,
-            websocket_reconnects: counter(
-                registry,
-                "mesh_websocket_reconnects_total",
-                "TCP connections that this node replaced under an open QUIC connection.",
-            )?,
-            udp_rcvbuf_bytes: gauge(
-                registry,
-                "mesh_udp_rcvbuf_bytes",
-                "Receive buffer that the kernel granted to a UDP socket (net.core.rmem_max caps it).",
-            )?,
+            cert_not_before: catalog::CERT_NOT_BEFORE.register(registry)?,
+            rtt: catalog::QUIC_RTT_SECONDS.register(registry)?,
+            packets_sent: catalog::QUIC_SENT_PACKETS.register(registry)?,
+            packets_lost: catalog::QUIC_LOST_PACKETS.register(registry)?,
+            last_reload_successful: catalog::CONFIG_LAST_RELOAD_SUCCESSFUL.register(registry)?,
+            last_reload_success: catalog::CONFIG_LAST_RELOAD_SUCCESS.register(registry)?,
+            draining: catalog::DRAINING.register(registry)?,
+            drain_deadline: catalog::DRAIN_DEADLINE.register(registry)?,
+            transport_connections: catalog::TRANSPORT_CONNECTIONS.register(registry)?,
+            cert_renewals: catalog::CERT_RENEWALS.register(registry)?,
+            websocket_reconnects: catalog::WEBSOCKET_RECONNECTS.register(registry)?,
+            udp_rcvbuf_bytes: catalog::UDP_RCVBUF_BYTES.register(registry)?,
         })
     }
 
@@ -314,12 +177,7 @@ impl NodeMetrics {
         credentials: &Credentials,
     ) -> Result<(), MetricsError> {
         let identity = credentials.identity();
-        let info = gauge_vec(
-            registry,
-            "mesh_node_info",
-            "Always 1; the labels identify the node.",
-            &["role", "cluster", "name"],
-        )?;
+        let info = catalog::NODE_INFO.register(registry)?;
         info.with_label_values(&[
             identity.kind.as_str(),
             identity.cluster.as_str(),

@@ -16,13 +16,11 @@ use mesh_quic::stall::StallBudget;
 use prometheus::{IntGaugeVec, Registry};
 use tokio::time::Instant;
 
-use crate::api::admin_api::{
-    FILE_OVERDUE, HEALTH_CHECKS, Problem, ProblemKind, RELOAD_DELAYED, RESTART_PENDING,
-    SLOW_READERS,
-};
+use super::metrics::catalog::PROBLEMS;
+use crate::api::admin_api::{KnownKind, Problem};
 use crate::api::expiry::Lifetime;
 use crate::config::ConfigErrors;
-use crate::observe::metrics::{self, MetricsError, gauge_value};
+use crate::observe::metrics::{MetricsError, gauge_value};
 
 /// The target that operators name in `log.level`.
 const LOG_TARGET: &str = "node::problems";
@@ -39,10 +37,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Problems that [`watch`] logs. No other code does, because they are caused by time or by another node, and not by an
 /// event in this node.
-const LOGGED: [ProblemKind; 3] = [
-    ProblemKind::Certificates,
-    ProblemKind::AgentCertificates,
-    ProblemKind::Generation,
+const LOGGED: [KnownKind; 3] = [
+    KnownKind::Certificates,
+    KnownKind::AgentCertificates,
+    KnownKind::Generation,
 ];
 
 /// Errors of a rejected config that its problem names.
@@ -54,7 +52,7 @@ const NAMES_MAX: usize = 10;
 /// Why a config that was read again was rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
-    kind: ProblemKind,
+    kind: KnownKind,
     reason: String,
 }
 
@@ -68,18 +66,18 @@ impl Rejection {
             .collect();
         if deny_list_errors.is_empty() {
             let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            Self::new(ProblemKind::Config, &all)
+            Self::new(KnownKind::Config, &all)
         } else {
-            Self::new(ProblemKind::DenyList, &deny_list_errors)
+            Self::new(KnownKind::DenyList, &deny_list_errors)
         }
     }
 
     /// For a valid config that the running node cannot use.
     pub fn from_message(reason: String) -> Self {
-        Self::new(ProblemKind::Config, &[reason])
+        Self::new(KnownKind::Config, &[reason])
     }
 
-    fn new(kind: ProblemKind, errors: &[String]) -> Self {
+    fn new(kind: KnownKind, errors: &[String]) -> Self {
         let mut reason = errors[..errors.len().min(ERRORS_MAX)].join("; ");
         if let more @ 1.. = errors.len().saturating_sub(ERRORS_MAX) {
             reason += &format!("; and {more} more");
@@ -93,7 +91,7 @@ impl Rejection {
 
     /// Whether `tls.deny` could not be read.
     pub fn concerns_deny_list(&self) -> bool {
-        self.kind == ProblemKind::DenyList
+        self.kind == KnownKind::DenyList
     }
 
     fn problem(&self, since: u64) -> Problem {
@@ -179,8 +177,8 @@ impl LastReload {
         let rejected = rejected.as_ref().as_ref();
         let rejected = rejected.map(|(since, rejection)| rejection.problem(*since));
         let restart = listed(&self.needs_restart.now()).map(|keys| {
-            Problem::named(
-                RESTART_PENDING,
+            Problem::new(
+                KnownKind::RestartPending,
                 format!("changes of the config are not in force before a restart: {keys}"),
                 "restart the node, or undo these changes".into(),
             )
@@ -196,8 +194,8 @@ impl LastReload {
 fn overdue_files() -> Option<Problem> {
     let files = disk::overdue();
     let files: Vec<_> = files.iter().map(|file| file.display()).collect();
-    Some(Problem::named(
-        FILE_OVERDUE,
+    Some(Problem::new(
+        KnownKind::FileOverdue,
         format!("these files have not responded for {:?}, or keep responding slowly: {}", disk::OVERDUE, listed(&files)?),
         "repair their disk or mount: until then, the node may neither save them nor apply their changes".into(),
     ))
@@ -205,8 +203,8 @@ fn overdue_files() -> Option<Problem> {
 
 /// Returns the problem if there are `files` whose writer has not finished.
 pub fn reload_delayed(files: &[String]) -> Option<Problem> {
-    Some(Problem::named(
-        RELOAD_DELAYED,
+    Some(Problem::new(
+        KnownKind::ReloadDelayed,
         format!(
             "changes may not be in force, because these files are still being written: {}",
             listed(files)?
@@ -222,7 +220,7 @@ pub fn failing_checks(services: &[String], remedy: &str) -> Option<Problem> {
         1 => format!("a service fails its health check: {names}"),
         count => format!("{count} services fail their health checks: {names}"),
     };
-    Some(Problem::named(HEALTH_CHECKS, what, remedy.into()))
+    Some(Problem::new(KnownKind::HealthChecks, what, remedy.into()))
 }
 
 /// Lists the items that a problem names; `None` if there are none.
@@ -264,7 +262,7 @@ pub fn expiring_certificates(lifetimes: &SortedMap<String, Lifetime>, now: i64) 
             ),
         };
         Some(Problem::new(
-            ProblemKind::Certificates,
+            KnownKind::Certificates,
             format!("{subject} {expires}"),
             remedy.into(),
         ))
@@ -280,8 +278,8 @@ pub fn slow_readers(budget: &StallBudget) -> Option<Problem> {
         1 => "1 stream was".to_owned(),
         count => format!("{count} streams were"),
     };
-    Some(Problem::named(
-        SLOW_READERS,
+    Some(Problem::new(
+        KnownKind::SlowReaders,
         format!(
             "{streams} reset because slow readers reached their share of {limit}; {client} held the most"
         ),
@@ -291,16 +289,7 @@ pub fn slow_readers(budget: &StallBudget) -> Option<Problem> {
 
 /// Registers `mesh_problems`, with a series for each kind.
 pub fn gauge(registry: &Registry) -> Result<IntGaugeVec, MetricsError> {
-    let gauge = metrics::gauge_vec(
-        registry,
-        "mesh_problems",
-        "Problems that this node reports now, by kind: `mesh status` names them.",
-        &["kind"],
-    )?;
-    for kind in Problem::kind_names() {
-        gauge.with_label_values(&[kind]);
-    }
-    Ok(gauge)
+    PROBLEMS.register(registry)
 }
 
 /// Counts the problems that `list` returns in `gauge`, and logs those that nothing else logs. Never completes.
@@ -313,12 +302,10 @@ pub async fn watch(list: impl Fn() -> Vec<Problem>, gauge: IntGaugeVec, has_list
     let mut throttles = throttles(Instant::now());
     loop {
         let problems = list();
-        for kind in Problem::kind_names() {
-            let count = problems
-                .iter()
-                .filter(|problem| problem.kind_name() == kind);
+        for kind in KnownKind::with_series() {
+            let count = problems.iter().filter(|problem| problem.is(kind));
             gauge
-                .with_label_values(&[kind])
+                .with_label_values(&[kind.as_str()])
                 .set(gauge_value(count.count()));
         }
         for problem in due(&problems, &mut throttles, Instant::now()) {
@@ -329,11 +316,11 @@ pub async fn watch(list: impl Fn() -> Vec<Problem>, gauge: IntGaugeVec, has_list
 }
 
 /// Returns a throttle for each kind in [`LOGGED`].
-fn throttles(start: Instant) -> Vec<(ProblemKind, Throttle)> {
+fn throttles(start: Instant) -> Vec<(KnownKind, Throttle)> {
     let throttle = |kind| {
         let mut throttle = Throttle::every(LOG_INTERVAL);
         // The config check at the start has already logged warnings about certificates.
-        if kind == ProblemKind::Certificates {
+        if kind == KnownKind::Certificates {
             throttle.record((), start);
         }
         (kind, throttle)
@@ -344,12 +331,12 @@ fn throttles(start: Instant) -> Vec<(ProblemKind, Throttle)> {
 /// Returns the problems to log at `now`.
 fn due<'p>(
     problems: &'p [Problem],
-    throttles: &mut [(ProblemKind, Throttle)],
+    throttles: &mut [(KnownKind, Throttle)],
     now: Instant,
 ) -> Vec<&'p Problem> {
     let mut due = Vec::new();
     for (kind, throttle) in throttles {
-        let matching = || problems.iter().filter(|problem| problem.kind == *kind);
+        let matching = || problems.iter().filter(|problem| problem.is(*kind));
         if matching().next().is_some() && throttle.record((), now).is_some() {
             due.extend(matching());
         }
@@ -360,6 +347,7 @@ fn due<'p>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::admin_api::ProblemKind;
 
     const DAY: i64 = 24 * 3600;
 
@@ -427,14 +415,14 @@ mod tests {
         reload.set_needs_restart((0..12).map(|index| format!("k{index}")).collect());
         reload.set(Err(Rejection::from_message("typo".into())), 0);
         let problems = reload.problems();
-        assert_eq!(problems[0].kind, ProblemKind::Config);
+        assert!(problems[0].is(KnownKind::Config));
         assert!(problems[1].what.ends_with("k8, k9 and 2 more"));
     }
 
     #[test]
     fn long_lists_of_errors_are_truncated() {
         let errors = ["a", "b", "c", "d", "e"].map(str::to_owned);
-        let reason = |count: usize| Rejection::new(ProblemKind::Config, &errors[..count]).reason;
+        let reason = |count: usize| Rejection::new(KnownKind::Config, &errors[..count]).reason;
         assert_eq!(
             [reason(1), reason(3), reason(5)],
             ["a", "a; b; c", "a; b; c; and 2 more"]
@@ -445,10 +433,10 @@ mod tests {
     async fn a_lasting_problem_is_logged_once_a_day() {
         let problem = |kind| Problem::new(kind, String::new(), String::new());
         let problems = [
-            problem(ProblemKind::Generation),
-            problem(ProblemKind::Peers),
-            problem(ProblemKind::Certificates),
-            problem(ProblemKind::Certificates),
+            problem(KnownKind::Generation),
+            problem(KnownKind::Peers),
+            problem(KnownKind::Certificates),
+            problem(KnownKind::Certificates),
         ];
         let start = Instant::now();
         let mut throttles = throttles(start);

@@ -6,7 +6,7 @@
 //! none, because Let's Encrypt does not count them.
 
 use certs::format_utc;
-use mesh_core::api::admin_api::{ACME_LIMIT, Problem};
+use mesh_core::api::admin_api::{KnownKind, Problem};
 use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::schedule::{Demand, NameState};
@@ -145,7 +145,11 @@ impl Quotas {
         if self.places == 0 && !self.waiting.is_empty() {
             let what = "new names get no certificate on demand, because the proxy cannot count them in its state directory";
             let remedy = "make proxy.state_dir readable and writable; the log has the error";
-            return vec![Problem::named(ACME_LIMIT, what.into(), remedy.into())];
+            return vec![Problem::new(
+                KnownKind::AcmeLimit,
+                what.into(),
+                remedy.into(),
+            )];
         }
         let mut problems = Vec::new();
         for name in wildcards.map(domain).collect::<SortedSet<_>>() {
@@ -170,7 +174,7 @@ impl Quotas {
             let remedy = format!(
                 "{wait}raise proxy.acme_names_per_week if the authority allows more, {WILDCARD}"
             );
-            problems.push(Problem::named(ACME_LIMIT, what, remedy));
+            problems.push(Problem::new(KnownKind::AcmeLimit, what, remedy));
         }
         if is_near(self.kept, ON_DEMAND_NAMES_MAX) {
             let what = format!(
@@ -178,7 +182,7 @@ impl Quotas {
                 self.kept
             );
             let remedy = format!("wait until the certificates of unused names expire, {WILDCARD}");
-            problems.push(Problem::named(ACME_LIMIT, what, remedy));
+            problems.push(Problem::new(KnownKind::AcmeLimit, what, remedy));
         }
         problems
     }

@@ -1,5 +1,6 @@
 //! The metrics of a proxy.
 
+pub(crate) mod catalog;
 mod health;
 mod mesh;
 pub(crate) mod outcomes;
@@ -13,15 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::config::{ListenRange, QuicConfig};
-use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS, gauge_value};
+use mesh_core::observe::metrics::{self, MetricsError, gauge_value};
 use mesh_io::http::http2::malformed::Malformed;
 use mesh_proto::labels;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
-use prometheus::{
-    Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
-    IntGaugeVec, Opts, Registry,
-};
+use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 
 pub(crate) use self::health::HealthMetrics;
 use self::mesh::MeshMetrics;
@@ -156,6 +154,20 @@ labels! {
     const ALL;
 }
 
+labels! {
+    /// An operation on the store.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum StoreOperation {
+        /// Receiving changes.
+        Watch = "watch",
+        /// Reading a value.
+        Read = "read",
+        /// Writing or deleting a value.
+        Write = "write",
+    }
+    const ALL;
+}
+
 impl ProxyMetrics {
     pub(crate) fn websocket_request(&self, result: WebSocketResult) {
         self.websocket_requests
@@ -168,192 +180,42 @@ impl ProxyMetrics {
     /// # Errors
     /// When the registry already contains them.
     pub fn new(registry: &Registry, quic: &QuicConfig) -> Result<Self, MetricsError> {
-        let dials = metrics::registered(
-            registry,
-            IntCounterVec::new(
-                Opts::new(
-                    "mesh_dials_total",
-                    "Dials requested from this proxy, by path and result.",
-                ),
-                &["path", "result"],
-            )?,
-        )?;
-        for path in Path::ALL.map(Path::as_str) {
-            for result in results() {
-                dials.with_label_values(&[path, result]);
-            }
-        }
-        let requests = metrics::registered(
-            registry,
-            IntCounterVec::new(
-                Opts::new(
-                    "mesh_ingress_requests_total",
-                    "HTTP requests by status code, or by class where the code is rare; connections of a \
-                     tcp, socks5 or connect ingress or a passthrough site, and flows of a udp ingress, as `ok` or as the refusal's status.",
-                ),
-                &["kind", "code"],
-            )?,
-        )?;
-        for kind in ["http", "sites", "tcp", "udp", "socks5", "connect"] {
-            for code in CODES {
-                requests.with_label_values(&[kind, code]);
-            }
-        }
-        let dial_duration = metrics::registered(
-            registry,
-            HistogramVec::new(
-                HistogramOpts::new(
-                    "mesh_dial_duration_seconds",
-                    "Time from the request of a dial to its answer or refusal, by path.",
-                )
-                .buckets(NETWORK_SECONDS.to_vec()),
-                &["path"],
-            )?,
-        )?;
-        let per_ingress = |name, help| {
-            let gauge = IntGaugeVec::new(Opts::new(name, help), &["listen"])?;
-            metrics::registered(registry, gauge)
-        };
-        metrics::gauge(
-            registry,
-            "mesh_quic_connections_max",
-            "Maximum number of connections that this proxy accepts (quic.connections_max).",
-        )?
-        .set(quic.connections_max.into());
+        let dial_duration = catalog::DIAL_DURATION_SECONDS.register(registry)?;
+        catalog::QUIC_CONNECTIONS_MAX
+            .register(registry)?
+            .set(quic.connections_max.into());
         Ok(Self {
             sites: SiteMetrics::new(registry)?,
-            site_health: HealthMetrics::new(registry, "site", "site")?,
-            port_health: HealthMetrics::new(registry, "port", "listen")?,
+            site_health: HealthMetrics::of_sites(registry)?,
+            port_health: HealthMetrics::of_ports(registry)?,
             traffic: Arc::new(TrafficLedger::new(registry)?),
             mesh: MeshMetrics::new(registry)?,
-            connections: metrics::gauge(
-                registry,
-                "mesh_quic_connections",
-                "Connections that agents, peers and users have made to this proxy, including handshakes.",
-            )?,
-            cloned: metrics::gauge(
-                registry,
-                "mesh_proxy_agents_cloned",
-                "Connections of agents beside which another live process has the same identity, here or at a peer.",
-            )?,
-            clones: metrics::counter(
-                registry,
-                "mesh_proxy_agent_clones_total",
-                "Connections of agents beside which another live process had the same identity.",
-            )?,
-            gossip_refused: metrics::counter(
-                registry,
-                "mesh_proxy_gossip_refused_total",
-                "Packets of gossip that were malformed, or whose sender differed from the certificate.",
-            )?,
-            agents: metrics::gauge(
-                registry,
-                "mesh_proxy_agents",
-                "Open connections of agents to this proxy.",
-            )?,
-            agents_missing: metrics::gauge(
-                registry,
-                "mesh_proxy_agents_missing",
-                "Agents of proxy.expected_agents_file that no proxy of the cluster holds.",
-            )?,
-            missing_by_name: metrics::gauge_vec(
-                registry,
-                "mesh_proxy_expected_agent_missing",
-                "1 for each agent of proxy.expected_agents_file that no proxy of the cluster holds; for the first 100 by name.",
-                &["agent"],
-            )?,
-            cluster_agents: metrics::gauge(
-                registry,
-                "mesh_proxy_cluster_agents",
-                "Distinct agents of the cluster that are connected to any proxy.",
-            )?,
-            agent_expiries: metrics::gauge_vec(
-                registry,
-                "mesh_proxy_agent_cert_expiry_timestamp_seconds",
-                "When the certificate of an agent at this proxy expires, if that is soon; for the 100 that end first.",
-                &["agent"],
-            )?,
+            connections: catalog::QUIC_CONNECTIONS.register(registry)?,
+            cloned: catalog::AGENTS_CLONED.register(registry)?,
+            clones: catalog::AGENT_CLONES.register(registry)?,
+            gossip_refused: catalog::GOSSIP_REFUSED.register(registry)?,
+            agents: catalog::AGENTS.register(registry)?,
+            agents_missing: catalog::AGENTS_MISSING.register(registry)?,
+            missing_by_name: catalog::EXPECTED_AGENT_MISSING.register(registry)?,
+            cluster_agents: catalog::CLUSTER_AGENTS.register(registry)?,
+            agent_expiries: catalog::AGENT_CERT_EXPIRY.register(registry)?,
             versions: VersionMetrics::new(registry)?,
-            agent_problems: metrics::gauge_vec(
-                registry,
-                "mesh_proxy_agent_problems",
-                "Agents at this proxy that report a problem, by kind: `mesh status` names them.",
-                &["kind"],
-            )?,
-            checks_failing: metrics::gauge(
-                registry,
-                "mesh_proxy_health_checks_failing",
-                "Services that fail their health checks, as the agents at this proxy report them.",
-            )?,
-            balance: metrics::registered(
-                registry,
-                Gauge::new(
-                    "mesh_proxy_balance_ratio",
-                    "Agents of this proxy divided by the mean of the proxies; 1 is an even share.",
-                )?,
-            )?,
-            disconnects: metrics::counter_vec(
-                registry,
-                "mesh_proxy_agent_disconnects_total",
-                "Ended connections of agents, by reason.",
-                "reason",
-                DisconnectReason::ALL.map(DisconnectReason::as_str),
-            )?,
-            dials,
-            resumptions: metrics::counter_vec(
-                registry,
-                "mesh_proxy_resumptions_total",
-                "Requests to continue a stream on a new path, by result. They do not count as dials.",
-                "result",
-                results(),
-            )?,
+            agent_problems: catalog::AGENT_PROBLEMS.register(registry)?,
+            checks_failing: catalog::HEALTH_CHECKS_FAILING.register(registry)?,
+            balance: catalog::BALANCE_RATIO.register(registry)?,
+            disconnects: catalog::AGENT_DISCONNECTS.register(registry)?,
+            dials: catalog::DIALS.register(registry)?,
+            resumptions: catalog::RESUMPTIONS.register(registry)?,
             dial_duration: Path::ALL.map(|path| dial_duration.with_label_values(&[path.as_str()])),
-            requests,
-            http2_resets: metrics::counter_vec(
-                registry,
-                "mesh_ingress_http2_resets_total",
-                "HTTP/2 requests that were reset as malformed, by the part that was rejected.",
-                "reason",
-                Malformed::ALL.map(Malformed::as_str),
-            )?,
-            request_duration: metrics::histogram(
-                registry,
-                "mesh_ingress_request_duration_seconds",
-                "From an HTTP request to the head of its response, the target's own time included.",
-                NETWORK_SECONDS,
-            )?,
-            ingress_connections: per_ingress(
-                "mesh_ingress_connections",
-                "Connections or UDP flows of users that an ingress serves now.",
-            )?,
-            ingress_connections_max: per_ingress(
-                "mesh_ingress_connections_max",
-                "Maximum number of concurrent connections of an ingress (ingress.connections_max); further ones wait.",
-            )?,
-            displaced: metrics::counter(
-                registry,
-                "mesh_ingress_displaced_total",
-                "Connections that were closed to make room for visitors from other addresses (ingress.make_room).",
-            )?,
-            handshakes_refused: metrics::counter_vec(
-                registry,
-                "mesh_proxy_handshakes_refused_total",
-                "Refused QUIC connections, by reason.",
-                "reason",
-                HandshakeRefusal::ALL.map(HandshakeRefusal::as_str),
-            )?,
-            websocket_requests: metrics::counter_vec(
-                registry,
-                "mesh_websocket_requests_total",
-                "TCP connections of nodes, by result.",
-                "result",
-                WebSocketResult::ALL.map(WebSocketResult::as_str),
-            )?,
-            handshakes_retried: metrics::counter(
-                registry,
-                "mesh_proxy_handshakes_retried_total",
-                "QUIC handshakes answered with Retry because their rate exceeded quic.handshakes_per_second.",
-            )?,
+            requests: catalog::INGRESS_REQUESTS.register(registry)?,
+            http2_resets: catalog::INGRESS_HTTP2_RESETS.register(registry)?,
+            request_duration: catalog::INGRESS_REQUEST_DURATION_SECONDS.register(registry)?,
+            ingress_connections: catalog::INGRESS_CONNECTIONS.register(registry)?,
+            ingress_connections_max: catalog::INGRESS_CONNECTIONS_MAX.register(registry)?,
+            displaced: catalog::INGRESS_DISPLACED.register(registry)?,
+            handshakes_refused: catalog::HANDSHAKES_REFUSED.register(registry)?,
+            websocket_requests: catalog::WEBSOCKET_REQUESTS.register(registry)?,
+            handshakes_retried: catalog::HANDSHAKES_RETRIED.register(registry)?,
         })
     }
 

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{IMBALANCE, Problem};
+use mesh_core::api::admin_api::{KnownKind, Problem};
 use mesh_core::observe::problems::listed;
 use mesh_io::live::Live;
 use mesh_proto::distance::is_near;
@@ -217,8 +217,8 @@ fn describe(shares: &Shares, ranked: &Shares) -> Option<Problem> {
         .map(|(proxy, share)| format!("{proxy} holds {share}"))
         .collect();
     listed(&named).map(|named| {
-        Problem::named(
-            IMBALANCE,
+        Problem::new(
+            KnownKind::Imbalance,
             format!(
                 "the agents are spread unevenly: the mean of {} proxies is {mean}, but {named}",
                 shares.len()

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{ACCESS_DIFFERS, DENY_LISTS_DIFFER, Problem};
+use mesh_core::api::admin_api::{KnownKind, Problem};
 use mesh_core::config::{AccessSummary, DenyEntry, DenyList, ProxySpec};
 use mesh_core::observe::problems::listed;
 use mesh_io::changes::Changes;
@@ -121,8 +121,8 @@ impl Comparison {
                 )
             }
         };
-        Some(Problem::named(
-            DENY_LISTS_DIFFER,
+        Some(Problem::new(
+            KnownKind::DenyListsDiffer,
             what,
             "put the same entries into the file that tls.deny names at every proxy, \
              because one proxy without an entry admits that certificate to the whole cluster; \
@@ -138,8 +138,8 @@ impl Comparison {
             .iter()
             .filter(|(name, it)| it.access.lasting().next().is_some() && !is_leaving(name));
         let (names, results): (Vec<_>, Vec<_>) = differing.unzip();
-        Some(Problem::named(
-            ACCESS_DIFFERS,
+        Some(Problem::new(
+            KnownKind::AccessDiffers,
             format!(
                 "access at this proxy has differed for over a minute from that at {}: {}",
                 listed(&names)?,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{FAILED_OVER, Problem, ProblemKind, SIGNER_MISSING};
+use mesh_core::api::admin_api::{KnownKind, Problem};
 use mesh_core::api::expiry::Lifetime;
 use mesh_core::observe::problems::{expiring_certificates, listed, slow_readers};
 use mesh_proto::Generation;
@@ -129,8 +129,8 @@ impl Observer {
         if may_return || self.directory.is_connected(&(&signer).into()) {
             return None;
         }
-        Some(Problem::named(
-            SIGNER_MISSING,
+        Some(Problem::new(
+            KnownKind::SignerMissing,
             format!(
                 "the signer (agent {signer}) is connected to no proxy, so no certificate is renewed or enrolled"
             ),
@@ -149,8 +149,8 @@ impl Observer {
             .map(|connection| &connection.agent)
             .collect();
         agents.dedup();
-        Some(Problem::named(
-            FAILED_OVER,
+        Some(Problem::new(
+            KnownKind::FailedOver,
             format!("agents have failed over from another zone: {}", listed(&agents)?),
             "check the proxies near them, which `mesh status` on an agent names; the agents return by themselves, unless rebalancing is off".into(),
         ))
@@ -163,7 +163,7 @@ impl Observer {
             .recently_expired(EXPIRED_ATTEMPT_AGE_MAX);
         agents.retain(|agent| !self.directory.is_connected(&agent.into()));
         Some(Problem::new(
-            ProblemKind::AgentCertificates,
+            KnownKind::AgentCertificates,
             format!(
                 "agents with an expired certificate have tried to connect: {}",
                 listed(&agents)?
@@ -176,7 +176,7 @@ impl Observer {
         let start = self.mesh.start();
         let later = start.superseded_by?;
         Some(Problem::new(
-            ProblemKind::Superseded,
+            KnownKind::Superseded,
             format!(
                 "peers report a later start of {}, with epoch {later} (this one: {}): this proxy takes no part in the mesh",
                 self.settings.name, start.epoch
@@ -194,7 +194,7 @@ impl Observer {
     fn peer_problems(&self, members: &[KnownMember]) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut problem = |what: String, remedy: &str| {
-            problems.push(Problem::new(ProblemKind::Peers, what, remedy.into()));
+            problems.push(Problem::new(KnownKind::Peers, what, remedy.into()));
         };
         if self.links.all().is_empty() && !self.settings.config().peers.is_empty() {
             let failure = self.links.failures().into_iter().next();
@@ -243,7 +243,7 @@ impl Observer {
             let processes = self.directory.processes(&agent, &self.links);
             let (count, addresses) = (processes.len(), listed(&processes)?);
             (count > 1).then(|| Problem::new(
-                ProblemKind::AgentsCloned,
+                KnownKind::AgentsCloned,
                 format!("{count} live processes have the identity of the agent {agent}, at {addresses}"),
                 "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one".into(),
             ))
@@ -260,7 +260,7 @@ fn missing_agents_problem(missing: &[NodeName]) -> Option<Problem> {
         count => format!("{count} expected agents are connected to no proxy: {names}"),
     };
     Some(Problem::new(
-        ProblemKind::AgentsMissing,
+        KnownKind::AgentsMissing,
         what,
         "check that they run, and read their logs; `mesh agents` shows when and why they were lost; \
          remove the names of former agents from proxy.expected_agents_file".into(),
@@ -287,7 +287,7 @@ fn agent_certificates_problem(
         count => format!("the certificates of {count} connected agents end soon: {texts}"),
     };
     Some(Problem::new(
-        ProblemKind::AgentCertificates,
+        KnownKind::AgentCertificates,
         what,
         "check the signer, if the cluster has one, or issue them again and replace the files of the agents, \
          which then use the new ones at once; an agent that cannot save its renewed certificate reports the one in \
@@ -307,7 +307,7 @@ fn generation_problems(proxies: &[Rollout<'_>]) -> Vec<Problem> {
             .map(|proxy| format!("{} ({})", proxy.name, proxy.generation.0))
             .collect();
         listed(&left).map(|left| Problem::new(
-            ProblemKind::Generation,
+            KnownKind::Generation,
             format!(
                 "agents leave proxies of the group {group} whose generation is below its highest, {}: {left}",
                 highest.0

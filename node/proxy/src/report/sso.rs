@@ -1,6 +1,6 @@
 //! Single sign-on: who can visit a site, and the peers that are too old.
 
-use mesh_core::api::admin_api::{Problem, ProblemKind};
+use mesh_core::api::admin_api::{KnownKind, Problem};
 use mesh_core::api::sso::PERSON_PREFIX;
 use mesh_core::config::Site;
 use mesh_core::observe::problems::listed;
@@ -35,7 +35,7 @@ impl Observer {
             return None;
         }
         Some(Problem::new(
-            ProblemKind::Peers,
+            KnownKind::Peers,
             format!(
                 "proxies are too old for single sign-on, and refuse its logins: {}",
                 listed(&self.peers_without_sso())?

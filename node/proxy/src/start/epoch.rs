@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{Problem, ProblemKind};
+use mesh_core::api::admin_api::{KnownKind, Problem};
 use mesh_core::link::quic::state_dir::StateDir;
 use mesh_io::disk::run_blocking;
 use mesh_io::live::Live;
@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_secs(60);
 pub(crate) fn store(directory: &mut StateDir, epoch: u64, problem: &Live<Option<Problem>>) {
     let failure = directory.store(epoch).err();
     let now = failure.as_ref().map(|error| Problem::new(
-        ProblemKind::StateDir,
+        KnownKind::StateDir,
         format!("the state of this proxy cannot be stored: {error}"),
         format!(
             "{}; it is stored within a minute then. Until then, agents may take up to quic.idle_timeout to notice a restart",

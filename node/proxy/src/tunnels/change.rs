@@ -12,7 +12,7 @@ use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::{Draft, InvalidTunnel, Tunnel};
 
 use super::Resources;
-use super::gauges::Operation;
+use crate::context::metrics::StoreOperation;
 
 /// How often a renewal is attempted if other clients renew the same tunnel concurrently.
 const RENEWAL_ATTEMPTS: usize = 16;
@@ -129,7 +129,7 @@ impl Resources {
                     stored = self.get(&key).await?;
                     break;
                 }
-                Err(error) => return Err(self.store_failed(Operation::Write, error)),
+                Err(error) => return Err(self.store_failed(StoreOperation::Write, error)),
             }
         }
         Err(self.conflict(requested.cluster().as_str(), stored.as_ref()))
@@ -166,20 +166,20 @@ impl Resources {
                     Some(now) => self.conflict(name, Some(&now)),
                 })
             }
-            Err(error) => Err(self.store_failed(Operation::Write, error)),
+            Err(error) => Err(self.store_failed(StoreOperation::Write, error)),
         }
     }
 
     async fn get(&self, key: &str) -> Result<Option<Entry>, ChangeError> {
         let got = self.store.get(key).await;
-        got.map_err(|error| self.store_failed(Operation::Read, error))
+        got.map_err(|error| self.store_failed(StoreOperation::Read, error))
     }
 
     fn tunnel(&self, entry: &Entry) -> Option<Tunnel> {
         self.read(&entry.key, &entry.value, entry.modified).ok()
     }
 
-    fn store_failed(&self, operation: Operation, error: StoreError) -> ChangeError {
+    fn store_failed(&self, operation: StoreOperation, error: StoreError) -> ChangeError {
         self.failed(operation, &error);
         ChangeError::Store(error)
     }

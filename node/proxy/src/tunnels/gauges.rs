@@ -2,27 +2,13 @@
 
 use std::sync::{Arc, Weak};
 
-use mesh_core::observe::metrics::{self, MetricsError};
-use mesh_proto::labels;
+use mesh_core::observe::metrics::MetricsError;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
+use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Registry};
 
 use super::Resources;
-
-labels! {
-    /// An operation on the store.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(super) enum Operation {
-        /// Receiving changes.
-        Watch = "watch",
-        /// Reading a value.
-        Read = "read",
-        /// Writing or deleting a value.
-        Write = "write",
-    }
-    const ALL;
-}
+use crate::context::metrics::{StoreOperation, catalog};
 
 /// Counts failed operations of the store.
 #[derive(Debug, Clone)]
@@ -30,17 +16,10 @@ pub(super) struct Errors(IntCounterVec);
 
 impl Errors {
     pub(super) fn new(registry: &Registry) -> Result<Self, MetricsError> {
-        metrics::counter_vec(
-            registry,
-            "mesh_store_errors_total",
-            "Failed operations of the tunnel store.",
-            "operation",
-            Operation::ALL.map(Operation::as_str),
-        )
-        .map(Self)
+        catalog::STORE_ERRORS.register(registry).map(Self)
     }
 
-    pub(super) fn count(&self, operation: Operation) {
+    pub(super) fn count(&self, operation: StoreOperation) {
         self.0.with_label_values(&[operation.as_str()]).inc();
     }
 }
@@ -58,18 +37,11 @@ impl Gauges {
         registry: &Registry,
         resources: &Arc<Resources>,
     ) -> Result<(), MetricsError> {
-        registry.register(Box::new(Self { resources: Arc::downgrade(resources),
-            tunnels: IntGaugeVec::new(
-                Opts::new(
-                    "mesh_tunnel_resources",
-                    "Tunnels to other clusters, by state.",
-                ),
-                &["state"],
-            )?,
-            connected: IntGauge::new(
-                "mesh_store_connected",
-                "1 while the view of the tunnel store is up to date, 0 while the store cannot be read.",
-            )?, }))
+        registry.register(Box::new(Self {
+            resources: Arc::downgrade(resources),
+            tunnels: catalog::TUNNEL_RESOURCES.create()?,
+            connected: catalog::STORE_CONNECTED.create()?,
+        }))
     }
 }
 

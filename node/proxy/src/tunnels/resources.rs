@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{Problem, ProblemKind, StoreReport, TunnelReport, Tunnels};
+use mesh_core::api::admin_api::{KnownKind, Problem, StoreReport, TunnelReport, Tunnels};
 use mesh_core::observe::metrics::MetricsError;
 use mesh_core::store::{Change, Freshness, Revision, Store, StoreError, Update, WatchedPrefix};
 use mesh_io::changes::Changes;
@@ -17,8 +17,9 @@ use prometheus::Registry;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
-use super::gauges::{Errors, Gauges, Operation};
+use super::gauges::{Errors, Gauges};
 use super::{INVALID, TunnelRunner, TunnelState};
+use crate::context::metrics::StoreOperation;
 
 const LOG_TARGET: &str = "node::proxy::tunnels::resources";
 
@@ -123,7 +124,7 @@ impl Resources {
     pub(crate) async fn watch(self: Arc<Self>, randomness: StdRng) {
         let errors = self.errors.clone();
         let mut watched = WatchedPrefix::new(self.store.clone(), KEY_PREFIX, randomness)
-            .on_failure(move |_| errors.count(Operation::Watch));
+            .on_failure(move |_| errors.count(StoreOperation::Watch));
         loop {
             let update = watched.next().await;
             self.apply_update(&update);
@@ -255,7 +256,7 @@ impl Resources {
     }
 
     /// Counts an error of the store. A conflict is not one.
-    pub(super) fn failed(&self, operation: Operation, error: &StoreError) {
+    pub(super) fn failed(&self, operation: StoreOperation, error: &StoreError) {
         if !matches!(error, StoreError::Conflict { .. }) {
             self.errors.count(operation);
         }
@@ -351,7 +352,7 @@ impl Resources {
         if let Some(error) = &store.error {
             let since = Duration::from_secs(store.stale_seconds.unwrap_or_default() as u64);
             problems.push(Problem::new(
-                ProblemKind::Store,
+                KnownKind::Store,
                 format!(
                     "the store of tunnels {} cannot be read for {}: {error}",
                     store.url,
@@ -373,7 +374,7 @@ impl Resources {
                 _ => return None,
             };
             Some(Problem::new(
-                ProblemKind::Tunnels,
+                KnownKind::Tunnels,
                 what,
                 remedy,
             ))

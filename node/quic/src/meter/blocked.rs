@@ -8,6 +8,8 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Counter, IntGauge};
 use tokio::time::Instant;
 
+use super::catalog::{STREAM_FLOW_BLOCKED_SECONDS, STREAMS_BLOCKED};
+
 /// Sum of the waits of all streams.
 #[derive(Debug)]
 pub(super) struct BlockedTime {
@@ -84,20 +86,10 @@ impl BlockedCollector {
     pub(super) fn new(time: Arc<BlockedTime>) -> Result<Self, prometheus::Error> {
         Ok(Self {
             time,
-            streams: IntGauge::new(
-                "mesh_streams_blocked",
-                "Open tunnel streams whose sender waits for the other side's flow control or the network.",
-            )?,
-            seconds: seconds()?,
+            streams: STREAMS_BLOCKED.create()?,
+            seconds: STREAM_FLOW_BLOCKED_SECONDS.create()?,
         })
     }
-}
-
-fn seconds() -> Result<Counter, prometheus::Error> {
-    Counter::new(
-        "mesh_stream_flow_blocked_seconds_total",
-        "Time for which senders waited for the other side's flow control or the network, all streams together.",
-    )
 }
 
 impl Collector for BlockedCollector {
@@ -109,7 +101,7 @@ impl Collector for BlockedCollector {
         let (waiting, total) = self.time.read();
         self.streams.set(waiting.into());
         // A new counter for each scrape, because a counter can only be added to and scrapes may overlap.
-        let Ok(seconds) = seconds() else {
+        let Ok(seconds) = STREAM_FLOW_BLOCKED_SECONDS.create() else {
             return self.streams.collect();
         };
         seconds.inc_by(total);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::Method;
 use mesh_core::api::admin_api::{
-    DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, Peer, ProblemKind,
+    DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, KnownKind, Peer,
     SiteList, SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
 };
 use mesh_core::config::CommonSpec;
@@ -185,7 +185,7 @@ impl Running {
         }
         let status = self.client.get::<Status>("/api/v1/status").await;
         for problem in status.map(|it| it.problems).unwrap_or_default() {
-            if problem.kind == ProblemKind::Config || problem.kind_name() == "restart_pending" {
+            if problem.is(KnownKind::Config) || problem.is(KnownKind::RestartPending) {
                 findings.push(Finding::warning("config", problem.what, problem.remedy));
             }
         }

@@ -1,8 +1,9 @@
 //! Problems of a node or its mesh, with their remedies.
 
-use mesh_proto::wire::problems::AgentProblem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use super::KnownKind;
 
 /// A problem that an operator should know about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -22,124 +23,28 @@ pub struct Problem {
     other_kind: Option<String>,
 }
 
-/// The kind for streams that were reset because they were stalled.
-pub(crate) const SLOW_READERS: &str = "slow_readers";
-
-/// The kind for proxies that hold uneven shares of the agents.
-pub const IMBALANCE: &str = "imbalance";
-
-/// The kind for the problems that agents report. They belong to the mesh, and to no proxy.
-pub const AGENT_PROBLEMS: &str = "agent_problems";
-
-/// The kind for agents that have lost their near proxies, and use far ones.
-pub const FAILED_OVER: &str = "failed_over";
-
-/// The kind for proxies whose deny lists have different entries.
-pub const DENY_LISTS_DIFFER: &str = "deny_lists_differ";
-
-/// The kind for proxies whose grants, sites, tokens or client CAs differ.
-pub const ACCESS_DIFFERS: &str = "access_differs";
-
-/// The kind for a source or a follower whose config is not in step with the other's.
-pub const SHARED_CONFIG: &str = "shared_config";
-
-/// The kind for a signer that has been connected, and is gone.
-pub const SIGNER_MISSING: &str = "signer_missing";
-
-/// The kind for new entries of the deny list that are only in memory.
-pub(crate) const DENIALS_UNSAVED: &str = "denials_unsaved";
-
-/// The kind for changed keys that take effect at the next start.
-pub(crate) const RESTART_PENDING: &str = "restart_pending";
-
-/// The kind for files of the config whose writer has not finished.
-pub(crate) const RELOAD_DELAYED: &str = "reload_delayed";
-
-/// The kind for file operations that do not end.
-pub(crate) const FILE_OVERDUE: &str = "file_overdue";
-
-/// The kind for principals to which a reload has given their default right to dial everything.
-pub const DEFAULT_ACCESS: &str = "default_access";
-
-/// The kind for limits of new ACME certificates that are near.
-pub const ACME_LIMIT: &str = "acme_limit";
-
-/// The kind for sites without a healthy agent.
-pub const SITES_UNAVAILABLE: &str = "sites_unavailable";
-
-/// The kind for sites most of whose requests fail.
-pub const SITES_FAILING: &str = "sites_failing";
-
-/// The kind for `tcp` and `udp` ingresses without a healthy agent.
-pub const PORTS_UNAVAILABLE: &str = "ports_unavailable";
-
-/// The kind for `tcp` and `udp` ingresses most of whose connections fail.
-pub const PORTS_FAILING: &str = "ports_failing";
-
-/// The kind for sites and ports whose traffic goes to a standby agent.
-pub const STANDBY_IN_USE: &str = "standby_in_use";
-
-/// The kind for sites and ports none of whose standby agents is healthy.
-pub const STANDBY_MISSING: &str = "standby_missing";
-
-/// The kind for services that fail their health checks.
-pub(crate) const HEALTH_CHECKS: &str = "health_checks";
-
 impl Problem {
     #[doc(hidden)]
-    pub fn new(kind: ProblemKind, what: String, remedy: String) -> Self {
+    pub fn new(kind: KnownKind, what: String, remedy: String) -> Self {
+        Self::named(kind.as_str(), what, remedy)
+    }
+
+    /// Creates a problem whose kind may be one of a later version.
+    fn named(name: &str, what: String, remedy: String) -> Self {
+        let mut released = ProblemKind::ALL.into_iter().chain([ProblemKind::Other]);
+        let kind = released.find(|kind| kind.as_str() == name);
         Self {
-            kind,
+            kind: kind.unwrap_or_default(),
             what,
             remedy,
-            other_kind: None,
+            other_kind: kind.is_none().then(|| name.to_owned()),
         }
     }
 
-    /// Creates a problem whose kind may have no variant.
     #[doc(hidden)]
-    pub fn named(name: &str, what: String, remedy: String) -> Self {
-        match ProblemKind::ALL
-            .into_iter()
-            .find(|kind| kind.as_str() == name)
-        {
-            Some(kind) => Self::new(kind, what, remedy),
-            None => Self {
-                other_kind: Some(name.to_owned()),
-                ..Self::new(ProblemKind::Other, what, remedy)
-            },
-        }
-    }
-
-    /// Returns the names of all kinds that this version reports.
-    pub(crate) fn kind_names() -> impl Iterator<Item = &'static str> {
-        ProblemKind::ALL
-            .map(ProblemKind::as_str)
-            .into_iter()
-            .chain([
-                SLOW_READERS,
-                IMBALANCE,
-                FAILED_OVER,
-                RESTART_PENDING,
-                RELOAD_DELAYED,
-                DENY_LISTS_DIFFER,
-                ACCESS_DIFFERS,
-                SHARED_CONFIG,
-                DENIALS_UNSAVED,
-                DEFAULT_ACCESS,
-                SIGNER_MISSING,
-            ])
-            .chain(
-                [
-                    AgentProblem::ProxyAddresses,
-                    AgentProblem::RenewalFailed,
-                    AgentProblem::RenewalUnsaved,
-                ]
-                .map(AgentProblem::as_str),
-            )
-            .chain([STANDBY_IN_USE, STANDBY_MISSING])
-            .chain([SITES_UNAVAILABLE, SITES_FAILING, HEALTH_CHECKS])
-            .chain([PORTS_UNAVAILABLE, PORTS_FAILING, FILE_OVERDUE, ACME_LIMIT])
+    #[must_use]
+    pub fn is(&self, kind: KnownKind) -> bool {
+        self.kind_name() == kind.as_str()
     }
 
     /// Returns the kind as JSON and metrics name it, also for [`ProblemKind::Other`].
@@ -160,7 +65,7 @@ impl From<ProblemJson> for Problem {
     fn from(json: ProblemJson) -> Self {
         match json.kind {
             Some(name) => Self::named(&name, json.what, json.remedy),
-            None => Self::new(ProblemKind::Other, json.what, json.remedy),
+            None => Self::new(KnownKind::Other, json.what, json.remedy),
         }
     }
 }
@@ -276,6 +181,7 @@ mod tests {
         for kind in ProblemKind::ALL {
             let json = serde_json::to_string(&kind).unwrap();
             assert_eq!(json, format!("\"{}\"", kind.as_str()));
+            assert!(KnownKind::with_series().any(|known| known.as_str() == kind.as_str()));
         }
     }
 
@@ -285,7 +191,7 @@ mod tests {
         let problem: Problem = serde_json::from_str(json).unwrap();
         assert_eq!(
             (problem.kind, problem.kind_name()),
-            (ProblemKind::Other, SLOW_READERS)
+            (ProblemKind::Other, "slow_readers")
         );
         assert_eq!(serde_json::to_string(&problem).unwrap(), json);
     }

@@ -13,7 +13,7 @@ use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 
 use super::file::{self, NewLine, Repetition};
-use crate::api::admin_api::{DENIALS_UNSAVED, Problem};
+use crate::api::admin_api::{KnownKind, Problem};
 use crate::config::{DenyEntry, DenyList, InvalidDenyEntry};
 use crate::observe::problems::listed;
 
@@ -325,8 +325,8 @@ impl DenyAdditions {
             .values()
             .filter_map(|it| Some((&it.line.text, it.written.as_ref()?.as_ref().err()?)));
         let (lines, errors): (Vec<_>, Vec<_>) = failed.unzip();
-        Some(Problem::named(
-            DENIALS_UNSAVED,
+        Some(Problem::new(
+            KnownKind::DenialsUnsaved,
             format!(
                 "new entries cannot be saved in the file of tls.deny ({}), so a restart would lose them: {}",
                 errors.first()?,

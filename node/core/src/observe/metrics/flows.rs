@@ -1,8 +1,8 @@
 //! The metrics of UDP flows.
 
-use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use prometheus::{IntCounter, IntGauge, Registry};
 
-use super::{MetricsError, gauge, registered};
+use super::{MetricsError, catalog};
 
 #[derive(Debug, Clone)]
 pub struct FlowMetrics {
@@ -20,22 +20,13 @@ pub(crate) struct PacketCounters {
 
 impl FlowMetrics {
     pub(super) fn new(registry: &Registry) -> Result<Self, MetricsError> {
-        let help = "Packets of UDP flows at this node, by direction and by whether it passed them on or dropped them.";
-        let options = Opts::new("mesh_udp_packets_total", help);
-        let packets = registered(
-            registry,
-            IntCounterVec::new(options, &["direction", "result"])?,
-        )?;
+        let packets = catalog::UDP_PACKETS.register(registry)?;
         let counters = |direction| PacketCounters {
             passed: packets.with_label_values(&[direction, "passed"]),
             dropped: packets.with_label_values(&[direction, "dropped"]),
         };
         Ok(Self {
-            open: gauge(
-                registry,
-                "mesh_udp_flows",
-                "Open UDP flows through this node.",
-            )?,
+            open: catalog::UDP_FLOWS.register(registry)?,
             to_target: counters("to_target"),
             to_client: counters("to_client"),
         })

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use prometheus::{CounterVec, Opts, Registry};
+use prometheus::{CounterVec, Registry};
 use tokio::runtime::Handle;
 
 use super::MetricsError;
+use super::catalog::SHARD_BUSY_SECONDS;
 
 /// Reads the busy time from the runtimes at each scrape.
 struct ShardsCollector {
@@ -20,18 +21,8 @@ struct ShardsCollector {
 pub fn register(registry: &Registry, shards: &[Handle]) -> Result<(), MetricsError> {
     registry.register(Box::new(ShardsCollector {
         shards: shards.to_vec(),
-        busy: busy()?,
+        busy: SHARD_BUSY_SECONDS.create()?,
     }))
-}
-
-fn busy() -> Result<CounterVec, MetricsError> {
-    CounterVec::new(
-        Opts::new(
-            "mesh_shard_busy_seconds_total",
-            "Time for which the thread of a shard was at work and did not wait; a shard whose rate is near 1 is full.",
-        ),
-        &["shard"],
-    )
 }
 
 fn busy_time(shard: &Handle) -> Duration {
@@ -48,7 +39,7 @@ impl Collector for ShardsCollector {
 
     fn collect(&self) -> Vec<MetricFamily> {
         // A new counter for each scrape, because a counter can only be added to and scrapes may overlap.
-        let Ok(busy) = busy() else {
+        let Ok(busy) = SHARD_BUSY_SECONDS.create() else {
             return Vec::new();
         };
         for (index, shard) in self.shards.iter().enumerate() {

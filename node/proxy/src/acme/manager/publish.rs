@@ -1,7 +1,7 @@
 //! Copies the manager's state to the parts of the proxy that read it.
 
 use certs::format_utc;
-use mesh_core::api::admin_api::{Problem, ProblemKind};
+use mesh_core::api::admin_api::{KnownKind, Problem};
 use mesh_proto::sorted::SortedMap;
 
 use super::OrderManager;
@@ -67,7 +67,7 @@ impl OrderManager {
         let limits = self.context.acme.quotas.now().problems(wildcards);
         problems.extend(limits.into_iter().take(PROBLEMS_MAX));
         problems.extend(self.files.error.iter().map(|error| Problem::new(
-            ProblemKind::StateDir,
+            KnownKind::StateDir,
             format!("the state of ACME cannot be stored: {error}"),
             "make the directory writable before the next restart; the proxy retries every minute".into(),
         )));
@@ -85,7 +85,7 @@ impl OrderManager {
             "correct the cause that the error names, or check the authority's status"
         };
         Problem::new(
-            ProblemKind::Certificates,
+            KnownKind::Certificates,
             format!("the ACME order for {name} failed: {}", wait.error),
             format!(
                 "{check}; the next order is at {}, or when you run `mesh certs retry {name}`",

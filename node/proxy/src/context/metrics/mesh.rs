@@ -1,6 +1,6 @@
 //! The metrics of the mesh.
 
-use mesh_core::observe::metrics::{self, MetricsError, gauge_value};
+use mesh_core::observe::metrics::{MetricsError, gauge_value};
 use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
 use mesh_proto::name::Group;
@@ -8,10 +8,11 @@ use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::{MemberState, Profile};
 use prometheus::{IntGauge, IntGaugeVec, Registry};
 
+use super::catalog;
 use crate::context::member_state::{highest_generations, is_active, state_name};
 
 /// The states of other proxies. Their series exist from the start.
-const STATES: [MemberState; 6] = [
+pub(super) const STATES: [MemberState; 6] = [
     MemberState::Alive,
     MemberState::Suspect,
     MemberState::Draining,
@@ -37,39 +38,12 @@ pub(crate) struct MeshMetrics {
 
 impl MeshMetrics {
     pub(super) fn new(registry: &Registry) -> Result<Self, MetricsError> {
-        let members = metrics::gauge_vec(
-            registry,
-            "mesh_proxy_members",
-            "Other proxies of the cluster that this one knows of, by state. Those that have left or are down are removed after a while.",
-            &["state"],
-        )?;
-        for state in STATES.map(state_name) {
-            members.with_label_values(&[state]);
-        }
         Ok(Self {
-            members,
-            generations: metrics::gauge_vec(
-                registry,
-                "mesh_membership_generation",
-                "Highest generation of a group among the proxies that serve, this one too; of 32 groups at most.",
-                &["group"],
-            )?,
-            own_generation: metrics::gauge_vec(
-                registry,
-                "mesh_proxy_generation",
-                "Generation of this proxy, with its group as the label.",
-                &["group"],
-            )?,
-            desired_peers: metrics::gauge(
-                registry,
-                "mesh_proxy_desired_peers",
-                "Other proxies that this one wants to be connected to: all that serve, and one at least when proxy.peers names some.",
-            )?,
-            connected_peers: metrics::gauge(
-                registry,
-                "mesh_proxy_connected_peers",
-                "Other proxies that this one is connected to.",
-            )?,
+            members: catalog::MEMBERS.register(registry)?,
+            generations: catalog::MEMBERSHIP_GENERATION.register(registry)?,
+            own_generation: catalog::OWN_GENERATION.register(registry)?,
+            desired_peers: catalog::DESIRED_PEERS.register(registry)?,
+            connected_peers: catalog::CONNECTED_PEERS.register(registry)?,
         })
     }
 

@@ -4,18 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::config::{Site, SiteScheme};
-use mesh_core::observe::metrics::{self, MetricsError, NETWORK_SECONDS};
+use mesh_core::observe::metrics::MetricsError;
 use mesh_io::live::Live;
 use mesh_proto::labels;
 use mesh_proto::refusal::Reason;
 use mesh_proto::sorted::SortedMap;
 use prometheus::{
-    Counter, CounterVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts,
-    Registry,
+    Counter, CounterVec, Histogram, HistogramVec, IntCounter, IntCounterVec, Registry,
 };
 
-use super::ProxyMetrics;
 use super::outcomes::{Outcome, OutcomeCounters};
+use super::{ProxyMetrics, catalog};
 
 const CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
 
@@ -50,41 +49,13 @@ struct HttpSeries {
 
 impl SiteMetrics {
     pub(super) fn new(registry: &Registry) -> Result<Self, MetricsError> {
-        let requests = Opts::new(
-            "mesh_site_requests_total",
-            "HTTP requests by site and class of status code; an upgrade counts as 2xx.",
-        );
-        let seconds = Opts::new(
-            "mesh_site_request_seconds_total",
-            "Sum of the times from an HTTP request to the head of its response, by site.",
-        );
-        let durations = HistogramOpts::new(
-            "mesh_site_request_duration_seconds",
-            "From an HTTP request to the head of its response; for the first 100 sites by name.",
-        )
-        .buckets(NETWORK_SECONDS.to_vec());
         Ok(Self {
-            requests: metrics::registered(
-                registry,
-                IntCounterVec::new(requests, &["site", "code"])?,
-            )?,
-            seconds: metrics::registered(registry, CounterVec::new(seconds, &["site"])?)?,
-            durations: metrics::registered(registry, HistogramVec::new(durations, &["site"])?)?,
+            requests: catalog::SITE_REQUESTS.register(registry)?,
+            seconds: catalog::SITE_REQUEST_SECONDS.register(registry)?,
+            durations: catalog::SITE_REQUEST_DURATION_SECONDS.register(registry)?,
             by_site: Arc::new(Live::new(SortedMap::new())),
-            failovers: metrics::counter_vec(
-                registry,
-                "mesh_ingress_failovers_total",
-                "Dials that moved on to another agent, by the reason of the refusal.",
-                "reason",
-                Reason::ALL.iter().map(|reason| reason.as_str()),
-            )?,
-            proxy_headers: metrics::counter_vec(
-                registry,
-                "mesh_ingress_proxy_headers_total",
-                "PROXY headers of connections from ingress.accept_proxy, by result.",
-                "result",
-                ProxyHeaderResult::ALL.map(ProxyHeaderResult::as_str),
-            )?,
+            failovers: catalog::INGRESS_FAILOVERS.register(registry)?,
+            proxy_headers: catalog::INGRESS_PROXY_HEADERS.register(registry)?,
         })
     }
 
@@ -147,7 +118,7 @@ labels! {
         Malformed = "malformed",
         Timeout = "timeout",
     }
-    const ALL;
+    pub(super) const ALL;
 }
 
 impl ProxyMetrics {
@@ -191,6 +162,8 @@ impl ProxyMetrics {
 
 #[cfg(test)]
 mod tests {
+    use mesh_core::observe::metrics;
+
     use super::*;
 
     #[test]

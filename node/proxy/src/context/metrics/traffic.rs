@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mesh_core::api::admin_api::{TrafficGroup, TrafficTable};
 use mesh_core::config::ListenRange;
-use mesh_core::observe::metrics::{self, MetricsError, StreamTotals};
+use mesh_core::observe::metrics::{MetricsError, StreamTotals};
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use parking_lot::Mutex;
@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use self::accounts::{Account, AccountList, ConfiguredAccounts, NamedAccount, RecentAccounts};
 pub(crate) use self::counts::SampledCounts;
 use self::counts::{Counts, SampleClock};
+use super::catalog;
 
 /// The time between two samples.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
@@ -88,7 +89,6 @@ pub(crate) struct TrafficSample {
 
 impl TrafficLedger {
     pub(crate) fn new(registry: &Registry) -> Result<Self, MetricsError> {
-        let help = "Open connections and UDP flows to targets, as `mesh streams` lists them.";
         Ok(Self {
             books: Mutex::new(Books {
                 clock: SampleClock::default(),
@@ -98,10 +98,18 @@ impl TrafficLedger {
                 history: VecDeque::new(),
                 agents: RecentAccounts::new(),
                 principals: RecentAccounts::new(),
-                sites: ConfiguredAccounts::new(registry, "site", "site")?,
-                ingresses: ConfiguredAccounts::new(registry, "ingress", "listen")?,
+                sites: ConfiguredAccounts::new(
+                    catalog::SITE_BYTES.register(registry)?,
+                    catalog::SITE_DIALS.register(registry)?,
+                    catalog::SITE_FAILURES.register(registry)?,
+                ),
+                ingresses: ConfiguredAccounts::new(
+                    catalog::INGRESS_BYTES.register(registry)?,
+                    catalog::INGRESS_DIALS.register(registry)?,
+                    catalog::INGRESS_FAILURES.register(registry)?,
+                ),
             }),
-            open: metrics::gauge(registry, "mesh_dials_open", help)?,
+            open: catalog::DIALS_OPEN.register(registry)?,
             became_active: Notify::new(),
         })
     }

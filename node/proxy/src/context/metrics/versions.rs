@@ -6,11 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::observe::metrics::{self, GaugeGuard, MetricsError};
+use mesh_core::observe::metrics::{GaugeGuard, MetricsError};
 use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, Registry};
 use tokio::time::Instant;
+
+use super::catalog;
 
 /// The maximum number of versions with a series, beside [`OWN`] and [`OTHER`].
 const VERSIONS_MAX: usize = 16;
@@ -39,12 +41,7 @@ pub(crate) struct VersionMetrics {
 
 impl VersionMetrics {
     pub(super) fn new(registry: &Registry) -> Result<Self, MetricsError> {
-        let connections = metrics::gauge_vec(
-            registry,
-            "mesh_proxy_agents_by_version",
-            "Open connections of this cluster's agents to this proxy, by the version that they report.",
-            &["version"],
-        )?;
+        let connections = catalog::AGENTS_BY_VERSION.register(registry)?;
         for label in [OWN, OTHER] {
             connections.with_label_values(&[label]);
         }

@@ -1,6 +1,6 @@
 //! Reports that a reload has given principals a default right back: to dial everything, or to see all activity.
 
-use mesh_core::api::admin_api::{DEFAULT_ACCESS, Problem};
+use mesh_core::api::admin_api::{KnownKind, Problem};
 use mesh_core::config::ProxySpec;
 use mesh_proto::grant::Policy;
 use parking_lot::Mutex;
@@ -45,7 +45,7 @@ impl DefaultRight {
                 "set proxy.read_needs_grant = true; if the change is intended, also add a grant with who = [\"user:*\"] and may = [\"read\"]".into(),
             ),
         };
-        Problem::named(DEFAULT_ACCESS, what, remedy)
+        Problem::new(KnownKind::DefaultAccess, what, remedy)
     }
 }
 
@@ -61,7 +61,7 @@ impl DefaultAccess {
             self.0.lock().push(*right);
             let (Problem { what, remedy, .. }, kind) = (right.problem(), right.kind());
             tracing::warn!(target: "node::app", "{what}; {remedy}");
-            tracing::info!(target: "audit", who = "reload", action = DEFAULT_ACCESS, kind, "{what}");
+            tracing::info!(target: "audit", who = "reload", action = KnownKind::DefaultAccess.as_str(), kind, "{what}");
         }
     }
 

@@ -1,6 +1,6 @@
 //! What the admin API shows of a source or a follower.
 
-use mesh_core::api::admin_api::{Problem, SHARED_CONFIG, SharedConfig};
+use mesh_core::api::admin_api::{KnownKind, Problem, SharedConfig};
 use mesh_core::config::snapshot::SavedSnapshot;
 use mesh_core::observe::problems::listed;
 use mesh_proto::name::NodeName;
@@ -75,7 +75,7 @@ impl Snapshots {
         });
         let findings = of_role.into_iter().flatten().chain(unsaved);
         findings
-            .map(|(what, remedy)| Problem::named(SHARED_CONFIG, what, remedy))
+            .map(|(what, remedy)| Problem::new(KnownKind::SharedConfig, what, remedy))
             .collect()
     }
 
@@ -92,8 +92,8 @@ impl Snapshots {
         let lost = listed(&Vec::from_iter(
             state.saved.followers.iter().filter(is_lost),
         ))?;
-        Some(Problem::named(
-            SHARED_CONFIG,
+        Some(Problem::new(
+            KnownKind::SharedConfig,
             format!("followers are not connected, so removed access may still work there: {lost}"),
             "start them, or repair their connection to this proxy; if you have retired one, forget it, as in `mesh peers forget proxy-2`".into(),
         ))

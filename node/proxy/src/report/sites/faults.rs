@@ -2,10 +2,7 @@
 
 use std::fmt;
 
-use mesh_core::api::admin_api::{
-    MeshProblem, PORTS_FAILING, PORTS_UNAVAILABLE, Problem, SITES_FAILING, SITES_UNAVAILABLE,
-    STANDBY_IN_USE, STANDBY_MISSING,
-};
+use mesh_core::api::admin_api::{KnownKind, MeshProblem, Problem};
 use mesh_core::observe::problems::listed;
 use mesh_proto::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
@@ -13,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use crate::health::sites::{SiteHealth, StandbyFault};
 
 /// The kinds of the problems of [`SiteFaults`].
-pub(in crate::report) const KINDS: [&str; 6] = [
-    SITES_UNAVAILABLE,
-    SITES_FAILING,
-    PORTS_UNAVAILABLE,
-    PORTS_FAILING,
-    STANDBY_IN_USE,
-    STANDBY_MISSING,
+pub(in crate::report) const KINDS: [KnownKind; 6] = [
+    KnownKind::SitesUnavailable,
+    KnownKind::SitesFailing,
+    KnownKind::PortsUnavailable,
+    KnownKind::PortsFailing,
+    KnownKind::StandbyInUse,
+    KnownKind::StandbyMissing,
 ];
 
 /// The most problems for one fault. With more sets of proxies than that, one problem names all their proxies.
@@ -167,8 +164,8 @@ struct Wording {
     /// The arguments of `mesh explain`.
     explain: &'static str,
     logged: &'static str,
-    unavailable: &'static str,
-    failing: &'static str,
+    unavailable: KnownKind,
+    failing: KnownKind,
 }
 
 const OF_SITES: Wording = Wording {
@@ -176,8 +173,8 @@ const OF_SITES: Wording = Wording {
     uses: "requests",
     explain: "URL",
     logged: "the status and reason of each request",
-    unavailable: SITES_UNAVAILABLE,
-    failing: SITES_FAILING,
+    unavailable: KnownKind::SitesUnavailable,
+    failing: KnownKind::SitesFailing,
 };
 
 const OF_PORTS: Wording = Wording {
@@ -185,8 +182,8 @@ const OF_PORTS: Wording = Wording {
     uses: "connections",
     explain: "AGENT TARGET",
     logged: "the result of each dial",
-    unavailable: PORTS_UNAVAILABLE,
-    failing: PORTS_FAILING,
+    unavailable: KnownKind::PortsUnavailable,
+    failing: KnownKind::PortsFailing,
 };
 
 impl SiteFaults {
@@ -214,13 +211,13 @@ impl SiteFaults {
                 format!("run `mesh explain {explain}`; if it reaches the target, read the target's log; the access log has {logged}"),
             ),
             Fault::StandbyInUse => (
-                STANDBY_IN_USE,
+                KnownKind::StandbyInUse,
                 format!("a {noun} uses its standby, because no main agent is healthy"),
                 format!("{count} {noun}s use their standby, because no main agent is healthy"),
                 format!("repair the main agents or their target, and the {uses} return; `mesh explain AGENT TARGET` shows which step fails"),
             ),
             Fault::StandbyMissing => (
-                STANDBY_MISSING,
+                KnownKind::StandbyMissing,
                 format!("the standby of a {noun} is missing or unhealthy"),
                 format!("the standby of {count} {noun}s is missing or unhealthy"),
                 "check that the standby agents run, offer the service and pass its health check; `mesh sites` names them".into(),
@@ -228,6 +225,6 @@ impl SiteFaults {
         };
         let what = if count == 1 { one } else { several };
         let names = listed(&self.affected).unwrap_or_default();
-        Problem::named(kind, format!("{what}: {names}"), remedy)
+        Problem::new(kind, format!("{what}: {names}"), remedy)
     }
 }

@@ -3,8 +3,8 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use mesh_core::api::admin_api::{
-    ACCESS_DIFFERS, AccessList, AccessListQuery, AccessNote, AccessPath, AccessRow, AccessRule,
-    Coverage, DENY_LISTS_DIFFER, MissingProxy,
+    AccessList, AccessListQuery, AccessNote, AccessPath, AccessRow, AccessRule, Coverage,
+    KnownKind, MissingProxy,
 };
 use mesh_proto::actor::Actor;
 use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
@@ -42,7 +42,7 @@ impl Observer {
             .await;
         // Equal rows can hide a difference, such as two passwords with one name.
         for problem in self.problems() {
-            if [ACCESS_DIFFERS, DENY_LISTS_DIFFER].contains(&problem.kind_name()) {
+            if problem.is(KnownKind::AccessDiffers) || problem.is(KnownKind::DenyListsDiffer) {
                 merged.notes.insert(AccessNote {
                     kind: problem.kind_name().to_owned(),
                     text: problem.what,

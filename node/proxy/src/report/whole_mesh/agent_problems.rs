@@ -1,6 +1,6 @@
 //! Makes one problem of the mesh from each kind of problem that agents report.
 
-use mesh_core::api::admin_api::{AGENT_PROBLEMS, MeshProblem, Problem};
+use mesh_core::api::admin_api::{KnownKind, MeshProblem, Problem};
 use mesh_core::api::agent_problems::{description, remedy};
 use mesh_core::observe::problems::listed;
 use mesh_proto::name::NodeName;
@@ -59,7 +59,7 @@ pub(super) fn merge(parts: &[(&str, &AgentsByProblem)]) -> Vec<MeshProblem> {
         };
         let names = listed(&Vec::from_iter(agents))?;
         let what = format!("{subject} {}: {names}", description(kind));
-        let problem = Problem::named(AGENT_PROBLEMS, what, remedy(kind).into());
+        let problem = Problem::new(KnownKind::AgentProblems, what, remedy(kind).into());
         Some(MeshProblem { problem, proxies })
     };
     AgentProblem::ALL.into_iter().filter_map(problem).collect()

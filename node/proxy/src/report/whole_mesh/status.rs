@@ -1,8 +1,7 @@
 //! `/api/v1/mesh/status`: the problems and the main figures of all proxies.
 
 use mesh_core::api::admin_api::{
-    MeshProblem, MeshStatus, PORTS_FAILING, Problem, ProblemKind, ProxySummary, SITES_FAILING,
-    Status,
+    KnownKind, MeshProblem, MeshStatus, Problem, ProxySummary, Status,
 };
 use mesh_proto::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
@@ -53,7 +52,7 @@ impl Observer {
         let mut problems = Vec::from_iter(status.problems.iter().take(PROBLEMS_MAX).cloned());
         if let more @ 1.. = status.problems.len() - problems.len() {
             problems.push(Problem::new(
-                ProblemKind::Other,
+                KnownKind::Other,
                 format!("{more} more problems are not listed"),
                 "run `mesh status --scope node` at that proxy".into(),
             ));
@@ -98,12 +97,14 @@ pub(super) fn merge_problems(parts: &[(&str, &StatusPart)]) -> Vec<MeshProblem> 
         reports.extend(part.site_faults.iter().flatten().map(|it| (*proxy, it)));
         for problem in part.problems.iter().take(PROBLEMS_MAX + 1) {
             let kind = problem.kind_name();
-            if part.site_faults.is_some() && faults::KINDS.contains(&kind) {
+            if part.site_faults.is_some() && faults::KINDS.iter().any(|kind| problem.is(*kind)) {
                 place_of_sites.get_or_insert(merged.len());
                 continue;
             }
             // A text with counts holds only for its own proxy.
-            let owner = matches!(kind, SITES_FAILING | PORTS_FAILING).then_some(*proxy);
+            let has_counts =
+                problem.is(KnownKind::SitesFailing) || problem.is(KnownKind::PortsFailing);
+            let owner = has_counts.then_some(*proxy);
             let key = (kind, &problem.what, &problem.remedy, owner);
             let position = *positions.entry(key).or_insert(merged.len());
             match merged.get_mut(position) {

@@ -4,9 +4,8 @@ use std::borrow::Borrow;
 use std::cmp::Reverse;
 
 use mesh_core::api::admin_api::{TrafficRow, TrafficTable};
-use mesh_core::observe::metrics::{self, MetricsError};
 use mesh_proto::sorted::{Sort as _, SortedMap};
-use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
+use prometheus::{IntCounter, IntCounterVec};
 
 use super::StreamSelection;
 use super::counts::{Counts, SampleClock, SampledCounts};
@@ -143,29 +142,13 @@ pub(super) struct ConfiguredAccounts<K> {
 }
 
 impl<K: Ord + Clone + ToString> ConfiguredAccounts<K> {
-    /// `noun` is part of the names of the metrics.
-    pub(super) fn new(registry: &Registry, noun: &str, label: &str) -> Result<Self, MetricsError> {
-        let family = |name: &str, help: &str, labels: &[&str]| {
-            let options = Opts::new(
-                format!("mesh_{noun}_{name}_total"),
-                format!("{help}, by {noun}."),
-            );
-            metrics::registered(registry, IntCounterVec::new(options, labels)?)
-        };
-        Ok(Self {
+    pub(super) fn new(bytes: IntCounterVec, dials: IntCounterVec, failures: IntCounterVec) -> Self {
+        Self {
             by_name: SortedMap::new(),
-            bytes: family("bytes", "Bytes to and from targets", &[label, "direction"])?,
-            dials: family(
-                "dials",
-                "Connections and UDP flows opened to targets",
-                &[label],
-            )?,
-            failures: family(
-                "failures",
-                "Connections, flows and requests that the proxy could not serve",
-                &[label],
-            )?,
-        })
+            bytes,
+            dials,
+            failures,
+        }
     }
 
     /// Adds the accounts of new names, and removes those that are not listed.
