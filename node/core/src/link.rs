@@ -15,6 +15,7 @@
 //! | `web.rs` | requests to ACME authorities and identity providers |
 //! | `instance.rs` | the id of an agent's process, and whether a former one has ended |
 //! | `history.rs` | the peers and the host names that a proxy has had |
+//! | `state_file.rs` | saves a value after each change |
 //! | `hooks.rs` | callbacks of an embedding application |
 
 pub mod answer;
@@ -31,6 +32,7 @@ pub mod instance;
 pub mod quic;
 pub mod renewal;
 pub mod revocation;
+pub mod state_file;
 pub mod targets;
 pub mod trust;
 pub mod web;

@@ -11,7 +11,6 @@
 //! | `rate.rs` | a rate limiter |
 //! | `source.rs` | groups addresses into clients |
 //! | `spread.rs` | spreads reconnects over time |
-//! | `state_file.rs` | saves a value after each change |
 //! | `web_tls.rs` | TLS with programs that are not nodes |
 
 pub(crate) mod disconnect;
@@ -23,5 +22,4 @@ pub(crate) mod rate;
 pub(crate) mod settings;
 pub(crate) mod source;
 pub(crate) mod spread;
-pub(crate) mod state_file;
 pub(crate) mod web_tls;

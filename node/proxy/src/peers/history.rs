@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mesh_core::config::AccessSummary;
 use mesh_core::link::history::{PastPeer, ProxyHistory};
+use mesh_core::link::state_file::{StateFileWriter, write_json};
 use mesh_io::changes::Changes;
 use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
@@ -15,7 +16,6 @@ use parking_lot::Mutex;
 use super::{LOG_TARGET, peer_addresses};
 use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
-use crate::context::state_file::StateFile;
 use crate::directory::members::Mesh;
 use crate::directory::peer_links::PeerLinks;
 
@@ -131,17 +131,20 @@ impl History {
 
     /// Writes the file after each change, and retries after a failure. Never completes.
     pub(crate) async fn store(self: Arc<Self>, state_dir: PathBuf) {
-        let file = StateFile {
-            path: ProxyHistory::path(&state_dir),
+        let file = StateFileWriter {
             write_delay: WRITE_DELAY,
-            retry_interval: RETRY_INTERVAL,
+            ..StateFileWriter::new(ProxyHistory::path(&state_dir), RETRY_INTERVAL)
         };
         let report = |error: Option<&io::Error>| {
             if let Some(error) = error {
                 tracing::warn!(target: LOG_TARGET, %error, "cannot store the former peers and sites of this proxy; retrying every minute");
             }
         };
-        file.maintain(&self.changes, || self.known.lock().clone(), report)
-            .await;
+        let owner = self.clone();
+        let write = move |path: &Path| {
+            let value = owner.known.lock().clone();
+            write_json(path, &value)
+        };
+        file.maintain(&self.changes, write, report).await;
     }
 }

@@ -8,12 +8,13 @@ mod problems;
 mod source;
 mod transfer;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::config::ProxySpec;
 use mesh_core::config::snapshot::{SavedSnapshot, SnapshotReport};
+use mesh_core::link::state_file::{StateFileWriter, write_json};
 use mesh_io::changes::Changes;
 use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
@@ -26,7 +27,6 @@ use super::history::History;
 use crate::context::environment::Environment;
 use crate::context::lifecycle::{Closure, Lifecycle};
 use crate::context::settings::ProxySettings;
-use crate::context::state_file::StateFile;
 use crate::directory::peer_links::PeerLinks;
 
 const LOG_TARGET: &str = "node::proxy::follow";
@@ -153,19 +153,19 @@ impl Snapshots {
 
     /// Writes the file after each change. Never completes.
     pub(crate) async fn store(self: Arc<Self>, state_dir: PathBuf) {
-        let file = StateFile {
-            path: SavedSnapshot::path(&state_dir),
-            write_delay: Duration::ZERO,
-            retry_interval: SAVE_RETRY_INTERVAL,
-        };
-        let content = || self.state.lock().saved.clone();
+        let file = StateFileWriter::new(SavedSnapshot::path(&state_dir), SAVE_RETRY_INTERVAL);
         let report = |error: Option<&std::io::Error>| {
             if let Some(error) = error {
                 tracing::warn!(target: LOG_TARGET, %error, "cannot save the snapshot of the shared config, which is in force; retrying");
             }
             self.save_error.replace(error.map(ToString::to_string));
         };
-        file.maintain(&self.changes, content, report).await;
+        let owner = self.clone();
+        let write = move |path: &Path| {
+            let value = owner.state.lock().saved.clone();
+            write_json(path, &value)
+        };
+        file.maintain(&self.changes, write, report).await;
     }
 
     pub(crate) fn refresh(&self) {

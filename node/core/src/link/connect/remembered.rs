@@ -6,15 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_io::changes::Changes;
 use mesh_io::disk;
 use mesh_proto::tunnel::DialAddress;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
 
 use super::{AddressUse, ConnectErrorKind, Remote};
 use crate::config::{AgentSpec, setup_layout};
 use crate::link::quic::state_dir::{read_bounded, write_private};
+use crate::link::state_file::StateFileWriter;
 
 const LOG_TARGET: &str = "node::agent::pool";
 
@@ -36,7 +37,7 @@ const SAVE_RETRY: Duration = Duration::from_mins(10);
 #[derive(Debug, Default)]
 pub struct RememberedAddresses {
     state: Mutex<Memory>,
-    added: Notify,
+    added: Changes,
 }
 
 #[derive(Debug, Default)]
@@ -100,7 +101,7 @@ impl RememberedAddresses {
         let mut state = self.state.lock();
         for address in std::iter::once(remote.to_string()).chain(name) {
             if !state.addresses.contains(&address) {
-                self.added.notify_one();
+                self.added.notify();
             }
             state.addresses.retain(|other| *other != address);
             state.addresses.insert(0, address);
@@ -123,34 +124,37 @@ impl RememberedAddresses {
         let cluster = config.common.cluster.to_string();
         drop(config);
         let (source, own) = (path.clone(), cluster.clone());
-        let mut saved = disk::run_blocking(&path, move || read(&source, &own)).await.flatten().unwrap_or_else(|error| {
+        let saved = disk::run_blocking(&path, move || read(&source, &own)).await.flatten().unwrap_or_else(|error| {
             tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "cannot read the remembered addresses of proxies; the next connection replaces the file");
             Vec::new()
         });
         self.restore(&saved);
-        let mut is_failing = false;
-        loop {
-            self.added.notified().await;
-            let addresses = self.state.lock().addresses.clone();
-            if addresses.iter().all(|address| saved.contains(address)) {
-                continue;
-            }
-            let file = AddressFile {
-                cluster: cluster.clone(),
-                addresses: addresses.clone(),
-            };
-            let target = path.clone();
-            match disk::write_in_time(&path, move || write(&target, &file)).await {
-                Ok(()) => (saved, is_failing) = (addresses, false),
-                Err(error) => {
-                    if !std::mem::replace(&mut is_failing, true) {
-                        tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "cannot save the addresses of proxies; retrying, and a restart before that needs a configured address");
-                    }
-                    self.added.notify_one();
-                }
-            }
-            tokio::time::sleep(if is_failing { SAVE_RETRY } else { SAVE_PAUSE }).await;
+        let mut file = StateFileWriter::new(path.clone(), SAVE_RETRY);
+        // An agent that has connected at a saved address meanwhile has added nothing.
+        let version = self.added.version();
+        if self
+            .addresses()
+            .iter()
+            .all(|address| saved.contains(address))
+        {
+            file.stored_version = version;
         }
+        let memory = self.clone();
+        let save = move |path: &Path| {
+            let addresses = memory.addresses();
+            write(path, &AddressFile { cluster, addresses })?;
+            Ok(SAVE_PAUSE)
+        };
+        let report = |error: Option<&io::Error>| {
+            if let Some(error) = error {
+                tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "cannot save the addresses of proxies; retrying, and a restart before that needs a configured address");
+            }
+        };
+        file.maintain(&self.added, save, report).await;
+    }
+
+    fn addresses(&self) -> Vec<String> {
+        self.state.lock().addresses.clone()
     }
 
     /// The agent may have connected while the file was read.

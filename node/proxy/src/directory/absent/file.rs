@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use certs::{Enrolment, FileKinds};
 use mesh_core::link::quic::state_dir;
+use mesh_core::link::state_file::StateFileWriter;
 use mesh_io::disk::write_in_time;
 use mesh_proto::name::{AgentName, NodeName};
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::disconnect::REFRESH_INTERVAL;
 use super::{DISCONNECTS_MAX, Disconnect, DisconnectCause, Disconnects};
@@ -68,53 +69,37 @@ impl AgentsFile {
 
     /// Writes the file after changes, and retries after a failure. Never completes.
     pub(crate) async fn maintain(self) {
-        let changes = &self.directory.absent.changes;
-        let mut watcher = changes.watch();
-        if changes.version() == 0 {
-            watcher.changed().await;
-        }
-        let mut has_failed = false;
-        loop {
-            sleep(WRITE_DELAY).await;
-            watcher.mark_unchanged();
-            match self.write().await {
-                Ok(records) => {
-                    has_failed = false;
-                    let pause = PAUSE_PER_RECORD.mul_f64(records as f64);
-                    sleep(pause).await;
-                    let _ =
-                        timeout(REFRESH_INTERVAL.saturating_sub(pause), watcher.changed()).await;
-                }
-                Err(error) => {
-                    if !std::mem::replace(&mut has_failed, true) {
-                        tracing::warn!(target: LOG_TARGET, %error, "cannot store the list of offline agents; retrying every minute");
-                    }
-                    sleep(RETRY_INTERVAL).await;
-                }
+        let file = StateFileWriter {
+            write_delay: WRITE_DELAY,
+            refresh_interval: Some(REFRESH_INTERVAL),
+            ..StateFileWriter::new(self.path.clone(), RETRY_INTERVAL)
+        };
+        let report = |error: Option<&io::Error>| {
+            if let Some(error) = error {
+                tracing::warn!(target: LOG_TARGET, %error, "cannot store the list of offline agents; retrying every minute");
             }
-        }
+        };
+        let changes = self.directory.absent.changes.clone();
+        file.maintain(&changes, move |path| self.write(path), report)
+            .await;
     }
 
     /// Stores the latest changes of a proxy that stops. After a failure, the file is as after a crash.
     pub(crate) async fn flush(&self) {
         if self.directory.absent.changes.version() > 0 {
-            let _ = timeout(LAST_WRITE_TIMEOUT, self.write()).await;
+            let file = self.clone();
+            let writing = write_in_time(&self.path, move || file.write(&file.path));
+            let _ = timeout(LAST_WRITE_TIMEOUT, writing).await;
         }
     }
 
-    /// Returns the number of records.
-    async fn write(&self) -> io::Result<usize> {
-        let file = self.clone();
-        // Collecting the records of a large fleet would delay the streams of this thread.
-        let write = move || {
-            let content = Content {
-                agents: file.records(),
-            };
-            state_dir::replace(&file.path, &serde_json::to_vec(&content)?)
-                .map_err(io::Error::other)?;
-            Ok(content.agents.len())
+    /// Returns the pause before the next write. Blocks, also while it collects the records of a large fleet.
+    fn write(&self, path: &Path) -> io::Result<Duration> {
+        let content = Content {
+            agents: self.records(),
         };
-        write_in_time(&self.path, write).await
+        state_dir::replace(path, &serde_json::to_vec(&content)?).map_err(io::Error::other)?;
+        Ok(PAUSE_PER_RECORD.mul_f64(content.agents.len() as f64))
     }
 
     fn records(&self) -> Disconnects {
