@@ -21,6 +21,7 @@
 //! | `problems.rs` | the problems that an agent reports |
 //! | `members.rs` | lists of proxies, sent to agents |
 //! | `peer.rs` | the control stream between proxies: [`PeerFrame`] |
+//! | `peer_update.rs` | the messages within its frame [`PeerChanged`] |
 //! | `routes.rs` | routes between proxies: [`RoutesFrame`] and [`RoutesReaderFrame`] |
 //! | `gossip.rs` | datagrams between proxies: [`Gossip`], [`Profile`], [`RoutesHead`] |
 //! | `websocket.rs` | QUIC packets in WebSocket messages |
@@ -42,6 +43,8 @@ pub mod measured;
 pub mod members;
 mod opening;
 pub mod peer;
+#[doc(hidden)]
+pub mod peer_update;
 #[doc(hidden)]
 pub mod problems;
 #[doc(hidden)]

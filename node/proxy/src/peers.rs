@@ -7,6 +7,8 @@
 //! | `dial.rs` | connects to an address, exchanges hellos, and replaces the connection |
 //! | `hello.rs` | the hellos at the start of a connection |
 //! | `connection.rs` | the control stream, gossip and streams of an open connection |
+//! | `updates.rs` | sends the changes of this proxy to a peer, and applies those of the peer |
+//! | `reporters.rs` | what a peer must learn about the agents here |
 //! | `lists.rs` | sends and receives deny lists and summaries of access rules |
 //! | `comparison.rs` | detects peers that admit other clients |
 //! | `adopter.rs` | decides which entries of the peers' deny lists this proxy enforces |
@@ -36,10 +38,12 @@ pub(crate) mod join;
 mod lists;
 mod maintain;
 pub(crate) mod reads;
+mod reporters;
 mod routes;
 pub(crate) mod snapshots;
 mod source_dial;
 mod streams;
+mod updates;
 
 use std::sync::Arc;
 

@@ -16,10 +16,7 @@ use super::peer_links::PeerLinks;
 const AGENTS_MAX: usize = 10_000;
 
 /// The instance and the address of each process of an agent at one proxy.
-type Addresses = Vec<([u8; 16], SocketAddr)>;
-
-/// Agents, each with all its processes.
-pub(crate) type CloneChanges = Vec<(AgentName, Addresses)>;
+pub(crate) type Addresses = Vec<([u8; 16], SocketAddr)>;
 
 /// The cloned agents at one proxy.
 #[derive(Debug, Default)]
@@ -64,6 +61,14 @@ impl OwnClones {
         }
     }
 
+    pub(crate) fn watch(&self) -> Watcher {
+        self.changes.watch()
+    }
+
+    pub(crate) fn all(&self) -> SortedMap<AgentName, Addresses> {
+        self.list.0.lock().clone()
+    }
+
     pub(crate) fn agents(&self) -> Vec<AgentName> {
         self.list.0.lock().keys().cloned().collect()
     }
@@ -88,42 +93,6 @@ impl Drop for CloneGuard {
         }
         drop(by_agent);
         self.clones.changes.notify();
-    }
-}
-
-/// The clones that this proxy has reported to one peer.
-pub(crate) struct CloneReporter<'a> {
-    clones: &'a OwnClones,
-    changes: Watcher,
-    reported: SortedMap<AgentName, Addresses>,
-    is_due: bool,
-}
-
-impl<'a> CloneReporter<'a> {
-    pub(crate) fn new(clones: &'a OwnClones) -> Self {
-        Self {
-            clones,
-            changes: clones.changes.watch(),
-            reported: SortedMap::new(),
-            is_due: true,
-        }
-    }
-
-    /// Returns the next agents whose processes have changed. Cancel safe.
-    pub(crate) async fn next(&mut self) -> CloneChanges {
-        if !std::mem::take(&mut self.is_due) {
-            self.changes.changed().await;
-        }
-        let current = self.clones.list.0.lock().clone();
-        let ended = self.reported.keys().filter(|it| current.get(*it).is_none());
-        let mut changes = Vec::from_iter(ended.map(|agent| (agent.clone(), Vec::new())));
-        for (agent, addresses) in current.iter() {
-            if self.reported.get(agent) != Some(addresses) {
-                changes.push((agent.clone(), addresses.clone()));
-            }
-        }
-        self.reported = current;
-        changes
     }
 }
 

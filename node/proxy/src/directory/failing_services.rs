@@ -1,19 +1,10 @@
-//! Reports to a peer which services of the agents here fail their health checks, so that it prefers other agents.
+//! The services that fail their health checks at a peer.
 
-use std::time::Duration;
-
-use mesh_io::tasks::sleep_until;
 use mesh_proto::name::{AgentName, ServiceName};
 use mesh_proto::sorted::SortedMap;
-use tokio::time::Instant;
-
-use super::agent_connection::AgentConnections;
 
 /// The most failing services that one peer can list. Further ones count as healthy.
 const SERVICES_MAX: usize = 100_000;
-
-/// How often the listed agents are checked for a process that has left or was replaced.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The services that a peer has reported as failing.
 #[derive(Debug, Default)]
@@ -35,56 +26,5 @@ impl FailingServices {
         self.by_agent
             .get(agent)
             .is_some_and(|it| it.contains(service))
-    }
-}
-
-/// Agents, each with all its failing services.
-type HealthChanges = Vec<(AgentName, Vec<ServiceName>)>;
-
-/// The services that this proxy has reported to one peer.
-pub(crate) struct HealthReporter<'a> {
-    connections: &'a AgentConnections,
-    /// The last report of each agent of which any process has a failing service.
-    listed: SortedMap<AgentName, Vec<ServiceName>>,
-    check_at: Instant,
-}
-
-impl<'a> HealthReporter<'a> {
-    pub(crate) fn new(connections: &'a AgentConnections) -> Self {
-        Self {
-            connections,
-            listed: SortedMap::new(),
-            check_at: Instant::now(),
-        }
-    }
-
-    /// Returns what the peer does not know about `agents`. An empty list means all that are connected.
-    pub(crate) fn changes_of(&mut self, agents: &[AgentName]) -> HealthChanges {
-        let agents = match agents {
-            [] => self.connections.names().iter().map(Into::into).collect(),
-            _ => agents.to_vec(),
-        };
-        agents
-            .into_iter()
-            .filter_map(|it| self.change_of(it))
-            .collect()
-    }
-
-    /// Returns the changes of the listed agents at the next interval. Cancel safe.
-    pub(crate) async fn next(&mut self) -> HealthChanges {
-        sleep_until((!self.listed.is_empty()).then_some(self.check_at)).await;
-        self.check_at = Instant::now() + CHECK_INTERVAL;
-        self.changes_of(&self.listed.keys().cloned().collect::<Vec<_>>())
-    }
-
-    fn change_of(&mut self, agent: AgentName) -> Option<(AgentName, Vec<ServiceName>)> {
-        let connections = self.connections.reachable(&agent);
-        // A dial reaches the first one.
-        let failing = connections.first().map_or_else(Vec::new, |it| it.failing());
-        let reported = self.listed.remove(&agent).unwrap_or_default();
-        if !failing.is_empty() || connections.iter().any(|it| !it.failing().is_empty()) {
-            self.listed.insert(agent.clone(), failing.clone());
-        }
-        (failing != reported).then_some((agent, failing))
     }
 }

@@ -1,27 +1,14 @@
-//! Reports to a peer how far the agents here are, if that peer prefers near agents.
+//! How far the agents of a peer are from it, and whether that peer wants to know the same of this proxy.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use mesh_io::tasks::sleep_until;
 use mesh_proto::name::AgentName;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::Instant;
-
-use super::agent_connection::AgentConnections;
 
 /// The most agents that one peer can list. Further ones count as next to it.
 const AGENTS_MAX: usize = 100_000;
-
-/// The shortest time between two passes over the agents.
-const PASS_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Each agent adds this to the interval, which bounds the work for one peer.
-const INTERVAL_PER_AGENT: Duration = Duration::from_millis(2);
-
-/// Smaller changes are not reported, in milliseconds.
-const CHANGE_MS_MIN: u16 = 3;
 
 /// What a peer has reported and requested.
 #[derive(Debug)]
@@ -53,66 +40,11 @@ impl RoundTrips {
         }
     }
 
+    pub(crate) fn watch_wanted(&self) -> watch::Receiver<bool> {
+        self.is_wanted.subscribe()
+    }
+
     pub(crate) fn set_wanted(&self, is_wanted: bool) {
         self.is_wanted.send_replace(is_wanted);
-    }
-}
-
-/// The round trips that this proxy has reported to one peer.
-pub(crate) struct RoundTripReporter<'a> {
-    connections: &'a AgentConnections,
-    is_wanted: watch::Receiver<bool>,
-    reported: HashMap<AgentName, u16>,
-    pass_at: Instant,
-}
-
-impl<'a> RoundTripReporter<'a> {
-    pub(crate) fn new(connections: &'a AgentConnections, peer: &RoundTrips) -> Self {
-        Self {
-            connections,
-            is_wanted: peer.is_wanted.subscribe(),
-            reported: HashMap::new(),
-            pass_at: Instant::now(),
-        }
-    }
-
-    /// Returns the next changes, in milliseconds. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Vec<(AgentName, u16)> {
-        loop {
-            let is_wanted = *self.is_wanted.borrow_and_update();
-            tokio::select! {
-                biased;
-                () = sleep_until(is_wanted.then_some(self.pass_at)) => {
-                    let changes = self.pass();
-                    if !changes.is_empty() {
-                        return changes;
-                    }
-                }
-                Ok(()) = self.is_wanted.changed() => {}
-            }
-        }
-    }
-
-    fn pass(&mut self) -> Vec<(AgentName, u16)> {
-        let names = self.connections.names();
-        let count = u32::try_from(names.len()).unwrap_or(u32::MAX);
-        self.pass_at = Instant::now() + PASS_INTERVAL + INTERVAL_PER_AGENT * count;
-        let mut changes = Vec::new();
-        self.reported.retain(|agent, _| {
-            let is_connected = self.connections.has(agent);
-            changes.extend((!is_connected).then(|| (agent.clone(), 0)));
-            is_connected
-        });
-        for agent in names.iter().map(AgentName::from) {
-            let Some(connection) = self.connections.live(&agent).into_iter().next() else {
-                continue;
-            };
-            let ms = u16::try_from(connection.quic.min_rtt().as_millis()).unwrap_or(u16::MAX);
-            if ms.abs_diff(self.reported.get(&agent).copied().unwrap_or(0)) >= CHANGE_MS_MIN {
-                self.reported.insert(agent.clone(), ms);
-                changes.push((agent, ms));
-            }
-        }
-        changes
     }
 }

@@ -1,6 +1,5 @@
 //! Serves an open connection between two proxies: the control stream, gossip and requests.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,22 +9,19 @@ use mesh_core::link::quic::frames::FrameReader;
 use mesh_core::link::quic::{RecvStream, SendStream, WriteError};
 use mesh_io::tasks::Tasks;
 use mesh_proto::membership::PeerAdmission;
-use mesh_proto::name::{AgentName, NodeName};
-use mesh_proto::wire::{PeerChanged, PeerFrame, Profile, TakenForDead};
+use mesh_proto::name::NodeName;
+use mesh_proto::wire::peer_update::PeerUpdate;
+use mesh_proto::wire::{PeerChanged, PeerFrame, TakenForDead};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Peers;
-use super::hello::{OwnDigests, PeerError, PeerHandshake};
-use super::lists::ListSender;
+use super::hello::{PeerError, PeerHandshake};
+use super::lists::ReceivedParts;
 use crate::clients::trusted;
-use crate::directory::clones::{CloneChanges, CloneReporter};
-use crate::directory::failing_services::HealthReporter;
 use crate::directory::members::Start;
 use crate::directory::peer_links::{LinkGuard, PeerLink};
-use crate::directory::round_trips::RoundTripReporter;
 use crate::directory::route_tables;
-use crate::directory::silent_agents::SilenceReporter;
 
 const LOG_TARGET: &str = "node::proxy::peers::converse";
 
@@ -39,11 +35,8 @@ const END_GRACE: Duration = Duration::from_secs(1);
 /// forgotten it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The most agents in one report of round trips, so that it fits into a frame.
-const ROUND_TRIPS_PER_FRAME: usize = 128;
-
 /// The epoch and revision of the peer that this proxy considers dead, and must report to the peer.
-type DeadReport = Option<(u64, u32)>;
+pub(super) type DeadReport = Option<(u64, u32)>;
 
 impl Peers {
     /// Registers the peer among the links while the connection is open. Returns why it ended.
@@ -97,7 +90,7 @@ impl Peers {
         let mut tasks = Tasks::new("stream of a peer");
         // A task of its own, because reading must not wait for a peer that reads nothing.
         let own_epoch = sent_profile.epoch;
-        tasks.spawn(self.clone().send_changes(
+        tasks.spawn(self.clone().send_updates(
             guard.link.clone(),
             send,
             sent_profile,
@@ -173,153 +166,6 @@ impl Peers {
         }
     }
 
-    /// Sends the peer the changes of this proxy's profile, digests and lists. Ends with the connection.
-    async fn send_changes(
-        self: Arc<Self>,
-        link: Arc<PeerLink>,
-        mut send: SendStream,
-        mut sent_profile: Profile,
-        mut sent_digests: OwnDigests,
-        is_compared: bool,
-        mut dead: watch::Receiver<DeadReport>,
-    ) {
-        let mut changes = self.mesh.changes();
-        let mut config_changes = self.settings.changes();
-        let mut reconfigured = self.directory.changes.subscribe_reconfigured();
-        let mut agents: Option<Vec<AgentName>> = None;
-        let (mut reporter, mut silences) = (SilenceReporter::new(&self.directory), Vec::new());
-        let mut health = HealthReporter::new(&self.directory.connections);
-        let mut failing = health.changes_of(&[]);
-        let mut distances = RoundTripReporter::new(&self.directory.connections, &link.round_trips);
-        let (mut round_trips, mut wants_round_trips) = (Vec::<(AgentName, u16)>::new(), false);
-        let (mut clones, mut cloned) = (
-            CloneReporter::new(&self.directory.clones),
-            CloneChanges::new(),
-        );
-        let mut is_config_new = true;
-        let mut lists = ListSender::after_hello(sent_digests);
-        let mut relayed_version = None;
-        let mut snapshot_changes = self.snapshots.report.changes();
-        let mut adopted_changes = self.settings.adoption.denials.changes();
-        let mut access_changes = self.history.summary.changes();
-        loop {
-            changes.mark_unchanged();
-            let own = self.mesh.own();
-            if own.epoch != sent_profile.epoch {
-                // This proxy has a new epoch, and ends the connection.
-                break;
-            }
-            let mut bytes = Vec::new();
-            if let Some(agents) = agents.take() {
-                failing.extend(health.changes_of(&agents));
-                sent_profile = own.clone();
-                let changed = PeerFrame::Changed(PeerChanged::reconfigured(own.clone(), &agents));
-                bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
-            }
-            for (agent, services) in std::mem::take(&mut failing) {
-                let changed =
-                    PeerFrame::Changed(PeerChanged::of_failing(own.clone(), &agent, &services));
-                bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
-            }
-            for (agent, is_silent) in std::mem::take(&mut silences) {
-                let changed =
-                    PeerFrame::Changed(PeerChanged::of_silence(own.clone(), &agent, is_silent));
-                bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
-            }
-            let mut reports = Vec::new();
-            if std::mem::take(&mut is_config_new)
-                && self.settings.config().prefers_near_agents() != wants_round_trips
-            {
-                wants_round_trips = !wants_round_trips;
-                reports.push(PeerChanged::wanting_round_trips(
-                    own.clone(),
-                    wants_round_trips,
-                ));
-            }
-            for part in std::mem::take(&mut round_trips).chunks(ROUND_TRIPS_PER_FRAME) {
-                reports.push(PeerChanged::of_round_trips(own.clone(), part));
-            }
-            for (agent, addresses) in std::mem::take(&mut cloned) {
-                reports.push(PeerChanged::of_clones(own.clone(), &agent, &addresses));
-            }
-            for report in reports.into_iter().map(PeerFrame::Changed) {
-                bytes.extend(self.env.hooks.encode(&report).unwrap_or_default());
-            }
-            // Read first and sent later, so that the peer has the denials of the reported snapshot.
-            let snapshot = self.snapshots.report.now();
-            // Comparing the entries themselves would take too long for each turn of this loop.
-            let version = self.settings.config.version() + self.settings.adoption.denials.version();
-            let may_differ = relayed_version.replace(version) != Some(version);
-            // Also read first and sent later, so that the peer has the deny list to which an entry may have moved.
-            let relayed = may_differ
-                .then(|| self.entries_to_relay(&link.name))
-                .flatten();
-            let mut parts = lists.deny_frames(&self.settings.config().deny, &own);
-            if let Some(entries) = relayed {
-                parts.extend(lists.relayed_frames(entries, &own));
-            }
-            parts.extend(lists.snapshot_frame(&snapshot, &own));
-            if is_compared {
-                parts.extend(lists.access_frames(&self.history.summary.now(), &own));
-            }
-            for part in parts {
-                bytes.extend(self.env.hooks.encode(&part).unwrap_or_default());
-            }
-            let digests = self.own_digests();
-            if let Some(certificates) = &link.dialled {
-                certificates.check_own(digests.certificate);
-            }
-            if own != sent_profile || digests != sent_digests {
-                (sent_profile, sent_digests) = (own.clone(), digests);
-                let changed = PeerChanged {
-                    profile: own,
-                    ext: Vec::new(),
-                };
-                let changed = changed.with_certificate(digests.certificate);
-                let changed = changed.with_deny_list(digests.deny_list);
-                let changed = PeerFrame::Changed(changed.with_config_digests(digests.config));
-                bytes.extend(self.env.hooks.encode(&changed).unwrap_or_default());
-            }
-            if dead.has_changed().unwrap_or(false)
-                && let Some((epoch, revision)) = *dead.borrow_and_update()
-            {
-                let report = PeerFrame::TakenForDead(if epoch > link.epoch {
-                    TakenForDead::later_start(epoch, self.mesh.state(&link.name))
-                } else {
-                    TakenForDead {
-                        epoch,
-                        revision,
-                        ext: Vec::new(),
-                    }
-                });
-                bytes.extend(self.env.hooks.encode(&report).unwrap_or_default());
-            }
-            if !bytes.is_empty() && send.write_all(&bytes).await.is_err() {
-                // The reading side reports the cause.
-                break;
-            }
-            tokio::select! {
-                biased;
-                _ = link.connection.closed() => break,
-                () = changes.changed() => {}
-                () = config_changes.changed() => is_config_new = true,
-                () = adopted_changes.changed() => {}
-                () = access_changes.changed() => {}
-                () = snapshot_changes.changed() => {}
-                changed = dead.changed() => if changed.is_err() { break },
-                changed = reporter.next() => silences = changed,
-                changed = health.next() => failing = changed,
-                changed = distances.next() => round_trips = changed,
-                changed = clones.next() => cloned = changed,
-                agent = reconfigured.recv() => agents = Some(match agent {
-                    Ok(agent) => vec![agent],
-                    // Too many changes: an empty list means any agent.
-                    Err(_) => Vec::new(),
-                }),
-            }
-        }
-    }
-
     /// Receives frames, gossip and streams until the connection ends. Returns why it ended.
     async fn receive_all(
         self: &Arc<Self>,
@@ -336,10 +182,7 @@ impl Peers {
         let mut links = self.links.changes();
         let mut superfluous_since: Option<Instant> = None;
         let mut is_silent = false;
-        // The parts of each list that have arrived so far.
-        let mut deny_entries = BTreeSet::new();
-        let mut relayed_entries = BTreeSet::new();
-        let mut access = String::new();
+        let mut parts = ReceivedParts::default();
         loop {
             links.mark_unchanged();
             let best = self.links.best(&link.name);
@@ -371,16 +214,7 @@ impl Peers {
                 error = epoch_ended(&mut starts, own_epoch) => return error,
                 frame = reader.next::<PeerFrame>(&mut recv) => match frame {
                     Ok(PeerFrame::Changed(changed)) => {
-                        if let Some(part) = changed.deny_part() {
-                            self.receive_deny_part(link, &mut deny_entries, part);
-                        }
-                        if let Some(part) = changed.relayed_part() {
-                            self.receive_relayed_part(link, &mut relayed_entries, part);
-                        }
-                        if let Some(part) = changed.access_part() {
-                            self.receive_access_part(link, &mut access, part);
-                        }
-                        if let Err(error) = self.receive_changed(link, changed, dead) {
+                        if let Err(error) = self.receive_changed(link, &mut parts, changed, dead) {
                             return error;
                         }
                     }
@@ -413,45 +247,12 @@ impl Peers {
     fn receive_changed(
         &self,
         link: &PeerLink,
+        parts: &mut ReceivedParts,
         changed: PeerChanged,
         dead: &watch::Sender<DeadReport>,
     ) -> Result<(), PeerError> {
-        link.check_reported(changed.certificate());
-        link.record_config_digests(changed.config_digests());
-        if let Some(digest) = changed.deny_list() {
-            self.links.set_deny_digest(link, digest);
-        }
-        if let Some(json) = changed.snapshot_report() {
-            self.links
-                .set_snapshot_report(link, serde_json::from_slice(json).unwrap_or_default());
-        }
-        if let Some((agent, is_silent)) = changed.silence() {
-            link.silent_agents.set(&agent, is_silent);
-        }
-        if let Some((agent, services)) = changed.failing() {
-            link.failing_services.lock().set(agent, services);
-        }
-        if let Some(is_wanted) = changed.wants_round_trips() {
-            link.round_trips.set_wanted(is_wanted);
-        }
-        for (agent, ms) in changed.round_trips() {
-            link.round_trips.set(agent, ms);
-        }
-        if let Some((agent, addresses)) = changed.clones() {
-            let is_cloned = !addresses.is_empty();
-            link.clones.set(agent.clone(), addresses);
-            if is_cloned {
-                self.directory.suspect_clones(&agent);
-            }
-        }
-        match changed.reconfigured_agents() {
-            Some(agents) if agents.is_empty() => self.directory.changes.notify_all(),
-            Some(agents) => {
-                for agent in &agents {
-                    self.directory.changes.notify(agent);
-                }
-            }
-            None => {}
+        for update in PeerUpdate::all_of(&changed) {
+            self.apply_update(link, parts, update);
         }
         let profile = changed.profile;
         if profile.name != link.name || profile.epoch != link.epoch {

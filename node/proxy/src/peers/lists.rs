@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use mesh_core::config::snapshot::SnapshotReport;
 use mesh_core::config::{AccessSummary, DenyEntry, DenyList};
-use mesh_proto::wire::{PeerChanged, PeerFrame, Profile};
+use mesh_proto::wire::peer_update::{PeerList, PeerUpdate};
 
 use super::Peers;
 use super::hello::OwnDigests;
@@ -41,90 +41,87 @@ impl ListSender {
         }
     }
 
-    /// Returns the frames of `list`, unless the peer has it.
-    pub(super) fn deny_frames(
-        &mut self,
-        list: &Arc<DenyList>,
-        profile: &Profile,
-    ) -> Vec<PeerFrame> {
+    /// Returns the parts of `list`, unless the peer has it.
+    pub(super) fn deny_parts(&mut self, list: &Arc<DenyList>) -> Vec<PeerUpdate> {
         let before = self.deny.replace(list.clone());
         if before.is_some_and(|sent| Arc::ptr_eq(&sent, list) || sent.entries == list.entries) {
             return Vec::new();
         }
-        parts(&list.to_text(), profile, PeerChanged::with_deny_part)
+        parts(PeerList::Denied, &list.to_text())
     }
 
-    /// Like [`Self::deny_frames`], for the entries that this proxy relays.
-    pub(super) fn relayed_frames(&mut self, list: DenyList, profile: &Profile) -> Vec<PeerFrame> {
-        if self
-            .relayed
-            .as_ref()
-            .is_some_and(|sent| sent.entries == list.entries)
-        {
+    /// Like [`Self::deny_parts`], for the entries that this proxy relays.
+    pub(super) fn relayed_parts(&mut self, list: DenyList) -> Vec<PeerUpdate> {
+        let sent = self.relayed.as_ref();
+        if sent.is_some_and(|sent| sent.entries == list.entries) {
             return Vec::new();
         }
-        let text = self.relayed.insert(list).to_text();
-        parts(&text, profile, PeerChanged::with_relayed_part)
+        parts(PeerList::Relayed, &self.relayed.insert(list).to_text())
     }
 
-    /// Returns the frame of `report`, unless the peer has it.
-    pub(super) fn snapshot_frame(
-        &mut self,
-        report: &Arc<SnapshotReport>,
-        profile: &Profile,
-    ) -> Option<PeerFrame> {
+    /// Returns the update with `report`, unless the peer has it.
+    pub(super) fn snapshot_report(&mut self, report: &Arc<SnapshotReport>) -> Option<PeerUpdate> {
         if self.snapshot.replace(report.clone()).as_ref() == Some(report) {
             return None;
         }
-        let changed = PeerChanged {
-            profile: profile.clone(),
-            ext: Vec::new(),
-        };
-        Some(PeerFrame::Changed(
-            changed.with_snapshot_report(&serde_json::to_vec(&**report).ok()?),
-        ))
+        serde_json::to_vec(&**report)
+            .ok()
+            .map(PeerUpdate::SnapshotReport)
     }
 
-    /// Returns the frames of `summary`, unless the peer has it.
-    pub(super) fn access_frames(
-        &mut self,
-        summary: &Arc<AccessSummary>,
-        profile: &Profile,
-    ) -> Vec<PeerFrame> {
+    /// Returns the parts of `summary`, unless the peer has it.
+    pub(super) fn access_parts(&mut self, summary: &Arc<AccessSummary>) -> Vec<PeerUpdate> {
         let before = self.access.replace(summary.clone());
         if before.is_some_and(|sent| Arc::ptr_eq(&sent, summary)) {
             return Vec::new();
         }
-        parts(&summary.0, profile, PeerChanged::with_access_part)
+        parts(PeerList::Access, &summary.0)
     }
 }
 
-fn parts(
-    text: &str,
-    profile: &Profile,
-    with_part: fn(PeerChanged, &str, bool) -> PeerChanged,
-) -> Vec<PeerFrame> {
-    let part = |lines: &str, has_more| {
-        let changed = PeerChanged {
-            profile: profile.clone(),
-            ext: Vec::new(),
-        };
-        PeerFrame::Changed(with_part(changed, lines, has_more))
+fn parts(list: PeerList, text: &str) -> Vec<PeerUpdate> {
+    let part = |lines, has_more| PeerUpdate::ListPart {
+        list,
+        lines,
+        has_more,
     };
-    let (mut frames, mut lines) = (Vec::new(), String::new());
+    let mut updates = Vec::new();
+    let mut lines = String::new();
     for line in text.split_inclusive('\n') {
         if lines.len() >= PART_BYTES {
-            frames.push(part(&std::mem::take(&mut lines), true));
+            updates.push(part(std::mem::take(&mut lines), true));
         }
         lines += line;
     }
-    frames.push(part(&lines, false));
-    frames
+    updates.push(part(lines, false));
+    updates
+}
+
+/// The parts of each list that have arrived so far on one connection.
+#[derive(Default)]
+pub(super) struct ReceivedParts {
+    denied: BTreeSet<DenyEntry>,
+    relayed: BTreeSet<DenyEntry>,
+    access: String,
 }
 
 impl Peers {
-    /// Like [`Self::receive_deny_part`], for the summary of the peer's access rules.
-    pub(super) fn receive_access_part(
+    /// Adds a part to those `received`. Only a complete list replaces the previous one of the peer.
+    pub(super) fn receive_part(
+        &self,
+        link: &PeerLink,
+        received: &mut ReceivedParts,
+        list: PeerList,
+        part: (&str, bool),
+    ) {
+        match list {
+            PeerList::Denied => self.receive_deny_part(link, &mut received.denied, part),
+            PeerList::Relayed => self.receive_relayed_part(link, &mut received.relayed, part),
+            PeerList::Access => self.receive_access_part(link, &mut received.access, part),
+        }
+    }
+
+    fn receive_access_part(
         &self,
         link: &PeerLink,
         received: &mut String,
@@ -145,8 +142,7 @@ impl Peers {
         self.links.set_access(link, equal.unwrap_or(summary));
     }
 
-    /// Adds a part to the `received` entries. Only a complete list replaces the previous one of the peer.
-    pub(super) fn receive_deny_part(
+    fn receive_deny_part(
         &self,
         link: &PeerLink,
         received: &mut BTreeSet<DenyEntry>,
@@ -169,8 +165,7 @@ impl Peers {
         self.links.set_deny_list(link, PeerDenyList::Complete(list));
     }
 
-    /// Like [`Self::receive_deny_part`], for the entries that the peer relays.
-    pub(super) fn receive_relayed_part(
+    fn receive_relayed_part(
         &self,
         link: &PeerLink,
         received: &mut BTreeSet<DenyEntry>,

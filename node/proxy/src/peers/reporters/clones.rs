@@ -1,0 +1,45 @@
+//! Reports to a peer the addresses of the processes here that share an agent's identity.
+
+use mesh_io::changes::Watcher;
+use mesh_proto::name::AgentName;
+use mesh_proto::sorted::SortedMap;
+use mesh_proto::wire::peer_update::PeerUpdate;
+
+use crate::directory::clones::{Addresses, OwnClones};
+
+/// The clones that this proxy has reported to one peer.
+pub(super) struct CloneReporter<'a> {
+    clones: &'a OwnClones,
+    changes: Watcher,
+    reported: SortedMap<AgentName, Addresses>,
+    is_due: bool,
+}
+
+impl<'a> CloneReporter<'a> {
+    pub(super) fn new(clones: &'a OwnClones) -> Self {
+        Self {
+            clones,
+            changes: clones.watch(),
+            reported: SortedMap::new(),
+            is_due: true,
+        }
+    }
+
+    /// Returns the next agents whose processes have changed. Cancel safe.
+    pub(super) async fn next(&mut self) -> Vec<PeerUpdate> {
+        if !std::mem::take(&mut self.is_due) {
+            self.changes.changed().await;
+        }
+        let current = self.clones.all();
+        let ended = self.reported.keys().filter(|it| current.get(*it).is_none());
+        let mut changes = Vec::from_iter(ended.map(|agent| (agent.clone(), Vec::new())));
+        for (agent, addresses) in current.iter() {
+            if self.reported.get(agent) != Some(addresses) {
+                changes.push((agent.clone(), addresses.clone()));
+            }
+        }
+        self.reported = current;
+        let update = |(agent, processes)| PeerUpdate::Clones { agent, processes };
+        changes.into_iter().map(update).collect()
+    }
+}

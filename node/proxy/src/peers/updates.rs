@@ -1,0 +1,237 @@
+//! Sends [updates](PeerUpdate) to a peer on the control stream, and applies those of the peer.
+
+use std::sync::Arc;
+
+use mesh_core::link::quic::SendStream;
+use mesh_io::changes::Watcher;
+use mesh_proto::wire::peer_update::PeerUpdate;
+use mesh_proto::wire::{PeerFrame, Profile, TakenForDead};
+use tokio::sync::watch;
+
+use super::Peers;
+use super::connection::DeadReport;
+use super::hello::OwnDigests;
+use super::lists::{ListSender, ReceivedParts};
+use super::reporters::AgentReporters;
+use crate::directory::peer_links::PeerLink;
+
+/// Follows this proxy's own state, and remembers what one peer has of it.
+struct OwnStateReporter<'a> {
+    peers: &'a Peers,
+    link: &'a PeerLink,
+    /// Whether the two proxies compare their access rules.
+    is_compared: bool,
+    sent_profile: Profile,
+    sent_digests: OwnDigests,
+    lists: ListSender,
+    wants_round_trips: bool,
+    /// The versions of the config and of the adopted denials at the last look.
+    config_version: Option<u64>,
+    denials_version: Option<u64>,
+    members: Watcher,
+    config: Watcher,
+    denials: Watcher,
+    access: Watcher,
+    snapshot: Watcher,
+}
+
+impl OwnStateReporter<'_> {
+    /// Completes when [`Self::updates`] may have something new. Cancel safe.
+    async fn changed(&mut self) {
+        tokio::select! {
+            biased;
+            () = self.members.changed() => {}
+            () = self.config.changed() => {}
+            () = self.denials.changed() => {}
+            () = self.access.changed() => {}
+            () = self.snapshot.changed() => {}
+        }
+    }
+
+    /// Returns what the peer lacks, in the order in which it must arrive. `profile` is the current one.
+    fn updates(&mut self, profile: &Profile) -> Vec<PeerUpdate> {
+        let peers = self.peers;
+        let mut updates = Vec::new();
+        // Read first and sent later, so that the peer has the denials of the reported snapshot.
+        let snapshot = peers.snapshots.report.now();
+        // Comparing the sites or the entries themselves would take too long for each call.
+        let is_config_new = is_new(&mut self.config_version, peers.settings.config.version());
+        let are_denials_new = is_new(
+            &mut self.denials_version,
+            peers.settings.adoption.denials.version(),
+        );
+        if is_config_new && peers.settings.config().prefers_near_agents() != self.wants_round_trips
+        {
+            self.wants_round_trips = !self.wants_round_trips;
+            updates.push(PeerUpdate::WantsRoundTrips(self.wants_round_trips));
+        }
+        // Also read first and sent later, so that the peer has the deny list to which an entry may have moved.
+        let relayed = (is_config_new || are_denials_new)
+            .then(|| peers.entries_to_relay(&self.link.name))
+            .flatten();
+        updates.extend(self.lists.deny_parts(&peers.settings.config().deny));
+        if let Some(entries) = relayed {
+            updates.extend(self.lists.relayed_parts(entries));
+        }
+        updates.extend(self.lists.snapshot_report(&snapshot));
+        if self.is_compared {
+            updates.extend(self.lists.access_parts(&peers.history.summary.now()));
+        }
+        let digests = peers.own_digests();
+        if let Some(certificates) = &self.link.dialled {
+            certificates.check_own(digests.certificate);
+        }
+        // Each frame has the profile, so this one also reports a change of that alone.
+        if *profile != self.sent_profile || digests != self.sent_digests {
+            self.sent_profile = profile.clone();
+            self.sent_digests = digests;
+            updates.push(PeerUpdate::Digests {
+                certificate: Some(digests.certificate),
+                deny_list: Some(digests.deny_list),
+                config: Some(digests.config),
+            });
+        }
+        updates
+    }
+}
+
+/// Records `version` as seen, and returns whether it was not.
+fn is_new(seen: &mut Option<u64>, version: u64) -> bool {
+    seen.replace(version) != Some(version)
+}
+
+impl Peers {
+    /// Sends the peer each change since the hello, which had `sent_profile` and `sent_digests`. Ends with the connection.
+    pub(super) async fn send_updates(
+        self: Arc<Self>,
+        link: Arc<PeerLink>,
+        mut send: SendStream,
+        sent_profile: Profile,
+        sent_digests: OwnDigests,
+        is_compared: bool,
+        mut dead: watch::Receiver<DeadReport>,
+    ) {
+        let epoch = sent_profile.epoch;
+        let mut own = OwnStateReporter {
+            peers: &self,
+            link: &link,
+            is_compared,
+            sent_profile,
+            sent_digests,
+            lists: ListSender::after_hello(sent_digests),
+            wants_round_trips: false,
+            config_version: None,
+            denials_version: None,
+            members: self.mesh.changes(),
+            config: self.settings.changes(),
+            denials: self.settings.adoption.denials.changes(),
+            access: self.history.summary.changes(),
+            snapshot: self.snapshots.report.changes(),
+        };
+        let (mut agents, mut updates) = AgentReporters::new(&self.directory, &link);
+        loop {
+            own.members.mark_unchanged();
+            let profile = self.mesh.own();
+            if profile.epoch != epoch {
+                // This proxy has a new epoch, and ends the connection.
+                break;
+            }
+            updates.extend(own.updates(&profile));
+            let frames = updates
+                .drain(..)
+                .map(|update| PeerFrame::Changed(update.into_frame(profile.clone())))
+                .chain(self.dead_frame(&link, &mut dead));
+            let mut bytes = Vec::new();
+            for frame in frames {
+                bytes.extend(self.env.hooks.encode(&frame).unwrap_or_default());
+            }
+            if !bytes.is_empty() && send.write_all(&bytes).await.is_err() {
+                // The reading side reports the cause.
+                break;
+            }
+            tokio::select! {
+                biased;
+                _ = link.connection.closed() => break,
+                () = own.changed() => {}
+                changed = dead.changed() => if changed.is_err() { break },
+                next = agents.next() => updates = next,
+            }
+        }
+    }
+
+    /// Returns the frame that reports to the peer that it is taken for dead, if that is new.
+    fn dead_frame(
+        &self,
+        link: &PeerLink,
+        dead: &mut watch::Receiver<DeadReport>,
+    ) -> Option<PeerFrame> {
+        if !dead.has_changed().unwrap_or(false) {
+            return None;
+        }
+        let (epoch, revision) = (*dead.borrow_and_update())?;
+        Some(PeerFrame::TakenForDead(if epoch > link.epoch {
+            TakenForDead::later_start(epoch, self.mesh.state(&link.name))
+        } else {
+            TakenForDead {
+                epoch,
+                revision,
+                ext: Vec::new(),
+            }
+        }))
+    }
+
+    pub(super) fn apply_update(
+        &self,
+        link: &PeerLink,
+        parts: &mut ReceivedParts,
+        update: PeerUpdate,
+    ) {
+        match update {
+            PeerUpdate::ListPart {
+                list,
+                lines,
+                has_more,
+            } => self.receive_part(link, parts, list, (&lines, has_more)),
+            PeerUpdate::Digests {
+                certificate,
+                deny_list,
+                config,
+            } => {
+                link.check_reported(certificate);
+                link.record_config_digests(config);
+                if let Some(digest) = deny_list {
+                    self.links.set_deny_digest(link, digest);
+                }
+            }
+            PeerUpdate::SnapshotReport(json) => {
+                let report = serde_json::from_slice(&json).unwrap_or_default();
+                self.links.set_snapshot_report(link, report);
+            }
+            PeerUpdate::Silence { agent, is_silent } => link.silent_agents.set(&agent, is_silent),
+            PeerUpdate::Failing { agent, services } => {
+                link.failing_services.lock().set(agent, services);
+            }
+            PeerUpdate::WantsRoundTrips(is_wanted) => link.round_trips.set_wanted(is_wanted),
+            PeerUpdate::RoundTrips(agents) => {
+                for (agent, ms) in agents {
+                    link.round_trips.set(agent, ms);
+                }
+            }
+            PeerUpdate::Clones { agent, processes } => {
+                let is_cloned = !processes.is_empty();
+                link.clones.set(agent.clone(), processes);
+                if is_cloned {
+                    self.directory.suspect_clones(&agent);
+                }
+            }
+            PeerUpdate::Reconfigured(agents) if agents.is_empty() => {
+                self.directory.changes.notify_all();
+            }
+            PeerUpdate::Reconfigured(agents) => {
+                for agent in &agents {
+                    self.directory.changes.notify(agent);
+                }
+            }
+        }
+    }
+}
