@@ -12,6 +12,7 @@
 //! | `frame.rs` | the header, the trait [`Frame`], errors |
 //! | `codec.rs` | the calls of bincode |
 //! | `list.rs`, `ext.rs` | the encoding of bounded lists and of [`Ext`] |
+//! | `tags.rs` | the tags in the [`Ext`] of each frame |
 //! | `stream.rs` | the start of each stream: [`Open`] and [`Answer`] |
 //! | `opening.rs` | later first frames of a stream: [`Opening`] |
 //! | `acme.rs` | ACME challenges and certificates between proxies |
@@ -54,6 +55,7 @@ mod resume;
 mod round_trips;
 pub mod routes;
 pub mod stream;
+mod tags;
 mod user;
 pub mod websocket;
 

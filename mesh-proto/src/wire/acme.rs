@@ -8,14 +8,11 @@ use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::limits::{CONTROL_BYTES_MAX, OPEN_BYTES_MAX};
 use super::opening::Opening;
 use super::read::PeerRead;
-use super::{codec, ext, list};
+use super::{codec, ext, list, tags};
 
 const OPEN_ACME: u16 = 0x0009;
 const OPEN_READ: u16 = 0x000a;
 const ACME_REPORT: u16 = 0x0801;
-
-const TAG_HTTP_ANSWERS: u16 = 1;
-const TAG_FAILED_CHALLENGES: u16 = 2;
 
 /// The most names in one report.
 pub const REPORT_NAMES_MAX: usize = 256;
@@ -71,7 +68,7 @@ pub struct AcmeReport {
 impl AcmeReport {
     /// Returns the name and the key authorization of each open HTTP-01 challenge.
     pub fn http_answers(&self) -> impl Iterator<Item = (&str, &str)> {
-        let mut words = ext::get_words(&self.ext, TAG_HTTP_ANSWERS);
+        let mut words = ext::get_words(&self.ext, tags::acme_report::HTTP_ANSWERS);
         std::iter::from_fn(move || words.next().zip(words.next()))
     }
 
@@ -79,19 +76,23 @@ impl AcmeReport {
     pub fn set_http_answers(&mut self, answers: &[[&str; 2]]) {
         ext::set_words(
             &mut self.ext,
-            TAG_HTTP_ANSWERS,
+            tags::acme_report::HTTP_ANSWERS,
             answers.iter().flatten().copied(),
         );
     }
 
     /// Returns how many challenges of the queried name have ever failed.
     pub fn failed_challenges(&self) -> Option<u32> {
-        ext::get_array(&self.ext, TAG_FAILED_CHALLENGES).map(u32::from_be_bytes)
+        ext::get_array(&self.ext, tags::acme_report::FAILED_CHALLENGES).map(u32::from_be_bytes)
     }
 
     /// Sets [`Self::failed_challenges`].
     pub fn set_failed_challenges(&mut self, count: u32) {
-        ext::set(&mut self.ext, TAG_FAILED_CHALLENGES, &count.to_be_bytes());
+        ext::set(
+            &mut self.ext,
+            tags::acme_report::FAILED_CHALLENGES,
+            &count.to_be_bytes(),
+        );
     }
 }
 

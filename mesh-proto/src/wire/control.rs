@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::limits::{CONTROL_BYTES_MAX, SERVICES_MAX, VERSION_BYTES_MAX};
 use super::members::Members;
-use super::{codec, ext, list};
+use super::{codec, ext, list, tags};
 use crate::name::{Cluster, Generation, Group, NodeName, ServiceName};
 use crate::text::quote;
 
@@ -53,15 +53,6 @@ pub struct AgentHello {
     pub ext: Ext,
 }
 
-/// The tag in an [`AgentHello`] of a share. Its value is empty.
-const SHARE: u16 = 1;
-
-/// The tag in an [`AgentHello`] with the name of the agent's host.
-const HOST: u16 = 2;
-
-/// The tag in an [`AgentHello`] with the agent's limit of streams.
-const STREAMS_MAX: u16 = 3;
-
 /// The longest host name, in bytes, as in Linux.
 const HOST_BYTES_MAX: usize = 64;
 
@@ -71,7 +62,7 @@ impl AgentHello {
     pub fn with_host(mut self, host: &str) -> Self {
         ext::set(
             &mut self.ext,
-            HOST,
+            tags::agent_hello::HOST,
             printable_host(host.as_bytes()).as_bytes(),
         );
         self
@@ -80,34 +71,7 @@ impl AgentHello {
     /// The host name that an enrolled agent claims: at most 64 visible ASCII characters. It is not verified.
     #[must_use]
     pub fn host(&self) -> Option<String> {
-        ext::get(&self.ext, HOST).map(printable_host)
-    }
-
-    /// Adds the most streams that the agent accepts on this connection.
-    #[must_use]
-    pub fn with_streams_max(mut self, streams_max: u32) -> Self {
-        ext::set(&mut self.ext, STREAMS_MAX, &streams_max.to_be_bytes());
-        self
-    }
-
-    /// The most streams that the agent accepts on this connection, if it reports them.
-    #[must_use]
-    pub fn streams_max(&self) -> Option<u32> {
-        ext::get_array(&self.ext, STREAMS_MAX).map(u32::from_be_bytes)
-    }
-
-    /// Marks the agent as a share. The proxy refuses it if another process of its name is connected, and otherwise
-    /// sends it [`Members::share_urls`].
-    #[must_use]
-    pub fn for_share(mut self) -> Self {
-        self.ext.push((SHARE, Vec::new()));
-        self
-    }
-
-    /// Whether the agent is a share.
-    #[must_use]
-    pub fn is_share(&self) -> bool {
-        self.ext.contains(&(SHARE, Vec::new()))
+        ext::get(&self.ext, tags::agent_hello::HOST).map(printable_host)
     }
 }
 
@@ -134,16 +98,17 @@ pub struct Service {
     pub ext: Ext,
 }
 
-/// The tag of a service's second name.
-const ALIAS: u16 = 1;
-
 impl Service {
     /// Adds a second name, which dials may use and lists do not show.
     #[doc(hidden)]
     #[must_use]
     pub fn with_alias(mut self, alias: Option<&ServiceName>) -> Self {
         if let Some(alias) = alias {
-            ext::set(&mut self.ext, ALIAS, alias.as_str().as_bytes());
+            ext::set(
+                &mut self.ext,
+                tags::service::ALIAS,
+                alias.as_str().as_bytes(),
+            );
         }
         self
     }
@@ -152,7 +117,7 @@ impl Service {
     #[doc(hidden)]
     #[must_use]
     pub fn alias(&self) -> Option<ServiceName> {
-        let bytes = ext::get(&self.ext, ALIAS)?;
+        let bytes = ext::get(&self.ext, tags::service::ALIAS)?;
         std::str::from_utf8(bytes).ok()?.parse().ok()
     }
 
@@ -160,7 +125,8 @@ impl Service {
     #[doc(hidden)]
     #[must_use]
     pub fn is_named(&self, name: &ServiceName) -> bool {
-        self.name == *name || ext::get(&self.ext, ALIAS) == Some(name.as_str().as_bytes())
+        self.name == *name
+            || ext::get(&self.ext, tags::service::ALIAS) == Some(name.as_str().as_bytes())
     }
 }
 
@@ -193,15 +159,6 @@ pub struct Services {
     pub ext: Ext,
 }
 
-/// The tag of a [`Services`] with the end of the agent's certificate: Unix seconds, eight bytes.
-const CERTIFICATE_END: u16 = 1;
-
-/// The tag of a [`Services`] with the names of the services that fail their health check.
-const FAILING: u16 = 2;
-
-/// The tag of a [`Services`] with the start of the agent's certificate: Unix seconds, eight bytes.
-const CERTIFICATE_START: u16 = 3;
-
 impl Services {
     /// Lists the services of an agent whose certificate expires at `certificate_end`, in Unix seconds. That
     /// certificate may be newer than the connection's.
@@ -209,29 +166,17 @@ impl Services {
     pub fn new(services: Vec<Service>, certificate_end: i64) -> Self {
         Self {
             services,
-            ext: vec![(CERTIFICATE_END, certificate_end.to_be_bytes().to_vec())],
+            ext: vec![(
+                tags::services::CERTIFICATE_END,
+                certificate_end.to_be_bytes().to_vec(),
+            )],
         }
     }
 
     /// When the agent's certificate ends, in Unix seconds. Earlier versions do not report it.
     #[must_use]
     pub fn certificate_end(&self) -> Option<i64> {
-        ext::get_array(&self.ext, CERTIFICATE_END).map(i64::from_be_bytes)
-    }
-
-    /// Adds the start of the certificate's validity, in Unix seconds.
-    #[must_use]
-    pub fn with_certificate_start(mut self, start: i64) -> Self {
-        self.ext.retain(|entry| entry.0 != CERTIFICATE_START);
-        self.ext
-            .push((CERTIFICATE_START, start.to_be_bytes().to_vec()));
-        self
-    }
-
-    /// When the validity of the agent's certificate starts, in Unix seconds. Earlier versions do not report it.
-    #[must_use]
-    pub fn certificate_start(&self) -> Option<i64> {
-        ext::get_array(&self.ext, CERTIFICATE_START).map(i64::from_be_bytes)
+        ext::get_array(&self.ext, tags::services::CERTIFICATE_END).map(i64::from_be_bytes)
     }
 
     /// Adds the names of the services that fail their health check.
@@ -239,7 +184,7 @@ impl Services {
     pub fn with_failing(mut self, failing: &[ServiceName]) -> Self {
         ext::set_words(
             &mut self.ext,
-            FAILING,
+            tags::services::FAILING,
             failing.iter().map(ServiceName::as_str),
         );
         self
@@ -248,7 +193,7 @@ impl Services {
     /// The services that fail their health check: at most [`SERVICES_MAX`]. Invalid names are skipped.
     #[must_use]
     pub fn failing(&self) -> Vec<ServiceName> {
-        let names = ext::get_words(&self.ext, FAILING).take(SERVICES_MAX);
+        let names = ext::get_words(&self.ext, tags::services::FAILING).take(SERVICES_MAX);
         names.filter_map(|name| name.parse().ok()).collect()
     }
 }
@@ -266,9 +211,6 @@ pub struct Leaving {
     pub ext: Ext,
 }
 
-/// The tag in a [`Leaving`] that the agent still accepts dials. Its value is empty.
-const ACCEPTS_DIALS: u16 = 1;
-
 impl Leaving {
     /// For an agent that still accepts dials. The proxy dials it only if no other process with its name is
     /// connected, and answers only the following `Leaving` with [`Released`].
@@ -276,14 +218,15 @@ impl Leaving {
     pub fn accepting_dials(deadline_ms: u64) -> Self {
         Self {
             deadline_ms,
-            ext: vec![(ACCEPTS_DIALS, Vec::new())],
+            ext: vec![(tags::leaving::ACCEPTS_DIALS, Vec::new())],
         }
     }
 
     /// Whether the agent still accepts dials.
     #[must_use]
     pub fn accepts_dials(&self) -> bool {
-        self.ext.contains(&(ACCEPTS_DIALS, Vec::new()))
+        self.ext
+            .contains(&(tags::leaving::ACCEPTS_DIALS, Vec::new()))
     }
 }
 

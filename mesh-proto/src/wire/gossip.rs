@@ -12,7 +12,7 @@ use super::limits::{
     PROFILE_ADDRESSES_BYTES_MAX, PROFILE_EXT_BYTES_MAX,
 };
 use super::members::{MemberState, addresses};
-use super::{codec, ext, list};
+use super::{codec, ext, list, tags};
 use crate::name::{Generation, Group, NodeName};
 
 /// The frame's type.
@@ -20,9 +20,6 @@ pub(crate) const GOSSIP: u16 = 0x0501;
 
 /// The maximum size of an `ext` entry without its value: three bytes of tag and one of length.
 const EXT_ENTRY_BYTES: usize = 4;
-
-/// The tag in a [`Profile`] of a proxy that has begun the notice of a drain.
-const NOTICE: u16 = 1;
 
 /// A proxy's description of itself, sent in gossip and in the hellos between proxies. Encoding and decoding
 /// enforce the limits of [`check`](Self::check).
@@ -121,15 +118,16 @@ impl Profile {
     /// Reports whether the proxy has begun the notice of a drain.
     #[doc(hidden)]
     pub fn set_notice(&mut self, has_begun: bool) {
-        self.ext.retain(|(tag, _)| *tag != NOTICE);
-        self.ext.extend(has_begun.then(|| (NOTICE, Vec::new())));
+        self.ext.retain(|(tag, _)| *tag != tags::profile::NOTICE);
+        self.ext
+            .extend(has_begun.then(|| (tags::profile::NOTICE, Vec::new())));
     }
 
     /// See [`Self::set_notice`].
     #[doc(hidden)]
     #[must_use]
     pub fn has_given_notice(&self) -> bool {
-        ext::get(&self.ext, NOTICE).is_some()
+        ext::get(&self.ext, tags::profile::NOTICE).is_some()
     }
 
     /// Checks that the profile fits into a gossip datagram.

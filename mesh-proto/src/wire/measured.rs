@@ -2,14 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Connections, Ext, Opened, ext};
-
-/// The tag in [`Connections`] with the [`LinkQuality`] from the agent to the proxy.
-const QUALITY: u16 = 1;
-
-/// The tags in an [`Opened`] with the fields of a [`DialReport`].
-const CONNECT_TIME: u16 = 8;
-const ONWARD_PATH: u16 = 9;
+use super::{Connections, Ext, Opened, ext, tags};
 
 /// The encoding of a number that was not measured.
 const UNKNOWN: u32 = u32::MAX;
@@ -78,7 +71,11 @@ impl Opened {
     pub fn with_report(mut self, report: DialReport) -> Self {
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         if !report.connect_time.is_zero() {
-            set_numbers(&mut self.ext, CONNECT_TIME, &[micros(report.connect_time)]);
+            set_numbers(
+                &mut self.ext,
+                tags::opened::CONNECT_TIME,
+                &[micros(report.connect_time)],
+            );
         }
         if let Some(OnwardPath { rtt, link }) = report.onward {
             let pairs = [
@@ -86,7 +83,11 @@ impl Opened {
                 link.to_agent.numbers(),
                 link.from_agent.numbers(),
             ];
-            set_numbers(&mut self.ext, ONWARD_PATH, pairs.as_flattened());
+            set_numbers(
+                &mut self.ext,
+                tags::opened::ONWARD_PATH,
+                pairs.as_flattened(),
+            );
         }
         self
     }
@@ -95,8 +96,8 @@ impl Opened {
     #[must_use]
     pub fn report(&self) -> DialReport {
         let time = |micros: u32| Duration::from_micros(micros.into());
-        let [connect] = get_numbers::<1>(&self.ext, CONNECT_TIME).unwrap_or_default();
-        let onward = get_numbers::<6>(&self.ext, ONWARD_PATH).map(
+        let [connect] = get_numbers::<1>(&self.ext, tags::opened::CONNECT_TIME).unwrap_or_default();
+        let onward = get_numbers::<6>(&self.ext, tags::opened::ONWARD_PATH).map(
             |[rtt, link_rtt, loss, rate, from_agent @ ..]| OnwardPath {
                 rtt: time(rtt),
                 link: AgentLink {
@@ -118,7 +119,11 @@ impl Connections {
     #[must_use]
     pub fn with_quality(mut self, quality: LinkQuality) -> Self {
         if quality != LinkQuality::default() {
-            set_numbers(&mut self.ext, QUALITY, &quality.numbers());
+            set_numbers(
+                &mut self.ext,
+                tags::connections::QUALITY,
+                &quality.numbers(),
+            );
         }
         self
     }
@@ -126,7 +131,7 @@ impl Connections {
     #[doc(hidden)]
     #[must_use]
     pub fn quality(&self) -> Option<LinkQuality> {
-        get_numbers(&self.ext, QUALITY).map(LinkQuality::from_numbers)
+        get_numbers(&self.ext, tags::connections::QUALITY).map(LinkQuality::from_numbers)
     }
 }
 

@@ -9,7 +9,7 @@ use super::frame::Ext;
 use super::limits::{
     ADDRESS_BYTES_MAX, ADDRESSES_MAX, MEMBERS_MAX, SHARE_URL_BYTES_MAX, SHARE_URLS_MAX,
 };
-use super::{ext, list};
+use super::{ext, list, tags};
 use crate::name::{Generation, Group, NodeName};
 
 /// A list of proxies, or of changes to it. Proxies that are not listed are unchanged.
@@ -26,24 +26,6 @@ pub struct Members {
     #[serde(with = "ext")]
     pub ext: Ext,
 }
-
-/// The tag of a [`Members`] with the URLs of the receiver's share.
-const SHARE_URLS: u16 = 1;
-
-/// The tag of a [`Members`] with the hash of the sender's current certificate.
-const CERTIFICATE: u16 = 2;
-
-/// The tag of a [`Members`] whose sender asks agents not to rebalance. Its value is empty.
-const NO_REBALANCING: u16 = 3;
-
-/// The tag of a [`Members`] whose sender asks the agent to close its idle streams. Its value is empty.
-const CLOSE_IDLE: u16 = 4;
-
-/// The tag of a [`Members`] that leaves out a URL of the receiver's share. Its value is a [`CertificateWait`].
-const CERTIFICATE_WAIT: u16 = 5;
-
-/// The tag of a [`Members`] for a cloned agent: the receiver's address, and those of the other processes.
-const CLONES: u16 = 6;
 
 /// The most addresses of an agent's processes in one frame.
 pub(super) const CLONES_MAX: usize = 8;
@@ -69,7 +51,11 @@ impl Members {
     #[must_use]
     pub fn with_clones(mut self, addresses: &[SocketAddr]) -> Self {
         let words = Vec::from_iter(addresses.iter().take(CLONES_MAX).map(ToString::to_string));
-        ext::set_words(&mut self.ext, CLONES, words.iter().map(String::as_str));
+        ext::set_words(
+            &mut self.ext,
+            tags::members::CLONES,
+            words.iter().map(String::as_str),
+        );
         self
     }
 
@@ -77,7 +63,7 @@ impl Members {
     #[doc(hidden)]
     #[must_use]
     pub fn clones(&self) -> Vec<SocketAddr> {
-        let words = ext::get_words(&self.ext, CLONES).take(CLONES_MAX);
+        let words = ext::get_words(&self.ext, tags::members::CLONES).take(CLONES_MAX);
         words.filter_map(|word| word.parse().ok()).collect()
     }
 
@@ -86,7 +72,11 @@ impl Members {
     #[must_use]
     pub fn with_certificate_wait(mut self, wait: Option<CertificateWait>) -> Self {
         if let Some(wait) = wait {
-            ext::set(&mut self.ext, CERTIFICATE_WAIT, &[wait as u8]);
+            ext::set(
+                &mut self.ext,
+                tags::members::CERTIFICATE_WAIT,
+                &[wait as u8],
+            );
         }
         self
     }
@@ -95,55 +85,30 @@ impl Members {
     #[doc(hidden)]
     #[must_use]
     pub fn certificate_wait(&self) -> Option<CertificateWait> {
-        Some(match ext::get(&self.ext, CERTIFICATE_WAIT)? {
-            [2] => CertificateWait::Failed,
-            [3] => CertificateWait::Limited,
-            [4] => CertificateWait::Forbidden,
-            _ => CertificateWait::Ordering,
-        })
+        Some(
+            match ext::get(&self.ext, tags::members::CERTIFICATE_WAIT)? {
+                [2] => CertificateWait::Failed,
+                [3] => CertificateWait::Limited,
+                [4] => CertificateWait::Forbidden,
+                _ => CertificateWait::Ordering,
+            },
+        )
     }
 
     /// Sets whether agents without a setting of their own move connections to their highest-ranked proxies.
     #[must_use]
     pub fn with_rebalancing(mut self, is_on: bool) -> Self {
-        self.ext.retain(|(tag, _)| *tag != NO_REBALANCING);
         self.ext
-            .extend((!is_on).then_some((NO_REBALANCING, Vec::new())));
+            .retain(|(tag, _)| *tag != tags::members::NO_REBALANCING);
+        self.ext
+            .extend((!is_on).then_some((tags::members::NO_REBALANCING, Vec::new())));
         self
     }
 
     /// Whether the sender lets agents rebalance. Earlier versions always do.
     #[must_use]
     pub fn allows_rebalancing(&self) -> bool {
-        ext::get(&self.ext, NO_REBALANCING).is_none()
-    }
-
-    /// Asks the agent to close the streams of its own services that are open now, as soon as they are idle.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn closing_idle_streams(mut self) -> Self {
-        ext::set(&mut self.ext, CLOSE_IDLE, &[]);
-        self
-    }
-
-    /// Whether the sender has used [`Self::closing_idle_streams`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn closes_idle_streams(&self) -> bool {
-        ext::get(&self.ext, CLOSE_IDLE).is_some()
-    }
-
-    /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
-    #[must_use]
-    pub fn with_certificate(mut self, hash: [u8; 32]) -> Self {
-        ext::set(&mut self.ext, CERTIFICATE, &hash);
-        self
-    }
-
-    /// The hash of the sender's current certificate. Earlier versions do not report it.
-    #[must_use]
-    pub fn certificate(&self) -> Option<[u8; 32]> {
-        ext::get_array(&self.ext, CERTIFICATE)
+        ext::get(&self.ext, tags::members::NO_REBALANCING).is_none()
     }
 
     /// Adds the URLs of the receiver's share: the first [`SHARE_URLS_MAX`] of those that are at most
@@ -151,14 +116,14 @@ impl Members {
     #[must_use]
     pub fn with_share_urls(mut self, urls: &[String]) -> Self {
         let urls = valid_urls(urls.iter().map(String::as_str));
-        ext::set_words(&mut self.ext, SHARE_URLS, urls);
+        ext::set_words(&mut self.ext, tags::members::SHARE_URLS, urls);
         self
     }
 
     /// The URLs at which the sender serves the receiver's share, within the same limits.
     #[must_use]
     pub fn share_urls(&self) -> Vec<String> {
-        valid_urls(ext::get_words(&self.ext, SHARE_URLS))
+        valid_urls(ext::get_words(&self.ext, tags::members::SHARE_URLS))
             .map(str::to_owned)
             .collect()
     }

@@ -8,15 +8,12 @@ use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::gossip::Profile;
 use super::limits::{CONTROL_BYTES_MAX, SERVICES_MAX};
 use super::members::{CLONES_MAX, MemberState};
-use super::{codec, ext};
+use super::{codec, ext, tags};
 use crate::name::{AgentName, ServiceName};
 
 const PEER_HELLO: u16 = 0x0401;
 const PEER_CHANGED: u16 = 0x0402;
 const PEER_TAKEN_FOR_DEAD: u16 = 0x0403;
-
-/// The tag of the start's state in a [`TakenForDead`]. Its value is the state's code, as a big-endian u16.
-const STATE: u16 = 1;
 
 type ProcessAddress = ([u8; 16], SocketAddr);
 
@@ -65,55 +62,6 @@ pub struct TakenForDead {
     pub ext: Ext,
 }
 
-/// The tag in a [`PeerChanged`] of the agents whose config has changed.
-const RECONFIGURED: u16 = 1;
-
-/// The tag in a [`PeerHello`] or [`PeerChanged`] of the hash of the sender's current certificate.
-const CERTIFICATE: u16 = 2;
-
-/// The tag in a [`PeerHello`] or [`PeerChanged`] of the digest of the sender's deny list.
-const DENY_LIST: u16 = 3;
-
-/// The tag in a [`PeerChanged`] of an agent's silence: a byte that is 1 at its start and 0 at its end, and the name.
-const SILENCE: u16 = 4;
-
-/// The tag in a [`PeerChanged`] of an agent's name, followed by its services that fail their health checks.
-const FAILING: u16 = 5;
-
-/// The tag in a [`PeerHello`] or [`PeerChanged`] of the digest of the sender's grants.
-const GRANTS: u16 = 6;
-
-/// The tag in a [`PeerHello`] or [`PeerChanged`] of the digest of the sender's sites.
-const SITES: u16 = 7;
-
-/// The tag in a [`PeerHello`] or [`PeerChanged`] of a part of the sender's deny list: a byte that is 1 if more parts
-/// follow and otherwise 0, and whole lines.
-const DENY_PART: u16 = 8;
-
-/// The tag of a [`PeerHello`] whose sender accepts the certificates of single sign-on. Its value is empty.
-const ACCEPTS_SSO: u16 = 9;
-
-/// The tag in a [`PeerChanged`] of a byte that is 1 if the sender needs [`ROUND_TRIPS`], and otherwise 0.
-const WANTS_ROUND_TRIPS: u16 = 10;
-
-/// The tag in a [`PeerChanged`] of words `agent=milliseconds`.
-const ROUND_TRIPS: u16 = 11;
-
-/// The tag in a [`PeerChanged`] of a cloned agent's name, followed by words `instance=address`.
-const CLONES: u16 = 12;
-
-/// The tag in a [`PeerHello`] or [`PeerChanged`] of a part of the summary of the sender's access rules, with a first
-/// byte as in [`DENY_PART`].
-const ACCESS_PART: u16 = 13;
-
-/// The tag in a [`PeerChanged`] of the sender's report about its snapshot, in JSON. In a [`PeerHello`] it is empty, and
-/// announces such a report.
-const SNAPSHOT_REPORT: u16 = 14;
-
-/// The tag in a [`PeerChanged`] of a part of the deny entries that a source or a follower does not have from the
-/// receiver, and relays to it, in the form of [`DENY_PART`].
-const RELAYED_PART: u16 = 15;
-
 fn set_part(ext: &mut Ext, tag: u16, text: &str, has_more: bool) {
     ext::set_owned(ext, tag, [&[u8::from(has_more)], text.as_bytes()].concat());
 }
@@ -129,34 +77,34 @@ macro_rules! digest_accessors {
         /// Adds the SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
         #[must_use]
         pub fn with_certificate(mut self, hash: [u8; 32]) -> Self {
-            ext::set(&mut self.ext, CERTIFICATE, &hash);
+            ext::set(&mut self.ext, tags::peer::CERTIFICATE, &hash);
             self
         }
 
         /// The hash of the sender's current certificate, if the frame reports it.
         #[must_use]
         pub fn certificate(&self) -> Option<[u8; 32]> {
-            ext::get_array(&self.ext, CERTIFICATE)
+            ext::get_array(&self.ext, tags::peer::CERTIFICATE)
         }
 
         /// Adds the digest of the sender's deny list.
         #[must_use]
         pub fn with_deny_list(mut self, digest: [u8; 32]) -> Self {
-            ext::set(&mut self.ext, DENY_LIST, &digest);
+            ext::set(&mut self.ext, tags::peer::DENY_LIST, &digest);
             self
         }
 
         /// The digest of the sender's deny list, if the frame reports it.
         #[must_use]
         pub fn deny_list(&self) -> Option<[u8; 32]> {
-            ext::get_array(&self.ext, DENY_LIST)
+            ext::get_array(&self.ext, tags::peer::DENY_LIST)
         }
 
         /// Adds a part of the sender's deny list.
         #[doc(hidden)]
         #[must_use]
         pub fn with_deny_part(mut self, lines: &str, has_more: bool) -> Self {
-            set_part(&mut self.ext, DENY_PART, lines, has_more);
+            set_part(&mut self.ext, tags::peer::DENY_PART, lines, has_more);
             self
         }
 
@@ -164,14 +112,14 @@ macro_rules! digest_accessors {
         #[doc(hidden)]
         #[must_use]
         pub fn deny_part(&self) -> Option<(&str, bool)> {
-            get_part(&self.ext, DENY_PART)
+            get_part(&self.ext, tags::peer::DENY_PART)
         }
 
         /// Adds a part of the summary of the sender's access rules.
         #[doc(hidden)]
         #[must_use]
         pub fn with_access_part(mut self, lines: &str, has_more: bool) -> Self {
-            set_part(&mut self.ext, ACCESS_PART, lines, has_more);
+            set_part(&mut self.ext, tags::peer::ACCESS_PART, lines, has_more);
             self
         }
 
@@ -179,14 +127,14 @@ macro_rules! digest_accessors {
         #[doc(hidden)]
         #[must_use]
         pub fn access_part(&self) -> Option<(&str, bool)> {
-            get_part(&self.ext, ACCESS_PART)
+            get_part(&self.ext, tags::peer::ACCESS_PART)
         }
 
         /// Adds the sender's report about its snapshot.
         #[doc(hidden)]
         #[must_use]
         pub fn with_snapshot_report(mut self, json: &[u8]) -> Self {
-            ext::set(&mut self.ext, SNAPSHOT_REPORT, json);
+            ext::set(&mut self.ext, tags::peer::SNAPSHOT_REPORT, json);
             self
         }
 
@@ -194,15 +142,15 @@ macro_rules! digest_accessors {
         #[doc(hidden)]
         #[must_use]
         pub fn snapshot_report(&self) -> Option<&[u8]> {
-            ext::get(&self.ext, SNAPSHOT_REPORT)
+            ext::get(&self.ext, tags::peer::SNAPSHOT_REPORT)
         }
 
         /// Adds the digests of the sender's grants and sites.
         #[doc(hidden)]
         #[must_use]
         pub fn with_config_digests(mut self, [grants, sites]: [[u8; 32]; 2]) -> Self {
-            ext::set(&mut self.ext, GRANTS, &grants);
-            ext::set(&mut self.ext, SITES, &sites);
+            ext::set(&mut self.ext, tags::peer::GRANTS, &grants);
+            ext::set(&mut self.ext, tags::peer::SITES, &sites);
             self
         }
 
@@ -211,8 +159,8 @@ macro_rules! digest_accessors {
         #[must_use]
         pub fn config_digests(&self) -> Option<[[u8; 32]; 2]> {
             Some([
-                ext::get_array(&self.ext, GRANTS)?,
-                ext::get_array(&self.ext, SITES)?,
+                ext::get_array(&self.ext, tags::peer::GRANTS)?,
+                ext::get_array(&self.ext, tags::peer::SITES)?,
             ])
         }
     };
@@ -220,21 +168,6 @@ macro_rules! digest_accessors {
 
 impl PeerHello {
     digest_accessors!();
-
-    /// Reports that the sender accepts the certificates of single sign-on.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn accepting_sso(mut self) -> Self {
-        ext::set(&mut self.ext, ACCEPTS_SSO, &[]);
-        self
-    }
-
-    /// Whether the sender has used [`Self::accepting_sso`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn accepts_sso(&self) -> bool {
-        ext::get(&self.ext, ACCEPTS_SSO).is_some()
-    }
 }
 
 impl PeerChanged {
@@ -244,7 +177,7 @@ impl PeerChanged {
     #[doc(hidden)]
     #[must_use]
     pub fn with_relayed_part(mut self, lines: &str, has_more: bool) -> Self {
-        set_part(&mut self.ext, RELAYED_PART, lines, has_more);
+        set_part(&mut self.ext, tags::peer::RELAYED_PART, lines, has_more);
         self
     }
 
@@ -252,14 +185,14 @@ impl PeerChanged {
     #[doc(hidden)]
     #[must_use]
     pub fn relayed_part(&self) -> Option<(&str, bool)> {
-        get_part(&self.ext, RELAYED_PART)
+        get_part(&self.ext, tags::peer::RELAYED_PART)
     }
 
     /// Asks the receiver to begin or end its reports of [round trips](Self::of_round_trips).
     #[doc(hidden)]
     #[must_use]
     pub fn wanting_round_trips(profile: Profile, is_wanted: bool) -> Self {
-        let ext = vec![(WANTS_ROUND_TRIPS, vec![u8::from(is_wanted)])];
+        let ext = vec![(tags::peer::WANTS_ROUND_TRIPS, vec![u8::from(is_wanted)])];
         Self { profile, ext }
     }
 
@@ -267,7 +200,7 @@ impl PeerChanged {
     #[doc(hidden)]
     #[must_use]
     pub fn wants_round_trips(&self) -> Option<bool> {
-        ext::get_array(&self.ext, WANTS_ROUND_TRIPS).map(|[byte]| byte == 1)
+        ext::get_array(&self.ext, tags::peer::WANTS_ROUND_TRIPS).map(|[byte]| byte == 1)
     }
 
     /// Reports the shortest round trips from the sender to agents, in milliseconds. 0 withdraws one.
@@ -276,14 +209,18 @@ impl PeerChanged {
     pub fn of_round_trips(profile: Profile, agents: &[(AgentName, u16)]) -> Self {
         let words = Vec::from_iter(agents.iter().map(|(agent, ms)| format!("{agent}={ms}")));
         let mut ext = Ext::new();
-        ext::set_words(&mut ext, ROUND_TRIPS, words.iter().map(String::as_str));
+        ext::set_words(
+            &mut ext,
+            tags::peer::ROUND_TRIPS,
+            words.iter().map(String::as_str),
+        );
         Self { profile, ext }
     }
 
     /// See [`Self::of_round_trips`]. Invalid words are skipped.
     #[doc(hidden)]
     pub fn round_trips(&self) -> impl Iterator<Item = (AgentName, u16)> {
-        ext::get_words(&self.ext, ROUND_TRIPS).filter_map(|word| {
+        ext::get_words(&self.ext, tags::peer::ROUND_TRIPS).filter_map(|word| {
             let (agent, ms) = word.split_once('=')?;
             Some((agent.parse().ok()?, ms.parse().ok()?))
         })
@@ -296,7 +233,7 @@ impl PeerChanged {
         let words = processes.iter().take(CLONES_MAX);
         let words = words.map(|(id, address)| format!(" {:x}={address}", u128::from_be_bytes(*id)));
         let text = agent.to_string() + &words.collect::<String>();
-        let ext = vec![(CLONES, text.into_bytes())];
+        let ext = vec![(tags::peer::CLONES, text.into_bytes())];
         Self { profile, ext }
     }
 
@@ -304,7 +241,7 @@ impl PeerChanged {
     #[doc(hidden)]
     #[must_use]
     pub fn clones(&self) -> Option<(AgentName, Vec<ProcessAddress>)> {
-        let mut words = ext::get_words(&self.ext, CLONES);
+        let mut words = ext::get_words(&self.ext, tags::peer::CLONES);
         let agent = words.next()?.parse().ok()?;
         let processes = words.take(CLONES_MAX).filter_map(|word| {
             let (id, address) = word.split_once('=')?;
@@ -321,7 +258,7 @@ impl PeerChanged {
         let mut ext = Ext::new();
         ext::set_words(
             &mut ext,
-            FAILING,
+            tags::peer::FAILING,
             [agent.as_str()].into_iter().chain(services),
         );
         Self { profile, ext }
@@ -330,7 +267,7 @@ impl PeerChanged {
     /// An agent and its failing services, if the frame reports them.
     #[must_use]
     pub fn failing(&self) -> Option<(AgentName, Vec<ServiceName>)> {
-        let mut words = ext::get_words(&self.ext, FAILING);
+        let mut words = ext::get_words(&self.ext, tags::peer::FAILING);
         let agent = words.next()?.parse().ok()?;
         let services = words.take(SERVICES_MAX).filter_map(|it| it.parse().ok());
         Some((agent, services.collect()))
@@ -342,14 +279,14 @@ impl PeerChanged {
         let value = [&[u8::from(is_silent)], agent.as_str().as_bytes()].concat();
         Self {
             profile,
-            ext: vec![(SILENCE, value)],
+            ext: vec![(tags::peer::SILENCE, value)],
         }
     }
 
     /// An agent and whether it is silent, if the frame reports that.
     #[must_use]
     pub fn silence(&self) -> Option<(AgentName, bool)> {
-        let (state, name) = ext::get(&self.ext, SILENCE)?.split_first()?;
+        let (state, name) = ext::get(&self.ext, tags::peer::SILENCE)?.split_first()?;
         Some((std::str::from_utf8(name).ok()?.parse().ok()?, *state == 1))
     }
 
@@ -360,14 +297,14 @@ impl PeerChanged {
         let names: Vec<&str> = agents.iter().map(AgentName::as_str).collect();
         Self {
             profile,
-            ext: vec![(RECONFIGURED, names.join(" ").into_bytes())],
+            ext: vec![(tags::peer::RECONFIGURED, names.join(" ").into_bytes())],
         }
     }
 
     /// The agents whose config has changed, if the frame reports any. An empty list means any agent.
     #[must_use]
     pub fn reconfigured_agents(&self) -> Option<Vec<AgentName>> {
-        let names = ext::get(&self.ext, RECONFIGURED)?;
+        let names = ext::get(&self.ext, tags::peer::RECONFIGURED)?;
         let names = std::str::from_utf8(names).unwrap_or_default();
         let agents: Result<_, _> = names.split_ascii_whitespace().map(str::parse).collect();
         // An invalid list may have named any agent.
@@ -379,7 +316,12 @@ impl TakenForDead {
     /// Reports a later start of the receiver's name, and its state if that is known.
     #[must_use]
     pub fn later_start(epoch: u64, state: Option<MemberState>) -> Self {
-        let state = state.map(|state| (STATE, state.code().to_be_bytes().to_vec()));
+        let state = state.map(|state| {
+            (
+                tags::taken_for_dead::STATE,
+                state.code().to_be_bytes().to_vec(),
+            )
+        });
         Self {
             epoch,
             revision: 0,
@@ -390,7 +332,7 @@ impl TakenForDead {
     /// The state of that start. Earlier versions do not report it.
     #[must_use]
     pub fn state(&self) -> Option<MemberState> {
-        let code = u16::from_be_bytes(ext::get_array(&self.ext, STATE)?);
+        let code = u16::from_be_bytes(ext::get_array(&self.ext, tags::taken_for_dead::STATE)?);
         Some(MemberState::from_code(code))
     }
 }

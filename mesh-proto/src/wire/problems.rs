@@ -2,11 +2,9 @@
 //!
 //! Only their kinds travel. An agent can therefore neither reveal its config, nor put text before an operator.
 
-use super::{Connections, ext};
+use super::{Connections, ext, tags};
 
 use crate::labels;
-
-const PROBLEMS: u16 = 3;
 
 labels! {
     /// A problem that leaves an agent connected for now. Its position is its bit on the wire, so a new one goes last.
@@ -75,7 +73,11 @@ impl Connections {
     #[must_use]
     pub fn with_problems(mut self, problems: AgentProblems) -> Self {
         if !problems.is_empty() {
-            ext::set(&mut self.ext, PROBLEMS, &problems.0.to_be_bytes());
+            ext::set(
+                &mut self.ext,
+                tags::connections::PROBLEMS,
+                &problems.0.to_be_bytes(),
+            );
         }
         self
     }
@@ -84,7 +86,8 @@ impl Connections {
     #[doc(hidden)]
     #[must_use]
     pub fn problems(&self) -> AgentProblems {
-        let bits = ext::get_array(&self.ext, PROBLEMS).map_or(0, u32::from_be_bytes);
+        let bits =
+            ext::get_array(&self.ext, tags::connections::PROBLEMS).map_or(0, u32::from_be_bytes);
         AgentProblems(bits).kinds().collect()
     }
 }

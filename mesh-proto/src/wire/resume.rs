@@ -4,20 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::ext;
 use super::stream::{Dial, Opened};
-
-/// The tag of a [`ResumeOffer`] in a [`Dial`].
-const OFFER: u16 = 3;
-
-/// The tag in a [`Dial`] with the number of a refused attempt, as a big-endian u64.
-const REFUSED_ATTEMPT: u16 = 4;
-
-/// The tag of a [`ResumeTicket`] in an [`Opened`].
-const TICKET: u16 = 5;
-
-/// The tag in an [`Opened`] with the agent's count, as a big-endian u64.
-const RECEIVED: u16 = 6;
+use super::{ext, tags};
 
 /// The secret name of a resumable stream. `Debug` does not show it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -81,20 +69,6 @@ pub enum ResumeAnswer {
 }
 
 impl Dial {
-    /// Makes a request to resume the notice that a proxy has refused this attempt. The request itself must have the
-    /// attempt 0, so that agents that do not know the notice refuse it.
-    #[must_use]
-    pub fn with_refused_attempt(mut self, attempt: u64) -> Self {
-        ext::set(&mut self.ext, REFUSED_ATTEMPT, &attempt.to_be_bytes());
-        self
-    }
-
-    /// The refused attempt, if the request is such a notice.
-    #[must_use]
-    pub fn refused_attempt(&self) -> Option<u64> {
-        ext::get_array(&self.ext, REFUSED_ATTEMPT).map(u64::from_be_bytes)
-    }
-
     /// Adds the offer.
     #[must_use]
     pub fn with_resume_offer(mut self, offer: ResumeOffer) -> Self {
@@ -102,14 +76,18 @@ impl Dial {
             offer.timeout_ms.to_be_bytes(),
             offer.early_bytes.to_be_bytes(),
         );
-        ext::set(&mut self.ext, OFFER, &[&timeout[..], &early].concat());
+        ext::set(
+            &mut self.ext,
+            tags::dial::OFFER,
+            &[&timeout[..], &early].concat(),
+        );
         self
     }
 
     /// The offer, if the dial has one.
     #[must_use]
     pub fn resume_offer(&self) -> Option<ResumeOffer> {
-        let (timeout, early) = ext::get(&self.ext, OFFER)?.split_first_chunk()?;
+        let (timeout, early) = ext::get(&self.ext, tags::dial::OFFER)?.split_first_chunk()?;
         Some(ResumeOffer {
             timeout_ms: u64::from_be_bytes(*timeout),
             early_bytes: u16::from_be_bytes(early.try_into().ok()?),
@@ -125,10 +103,10 @@ impl Opened {
             ResumeAnswer::Ticket(ticket) => {
                 let timeout = ticket.timeout_ms.to_be_bytes();
                 let value = [&ticket.id.0[..], &ticket.instance, &timeout].concat();
-                ext::set(&mut self.ext, TICKET, &value);
+                ext::set(&mut self.ext, tags::opened::TICKET, &value);
             }
             ResumeAnswer::Received(count) => {
-                ext::set(&mut self.ext, RECEIVED, &count.to_be_bytes());
+                ext::set(&mut self.ext, tags::opened::RECEIVED, &count.to_be_bytes());
             }
         }
         self
@@ -139,7 +117,7 @@ impl Opened {
     pub fn resume_answer(&self, request: &ResumeRequest) -> Option<ResumeAnswer> {
         match request {
             ResumeRequest::Offer(_) => {
-                let (id, rest) = ext::get(&self.ext, TICKET)?.split_first_chunk()?;
+                let (id, rest) = ext::get(&self.ext, tags::opened::TICKET)?.split_first_chunk()?;
                 let (instance, timeout) = rest.split_first_chunk()?;
                 Some(ResumeAnswer::Ticket(ResumeTicket {
                     id: ResumeId(*id),
@@ -147,7 +125,7 @@ impl Opened {
                     timeout_ms: u64::from_be_bytes(timeout.try_into().ok()?),
                 }))
             }
-            ResumeRequest::Resume(_) => ext::get_array(&self.ext, RECEIVED)
+            ResumeRequest::Resume(_) => ext::get_array(&self.ext, tags::opened::RECEIVED)
                 .map(|count| ResumeAnswer::Received(u64::from_be_bytes(count))),
         }
     }

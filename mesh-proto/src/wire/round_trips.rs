@@ -2,18 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Connections, Ext, Members, OpenControl, Opened, ext};
+use super::{Connections, Ext, Members, OpenControl, Opened, ext, tags};
 use crate::name::NodeName;
-
-/// The tag in an [`OpenControl`] of a check that only measures the distance. Its value is empty.
-const PROBE: u16 = 2;
-
-/// The tags with the round trips.
-const IN_MEMBERS: u16 = 7;
-const IN_OPENED: u16 = 10;
-
-/// The tag in [`Connections`] of an agent that has failed over to far proxies. Its value is empty.
-const FAILED_OVER: u16 = 2;
 
 /// The most peers that are written and read.
 const PEERS_MAX: usize = 256;
@@ -24,7 +14,7 @@ impl OpenControl {
     #[must_use]
     pub fn probe() -> Self {
         let mut open = Self::check_only();
-        ext::set(&mut open.ext, PROBE, &[]);
+        ext::set(&mut open.ext, tags::open_control::PROBE, &[]);
         open
     }
 
@@ -32,7 +22,7 @@ impl OpenControl {
     #[doc(hidden)]
     #[must_use]
     pub fn is_probe(&self) -> bool {
-        self.is_check_only() && ext::get(&self.ext, PROBE).is_some()
+        self.is_check_only() && ext::get(&self.ext, tags::open_control::PROBE).is_some()
     }
 }
 
@@ -41,7 +31,7 @@ impl Members {
     #[doc(hidden)]
     #[must_use]
     pub fn with_round_trips(mut self, peers: &[(NodeName, Duration)]) -> Self {
-        write(&mut self.ext, IN_MEMBERS, peers);
+        write(&mut self.ext, tags::members::ROUND_TRIPS, peers);
         self
     }
 
@@ -49,7 +39,8 @@ impl Members {
     #[doc(hidden)]
     #[must_use]
     pub fn round_trips(&self) -> Option<Vec<(NodeName, Duration)>> {
-        ext::get(&self.ext, IN_MEMBERS).map(|_| read(&self.ext, IN_MEMBERS))
+        ext::get(&self.ext, tags::members::ROUND_TRIPS)
+            .map(|_| read(&self.ext, tags::members::ROUND_TRIPS))
     }
 }
 
@@ -58,7 +49,7 @@ impl Opened {
     #[doc(hidden)]
     #[must_use]
     pub fn with_round_trips(mut self, peers: &[(NodeName, Duration)]) -> Self {
-        write(&mut self.ext, IN_OPENED, peers);
+        write(&mut self.ext, tags::opened::ROUND_TRIPS, peers);
         self
     }
 
@@ -66,7 +57,7 @@ impl Opened {
     #[doc(hidden)]
     #[must_use]
     pub fn round_trips(&self) -> Vec<(NodeName, Duration)> {
-        read(&self.ext, IN_OPENED)
+        read(&self.ext, tags::opened::ROUND_TRIPS)
     }
 }
 
@@ -76,7 +67,7 @@ impl Connections {
     #[must_use]
     pub fn with_failover(mut self, has_failed_over: bool) -> Self {
         if has_failed_over {
-            ext::set(&mut self.ext, FAILED_OVER, &[]);
+            ext::set(&mut self.ext, tags::connections::FAILED_OVER, &[]);
         }
         self
     }
@@ -85,7 +76,7 @@ impl Connections {
     #[doc(hidden)]
     #[must_use]
     pub fn has_failed_over(&self) -> bool {
-        ext::get(&self.ext, FAILED_OVER).is_some()
+        ext::get(&self.ext, tags::connections::FAILED_OVER).is_some()
     }
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::limits::{CONTROL_BYTES_MAX, ROUTES_ROWS_MAX};
-use super::{codec, ext, list};
+use super::{codec, ext, list, tags};
 use crate::name::AgentName;
 
 const ROUTES_SNAPSHOT: u16 = 0x0501;
@@ -68,16 +68,13 @@ pub struct OpenFind {
     pub ext: Ext,
 }
 
-/// The tag in an [`OpenFind`] that asks for a check of the agent's path.
-const CHECK_PATH: u16 = 1;
-
 impl OpenFind {
     /// Asks the proxy to count only a connection on which the agent answers a probe now, and only one of `instance`.
     #[must_use]
     pub fn checking_path(mut self, instance: Option<[u8; 16]>) -> Self {
         ext::set(
             &mut self.ext,
-            CHECK_PATH,
+            tags::open_find::CHECK_PATH,
             instance.as_slice().as_flattened(),
         );
         self
@@ -86,13 +83,13 @@ impl OpenFind {
     /// The process that must answer, if it matters.
     #[must_use]
     pub fn instance(&self) -> Option<[u8; 16]> {
-        ext::get_array(&self.ext, CHECK_PATH)
+        ext::get_array(&self.ext, tags::open_find::CHECK_PATH)
     }
 
     /// Whether the agent must answer a probe.
     #[must_use]
     pub fn checks_path(&self) -> bool {
-        ext::get(&self.ext, CHECK_PATH).is_some()
+        ext::get(&self.ext, tags::open_find::CHECK_PATH).is_some()
     }
 }
 

@@ -13,7 +13,7 @@ pub use self::trace::{InvalidTraceContext, TraceContext, TraceId};
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::limits::{HOPS_LEFT_MAX, MESSAGE_BYTES_MAX, OPEN_BYTES_MAX};
 use super::routes::{OpenFind, OpenRoutes};
-use super::{codec, ext};
+use super::{codec, ext, tags};
 use crate::name::AgentRef;
 use crate::principal::Principal;
 use crate::target::Target;
@@ -53,23 +53,21 @@ pub struct OpenControl {
     pub ext: Ext,
 }
 
-/// The tag in an [`OpenControl`] after which no hello follows. Its value is empty.
-const CHECK_ONLY: u16 = 1;
-
 impl OpenControl {
     /// For a connection that only checks whether the proxy would accept the agent. The agent does not
     /// register.
     #[must_use]
     pub fn check_only() -> Self {
         Self {
-            ext: vec![(CHECK_ONLY, Vec::new())],
+            ext: vec![(tags::open_control::CHECK_ONLY, Vec::new())],
         }
     }
 
     /// Whether the connection is only a check.
     #[must_use]
     pub fn is_check_only(&self) -> bool {
-        self.ext.contains(&(CHECK_ONLY, Vec::new()))
+        self.ext
+            .contains(&(tags::open_control::CHECK_ONLY, Vec::new()))
     }
 }
 
@@ -105,70 +103,34 @@ pub struct Dial {
     pub ext: Ext,
 }
 
-/// The extension that marks a dial as a probe. Its value names the requester, or is empty.
-const PROBE: u16 = 1;
-
 /// The longest name of a probe's requester.
 const REQUESTER_BYTES_MAX: usize = 128;
-
-/// The extension with the address of the client.
-const CLIENT: u16 = 2;
-
-/// The tag in a [`Dial`] of the signer with the certificate that an enrolment replaces.
-const PREVIOUS_CERTIFICATE: u16 = 5;
-
-/// The tag in a [`Dial`] with the number of its site or target.
-const APPLICATION: u16 = 6;
-
-/// The tag of a dial whose stream may be closed to make room for other visitors.
-const BACKEND: u16 = 9;
-
-/// The tag of a user's dial that has not waited for the answer on the control stream. Its value is empty.
-const HEAD_START: u16 = 10;
-
-/// The tag of a dial whose target must not be the alias of a service. Its value is empty.
-const NO_ALIAS: u16 = 11;
 
 impl Dial {
     /// Makes the agent refuse the dial if its target is the alias of a service.
     #[doc(hidden)]
     pub fn forbid_alias(&mut self) {
-        ext::set(&mut self.ext, NO_ALIAS, &[]);
+        ext::set(&mut self.ext, tags::dial::NO_ALIAS, &[]);
     }
 
     /// See [`Self::forbid_alias`].
     #[doc(hidden)]
     #[must_use]
     pub fn forbids_alias(&self) -> bool {
-        ext::get(&self.ext, NO_ALIAS).is_some()
-    }
-
-    /// Marks the dial of a user who does not know yet whether the proxy is about to leave.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_head_start(mut self) -> Self {
-        ext::set(&mut self.ext, HEAD_START, &[]);
-        self
-    }
-
-    /// See [`Self::with_head_start`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_head_start(&self) -> bool {
-        ext::get(&self.ext, HEAD_START).is_some()
+        ext::get(&self.ext, tags::dial::NO_ALIAS).is_some()
     }
 
     /// Adds the certificate, in DER, that a machine had before it enrols again.
     #[must_use]
     pub fn with_previous_certificate(mut self, certificate: &[u8]) -> Self {
-        ext::set(&mut self.ext, PREVIOUS_CERTIFICATE, certificate);
+        ext::set(&mut self.ext, tags::dial::PREVIOUS_CERTIFICATE, certificate);
         self
     }
 
     /// The certificate that the sender claims to have had. It is not verified.
     #[must_use]
     pub fn previous_certificate(&self) -> Option<&[u8]> {
-        ext::get(&self.ext, PREVIOUS_CERTIFICATE)
+        ext::get(&self.ext, tags::dial::PREVIOUS_CERTIFICATE)
     }
 
     /// Adds the address of the ingress's client, so that a peer can distinguish the clients of one principal.
@@ -178,64 +140,22 @@ impl Dial {
             IpAddr::V4(address) => address.octets().to_vec(),
             IpAddr::V6(address) => address.octets().to_vec(),
         };
-        ext::set(&mut self.ext, CLIENT, &bytes);
+        ext::set(&mut self.ext, tags::dial::CLIENT, &bytes);
         self
     }
 
     /// The address of the ingress's client. Ignore it unless a proxy of the same cluster sent the dial.
     #[must_use]
     pub fn client(&self) -> Option<IpAddr> {
-        let v4 = ext::get_array::<4>(&self.ext, CLIENT).map(IpAddr::from);
-        v4.or_else(|| ext::get_array::<16>(&self.ext, CLIENT).map(IpAddr::from))
-    }
-
-    /// Adds a number for the site or target, so that the next proxy can distinguish the sites of one target.
-    #[must_use]
-    pub fn with_application(mut self, number: u64) -> Self {
-        ext::set(&mut self.ext, APPLICATION, &number.to_be_bytes());
-        self
-    }
-
-    /// The number of the site or target. Ignore it unless a proxy sent the dial.
-    #[must_use]
-    pub fn application(&self) -> Option<u64> {
-        ext::get_array(&self.ext, APPLICATION).map(u64::from_be_bytes)
-    }
-
-    /// Lets a peer close the stream if its client takes most streams of the backend with this number.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_backend(mut self, number: u64) -> Self {
-        ext::set(&mut self.ext, BACKEND, &number.to_be_bytes());
-        self
-    }
-
-    /// The number of the backend. Ignore it unless a peer sent the dial.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn backend(&self) -> Option<u64> {
-        ext::get_array(&self.ext, BACKEND).map(u64::from_be_bytes)
-    }
-
-    /// Marks this dial as a probe: only its answer matters, and nodes exclude it from the metrics of user dials.
-    #[must_use]
-    pub fn as_probe(mut self) -> Self {
-        self.ext.push((PROBE, Vec::new()));
-        self
-    }
-
-    /// Whether this dial is a probe. Ignore this unless a proxy of the same cluster sent the dial: other senders could
-    /// hide their dials from the metrics.
-    #[must_use]
-    pub fn is_probe(&self) -> bool {
-        ext::get(&self.ext, PROBE).is_some()
+        let v4 = ext::get_array::<4>(&self.ext, tags::dial::CLIENT).map(IpAddr::from);
+        v4.or_else(|| ext::get_array::<16>(&self.ext, tags::dial::CLIENT).map(IpAddr::from))
     }
 
     /// Like [`Self::as_probe`], with the name of the caller that has requested the probe.
     #[doc(hidden)]
     #[must_use]
     pub fn as_probe_by(mut self, requester: &str) -> Self {
-        ext::set(&mut self.ext, PROBE, requester.as_bytes());
+        ext::set(&mut self.ext, tags::dial::PROBE, requester.as_bytes());
         self
     }
 
@@ -243,7 +163,7 @@ impl Dial {
     #[doc(hidden)]
     #[must_use]
     pub fn probe_by(&self) -> Option<&str> {
-        let name = std::str::from_utf8(ext::get(&self.ext, PROBE)?).ok();
+        let name = std::str::from_utf8(ext::get(&self.ext, tags::dial::PROBE)?).ok();
         let name = name.filter(|name| (1..=REQUESTER_BYTES_MAX).contains(&name.len()));
         Some(name.unwrap_or("unknown"))
     }
@@ -295,21 +215,6 @@ pub struct Opened {
     pub ext: Ext,
 }
 
-/// The tag of the current time in an [`Opened`]. Its value is Unix milliseconds, as a big-endian u64.
-const CLOCK: u16 = 1;
-
-/// The tag in an [`Opened`] of a user's control stream that the proxy is isolated. Its value is empty.
-const ISOLATED: u16 = 3;
-
-/// The tag in the [`Opened`] of a flow with its number, as a big-endian u32.
-const FLOW: u16 = 4;
-
-/// The tag in an [`Opened`] of a proxy that has probed the agent of an [`OpenFind`].
-const CHECKED_PATH: u16 = 7;
-
-/// The tag in the [`Opened`] of an agent's check with the number of its connected processes, as one byte.
-const PROCESSES: u16 = 11;
-
 impl Opened {
     /// Adds how many processes are connected under the name of the agent that checks its path.
     #[doc(hidden)]
@@ -318,7 +223,7 @@ impl Opened {
         if count > 0 {
             ext::set(
                 &mut self.ext,
-                PROCESSES,
+                tags::opened::PROCESSES,
                 &[count.try_into().unwrap_or(u8::MAX)],
             );
         }
@@ -329,60 +234,21 @@ impl Opened {
     #[doc(hidden)]
     #[must_use]
     pub fn processes(&self) -> u8 {
-        ext::get_array(&self.ext, PROCESSES).map_or(0, u8::from_be_bytes)
-    }
-
-    /// Confirms [`OpenFind::checking_path`], which earlier versions ignore.
-    #[must_use]
-    pub fn with_checked_path(mut self) -> Self {
-        ext::set(&mut self.ext, CHECKED_PATH, &[]);
-        self
-    }
-
-    /// Whether the agent has answered a probe.
-    #[must_use]
-    pub fn has_checked_path(&self) -> bool {
-        ext::get(&self.ext, CHECKED_PATH).is_some()
-    }
-
-    /// Permits datagrams with this number for the flow.
-    #[must_use]
-    pub fn with_flow(mut self, number: u32) -> Self {
-        ext::set(&mut self.ext, FLOW, &number.to_be_bytes());
-        self
-    }
-
-    /// The number of the flow, if its packets may travel in datagrams.
-    #[must_use]
-    pub fn flow(&self) -> Option<u32> {
-        ext::get_array(&self.ext, FLOW).map(u32::from_be_bytes)
-    }
-
-    /// Marks the answer as that of an isolated proxy, until an [`Isolation`](super::Isolation) follows.
-    #[must_use]
-    pub fn by_isolated_proxy(mut self) -> Self {
-        self.ext.push((ISOLATED, Vec::new()));
-        self
-    }
-
-    /// Whether the answering proxy is isolated. Earlier versions do not report it.
-    #[must_use]
-    pub fn is_by_isolated_proxy(&self) -> bool {
-        ext::get(&self.ext, ISOLATED).is_some()
+        ext::get_array(&self.ext, tags::opened::PROCESSES).map_or(0, u8::from_be_bytes)
     }
 
     /// Adds the time of the answering node's clock, in Unix milliseconds.
     #[must_use]
     pub fn with_clock(unix_ms: u64) -> Self {
         Self {
-            ext: vec![(CLOCK, unix_ms.to_be_bytes().to_vec())],
+            ext: vec![(tags::opened::CLOCK, unix_ms.to_be_bytes().to_vec())],
         }
     }
 
     /// The time of the answering node's clock in Unix milliseconds, if it was sent.
     #[must_use]
     pub fn clock(&self) -> Option<u64> {
-        ext::get_array(&self.ext, CLOCK).map(u64::from_be_bytes)
+        ext::get_array(&self.ext, tags::opened::CLOCK).map(u64::from_be_bytes)
     }
 }
 

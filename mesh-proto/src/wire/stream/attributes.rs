@@ -4,13 +4,7 @@ use super::Dial;
 use crate::actor::{Actor, UserAttributes};
 use crate::name::{USER_GROUPS_MAX, UserGroup};
 use crate::principal::Principal;
-use crate::wire::ext;
-
-/// The tag in a [`Dial`] with the groups of its user, with spaces between them.
-const GROUPS: u16 = 7;
-
-/// The tag in a [`Dial`] that the certificate of its user is one of single sign-on. Its value is empty.
-const SSO: u16 = 8;
+use crate::wire::{ext, tags};
 
 impl Dial {
     /// Adds what the user's certificate states. Never send that to another cluster.
@@ -18,9 +12,9 @@ impl Dial {
     #[must_use]
     pub fn with_attributes(mut self, attributes: &UserAttributes) -> Self {
         let groups = attributes.groups().iter().map(UserGroup::as_str);
-        ext::set_words(&mut self.ext, GROUPS, groups);
+        ext::set_words(&mut self.ext, tags::dial::GROUPS, groups);
         if attributes.is_sso() {
-            ext::set(&mut self.ext, SSO, &[]);
+            ext::set(&mut self.ext, tags::dial::SSO, &[]);
         }
         self
     }
@@ -32,9 +26,9 @@ impl Dial {
         if !matches!(self.principal, Principal::User(_)) {
             return UserAttributes::default();
         }
-        let words = ext::get_words(&self.ext, GROUPS).take(USER_GROUPS_MAX);
+        let words = ext::get_words(&self.ext, tags::dial::GROUPS).take(USER_GROUPS_MAX);
         let groups = words.filter_map(|word| word.parse().ok()).collect();
-        UserAttributes::new(groups, ext::get(&self.ext, SSO).is_some())
+        UserAttributes::new(groups, ext::get(&self.ext, tags::dial::SSO).is_some())
     }
 
     /// The principal with its [attributes](Self::attributes).

@@ -1,0 +1,378 @@
+//! The tags of all frames: the entries that later versions have added to an [`Ext`](super::Ext).
+//!
+//! Each frame has one table, in which a number cannot occur twice. A released number never changes, and is never reused.
+//!
+//! | row | meaning |
+//! |---|---|
+//! | `NAME = 1 => set, get;` | A flag, whose value is empty. The frame gets both methods. |
+//! | `NAME = 1 => set, get: u32;` | A value of a fixed size, big-endian. The frame gets both methods. |
+//! | `NAME = 1;` | Any other tag. Its methods are beside the frame. |
+
+use super::acme::AcmeReport;
+use super::{
+    AgentHello, Connections, Dial, Leaving, Members, OpenControl, OpenFind, Opened, PeerHello,
+    Profile, Refused, Service, Services, TakenForDead,
+};
+
+/// A value of a tag that has a fixed size.
+trait FixedValue: Sized {
+    fn to_bytes(self) -> Vec<u8>;
+    /// Returns `None` if there are not exactly as many bytes.
+    fn from_bytes(bytes: &[u8]) -> Option<Self>;
+}
+
+impl FixedValue for [u8; 32] {
+    fn to_bytes(self) -> Vec<u8> {
+        self.to_vec()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        bytes.try_into().ok()
+    }
+}
+
+macro_rules! fixed_integers {
+    ($($integer:ty),+) => {$(
+        impl FixedValue for $integer {
+            fn to_bytes(self) -> Vec<u8> {
+                self.to_be_bytes().to_vec()
+            }
+
+            fn from_bytes(bytes: &[u8]) -> Option<Self> {
+                bytes.try_into().ok().map(Self::from_be_bytes)
+            }
+        }
+    )+};
+}
+
+fixed_integers!(u32, u64, i64);
+
+/// Declares the table of one frame: a module with a constant for each row, and the methods of the regular rows.
+macro_rules! tags {
+    (
+        mod $module:ident of $frame:ident;
+        $($(#[$attribute:meta])* $name:ident = $number:literal $(=> $set:ident, $get:ident $(: $value:ty)?)?;)+
+    ) => {
+        pub(super) mod $module {
+            $($(#[$attribute])* pub(in crate::wire) const $name: u16 = $number;)+
+
+            /// Does not compile if two rows have the same number.
+            #[allow(dead_code, non_camel_case_types, clippy::upper_case_acronyms)]
+            enum Distinct { $($name = $number),+ }
+        }
+
+        impl $frame {
+            $(methods! { $(#[$attribute])* $module::$name $(=> $set, $get $(: $value)?)? })+
+        }
+    };
+}
+
+/// Declares the methods of one row.
+macro_rules! methods {
+    ($(#[$attribute:meta])* $tag:path) => {};
+    ($(#[$attribute:meta])* $tag:path => $set:ident, $get:ident) => {
+        #[doc = concat!("Sets [`Self::", stringify!($get), "`].\n")]
+        $(#[$attribute])*
+        #[must_use]
+        pub fn $set(mut self) -> Self {
+            super::ext::set(&mut self.ext, $tag, &[]);
+            self
+        }
+
+        $(#[$attribute])*
+        #[must_use]
+        pub fn $get(&self) -> bool {
+            super::ext::get(&self.ext, $tag).is_some()
+        }
+    };
+    ($(#[$attribute:meta])* $tag:path => $set:ident, $get:ident: $value:ty) => {
+        #[doc = concat!("Sets [`Self::", stringify!($get), "`].\n")]
+        $(#[$attribute])*
+        #[must_use]
+        pub fn $set(mut self, value: $value) -> Self {
+            super::ext::set_owned(&mut self.ext, $tag, value.to_bytes());
+            self
+        }
+
+        $(#[$attribute])*
+        #[must_use]
+        pub fn $get(&self) -> Option<$value> {
+            super::ext::get(&self.ext, $tag).and_then(FixedValue::from_bytes)
+        }
+    };
+}
+
+tags! {
+    mod open_control of OpenControl;
+
+    /// The tag in an `OpenControl` after which no hello follows. Its value is empty.
+    CHECK_ONLY = 1;
+
+    /// The tag in an `OpenControl` of a check that only measures the distance. Its value is empty.
+    PROBE = 2;
+}
+
+tags! {
+    mod dial of Dial;
+
+    /// Whether the dial is a probe: only its answer matters, and nodes exclude it from the metrics of user dials.
+    /// Ignore it unless a proxy of the same cluster sent the dial, because other senders could hide their dials. Its
+    /// value names the requester, or is empty.
+    PROBE = 1 => as_probe, is_probe;
+
+    /// The extension with the address of the client.
+    CLIENT = 2;
+
+    /// The tag of a `ResumeOffer` in a `Dial`.
+    OFFER = 3;
+
+    /// The attempt that a proxy has refused, if this request to resume is only the notice of that. The request itself
+    /// must have the attempt 0, so that agents that do not know the notice refuse it.
+    REFUSED_ATTEMPT = 4 => with_refused_attempt, refused_attempt: u64;
+
+    /// The tag in a `Dial` of the signer with the certificate that an enrolment replaces.
+    PREVIOUS_CERTIFICATE = 5;
+
+    /// A number for the site or target, so that the next proxy can distinguish the sites of one target. Ignore it
+    /// unless a proxy sent the dial.
+    APPLICATION = 6 => with_application, application: u64;
+
+    /// The tag in a `Dial` with the groups of its user, with spaces between them.
+    GROUPS = 7;
+
+    /// The tag in a `Dial` that the certificate of its user is one of single sign-on. Its value is empty.
+    SSO = 8;
+
+    /// A peer may close the stream if its client takes most streams of the backend with this number. Ignore it unless a
+    /// peer sent the dial.
+    #[doc(hidden)]
+    BACKEND = 9 => with_backend, backend: u64;
+
+    /// Whether the user has dialled before it knew whether the proxy is about to leave.
+    #[doc(hidden)]
+    HEAD_START = 10 => with_head_start, has_head_start;
+
+    /// The tag of a dial whose target must not be the alias of a service. Its value is empty.
+    NO_ALIAS = 11;
+}
+
+tags! {
+    mod open_find of OpenFind;
+
+    /// The tag in an `OpenFind` that asks for a check of the agent's path.
+    CHECK_PATH = 1;
+}
+
+tags! {
+    mod opened of Opened;
+
+    /// The tag of the current time in an `Opened`. Its value is Unix milliseconds, as a big-endian u64.
+    CLOCK = 1;
+
+    /// Whether the answering proxy is isolated, until an `Isolation` follows. Earlier versions do not report it.
+    ISOLATED = 3 => by_isolated_proxy, is_by_isolated_proxy;
+
+    /// The number of the flow, if its packets may travel in datagrams.
+    FLOW = 4 => with_flow, flow: u32;
+
+    /// The tag of a `ResumeTicket` in an `Opened`.
+    TICKET = 5;
+
+    /// The tag in an `Opened` with the agent's count, as a big-endian u64.
+    RECEIVED = 6;
+
+    /// Whether the agent has answered the probe that an `OpenFind` has requested. Earlier versions ignore that request.
+    CHECKED_PATH = 7 => with_checked_path, has_checked_path;
+
+    /// The connect time of a `DialReport`, in microseconds.
+    CONNECT_TIME = 8;
+
+    /// The onward path of a `DialReport`.
+    ONWARD_PATH = 9;
+
+    /// The round trips between the answering proxy and its peers.
+    ROUND_TRIPS = 10;
+
+    /// The tag in the `Opened` of an agent's check with the number of its connected processes, as one byte.
+    PROCESSES = 11;
+}
+
+tags! {
+    mod refused of Refused;
+
+    /// Whether the proxy that sent the refusal is draining, so that the dialer should try another one. The reason
+    /// `draining` alone can also refer to an agent, for which another proxy would not help.
+    PROXY_LEAVES = 1 => by_leaving_proxy, is_by_leaving_proxy;
+
+    /// Whether the destination cluster has sent the refusal. A connection to it then exists, whatever the reason.
+    OTHER_CLUSTER = 2 => by_other_cluster, is_by_other_cluster;
+
+    /// The tag in a `Refused` that its sender knows the opening frame. Its value is empty.
+    UNDERSTOOD = 3;
+
+    /// Whether the target is known to be forbidden for every principal.
+    FOR_EVERYONE = 4 => for_everyone, is_for_everyone;
+
+    /// The tag in a `Refused` that its remedy is a rule in the agent's own config file. Its value is empty.
+    NEEDS_ALLOW_RULE = 5;
+}
+
+tags! {
+    mod agent_hello of AgentHello;
+
+    /// Whether the agent is a share. The proxy refuses a share if another process of its name is connected, and
+    /// otherwise sends it its URLs.
+    SHARE = 1 => for_share, is_share;
+
+    /// The tag in an `AgentHello` with the name of the agent's host.
+    HOST = 2;
+
+    /// The most streams that the agent accepts on this connection, if it reports them.
+    STREAMS_MAX = 3 => with_streams_max, streams_max: u32;
+}
+
+tags! {
+    mod service of Service;
+
+    /// The tag of a service's second name.
+    ALIAS = 1;
+}
+
+tags! {
+    mod services of Services;
+
+    /// The tag of a `Services` with the end of the agent's certificate: Unix seconds, eight bytes.
+    CERTIFICATE_END = 1;
+
+    /// The tag of a `Services` with the names of the services that fail their health check.
+    FAILING = 2;
+
+    /// When the validity of the agent's certificate starts, in Unix seconds. Earlier versions do not report it.
+    CERTIFICATE_START = 3 => with_certificate_start, certificate_start: i64;
+}
+
+tags! {
+    mod leaving of Leaving;
+
+    /// The tag in a `Leaving` that the agent still accepts dials. Its value is empty.
+    ACCEPTS_DIALS = 1;
+}
+
+tags! {
+    mod connections of Connections;
+
+    /// The tag in `Connections` with the `LinkQuality` from the agent to the proxy.
+    QUALITY = 1;
+
+    /// The tag in `Connections` of an agent that has failed over to far proxies. Its value is empty.
+    FAILED_OVER = 2;
+
+    /// The agent's problems, one bit each, as a big-endian u32.
+    PROBLEMS = 3;
+}
+
+tags! {
+    mod members of Members;
+
+    /// The tag of a `Members` with the URLs of the receiver's share.
+    SHARE_URLS = 1;
+
+    /// The SHA-256 hash of the sender's current certificate, which may be newer than that of the connection. Earlier
+    /// versions do not report it.
+    CERTIFICATE = 2 => with_certificate, certificate: [u8; 32];
+
+    /// The tag of a `Members` whose sender asks agents not to rebalance. Its value is empty.
+    NO_REBALANCING = 3;
+
+    /// Whether the agent must close the streams of its own services that are open now, as soon as they are idle.
+    #[doc(hidden)]
+    CLOSE_IDLE = 4 => closing_idle_streams, closes_idle_streams;
+
+    /// The tag of a `Members` that leaves out a URL of the receiver's share. Its value is a `CertificateWait`.
+    CERTIFICATE_WAIT = 5;
+
+    /// The tag of a `Members` for a cloned agent: the receiver's address, and those of the other processes.
+    CLONES = 6;
+
+    /// The round trips between the sender and its peers.
+    ROUND_TRIPS = 7;
+}
+
+tags! {
+    mod profile of Profile;
+
+    /// The tag in a `Profile` of a proxy that has begun the notice of a drain.
+    NOTICE = 1;
+}
+
+// `PeerHello` and `PeerChanged` share their numbers.
+tags! {
+    mod peer of PeerHello;
+
+    /// The tag in a `PeerChanged` of the agents whose config has changed.
+    RECONFIGURED = 1;
+
+    /// The tag in a `PeerHello` or `PeerChanged` of the hash of the sender's current certificate.
+    CERTIFICATE = 2;
+
+    /// The tag in a `PeerHello` or `PeerChanged` of the digest of the sender's deny list.
+    DENY_LIST = 3;
+
+    /// The tag in a `PeerChanged` of an agent's silence: a byte that is 1 at its start and 0 at its end, and the name.
+    SILENCE = 4;
+
+    /// The tag in a `PeerChanged` of an agent's name, followed by its services that fail their health checks.
+    FAILING = 5;
+
+    /// The tag in a `PeerHello` or `PeerChanged` of the digest of the sender's grants.
+    GRANTS = 6;
+
+    /// The tag in a `PeerHello` or `PeerChanged` of the digest of the sender's sites.
+    SITES = 7;
+
+    /// The tag in a `PeerHello` or `PeerChanged` of a part of the sender's deny list: a byte that is 1 if more parts
+    /// follow and otherwise 0, and whole lines.
+    DENY_PART = 8;
+
+    /// Whether the sender of a `PeerHello` accepts the certificates of single sign-on.
+    #[doc(hidden)]
+    ACCEPTS_SSO = 9 => accepting_sso, accepts_sso;
+
+    /// The tag in a `PeerChanged` of a byte that is 1 if the sender needs `ROUND_TRIPS`, and otherwise 0.
+    WANTS_ROUND_TRIPS = 10;
+
+    /// The tag in a `PeerChanged` of words `agent=milliseconds`.
+    ROUND_TRIPS = 11;
+
+    /// The tag in a `PeerChanged` of a cloned agent's name, followed by words `instance=address`.
+    CLONES = 12;
+
+    /// The tag in a `PeerHello` or `PeerChanged` of a part of the summary of the sender's access rules, with a first
+    /// byte as in `DENY_PART`.
+    ACCESS_PART = 13;
+
+    /// The tag in a `PeerChanged` of the sender's report about its snapshot, in JSON. In a `PeerHello` it is empty, and
+    /// announces such a report.
+    SNAPSHOT_REPORT = 14;
+
+    /// The tag in a `PeerChanged` of a part of the deny entries that a source or a follower does not have from the
+    /// receiver, and relays to it, in the form of `DENY_PART`.
+    RELAYED_PART = 15;
+}
+
+tags! {
+    mod taken_for_dead of TakenForDead;
+
+    /// The tag of the start's state in a `TakenForDead`. Its value is the state's code, as a big-endian u16.
+    STATE = 1;
+}
+
+tags! {
+    mod acme_report of AcmeReport;
+
+    /// The name and the key authorization of each open HTTP-01 challenge, as words.
+    HTTP_ANSWERS = 1;
+
+    /// How many challenges of the queried name have ever failed, as a big-endian u32.
+    FAILED_CHALLENGES = 2;
+}
