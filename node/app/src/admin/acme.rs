@@ -4,15 +4,15 @@ use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use mesh_core::api::admin_api::{AcmeRetry, AcmeRetryRequest};
-use mesh_proto::grant::Permission;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse};
+use super::rights::Access;
 use super::state::{Api, Endpoints};
 
 pub(super) fn endpoints() -> Endpoints {
-    vec![(Permission::Admin, routes!(retry))]
+    vec![(Access::Admin, routes!(retry))]
 }
 
 /// Retries failed ACME orders now, and waits up to 20 s for their results.

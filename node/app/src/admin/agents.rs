@@ -7,12 +7,12 @@ use axum::{Extension, Json};
 use mesh_core::api::admin_api::{
     Agents, AgentsQuery, CheckedServices, KickRequest, Kicked, ServicesQuery,
 };
-use mesh_proto::grant::Permission;
 use mesh_proto::name::NodeName;
 use mesh_proxy::{Caller, View};
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, bad_request, not_found};
+use super::rights::Access;
 use super::state::{Api, Endpoints};
 
 /// The maximum length of the reason for a kick, in bytes. The reason is sent in the packet that closes the connection.
@@ -20,10 +20,10 @@ const REASON_BYTES_MAX: usize = 200;
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (Permission::Read, routes!(list)),
-        (Permission::Read, routes!(services)),
-        (Permission::Admin, routes!(kick)),
-        (Permission::Admin, routes!(forget)),
+        (Access::OwnView, routes!(list)),
+        (Access::OwnView, routes!(services)),
+        (Access::Admin, routes!(kick)),
+        (Access::Admin, routes!(forget)),
     ]
 }
 

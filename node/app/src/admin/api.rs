@@ -9,12 +9,12 @@ use axum::response::IntoResponse;
 use axum::{Extension, Router, middleware};
 use bytes::Bytes;
 use mesh_core::api::admin_api::{AgentState, ApiError, StreamOrder};
-use mesh_proto::grant::Permission;
 use utoipa::OpenApi as _;
 use utoipa::openapi::{Content, Paths, Ref, ResponseBuilder};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::rights::Access;
 use super::state::ApiState;
 use super::{
     acme, agents, bundle, deny, intercepts, log, mesh, node, rights, shared_config, tunnels,
@@ -40,12 +40,10 @@ pub(crate) fn routes(state: ApiState) -> Router {
         log::endpoints(),
         shared_config::endpoints(),
         bundle::endpoints(),
-        vec![(Permission::Read, routes!(document))],
+        vec![(Access::OwnView, routes!(document))],
     ];
     let mut api = OpenApiRouter::with_openapi(Document::openapi());
-    for (permission, (schemas, mut paths, router)) in endpoints.into_iter().flatten() {
-        let route = paths.paths.keys().next().map_or("", String::as_str);
-        let access = rights::Access::new(permission, route);
+    for (access, (schemas, mut paths, router)) in endpoints.into_iter().flatten() {
         describe(&mut paths, access);
         let check = middleware::from_fn_with_state((state.node.clone(), access), rights::check);
         api = api.routes((schemas, paths, router.route_layer(check)));
@@ -85,7 +83,7 @@ async fn document(Extension(Document(json)): Extension<Document>) -> impl IntoRe
 }
 
 /// Adds the common parts of all operations: the permission that they need, and their error response.
-fn describe(paths: &mut Paths, access: rights::Access) {
+fn describe(paths: &mut Paths, access: Access) {
     let error = ResponseBuilder::new()
         .description("What failed, and what to do")
         .content(

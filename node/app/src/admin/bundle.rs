@@ -11,16 +11,16 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use mesh_core::api::admin_api::{AgentsQuery, ServicesQuery, StreamsQuery};
 use mesh_io::clock::WallClock;
-use mesh_proto::grant::Permission;
 use mesh_proxy::{Caller, View};
 use serde::Serialize;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse};
+use super::rights::Access;
 use super::state::{Api, Endpoints};
 
 pub(super) fn endpoints() -> Endpoints {
-    vec![(Permission::Admin, routes!(bundle))]
+    vec![(Access::Admin, routes!(bundle))]
 }
 
 /// Returns an archive for the diagnosis of the node: config, metrics, state, log, host.

@@ -9,18 +9,18 @@ use axum::{Extension, Json};
 use mesh_core::api::admin_api::{
     DenyMatches, DenyQuery, DenyRequest, DenyScope, Person, PersonQuery,
 };
-use mesh_proto::grant::Permission;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request};
+use super::rights::Access;
 use super::state::{Api, Endpoints, Node};
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (Permission::Admin, routes!(scope, add)),
-        (Permission::Admin, routes!(matches)),
-        (Permission::Admin, routes!(person)),
+        (Access::Admin, routes!(scope, add)),
+        (Access::Admin, routes!(matches)),
+        (Access::Admin, routes!(person)),
     ]
 }
 

@@ -3,15 +3,15 @@
 use axum::Extension;
 use axum::extract::Path;
 use axum::http::StatusCode;
-use mesh_proto::grant::Permission;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, not_found};
+use super::rights::Access;
 use super::state::{Api, Endpoints, Node};
 
 pub(super) fn endpoints() -> Endpoints {
-    vec![(Permission::Admin, routes!(end))]
+    vec![(Access::Admin, routes!(end))]
 }
 
 /// Ends an intercept of a developer session at an agent, and cuts its connections.

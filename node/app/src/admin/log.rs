@@ -7,11 +7,11 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use mesh_core::api::admin_api::{LogLevel, LogLevelRequest};
 use mesh_core::observe::log::{Log, LogError};
-use mesh_proto::grant::Permission;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
+use super::rights::Access;
 use super::state::{Api, Endpoints};
 
 /// The maximum time for which another filter than the configured one can apply.
@@ -19,8 +19,8 @@ const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (Permission::Read, routes!(show)),
-        (Permission::Admin, routes!(set, reset)),
+        (Access::Read, routes!(show)),
+        (Access::Admin, routes!(set, reset)),
     ]
 }
 

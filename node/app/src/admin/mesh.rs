@@ -16,20 +16,21 @@ use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
 use super::rights;
+use super::rights::Access;
 use super::state::{Api, Endpoints};
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (Permission::Read, routes!(peers)),
-        (Permission::Admin, routes!(forget_peer)),
-        (Permission::Read, routes!(peers_without_sso)),
-        (Permission::Read, routes!(route)),
-        (Permission::Read, routes!(sites)),
-        (Permission::Read, routes!(streams)),
-        (Permission::Read, routes!(traffic)),
-        (Permission::Read, routes!(explain)),
-        (Permission::Read, routes!(access)),
-        (Permission::Read, routes!(user_ingresses)),
+        (Access::Read, routes!(peers)),
+        (Access::Admin, routes!(forget_peer)),
+        (Access::Read, routes!(peers_without_sso)),
+        (Access::OwnView, routes!(route)),
+        (Access::Read, routes!(sites)),
+        (Access::OwnView, routes!(streams)),
+        (Access::Read, routes!(traffic)),
+        (Access::OwnView, routes!(explain)),
+        (Access::OwnView, routes!(access)),
+        (Access::OwnView, routes!(user_ingresses)),
     ]
 }
 

@@ -6,11 +6,11 @@ use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use mesh_core::api::admin_api::{DrainRequest, Status};
-use mesh_proto::grant::Permission;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request};
+use super::rights::Access;
 use super::state::{Api, Endpoints};
 
 /// The maximum deadline of a drain, as in the config.
@@ -18,8 +18,8 @@ const DRAIN_DEADLINE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (Permission::Read, routes!(status)),
-        (Permission::Admin, routes!(begin_drain, cancel_drain)),
+        (Access::Read, routes!(status)),
+        (Access::Admin, routes!(begin_drain, cancel_drain)),
     ]
 }
 

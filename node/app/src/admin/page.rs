@@ -3,11 +3,11 @@
 use axum::routing::get;
 use axum::{Router, middleware};
 use mesh_io::http::page::{CSS, DOM, HTML, ICON, JS, PageFile, file_response};
-use mesh_proto::grant::Permission;
 use tokio_util::sync::CancellationToken;
 
 use super::events::{self, EventSource};
 use super::rights;
+use super::rights::Access;
 use super::state::Node;
 
 const FILES: [PageFile; 16] = [
@@ -40,7 +40,7 @@ const FILES: [PageFile; 16] = [
 /// Returns the routes of the page and of its events, which end when `stop` is cancelled. Only the admin listener
 /// serves them, because browsers cannot use the API over QUIC.
 pub(crate) fn routes(node: Node, stop: CancellationToken) -> Router {
-    let access = rights::Access::new(Permission::Read, "/");
+    let access = Access::Read;
     let needs_read = middleware::from_fn_with_state((node.clone(), access), rights::check);
     let files = FILES.into_iter().fold(Router::new(), |routes, file| {
         routes.route(file.0, get(async move || file_response(file)))

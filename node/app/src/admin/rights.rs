@@ -13,42 +13,30 @@ use mesh_proxy::{Caller, View};
 use super::error::{ApiResult, ErrorResponse};
 use super::state::Node;
 
-/// The routes of the right `read` that also serve users without it. Their handlers apply the request's [`View`], or
-/// reveal nothing about other users and agents.
-const OWN_VIEW_ROUTES: [&str; 12] = [
-    "/api/v1/access",
-    "/api/v1/agents",
-    "/api/v1/explain",
-    "/api/v1/mesh/access",
-    "/api/v1/mesh/agents",
-    "/api/v1/mesh/explain",
-    "/api/v1/mesh/streams",
-    "/api/v1/openapi.json",
-    "/api/v1/routes/{agent}",
-    "/api/v1/services",
-    "/api/v1/streams",
-    "/api/v1/user-ingresses",
-];
-
-/// Who may use a route.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Access {
-    permission: Permission,
-    has_own_view: bool,
+/// Who may use a route. The table of routes in each file states it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    /// Like `Read`, but users without that right get an answer too. The handler must apply the request's [`View`], or
+    /// reveal nothing about other users and agents.
+    OwnView,
+    Read,
+    Tunnel,
+    Admin,
 }
 
 impl Access {
-    pub(super) fn new(permission: Permission, route: &str) -> Self {
-        Self {
-            permission,
-            has_own_view: permission == Permission::Read && OWN_VIEW_ROUTES.contains(&route),
+    const fn permission(self) -> Permission {
+        match self {
+            Self::OwnView | Self::Read => Permission::Read,
+            Self::Tunnel => Permission::Tunnel,
+            Self::Admin => Permission::Admin,
         }
     }
 
     /// Returns the text for the API's document.
     pub(super) fn describe(self) -> String {
-        let mut text = format!("Needs the right `{}`.", self.permission);
-        if self.has_own_view {
+        let mut text = format!("Needs the right `{}`.", self.permission());
+        if self == Self::OwnView {
             text += " A user without it gets an answer too, limited to their own streams and the agents that they may dial.";
         }
         text
@@ -61,14 +49,14 @@ pub(super) async fn check(
     mut request: Request,
     next: Next,
 ) -> ApiResult<Response> {
-    let permission = access.permission;
+    let permission = access.permission();
     let view = match (request.extensions().get::<Caller>(), &node) {
         (Some(Caller::Operator(_)), _) => View::Everything,
         (Some(Caller::Remote(actor)), Node::Proxy(proxy)) if proxy.may(actor, permission) => {
             View::Everything
         }
         (Some(Caller::Remote(user)), Node::Proxy(_))
-            if access.has_own_view && matches!(user.principal, Principal::User(_)) =>
+            if access == Access::OwnView && matches!(user.principal, Principal::User(_)) =>
         {
             View::Own(user.clone())
         }

@@ -4,19 +4,19 @@ use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use mesh_core::api::admin_api::{FetchSharedConfig, KeepSharedConfig, SharedConfig};
-use mesh_proto::grant::Permission;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse};
+use super::rights::Access;
 use super::state::{Api, Endpoints};
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
         // With its digest, a reader could confirm guessed tokens.
-        (Permission::Admin, routes!(show)),
-        (Permission::Admin, routes!(fetch)),
-        (Permission::Admin, routes!(keep)),
+        (Access::Admin, routes!(show)),
+        (Access::Admin, routes!(fetch)),
+        (Access::Admin, routes!(keep)),
     ]
 }
 

@@ -6,18 +6,18 @@ use axum::extract::State;
 use mesh_core::api::admin_api::{Problem, Status};
 use mesh_core::observe::log::Log;
 use mesh_io::live::Live;
-use mesh_proto::grant::Permission;
 use prometheus::Registry;
 use utoipa_axum::router::UtoipaMethodRouter;
 
 use super::drain::DrainControl;
 use super::error::{ApiResult, not_found};
+use super::rights::Access;
 
 /// Extracts the state in a handler.
 pub(super) type Api = State<Arc<ApiState>>;
 
 /// Handlers, each with the permission that its callers need.
-pub(super) type Endpoints = Vec<(Permission, UtoipaMethodRouter<Arc<ApiState>>)>;
+pub(super) type Endpoints = Vec<(Access, UtoipaMethodRouter<Arc<ApiState>>)>;
 
 /// The state that all handlers share.
 #[derive(Debug)]

@@ -9,13 +9,13 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use mesh_core::api::admin_api::{StoredTunnel, TunnelChange, TunnelRequest, Tunnels};
 use mesh_core::store::StoreError;
-use mesh_proto::grant::Permission;
 use mesh_proto::tunnel::Tunnel;
 use mesh_proxy::Caller;
 use mesh_proxy::tunnels::{ChangeError, Changed, Resources, TunnelSpec};
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
+use super::rights::Access;
 use super::state::{Api, Endpoints};
 
 const NO_STORE: &str = "this proxy has no tunnels, because its config has no store: \
@@ -24,8 +24,8 @@ const NO_STORE: &str = "this proxy has no tunnels, because its config has no sto
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (Permission::Read, routes!(list)),
-        (Permission::Tunnel, routes!(upsert, delete)),
+        (Access::Read, routes!(list)),
+        (Access::Tunnel, routes!(upsert, delete)),
     ]
 }
 

@@ -8,24 +8,24 @@ use mesh_core::api::admin_api::{
     MeshAgents, MeshExplanation, MeshSites, MeshStatus, MeshStreams, MeshTraffic, SitesQuery,
     StreamsQuery, TrafficQuery,
 };
-use mesh_proto::grant::Permission;
 use mesh_proxy::{Caller, Reader, View};
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, bad_request};
 use super::mesh::{authorize_access, authorize_dial};
+use super::rights::Access;
 use super::state::{Api, Endpoints};
 
 pub(super) fn endpoints() -> Endpoints {
     vec![
-        (Permission::Read, routes!(status)),
-        (Permission::Read, routes!(agents)),
-        (Permission::Read, routes!(streams)),
-        (Permission::Read, routes!(traffic)),
-        (Permission::Read, routes!(sites)),
-        (Permission::Read, routes!(explain)),
-        (Permission::Read, routes!(access)),
-        (Permission::Read, routes!(access_list)),
+        (Access::Read, routes!(status)),
+        (Access::OwnView, routes!(agents)),
+        (Access::OwnView, routes!(streams)),
+        (Access::Read, routes!(traffic)),
+        (Access::Read, routes!(sites)),
+        (Access::OwnView, routes!(explain)),
+        (Access::OwnView, routes!(access)),
+        (Access::Read, routes!(access_list)),
     ]
 }
 

@@ -9,6 +9,7 @@ mod sites;
 mod status;
 mod traffic;
 
+use std::fmt;
 use std::time::Duration;
 
 use mesh_core::api::admin_api::{
@@ -55,11 +56,6 @@ pub(super) enum Query {
 }
 
 impl Query {
-    /// Whether a user without the right `read` gets an answer.
-    fn has_own_view(&self) -> bool {
-        matches!(self, Self::Agents(_) | Self::Streams(_) | Self::Explain(_))
-    }
-
     fn to_read(&self, reader: Reader<'_>) -> PeerRead {
         PeerRead {
             caller: match reader.caller {
@@ -77,6 +73,40 @@ impl Query {
         match matches!(self, Self::Overview) {
             true => overview::DEADLINE,
             false => TRANSFER_DEADLINE,
+        }
+    }
+}
+
+/// Why this proxy does not answer the read of a peer.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AnswerError {
+    /// The query is one of a later version.
+    #[error("{0}")]
+    Unknown(serde_json::Error),
+    #[error("{0}")]
+    NotAllowed(String),
+    /// A parameter is invalid.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    Encoding(serde_json::Error),
+}
+
+impl AnswerError {
+    pub(super) fn invalid(why: impl fmt::Display) -> Self {
+        Self::Invalid(why.to_string())
+    }
+
+    fn lacks_read(user: &Actor) -> Self {
+        Self::NotAllowed(format!("{user} lacks the right `read` there"))
+    }
+
+    const fn reason(&self) -> Reason {
+        match self {
+            Self::Unknown(_) => Reason::Unsupported,
+            Self::NotAllowed(_) => Reason::NotAllowed,
+            Self::Invalid(_) => Reason::BadTarget,
+            Self::Encoding(_) => Reason::Internal,
         }
     }
 }
@@ -109,51 +139,61 @@ impl Observer {
     }
 
     /// Returns the user of a read, unless it comes from an admin listener, and the view that this proxy permits.
-    fn authorize(&self, read: &PeerRead, query: &Query) -> Result<(Option<Actor>, View), String> {
+    fn authorize(&self, read: &PeerRead) -> Result<(Option<Actor>, View), AnswerError> {
         if read.caller.is_empty() {
             return Ok((None, View::Everything));
         }
-        let user = Actor::from_list(&read.caller).map_err(|error| error.to_string())?;
+        let user = Actor::from_list(&read.caller).map_err(AnswerError::invalid)?;
         if !matches!(user.principal, Principal::User(_)) {
-            return Err(format!("{user} is not a user"));
+            return Err(AnswerError::NotAllowed(format!("{user} is not a user")));
         }
-        self.settings.check_principal(&user.principal)?;
-        // A caller that expects everything gets no smaller view, which would look complete.
-        let view = match read.is_own_view {
-            true if query.has_own_view() => View::Own(user.clone()),
-            false if self.may(&user, Permission::Read) => View::Everything,
-            true | false => return Err(format!("{user} lacks the right `read` there")),
+        self.settings
+            .check_principal(&user.principal)
+            .map_err(AnswerError::NotAllowed)?;
+        let view = if read.is_own_view {
+            View::Own(user.clone())
+        } else if self.may(&user, Permission::Read) {
+            View::Everything
+        } else {
+            // A caller that expects everything gets no smaller view, which would look complete.
+            return Err(AnswerError::lacks_read(&user));
         };
         Ok((Some(user), view))
     }
 
-    async fn answer(&self, read: &PeerRead, query: Query) -> Result<Vec<u8>, String> {
-        let (user, view) = self.authorize(read, &query)?;
-        let json = match query {
-            Query::Status => serde_json::to_vec(&self.status_part(&self.status())),
-            Query::Agents(query) => {
-                let part = self.agents_part(&view, &query).await;
-                serde_json::to_vec(&part.map_err(|error| error.to_string())?)
+    /// The table of routes decides who gets a view of their own. A query that applies no view refuses such a user.
+    async fn answer(&self, read: &PeerRead) -> Result<Vec<u8>, AnswerError> {
+        let query = serde_json::from_str(&read.query).map_err(AnswerError::Unknown)?;
+        let (user, view) = self.authorize(read)?;
+        let json = match (query, &view) {
+            (Query::Agents(query), view) => {
+                let part = self.agents_part(view, &query).await;
+                serde_json::to_vec(&part.map_err(AnswerError::invalid)?)
             }
-            Query::Streams(query) => {
-                let part = self.select_streams(&view, &query, StreamSelection::Arrived);
-                serde_json::to_vec(&part.map_err(|error| error.to_string())?)
+            (Query::Streams(query), view) => {
+                let part = self.select_streams(view, &query, StreamSelection::Arrived);
+                serde_json::to_vec(&part.map_err(AnswerError::invalid)?)
             }
-            Query::Traffic(query) => serde_json::to_vec(&self.traffic_part(&query)),
-            Query::Sites(query) => serde_json::to_vec(&self.site_list(&query).await),
-            Query::Explain(request) => {
-                serde_json::to_vec(&self.explain_part(user.as_ref(), &view, &request).await?)
+            (Query::Explain(request), view) => {
+                serde_json::to_vec(&self.explain_part(user.as_ref(), view, &request).await?)
             }
-            Query::AccessList { query, known } => {
-                serde_json::to_vec(&self.access_part_for_peer(&query, known).await?)
+            (_, View::Own(user)) => return Err(AnswerError::lacks_read(user)),
+            (Query::Status, _) => serde_json::to_vec(&self.status_part(&self.status())),
+            (Query::Traffic(query), _) => serde_json::to_vec(&self.traffic_part(&query)),
+            (Query::Sites(query), _) => serde_json::to_vec(&self.site_list(&query).await),
+            (Query::AccessList { query, known }, _) => {
+                let part = self.access_part_for_peer(&query, known).await;
+                serde_json::to_vec(&part.map_err(AnswerError::Invalid)?)
             }
-            Query::Denial(entry) => serde_json::to_vec(&self.settings.denials.is_stored(&entry)),
-            Query::User(name) => serde_json::to_vec(&self.connected_user(&name)),
-            Query::Offline(after) => serde_json::to_vec(&self.offline_part(after.as_ref())),
-            Query::Disconnects(agents) => serde_json::to_vec(&self.disconnects_part(agents)),
-            Query::Overview => serde_json::to_vec(&self.overview_part()),
+            (Query::Denial(entry), _) => {
+                serde_json::to_vec(&self.settings.denials.is_stored(&entry))
+            }
+            (Query::User(name), _) => serde_json::to_vec(&self.connected_user(&name)),
+            (Query::Offline(after), _) => serde_json::to_vec(&self.offline_part(after.as_ref())),
+            (Query::Disconnects(agents), _) => serde_json::to_vec(&self.disconnects_part(agents)),
+            (Query::Overview, _) => serde_json::to_vec(&self.overview_part()),
         };
-        json.map_err(|error| error.to_string())
+        json.map_err(AnswerError::Encoding)
     }
 }
 
@@ -163,10 +203,8 @@ impl ReportSource for Observer {
         read: &'a PeerRead,
     ) -> BoxFuture<'a, Result<Vec<u8>, (Reason, String)>> {
         Box::pin(async move {
-            let query = serde_json::from_str(&read.query);
-            let query = query.map_err(|error| (Reason::Unsupported, error.to_string()))?;
-            let answer = self.answer(read, query).await;
-            answer.map_err(|why| (Reason::NotAllowed, why))
+            let answer = self.answer(read).await;
+            answer.map_err(|error| (error.reason(), error.to_string()))
         })
     }
 }

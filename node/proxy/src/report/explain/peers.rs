@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::query::{ExplainQuery, Subject};
 use crate::report::explain_backend::SiteUrl;
 use crate::report::steps::Steps;
-use crate::report::whole_mesh::{Query, Reader, add_name};
+use crate::report::whole_mesh::{AnswerError, Query, Reader, add_name};
 use crate::report::{AccessQuery, Observer, View};
 
 /// The most faulty sites and ports that a proxy reports.
@@ -120,12 +120,16 @@ impl Observer {
         caller: Option<&Actor>,
         view: &View,
         request: &ExplainRequest,
-    ) -> Result<ExplainPart, String> {
-        let query = ExplainQuery::try_from(request).map_err(|error| error.to_string())?;
+    ) -> Result<ExplainPart, AnswerError> {
+        let query = ExplainQuery::try_from(request).map_err(AnswerError::invalid)?;
         let (mut steps, mut offer) = (Steps::default(), None);
         match (&query.subject, view) {
             (Subject::Agents(AgentSelector::One(_)), View::Own(_)) => {}
-            (_, View::Own(user)) => return Err(format!("{user} may check only one agent")),
+            (_, View::Own(user)) => {
+                return Err(AnswerError::NotAllowed(format!(
+                    "{user} may check only one agent"
+                )));
+            }
             (Subject::Url(url), View::Everything) => self.explain_served(&mut steps, url).await,
             (Subject::Agents(agents), View::Everything) => {
                 let (agents, target) = (agents.to_string(), request.target.as_ref());
