@@ -1,7 +1,8 @@
 //! Tells the driver which acknowledgements show that a path works.
 //!
 //! Some paths deliver small packets and drop those of [full size](FULL_SIZE_BYTES). They carry no stream, although
-//! each ping is acknowledged. So after a full-size packet, only the acknowledgement of another one is an *answer*.
+//! each ping is acknowledged. So the acknowledgement of a small packet is no *answer* if a full-size packet was sent
+//! before it, and is still missing. One that was sent later may only wait in a long queue.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,25 +20,38 @@ const PADDED_PROBES_MAX: usize = 32;
 /// The full-size packets since the last one that was acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct FullSizePackets {
+    /// Whether there is one. It saves the lock for most packets.
     is_awaited: AtomicBool,
+    awaited: Mutex<Awaited>,
+    /// Whether a small packet that was sent before all of them has been acknowledged since the last look.
+    has_earlier_answer: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Awaited {
+    first_sent: Option<Instant>,
     /// When the padded probes were sent. quinn-proto reports their size without the padding.
-    padded_probes: Mutex<VecDeque<Instant>>,
+    padded_probes: VecDeque<Instant>,
 }
 
 impl FullSizePackets {
     /// Records a packet that was sent.
-    pub(super) fn sent(&self, bytes: usize) {
-        if bytes >= FULL_SIZE_BYTES {
+    pub(super) fn sent(&self, now: Instant, bytes: usize) {
+        if bytes >= FULL_SIZE_BYTES && !self.is_awaited() {
             self.is_awaited.store(true, Ordering::Relaxed);
+            self.awaited().first_sent = Some(now);
         }
     }
 
     /// Records the acknowledgement of a packet that was `sent` with these `bytes`.
     pub(super) fn acknowledged(&self, sent: Instant, bytes: u64) {
-        if self.is_awaited()
-            && (bytes >= FULL_SIZE_BYTES as u64 || self.padded_probes().contains(&sent))
-        {
+        if !self.is_awaited() {
+            return;
+        }
+        if bytes >= FULL_SIZE_BYTES as u64 || self.awaited().padded_probes.contains(&sent) {
             self.clear();
+        } else if self.awaited().first_sent.is_some_and(|first| sent < first) {
+            self.has_earlier_answer.store(true, Ordering::Relaxed);
         }
     }
 
@@ -47,14 +61,12 @@ impl FullSizePackets {
 
     fn clear(&self) {
         self.is_awaited.store(false, Ordering::Relaxed);
-        *self.padded_probes() = VecDeque::new();
+        *self.awaited() = Awaited::default();
     }
 
     /// Only used under the lock of the connection, so it never waits.
-    fn padded_probes(&self) -> MutexGuard<'_, VecDeque<Instant>> {
-        self.padded_probes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn awaited(&self) -> MutexGuard<'_, Awaited> {
+        self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -90,8 +102,11 @@ impl AckWatch {
         };
         let count = signals.acknowledgements.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.seen, count) == count {
-            Acknowledged::Nothing
-        } else if signals.full_size.is_awaited() {
+            return Acknowledged::Nothing;
+        }
+        let full_size = &signals.full_size;
+        let has_earlier_answer = full_size.has_earlier_answer.swap(false, Ordering::Relaxed);
+        if full_size.is_awaited() && !has_earlier_answer {
             Acknowledged::OnlySmall
         } else {
             Acknowledged::Answer
@@ -121,8 +136,8 @@ impl AckWatch {
         let Some(signals) = self.signals.as_ref().filter(|_| bytes >= FULL_SIZE_BYTES) else {
             return;
         };
-        signals.full_size.sent(bytes);
-        let mut probes = signals.full_size.padded_probes();
+        signals.full_size.sent(now, bytes);
+        let probes = &mut signals.full_size.awaited().padded_probes;
         if probes.len() == PADDED_PROBES_MAX {
             probes.pop_front();
         }

@@ -45,7 +45,7 @@ impl SendWindow {
             signals.probe_bytes.store(transmit.size as u64, Relaxed);
         } else {
             let packet_bytes = transmit.segment_size.unwrap_or(transmit.size);
-            signals.full_size.sent(packet_bytes);
+            signals.full_size.sent(now, packet_bytes);
         }
         Some(transmit)
     }
