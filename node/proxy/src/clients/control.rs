@@ -47,6 +47,8 @@ struct ControlStream {
     sent_certificate: Fingerprint,
     /// The route that announces the agent to peers.
     route: Option<RouteGuard>,
+    /// The agent has sent a `Leaving` that is answered when its dials are.
+    awaits_release: bool,
     /// The name of the agent, if it is a share.
     share: Option<AgentName>,
     /// Why the share has not received one of its URLs.

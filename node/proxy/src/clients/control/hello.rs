@@ -124,6 +124,7 @@ impl AgentServer {
             sent_members,
             sent_certificate,
             route: Some(route),
+            awaits_release: false,
             share,
             sent_wait,
             cloned: None,

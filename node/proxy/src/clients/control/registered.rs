@@ -36,7 +36,6 @@ impl AgentServer {
         let connection = &registration.connection;
         let mut drain_begun = self.lifecycle.drain_begun.watch();
         let mut is_drain_sent = false;
-        let mut is_release_sent = false;
         let mut is_silent = false;
         let mut changes = self.mesh.changes();
         let mut config_changes = self.settings.changes();
@@ -73,8 +72,8 @@ impl AgentServer {
                         return reason;
                     }
                 }
-                () = connection.unanswered_dials.wait(), if !is_release_sent && connection.unanswered_dials.is_closed() => {
-                    is_release_sent = true;
+                () = connection.unanswered_dials.wait(), if control.awaits_release => {
+                    control.awaits_release = false;
                     if self.send(&mut control.send, &ProxyFrame::Released(Released::default())).await.is_err() {
                         return write_failure(quic);
                     }
@@ -213,6 +212,7 @@ impl AgentServer {
             tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, deadline_ms = leaving.deadline_ms, "agent leaves");
         }
         connection.set_leaving(leaving.accepts_dials());
+        control.awaits_release |= !leaving.accepts_dials();
         control.route = None;
         self.directory.changes.notify(&connection.agent);
     }
