@@ -119,7 +119,7 @@ fn adding_ipv6_keeps_the_grants_of_the_former_listeners() -> Result {
     let publish = format!("setup port {port} --agent a1 --target service:db --dir first");
     expect(dir, &line, 0, "wrote")?;
     expect(dir, &publish, 0, "wrote")?;
-    expect(dir, &format!("{line} --ipv6 --replace"), 0, "wrote")?;
+    expect(dir, &format!("{line} --ipv6 --replace"), 0, "replaced")?;
     let again = format!("{publish} --replace --dry-run");
     let output = expect(dir, &again, 0, &format!("\"ingress:[::]:{port}\""))?;
     assert!(

@@ -103,6 +103,13 @@ impl SsoWebsites {
         reload(self.signer.as_ref(), &|| self.write_signer(keys))
     }
 
+    /// Replaces the signer's deny list, and waits until the signer has applied it.
+    pub fn deny_at_signer(&self, entries: &str) -> Result {
+        reload(self.signer.as_ref(), &|| {
+            self.fleet.write("signer.denied", entries)
+        })
+    }
+
     /// Replaces a text in the configs of the proxies, and waits until they have applied the change.
     pub fn edit_proxies(&self, old: &str, new: &str) -> Result {
         self.fleet.proxies.iter().try_for_each(|proxy| {

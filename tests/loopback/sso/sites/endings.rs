@@ -145,10 +145,7 @@ fn a_denial_of_old_logins_permits_a_new_one(company: &Company) -> Result {
 
 fn the_signer_applies_its_own_deny_list(company: &Company) -> Result {
     company.set_person("dave", &["platform-ops"]);
-    company
-        .sites
-        .fleet
-        .write("signer.denied", "user:sso-dave\n")?;
+    company.sites.deny_at_signer("user:sso-dave\n")?;
     wait_for("a refusal without a ticket", || {
         let mut dave = company.visitor();
         let page = dave.open(&company.url("live", "/")).ok()?;
