@@ -7,7 +7,7 @@
 //! | `absent.rs` | the agents that have disconnected, or are missing, and their file |
 //! | `agent_changes.rs` | the events that can change the result of a dial to an agent |
 //! | `members.rs`, `peer_links.rs` | the members of the mesh; the open connections to them |
-//! | `silent_agents.rs`, `failing_services.rs` | what a peer learns about the state of the agents here |
+//! | `silent_agents.rs`, `failing_services.rs` | what a peer has reported about the state of its agents |
 //! | `round_trips.rs` | how far the agents are from a peer |
 //! | `clones.rs` | the addresses of processes that share an identity |
 
