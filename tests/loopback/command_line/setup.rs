@@ -120,12 +120,14 @@ fn adding_ipv6_keeps_the_grants_of_the_former_listeners() -> Result {
     expect(dir, &line, 0, "wrote")?;
     expect(dir, &publish, 0, "wrote")?;
     expect(dir, &format!("{line} --ipv6 --replace"), 0, "replaced")?;
-    let again = format!("{publish} --replace --dry-run");
-    let output = expect(dir, &again, 0, &format!("\"ingress:[::]:{port}\""))?;
-    assert!(
-        output.contains(&format!("\"ingress:0.0.0.0:{port}\"")),
-        "{output}"
-    );
+    expect(dir, &format!("{publish} --replace"), 0, "replaced")?;
+    let text = fs::read_to_string(dir.join(format!("first/shared/port-tcp-{port}.toml")))?;
+    for host in ["[::]", "0.0.0.0"] {
+        assert!(
+            text.contains(&format!("\"ingress:{host}:{port}\"")),
+            "{text}"
+        );
+    }
     Ok(())
 }
 
