@@ -4,6 +4,7 @@ use certs::Kind;
 use mesh_core::api::admin_api::{AccessLevel, AccessListQuery, SitesQuery};
 use mesh_core::config::{Credential, Entrance, ProxySpec, RoleSpec};
 use mesh_harness::Result;
+use mesh_harness::fleet::service;
 use mesh_harness::sim::{Fleet, HostId, Service, World, run, settings};
 use mesh_proxy::{Caller, Reader, View};
 use rand::rngs::SmallRng;
@@ -13,7 +14,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const CONFIGS: u64 = 12;
 const PORTS: [u16; 3] = [81, 82, 83];
+const TCP_PORT: u16 = 84;
 const SITES: usize = 6;
+const SERVICES: [&str; 3] = ["app-a", "app-b", "db"];
 const TOKEN: &str = "0123456789abcdef";
 
 /// Chooses the keys of a config.
@@ -55,30 +58,52 @@ impl Generator {
         self.auths.choose(&mut self.random).unwrap().clone()
     }
 
+    fn service(&mut self) -> String {
+        format!("service:{}", SERVICES.choose(&mut self.random).unwrap())
+    }
+
+    fn grant(&mut self, port: u16) -> String {
+        let service = self.service();
+        let narrow = self.sometimes(0.5, format!("targets = ['{service}']\n"));
+        let grant =
+            format!("[[grant]]\nwho = ['ingress:0.0.0.0:{port}']\nmay = ['dial']\n{narrow}");
+        self.sometimes(0.8, grant)
+    }
+
+    fn site(&mut self, number: usize) -> String {
+        let (name, target) = if self.random.random_bool(0.4) {
+            (format!("*.s{number}.test"), "service:app-{}".to_owned())
+        } else {
+            (format!("s{number}.test"), self.service())
+        };
+        let agent = *["a-1", "a-*"].choose(&mut self.random).unwrap();
+        let port = *PORTS.choose(&mut self.random).unwrap();
+        let auth = self.auth();
+        format!("[[site]]\nname = '{name}'\nagent = '{agent}'\ntarget = '{target}'\n")
+            + &self.sometimes(0.4, auth)
+            + &self.sometimes(0.4, format!("ingresses = ['0.0.0.0:{port}']\n"))
+            + &self.networks()
+    }
+
     fn config(&mut self) -> String {
         let mut text = "role = 'proxy'\nproxy.dial_needs_grant = true\n".to_owned();
         for port in PORTS {
-            let keys = self.auth() + &self.networks();
+            let keys = self.auth() + &self.networks() + &self.grant(port);
             text += &format!("[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:{port}'\n{keys}");
-            let target = self.random.random_range(1..=2);
-            let narrow = self.sometimes(0.4, format!("targets = ['127.0.0.1:{target}']\n"));
-            let grant =
-                format!("[[grant]]\nwho = ['ingress:0.0.0.0:{port}']\nmay = ['dial']\n{narrow}");
-            text += &self.sometimes(0.8, grant);
         }
+        let mut keys = self.networks();
+        // Without this key, the simulator's own config would replace the port.
+        if !keys.contains("allow_from") {
+            keys += "allow_from = ['0.0.0.0/0']\n";
+        }
+        keys += &format!(
+            "open = true\nagent = 'a-1'\ntarget = '{}'\n",
+            self.service()
+        );
+        keys += &self.grant(TCP_PORT);
+        text += &format!("[[ingress]]\nkind = 'tcp'\nlisten = '0.0.0.0:{TCP_PORT}'\n{keys}");
         text += "[[grant]]\nwho = ['token:ci']\nmay = ['dial']\n";
-        for site in 0..SITES {
-            let agent = *["a-1", "a-*"].choose(&mut self.random).unwrap();
-            let target = self.random.random_range(1..=2);
-            let port = *PORTS.choose(&mut self.random).unwrap();
-            let auth = self.auth();
-            text += &format!(
-                "[[site]]\nname = 's{site}.test'\nagent = '{agent}'\ntarget = '127.0.0.1:{target}'\n"
-            );
-            text += &self.sometimes(0.4, auth);
-            text += &self.sometimes(0.4, format!("ingresses = ['0.0.0.0:{port}']\n"));
-            text += &self.networks();
-        }
+        text.extend((0..SITES).map(|number| self.site(number)));
         text
     }
 }
@@ -93,26 +118,31 @@ struct Visit<'a> {
 }
 
 impl Visit<'_> {
-    async fn is_served(self, world: &World, fleet: &Fleet) -> Result<bool> {
+    async fn is_served(self, world: &World, fleet: &Fleet) -> bool {
         let token = if self.has_token {
             format!("Authorization: Bearer {TOKEN}\r\n")
         } else {
             String::new()
         };
         let request = format!("GET / HTTP/1.1\r\nHost: {}\r\n{token}\r\n", self.host);
-        let mut socket = world
-            .connect(self.client, fleet.address(world, 0, self.port))
-            .await?;
-        socket.write_all(request.as_bytes()).await?;
+        let address = fleet.address(world, 0, self.port);
+        let Ok(mut socket) = world.connect(self.client, address).await else {
+            return false;
+        };
         let mut start = [0; 12];
-        Ok(socket.read_exact(&mut start).await.is_ok() && start.ends_with(b"200"))
+        // A port resets a client that it refuses.
+        let has_response = socket.write_all(request.as_bytes()).await.is_ok()
+            && socket.read_exact(&mut start).await.is_ok();
+        has_response && start.ends_with(b"200")
     }
 
-    /// Decides by the list of entrances alone.
+    /// Decides by the list of entrances. That knows only whether any address is admitted.
     fn is_listed(self, world: &World, spec: &ProxySpec) -> Result<bool> {
+        let host = spec.sites.lookup(self.host);
+        let site = host.as_ref().and_then(|host| host.for_path("/"));
         let is_visited = |entrance: &Entrance<'_>| {
             entrance.ingress.listen.port() == self.port
-                && entrance.site().is_some_and(|site| site.name == self.host)
+                && entrance.site().map(|site| &site.label) == site.map(|site| &site.label)
         };
         let Some(entrance) = spec.entrances().find(is_visited) else {
             return Ok(false);
@@ -122,9 +152,11 @@ impl Visit<'_> {
             Ok([Credential::Token(_)]) if self.has_token => "token:ci".parse()?,
             _ => return Ok(false),
         };
-        let offers = entrance.via.offers(spec.clusters(), None);
+        let offers = entrance.via.offers(spec.clusters(), host.as_ref());
         let address = Some(world.net().ip(self.client));
-        Ok(entrance.admits(address) && offers[0].is_granted(&spec.policy(), &principal))
+        let is_admitted = entrance.ingress.check_client(address).is_ok()
+            && site.is_none_or(|site| site.check_client(address).is_ok());
+        Ok(is_admitted && offers[0].is_granted(&spec.policy(), &principal))
     }
 }
 
@@ -154,29 +186,51 @@ async fn compare(world: &mut World, number: u64) -> Result {
     };
     let fleet = Fleet::builder(1, 1)
         .proxy_settings(config)
-        .allow("127.0.0.1:1-2")
+        .each_proxy(&|plan| {
+            plan.config.grants.clone_from(&spec.grants);
+            Ok(())
+        })
+        .each_agent(&|plan| {
+            for name in SERVICES {
+                plan.config
+                    .services
+                    .push(service(name, "127.0.0.1:1".parse()?)?);
+            }
+            Ok(())
+        })
+        .allow("127.0.0.1:1")
         .connected(1)
         .start(world)
         .await?;
-    let _targets =
-        [1, 2].map(|port| world.serve_loopback(fleet.agents[0], port, Service::HttpEcho));
+    let _target = world.serve_loopback(fleet.agents[0], 1, Service::HttpEcho)?;
     let reader = Reader {
         caller: &Caller::Operator("a test".to_owned()),
         view: &View::Everything,
     };
     let proxy = world.proxy(fleet.proxies[0])?.observer();
-    for site in proxy.site_list(&SitesQuery::default()).await.sites {
+    let list = proxy.site_list(&SitesQuery::default()).await;
+    assert_eq!((list.sites.len(), list.ports.len()), (SITES, 1));
+    for site in list.sites.iter().chain(&list.ports) {
+        let ports = if site.path.is_some() {
+            &PORTS[..]
+        } else {
+            &[TCP_PORT]
+        };
+        let hosts = ["a", "b"].map(|label| site.name.replace('*', label));
         let mut served = Vec::new();
         for client in clients {
-            for port in PORTS {
+            for (&port, host) in ports
+                .iter()
+                .flat_map(|port| hosts.iter().map(move |host| (port, host)))
+            {
                 for has_token in [false, true] {
                     let visit = Visit {
                         client,
                         port,
-                        host: &site.name,
+                        host,
                         has_token,
                     };
-                    let is_served = visit.is_served(world, &fleet).await?;
+                    let is_served = visit.is_served(world, &fleet).await;
                     assert_eq!(
                         visit.is_listed(world, &spec)?,
                         is_served,

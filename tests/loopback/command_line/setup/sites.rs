@@ -73,6 +73,52 @@ fn every_command_names_the_open_ways_to_a_protected_target() -> Result {
 }
 
 #[test]
+fn the_warning_knows_networks_and_each_ingress() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    set_up_proxy(dir)?;
+    let site = |name: &str, keys: &str| {
+        format!("[[site]]\nname = '{name}'\nagent = 'a1'\ntarget = 'service:web'\n{keys}\n")
+    };
+    let ingress = |listen: &str, keys: &str| {
+        format!("[[ingress]]\nkind = 'sites'\nlisten = '{listen}'\nopen = true\n{keys}\n")
+    };
+    let networks = "allow_from = ['192.0.2.0/24']";
+    let office = ingress("0.0.0.0:8001", networks);
+    let public = ingress("0.0.0.0:8002", "");
+    for (config, way) in [
+        (
+            site("a.test", networks) + &site("b.test", ""),
+            Some("the site b.test/"),
+        ),
+        (
+            site("a.test", networks) + &site("b.test", "deny_from = ['0.0.0.0/0']"),
+            None,
+        ),
+        (
+            site("a.test", "") + &office + &public,
+            Some("the ingress 0.0.0.0:8002"),
+        ),
+        // Both are also open at the ingress on loopback.
+        (site("a.test", "") + &site("b.test", "") + &office, None),
+    ] {
+        fs::write(dir.join("first/shared/own.toml"), &config)?;
+        let output = expect(
+            dir,
+            "setup user bob --agent a1 --dir first --dry-run",
+            0,
+            "would",
+        )?;
+        let found = output
+            .lines()
+            .find(|line| line.contains("a.test/ is protected, but"));
+        let found = found.and_then(|line| line.rsplit("through ").next());
+        assert_eq!(found, way, "{config}{output}");
+    }
+    Ok(())
+}
+
+#[test]
 fn the_printed_steps_publish_an_https_service() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();

@@ -42,9 +42,8 @@ pub(super) fn of_proxy(spec: &ProxySpec) -> Vec<Finding> {
     let findings = all.iter().filter(|one| one.is_protected()).filter_map(|protected| {
         let is_other = |other: &&&Published<'_>| other.name != protected.name;
         let others = open.iter().filter(is_other).filter(|other| other.bypasses(protected, spec));
-        let own = protected.open_at.iter().filter(|ingress| !ingress.is_local());
         let gateways = gateways.iter().filter(|gateway| leads_to(**gateway, protected, &policy, spec));
-        let ingresses = own.copied().chain(gateways.map(|gateway| gateway.ingress));
+        let ingresses = protected.open_at.iter().copied().chain(gateways.map(|gateway| gateway.ingress));
         let ways: Vec<String> = others
             .map(|other| other.name.clone())
             .chain(ingresses.map(|ingress| format!("the ingress {}", ingress.range())))
@@ -96,6 +95,10 @@ fn published(spec: &ProxySpec) -> Vec<Published<'_>> {
             one.has_protected_entrance = true;
         }
         all.push(one);
+    }
+    // An ingress for the proxy's own host does not open a site that the others protect.
+    for one in all.iter_mut().filter(|one| one.has_protected_entrance) {
+        one.open_at.retain(|ingress| !ingress.is_local());
     }
     all
 }

@@ -5,7 +5,6 @@
 //! [what it can request](super::offers). A new key about access is therefore added here, and where it is enforced.
 //! `tests/simulated/sites/entrances.rs` compares both.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::config::{
@@ -174,12 +173,6 @@ impl<'a> Entrance<'a> {
         Ok(credentials)
     }
 
-    /// Whether the lists of the ingress and of the site admit this address.
-    pub fn admits(self, client: Option<IpAddr>) -> bool {
-        self.allow_lists().iter().all(|list| list.admits(client))
-            && !self.deny_lists().iter().any(|list| list.admits(client))
-    }
-
     /// Whether `allow_from` admits only some networks. `deny_from` alone protects nothing, because a client can change
     /// its address.
     pub fn needs_network(self) -> bool {
@@ -215,7 +208,8 @@ impl<'a> Entrance<'a> {
             .collect()
     }
 
-    fn check_addresses(self) -> Result<(), Closed> {
+    /// The part of [`Self::credentials`] that depends only on `allow_from`, `deny_from` and the listener.
+    pub(in crate::config) fn check_addresses(self) -> Result<(), Closed> {
         let allowed = self.allow_lists();
         if allowed.iter().any(|list| list.admits_none()) {
             return Err(Closed::NoNetwork);
@@ -225,11 +219,12 @@ impl<'a> Entrance<'a> {
         if has_front && allowed.iter().all(|list| list.admits(None)) {
             return Ok(());
         }
-        let has_only_ipv4 = self.ingress.listen.is_ipv4() && !has_front;
-        let families = &ClientNetworks::FAMILIES[..if has_only_ipv4 { 1 } else { 2 }];
-        let denied = self.deny_lists();
-        let has_address = |family| ClientNetworks::leave_address(family, &allowed, &denied);
-        if families.iter().any(has_address) {
+        let families = if self.ingress.listen.is_ipv4() && !has_front {
+            &ClientNetworks::FAMILIES[..1]
+        } else {
+            &ClientNetworks::FAMILIES
+        };
+        if ClientNetworks::may_leave_address(families, &allowed, &self.deny_lists()) {
             Ok(())
         } else {
             Err(Closed::NoAddress)

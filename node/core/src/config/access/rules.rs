@@ -187,10 +187,7 @@ impl AccessRules {
             leads_to: site.destination().replace("{}", "*"),
             ..Scope::of(&site.name)
         };
-        if site.allow_from.is_restricted()
-            || site.deny_from.non_empty().is_some()
-            || site.auth.as_ref().is_some_and(|it| *it != AuthSpec::Open)
-        {
+        if site.has_networks() || site.auth.as_ref().is_some_and(|it| *it != AuthSpec::Open) {
             scope.protects.clone_from(&site.name);
         }
         for (key, value) in site.canonical_values() {

@@ -20,8 +20,10 @@ pub(super) struct Admission {
     /// Its own lists. A change of those of a site's ingress is reported once, for the ingress.
     allow_from: ClientNetworks,
     deny_from: ClientNetworks,
-    /// For a site, the `allow_from` and `deny_from` of its ingress.
-    of_ingress: Option<(ClientNetworks, ClientNetworks)>,
+    /// Whether it is a site whose ingress has such lists too.
+    has_ingress_networks: bool,
+    /// Whether all those lists together leave an address.
+    has_address: bool,
     /// Empty if there is no fixed one.
     destination: String,
 }
@@ -32,7 +34,10 @@ impl Admission {
             auth: ingress.auth.clone(),
             allow_from: ingress.allow_from.clone(),
             deny_from: ingress.deny_from.clone(),
-            of_ingress: None,
+            has_ingress_networks: false,
+            has_address: ingress
+                .entrance()
+                .is_none_or(|entrance| entrance.check_addresses().is_ok()),
             destination,
         }
     }
@@ -40,7 +45,6 @@ impl Admission {
     /// Returns `None` unless `entrance` is that of a site.
     pub(super) fn of_site(entrance: Entrance<'_>) -> Option<Self> {
         let site = entrance.site()?;
-        let ingress = entrance.ingress;
         let mut destination = site.destination() + site.target_path.as_deref().unwrap_or_default();
         if let Some(standby) = &site.standby {
             destination += &format!(" (standby: {standby})");
@@ -49,7 +53,8 @@ impl Admission {
             auth: entrance.auth().clone(),
             allow_from: site.allow_from.clone(),
             deny_from: site.deny_from.clone(),
-            of_ingress: Some((ingress.allow_from.clone(), ingress.deny_from.clone())),
+            has_ingress_networks: entrance.ingress.has_networks(),
+            has_address: entrance.check_addresses().is_ok(),
             destination,
         })
     }
@@ -66,31 +71,27 @@ impl Admission {
 
     /// Describes the clients, unless the lists of networks leave none.
     fn admitted(&self) -> Option<String> {
-        let mut allowed = self.allow_from.clone();
-        let mut denied = self.deny_from.clone();
-        if let Some((allow_from, deny_from)) = &self.of_ingress {
-            allowed = allowed.intersection(allow_from);
-            denied = denied.union(deny_from);
-        }
-        let has_address = |family| ClientNetworks::leave_address(family, &[&allowed], &[&denied]);
-        if allowed.is_restricted() && !ClientNetworks::FAMILIES.iter().any(has_address) {
+        if !self.has_address {
             return None;
         }
-        let who = match self.auth.sso() {
+        let mut who = match self.auth.sso() {
             Some(sso) if sso.tokens.is_some() => {
                 format!("{} and clients with a token", logins(&sso.people))
             }
             Some(sso) => logins(&sso.people),
             None => clients(&self.auth).to_owned(),
         };
-        let who = match allowed.networks() {
-            Some(networks) => format!("{who} in {}", listed(networks)),
-            None => who,
-        };
-        Some(match denied.non_empty() {
-            Some(networks) => format!("{who} outside {}", listed(networks)),
-            None => who,
-        })
+        if let Some(networks) = self.allow_from.networks() {
+            who += &format!(" in {}", listed(networks));
+        }
+        if let Some(networks) = self.deny_from.non_empty() {
+            who += &format!(" outside {}", listed(networks));
+        }
+        // They are not named, because thousands of sites can share an ingress with long lists.
+        if self.has_ingress_networks {
+            who += ", from the networks that the ingress admits";
+        }
+        Some(who)
     }
 }
 
@@ -211,7 +212,8 @@ fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> SortedMap<String, Admission> 
             auth: AuthSpec::from(admin.auth.clone()),
             allow_from: ClientNetworks::default(),
             deny_from: ClientNetworks::empty(),
-            of_ingress: None,
+            has_ingress_networks: false,
+            has_address: true,
             destination: String::new(),
         };
         all.insert(format!("the admin API at {address}"), admission);

@@ -38,7 +38,9 @@ pub(super) fn compare(specs: [&ProxySpec; 2], admissions: &mut AdmissionChanges)
     let mut groups_by_placement = SortedMap::new();
     for (label, place) in places {
         let sites = specs.map(|spec| serving(spec, place));
-        let placement = sites.map(|site| site.map(|it| (it.placement(), it.auth.is_none())));
+        let placement = sites.map(|site| {
+            site.map(|site| (site.placement(), site.auth.is_none(), site.has_networks()))
+        });
         let groups = groups_by_placement
             .entry(placement)
             .or_insert_with(|| ingress_groups(&pairs, sites));
@@ -160,8 +162,14 @@ fn ingress_groups<'a>(
                 inherits[side].then(|| clients(&ingress.auth)),
                 pair.auth_ids[side].filter(|_| inherits[side] && is_common && !is_unchanged),
                 is_common.then_some(pair.grants_id),
-                // A site that is added or removed is described with the networks of its ingress.
-                pair.network_ids[side].filter(|_| !is_common),
+                // Whether any client gains or loses a site depends on all that decides about addresses.
+                (!is_common && (site.has_networks() || ingress.has_networks())).then(|| {
+                    (
+                        pair.network_ids[side],
+                        ingress.listen.is_ipv4(),
+                        ingress.has_front(),
+                    )
+                }),
             ))
         });
         let specs = served.map(|it| it.map(|(_, ingress)| ingress));

@@ -16,6 +16,9 @@ use crate::config::values::network;
 /// The most networks of one key, which covers the published ranges of large providers.
 const NETWORKS_MAX: usize = 16_384;
 
+/// Bounds the work for each site. It is enough to find that some dozens of single addresses are all denied.
+const SEARCH_STEPS_MAX: usize = 2048;
+
 /// Sorted networks that do not overlap; `None` has every client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientNetworks(Option<Arc<[IpNet]>>);
@@ -30,12 +33,22 @@ pub enum RefusedAddress {
 }
 
 impl IngressSpec {
+    /// Whether it has an `allow_from` or a `deny_from`.
+    pub(in crate::config) fn has_networks(&self) -> bool {
+        self.allow_from.is_restricted() || !self.deny_from.admits_none()
+    }
+
     pub fn check_client(&self, client: Option<IpAddr>) -> Result<(), RefusedAddress> {
         check_client(&self.allow_from, &self.deny_from, client)
     }
 }
 
 impl Site {
+    /// Whether it has an `allow_from` or a `deny_from`.
+    pub(in crate::config) fn has_networks(&self) -> bool {
+        self.allow_from.is_restricted() || !self.deny_from.admits_none()
+    }
+
     pub fn check_client(&self, client: Option<IpAddr>) -> Result<(), RefusedAddress> {
         check_client(&self.allow_from, &self.deny_from, client)
     }
@@ -91,33 +104,41 @@ impl ClientNetworks {
         Self::FAMILIES.iter().any(is_shared)
     }
 
-    /// Whether `network` has an address that is in all `allowed` lists, and in no `denied` one.
+    /// Whether `networks` may have an address that is in all `allowed` lists, and in no `denied` one. Only `false` is certain.
     ///
-    /// It halves the network only where the lists divide it, and ends at the first such address.
-    pub(in crate::config) fn leave_address(
-        network: &IpNet,
+    /// It halves a network only where the lists divide it, and ends at the first such address.
+    pub(in crate::config) fn may_leave_address(
+        networks: &[IpNet],
         allowed: &[&Self],
         denied: &[&Self],
     ) -> bool {
-        if denied.iter().any(|list| list.covers(network))
-            || !allowed.iter().all(|list| list.overlaps(network))
-        {
-            return false;
+        let mut unexamined = networks.to_vec();
+        for _ in 0..SEARCH_STEPS_MAX {
+            let Some(network) = unexamined.pop() else {
+                return false;
+            };
+            if denied.iter().any(|list| list.covers(&network))
+                || !allowed.iter().all(|list| list.overlaps(&network))
+            {
+                continue;
+            }
+            if allowed.iter().all(|list| list.covers(&network))
+                && !denied.iter().any(|list| list.overlaps(&network))
+            {
+                return true;
+            }
+            unexamined.extend(
+                network
+                    .subnets(network.prefix_len() + 1)
+                    .into_iter()
+                    .flatten(),
+            );
         }
-        if allowed.iter().all(|list| list.covers(network))
-            && !denied.iter().any(|list| list.overlaps(network))
-        {
-            return true;
-        }
-        let mut halves = network
-            .subnets(network.prefix_len() + 1)
-            .into_iter()
-            .flatten();
-        halves.any(|half| Self::leave_address(&half, allowed, denied))
+        true
     }
 
     /// Returns the networks whose clients both lists admit.
-    pub(in crate::config) fn intersection(&self, other: &Self) -> Self {
+    pub(super) fn intersection(&self, other: &Self) -> Self {
         let (Some(own), Some(others)) = (&self.0, &other.0) else {
             return Self(self.0.clone().or_else(|| other.0.clone()));
         };
@@ -127,10 +148,7 @@ impl ClientNetworks {
         Self::only(&own.chain(others).copied().collect())
     }
 
-    pub(in crate::config) fn union(&self, other: &Self) -> Self {
-        if self.admits_none() {
-            return other.clone();
-        }
+    pub(super) fn union(&self, other: &Self) -> Self {
         let both = self.networks().zip(other.networks());
         both.map(|(own, others)| Self::only(&[own, others].concat()))
             .unwrap_or_default()
@@ -274,9 +292,9 @@ mod tests {
         ] {
             let allowed = allowed.map(list);
             let denied = denied.map(list);
-            let ipv4 = &ClientNetworks::FAMILIES[0];
+            let ipv4 = &ClientNetworks::FAMILIES[..1];
             let found =
-                ClientNetworks::leave_address(ipv4, &allowed.each_ref(), &denied.each_ref());
+                ClientNetworks::may_leave_address(ipv4, &allowed.each_ref(), &denied.each_ref());
             assert_eq!(found, has_address, "{allowed:?} without {denied:?}");
         }
     }

@@ -241,6 +241,40 @@ fn only_ingresses_with_the_same_change_share_a_line() {
 }
 
 #[test]
+fn a_new_site_is_gained_only_where_the_networks_leave_an_address() {
+    let files = Files::new();
+    let ingresses = ingress("sites", "127.0.0.1:1", "")
+        + &ingress("sites", "127.0.0.1:2", "allow_from = ['10.0.0.0/8']")
+        + &ingress("sites", "[::1]:3", "");
+    let clients = "gained by clients without authentication";
+    for (keys, expected) in [
+        (
+            "",
+            vec![
+                format!(
+                    "{clients}, from the networks that the ingress admits: site a.test/ at 127.0.0.1:2"
+                ),
+                format!("{clients}: site a.test/ at 127.0.0.1:1, [::1]:3"),
+            ],
+        ),
+        (
+            "deny_from = ['0.0.0.0/0']",
+            vec![format!(
+                "{clients} outside 0.0.0.0/0: site a.test/ at [::1]:3"
+            )],
+        ),
+    ] {
+        let mut found = of_sites(
+            &files,
+            &ingresses,
+            &(ingresses.clone() + &site("a.test", keys)),
+        );
+        found.sort();
+        assert_eq!(found, expected, "{keys}");
+    }
+}
+
+#[test]
 fn the_work_of_a_plan_grows_with_the_sum_of_sites_and_ingresses() {
     let files = Files::new();
     let work = |sites: usize, ingresses: usize| {

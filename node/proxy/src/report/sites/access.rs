@@ -128,21 +128,26 @@ impl Exposure<'_> {
         let needed = Vec::from_iter(self.usable.iter().copied().filter(is_needed));
         let protections = SortedSet::from_iter(needed.iter().flat_map(|it| it.protections()));
         let protected_by = Vec::from_iter(protections.iter().copied());
-        let (level, detail) = match protected_by[..] {
+        let (level, mut detail) = match protected_by[..] {
             [] => {
-                let why = self.why_closed.as_deref().unwrap_or("no ingress serves it");
-                return unprotected(AccessLevel::Closed, Some(why.to_owned()));
+                let why = self.why_closed.as_deref();
+                (
+                    AccessLevel::Closed,
+                    Some(why.unwrap_or("no ingress serves it").to_owned()),
+                )
             }
             [Protection::Loopback] => (AccessLevel::Local, None),
             _ => {
-                let alternatives = Vec::from_iter(needed.iter().map(|it| it.describe(self.people)));
-                let mut detail = alternatives.join(", or ");
-                if self.has_open_preflight {
-                    detail.push_str(", with open_preflight");
-                }
-                (AccessLevel::Protected, Some(detail))
+                let alternatives: Vec<String> = needed
+                    .iter()
+                    .map(|conditions| conditions.describe(self.people))
+                    .collect();
+                (AccessLevel::Protected, Some(alternatives.join(", or ")))
             }
         };
+        if let Some(detail) = detail.as_mut().filter(|_| self.has_open_preflight) {
+            detail.push_str(", with open_preflight");
+        }
         SiteAccess {
             level,
             protected_by,
