@@ -453,6 +453,17 @@ tests:
           - labels: 'ALERTS{alertname="MeshProblem", alertstate="firing", instance="bad", kind="agent_certificates", severity="warning"}'
             value: 1
 
+  - name: a kind of problem of a later version has an alert
+    interval: 1m
+    input_series:
+      - { series: 'mesh_problems{instance="bad", kind="later"}', values: 0 1x40 }
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 35m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshProblem", alertstate="firing", instance="bad", kind="later", severity="warning"}'
+            value: 1
+
   - name: agents report problems
     interval: 1m
     input_series:

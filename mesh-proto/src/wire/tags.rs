@@ -105,10 +105,10 @@ macro_rules! methods {
 tags! {
     mod open_control of OpenControl;
 
-    /// The tag in an `OpenControl` after which no hello follows. Its value is empty.
+    /// A flag: no hello follows, because the agent only checks its path.
     CHECK_ONLY = 1;
 
-    /// The tag in an `OpenControl` of a check that only measures the distance. Its value is empty.
+    /// A flag: the check only measures the distance.
     PROBE = 2;
 }
 
@@ -120,27 +120,27 @@ tags! {
     /// value names the requester, or is empty.
     PROBE = 1 => as_probe, is_probe;
 
-    /// The extension with the address of the client.
+    /// The IP address of the client of an ingress.
     CLIENT = 2;
 
-    /// The tag of a `ResumeOffer` in a `Dial`.
+    /// A `ResumeOffer`.
     OFFER = 3;
 
     /// The attempt that a proxy has refused, if this request to resume is only the notice of that. The request itself
     /// must have the attempt 0, so that agents that do not know the notice refuse it.
     REFUSED_ATTEMPT = 4 => with_refused_attempt, refused_attempt: u64;
 
-    /// The tag in a `Dial` of the signer with the certificate that an enrolment replaces.
+    /// In a dial of the signer, the certificate that an enrolment replaces.
     PREVIOUS_CERTIFICATE = 5;
 
     /// A number for the site or target, so that the next proxy can distinguish the sites of one target. Ignore it
     /// unless a proxy sent the dial.
     APPLICATION = 6 => with_application, application: u64;
 
-    /// The tag in a `Dial` with the groups of its user, with spaces between them.
+    /// The groups of the user, with spaces between them.
     GROUPS = 7;
 
-    /// The tag in a `Dial` that the certificate of its user is one of single sign-on. Its value is empty.
+    /// A flag: the certificate of the user is one of single sign-on.
     SSO = 8;
 
     /// A peer may close the stream if its client takes most streams of the backend with this number. Ignore it unless a
@@ -152,21 +152,21 @@ tags! {
     #[doc(hidden)]
     HEAD_START = 10 => with_head_start, has_head_start;
 
-    /// The tag of a dial whose target must not be the alias of a service. Its value is empty.
+    /// A flag: the target must not be the alias of a service.
     NO_ALIAS = 11;
 }
 
 tags! {
     mod open_find of OpenFind;
 
-    /// The tag in an `OpenFind` that asks for a check of the agent's path.
+    /// Requests a check of the agent's path. It has the instance that must answer, or is empty.
     CHECK_PATH = 1;
 }
 
 tags! {
     mod opened of Opened;
 
-    /// The tag of the current time in an `Opened`. Its value is Unix milliseconds, as a big-endian u64.
+    /// The time of the answering node in Unix milliseconds, as a big-endian u64.
     CLOCK = 1;
 
     /// Whether the answering proxy is isolated, until an `Isolation` follows. Earlier versions do not report it.
@@ -175,10 +175,10 @@ tags! {
     /// The number of the flow, if its packets may travel in datagrams.
     FLOW = 4 => with_flow, flow: u32;
 
-    /// The tag of a `ResumeTicket` in an `Opened`.
+    /// A `ResumeTicket`.
     TICKET = 5;
 
-    /// The tag in an `Opened` with the agent's count, as a big-endian u64.
+    /// What the agent has received of a stream that resumes, as a big-endian u64.
     RECEIVED = 6;
 
     /// Whether the agent has answered the probe that an `OpenFind` has requested. Earlier versions ignore that request.
@@ -193,7 +193,7 @@ tags! {
     /// The round trips between the answering proxy and its peers.
     ROUND_TRIPS = 10;
 
-    /// The tag in the `Opened` of an agent's check with the number of its connected processes, as one byte.
+    /// In the answer to an agent's check, the number of its connected processes, as one byte.
     PROCESSES = 11;
 }
 
@@ -207,13 +207,13 @@ tags! {
     /// Whether the destination cluster has sent the refusal. A connection to it then exists, whatever the reason.
     OTHER_CLUSTER = 2 => by_other_cluster, is_by_other_cluster;
 
-    /// The tag in a `Refused` that its sender knows the opening frame. Its value is empty.
+    /// A flag: the sender knows the opening frame.
     UNDERSTOOD = 3;
 
     /// Whether the target is known to be forbidden for every principal.
     FOR_EVERYONE = 4 => for_everyone, is_for_everyone;
 
-    /// The tag in a `Refused` that its remedy is a rule in the agent's own config file. Its value is empty.
+    /// A flag: the remedy is a rule in the agent's own config file.
     NEEDS_ALLOW_RULE = 5;
 }
 
@@ -224,7 +224,7 @@ tags! {
     /// otherwise sends it its URLs.
     SHARE = 1 => for_share, is_share;
 
-    /// The tag in an `AgentHello` with the name of the agent's host.
+    /// The name of the agent's host.
     HOST = 2;
 
     /// The most streams that the agent accepts on this connection, if it reports them.
@@ -234,17 +234,17 @@ tags! {
 tags! {
     mod service of Service;
 
-    /// The tag of a service's second name.
+    /// The second name of the service.
     ALIAS = 1;
 }
 
 tags! {
     mod services of Services;
 
-    /// The tag of a `Services` with the end of the agent's certificate: Unix seconds, eight bytes.
+    /// When the agent's certificate ends, in Unix seconds, as a big-endian i64.
     CERTIFICATE_END = 1;
 
-    /// The tag of a `Services` with the names of the services that fail their health check.
+    /// The names of the services that fail their health check.
     FAILING = 2;
 
     /// When the validity of the agent's certificate starts, in Unix seconds. Earlier versions do not report it.
@@ -254,17 +254,17 @@ tags! {
 tags! {
     mod leaving of Leaving;
 
-    /// The tag in a `Leaving` that the agent still accepts dials. Its value is empty.
+    /// A flag: the agent still accepts dials.
     ACCEPTS_DIALS = 1;
 }
 
 tags! {
     mod connections of Connections;
 
-    /// The tag in `Connections` with the `LinkQuality` from the agent to the proxy.
+    /// The `LinkQuality` from the agent to the proxy.
     QUALITY = 1;
 
-    /// The tag in `Connections` of an agent that has failed over to far proxies. Its value is empty.
+    /// A flag: the agent has failed over to far proxies.
     FAILED_OVER = 2;
 
     /// The agent's problems, one bit each, as a big-endian u32.
@@ -274,24 +274,24 @@ tags! {
 tags! {
     mod members of Members;
 
-    /// The tag of a `Members` with the URLs of the receiver's share.
+    /// The URLs of the receiver's share.
     SHARE_URLS = 1;
 
     /// The SHA-256 hash of the sender's current certificate, which may be newer than that of the connection. Earlier
     /// versions do not report it.
     CERTIFICATE = 2 => with_certificate, certificate: [u8; 32];
 
-    /// The tag of a `Members` whose sender asks agents not to rebalance. Its value is empty.
+    /// A flag: agents must not rebalance.
     NO_REBALANCING = 3;
 
     /// Whether the agent must close the streams of its own services that are open now, as soon as they are idle.
     #[doc(hidden)]
     CLOSE_IDLE = 4 => closing_idle_streams, closes_idle_streams;
 
-    /// The tag of a `Members` that leaves out a URL of the receiver's share. Its value is a `CertificateWait`.
+    /// Why a URL of the receiver's share is left out, as a `CertificateWait`.
     CERTIFICATE_WAIT = 5;
 
-    /// The tag of a `Members` for a cloned agent: the receiver's address, and those of the other processes.
+    /// For a cloned agent: the receiver's address, and those of the other processes.
     CLONES = 6;
 
     /// The round trips between the sender and its peers.
@@ -301,69 +301,67 @@ tags! {
 tags! {
     mod profile of Profile;
 
-    /// The tag in a `Profile` of a proxy that has begun the notice of a drain.
+    /// A flag: the proxy has begun the notice of a drain.
     NOTICE = 1;
 }
 
-// `PeerHello` and `PeerChanged` share their numbers.
+// These are the tags of a `PeerChanged`. A `PeerHello` has some of them, with the same numbers.
 tags! {
     mod peer of PeerHello;
 
-    /// The tag in a `PeerChanged` of the agents whose config has changed.
+    /// The agents whose config has changed.
     RECONFIGURED = 1;
 
-    /// The tag in a `PeerHello` or `PeerChanged` of the hash of the sender's current certificate.
+    /// The hash of the sender's current certificate. Also in a `PeerHello`.
     CERTIFICATE = 2;
 
-    /// The tag in a `PeerHello` or `PeerChanged` of the digest of the sender's deny list.
+    /// The digest of the sender's deny list. Also in a `PeerHello`.
     DENY_LIST = 3;
 
-    /// The tag in a `PeerChanged` of an agent's silence: a byte that is 1 at its start and 0 at its end, and the name.
+    /// An agent's silence: a byte that is 1 at its start and 0 at its end, and the name.
     SILENCE = 4;
 
-    /// The tag in a `PeerChanged` of an agent's name, followed by its services that fail their health checks.
+    /// An agent's name, followed by its services that fail their health checks.
     FAILING = 5;
 
-    /// The tag in a `PeerHello` or `PeerChanged` of the digest of the sender's grants.
+    /// The digest of the sender's grants. Also in a `PeerHello`.
     GRANTS = 6;
 
-    /// The tag in a `PeerHello` or `PeerChanged` of the digest of the sender's sites.
+    /// The digest of the sender's sites. Also in a `PeerHello`.
     SITES = 7;
 
-    /// The tag in a `PeerHello` or `PeerChanged` of a part of the sender's deny list: a byte that is 1 if more parts
-    /// follow and otherwise 0, and whole lines.
+    /// A part of the sender's deny list: a byte that is 1 if more parts follow and otherwise 0, and whole lines. Also
+    /// in a `PeerHello`.
     DENY_PART = 8;
 
     /// Whether the sender of a `PeerHello` accepts the certificates of single sign-on.
     #[doc(hidden)]
     ACCEPTS_SSO = 9 => accepting_sso, accepts_sso;
 
-    /// The tag in a `PeerChanged` of a byte that is 1 if the sender needs `ROUND_TRIPS`, and otherwise 0.
+    /// A byte that is 1 if the sender needs `ROUND_TRIPS`, and otherwise 0.
     WANTS_ROUND_TRIPS = 10;
 
-    /// The tag in a `PeerChanged` of words `agent=milliseconds`.
+    /// Words `agent=milliseconds`.
     ROUND_TRIPS = 11;
 
-    /// The tag in a `PeerChanged` of a cloned agent's name, followed by words `instance=address`.
+    /// A cloned agent's name, followed by words `instance=address`.
     CLONES = 12;
 
-    /// The tag in a `PeerHello` or `PeerChanged` of a part of the summary of the sender's access rules, with a first
-    /// byte as in `DENY_PART`.
+    /// A part of the summary of the sender's access rules, with a first byte as in `DENY_PART`. Also in a `PeerHello`.
     ACCESS_PART = 13;
 
-    /// The tag in a `PeerChanged` of the sender's report about its snapshot, in JSON. In a `PeerHello` it is empty, and
-    /// announces such a report.
+    /// The sender's report about its snapshot, in JSON. In a `PeerHello` it is empty, and announces such a report.
     SNAPSHOT_REPORT = 14;
 
-    /// The tag in a `PeerChanged` of a part of the deny entries that a source or a follower does not have from the
-    /// receiver, and relays to it, in the form of `DENY_PART`.
+    /// A part of the deny entries that a source or a follower does not have from the receiver, and relays to it, in the
+    /// form of `DENY_PART`.
     RELAYED_PART = 15;
 }
 
 tags! {
     mod taken_for_dead of TakenForDead;
 
-    /// The tag of the start's state in a `TakenForDead`. Its value is the state's code, as a big-endian u16.
+    /// The code of the state of that start, as a big-endian u16.
     STATE = 1;
 }
 

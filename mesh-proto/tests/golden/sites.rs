@@ -1,5 +1,7 @@
 //! The `ext` entries for shares, health checks and certificates.
 
+use mesh_proto::name::AgentName;
+use mesh_proto::wire::peer_update::{PeerList, PeerUpdate};
 use mesh_proto::wire::{
     AgentFrame, AgentHello, Ext, Members, PeerChanged, PeerFrame, PeerHello, ProxyFrame, Services,
 };
@@ -371,5 +373,49 @@ fn client_of_a_dial() {
         let dial = dial.clone().with_client(address.parse().unwrap());
         assert_eq!(dial.client(), address.parse().ok());
         assert_eq!(dial.ext, [(2, bytes)]);
+    }
+}
+
+#[test]
+fn each_update_of_a_peer_arrives_alone_and_unchanged() {
+    let agent: AgentName = "a1".parse().unwrap();
+    let part = |list| PeerUpdate::ListPart {
+        list,
+        lines: "a\n".to_owned(),
+        has_more: true,
+    };
+    for update in [
+        part(PeerList::Denied),
+        part(PeerList::Relayed),
+        part(PeerList::Access),
+        PeerUpdate::Digests {
+            certificate: Some([1; 32]),
+            deny_list: Some([2; 32]),
+            config: Some([[3; 32], [4; 32]]),
+        },
+        PeerUpdate::Digests {
+            certificate: Some([1; 32]),
+            deny_list: None,
+            config: None,
+        },
+        PeerUpdate::SnapshotReport(b"{}".to_vec()),
+        PeerUpdate::Silence {
+            agent: agent.clone(),
+            is_silent: false,
+        },
+        PeerUpdate::Failing {
+            agent: agent.clone(),
+            services: Vec::new(),
+        },
+        PeerUpdate::WantsRoundTrips(false),
+        PeerUpdate::RoundTrips(vec![(agent.clone(), 7)]),
+        PeerUpdate::Clones {
+            agent,
+            processes: Vec::new(),
+        },
+        PeerUpdate::Reconfigured(Vec::new()),
+    ] {
+        let frame = update.clone().into_frame(leaving_profile());
+        assert_eq!(PeerUpdate::all_of(&frame), [update]);
     }
 }

@@ -40,8 +40,7 @@ const FILES: [PageFile; 16] = [
 /// Returns the routes of the page and of its events, which end when `stop` is cancelled. Only the admin listener
 /// serves them, because browsers cannot use the API over QUIC.
 pub(crate) fn routes(node: Node, stop: CancellationToken) -> Router {
-    let access = Access::Read;
-    let needs_read = middleware::from_fn_with_state((node.clone(), access), rights::check);
+    let needs_read = middleware::from_fn_with_state((node.clone(), Access::Read), rights::check);
     let files = FILES.into_iter().fold(Router::new(), |routes, file| {
         routes.route(file.0, get(async move || file_response(file)))
     });

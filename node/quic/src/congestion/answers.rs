@@ -1,4 +1,4 @@
-//! Tells the driver which acknowledgements show that a path works.
+//! Decides for the driver which acknowledgements show that a path works.
 //!
 //! Some paths deliver small packets and drop those of [full size](FULL_SIZE_BYTES). They carry no stream, although
 //! each ping is acknowledged. So the acknowledgement of a small packet is no *answer* if a full-size packet was sent

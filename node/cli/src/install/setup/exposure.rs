@@ -39,24 +39,42 @@ pub(super) fn of_proxy(spec: &ProxySpec) -> Vec<Finding> {
     let gateways: Vec<Entrance<'_>> = spec.entrances().filter(is_open_gateway).collect();
     let open: Vec<&Published<'_>> = all.iter().filter(|one| !one.open_at.is_empty()).collect();
     let policy = spec.policy();
-    let findings = all.iter().filter(|one| one.is_protected()).filter_map(|protected| {
-        let is_other = |other: &&&Published<'_>| other.name != protected.name;
-        let others = open.iter().filter(is_other).filter(|other| other.bypasses(protected, spec));
-        let gateways = gateways.iter().filter(|gateway| leads_to(**gateway, protected, &policy, spec));
-        let ingresses = protected.open_at.iter().copied().chain(gateways.map(|gateway| gateway.ingress));
-        let ways: Vec<String> = others
-            .map(|other| other.name.clone())
-            .chain(ingresses.map(|ingress| format!("the ingress {}", ingress.range())))
-            .collect();
-        let found = format!(
-            "{} is protected, but its name or its target can be reached without a password, through {}",
-            protected.name,
-            listed(&ways)?
+    let ways_around = |protected: &Published<'_>| {
+        let mut ways = Vec::new();
+        for other in open.iter().filter(|other| other.name != protected.name) {
+            if other.bypasses(protected, spec) {
+                ways.push(other.name.clone());
+            }
+        }
+        let mut ingresses = protected.open_at.clone();
+        for gateway in &gateways {
+            if leads_to(*gateway, protected, &policy, spec) {
+                ingresses.push(gateway.ingress);
+            }
+        }
+        ways.extend(
+            ingresses
+                .iter()
+                .map(|ingress| format!("the ingress {}", ingress.range())),
         );
-        let remedy = "protect or remove that too, unless it is intended";
-        Some(Finding::warning("password", found, remedy))
-    });
-    findings.take(WARNINGS_MAX).collect()
+        ways
+    };
+    all.iter()
+        .filter(|one| one.is_protected())
+        .filter_map(|protected| warning(protected, &ways_around(protected)))
+        .take(WARNINGS_MAX)
+        .collect()
+}
+
+/// Returns `None` if there is no way around the protection.
+fn warning(protected: &Published<'_>, ways: &[String]) -> Option<Finding> {
+    let found = format!(
+        "{} is protected, but its name or its target can be reached without a password, through {}",
+        protected.name,
+        listed(ways)?
+    );
+    let remedy = "protect or remove that too, unless it is intended";
+    Some(Finding::warning("password", found, remedy))
 }
 
 /// A site or a TCP port, with the results of all its entrances.
