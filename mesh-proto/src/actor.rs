@@ -1,12 +1,12 @@
 //! Principals together with what their certificates state about them.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
 use crate::grant::PrincipalPattern;
 use crate::name::{USER_GROUPS_MAX, UserGroup};
 use crate::principal::{InvalidPrincipal, Principal};
-use crate::sorted::SortedSet;
 use crate::text::quote;
 
 /// The prefix of a group wherever users are named.
@@ -40,7 +40,7 @@ impl UserAttributes {
             return Self(None);
         }
         groups.truncate(USER_GROUPS_MAX);
-        let groups = SortedSet::from_iter(groups).into_iter().collect();
+        let groups = BTreeSet::from_iter(groups).into_iter().collect();
         Self(Some(Arc::new(Stated { groups, is_sso })))
     }
 

@@ -24,7 +24,7 @@ mod permissions;
 mod review;
 mod set;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -40,7 +40,6 @@ use crate::diagnosis::{Diagnosis, Remedy};
 use crate::labels;
 use crate::name::{AgentRef, Cluster};
 use crate::principal::Principal;
-use crate::sorted::SortedMap;
 use crate::target::{IpProtocol, Target};
 use crate::text::quote;
 
@@ -212,9 +211,9 @@ pub struct Policy {
     own: Cluster,
     grants: Vec<Grant>,
     /// The grants with each permission, by the kind and the name of their principals.
-    by_principal: SortedMap<(Permission, &'static str), GrantIndex>,
+    by_principal: BTreeMap<(Permission, &'static str), GrantIndex>,
     /// The grants with each permission, by their groups.
-    by_group: SortedMap<Permission, GrantIndex>,
+    by_group: BTreeMap<Permission, GrantIndex>,
     /// The grants with [`Permission::Dial`], by their agents.
     by_agent: GrantIndex,
     has_default_dial: bool,
@@ -225,8 +224,8 @@ impl Policy {
     /// Creates the policy of a proxy in the cluster `own`. Without grants, the defaults apply.
     #[must_use]
     pub fn new(own: Cluster, grants: Vec<Grant>) -> Self {
-        let mut by_principal: SortedMap<_, GrantIndex> = SortedMap::new();
-        let mut by_group: SortedMap<_, GrantIndex> = SortedMap::new();
+        let mut by_principal: BTreeMap<_, GrantIndex> = BTreeMap::new();
+        let mut by_group: BTreeMap<_, GrantIndex> = BTreeMap::new();
         let mut by_agent = GrantIndex::default();
         for (position, grant) in grants.iter().enumerate() {
             for may in &grant.may {

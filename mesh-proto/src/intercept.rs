@@ -4,7 +4,7 @@ mod rule;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 pub use self::rule::{
@@ -13,7 +13,6 @@ pub use self::rule::{
 };
 use crate::labels;
 use crate::name::ServiceName;
-use crate::sorted::SortedMap;
 use crate::time::Time;
 
 /// How long a request waits for a session before it goes to the original.
@@ -37,7 +36,7 @@ const ENDED_MAX: usize = 1024;
 /// The intercepts of an agent, each with a value of the caller. An id is never used again.
 #[derive(Debug)]
 pub struct InterceptTable<T> {
-    entries: SortedMap<u64, InterceptEntry<T>>,
+    entries: BTreeMap<u64, InterceptEntry<T>>,
     last_id: u64,
     /// Oldest first.
     ended: VecDeque<(InterceptRule, EndReason)>,
@@ -106,7 +105,7 @@ pub enum OpenError<T> {
 impl<T> Default for InterceptTable<T> {
     fn default() -> Self {
         Self {
-            entries: SortedMap::new(),
+            entries: BTreeMap::new(),
             last_id: 0,
             ended: VecDeque::new(),
             removed: VecDeque::new(),

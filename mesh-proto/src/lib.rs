@@ -71,8 +71,6 @@ mod rng;
 pub mod routes;
 pub mod silence;
 pub mod site;
-#[doc(hidden)]
-pub mod sorted;
 pub mod target;
 mod text;
 pub mod time;

@@ -47,6 +47,7 @@ mod timers;
 mod types;
 mod view;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -60,7 +61,6 @@ use self::timers::Timers;
 use self::view::Suspicion;
 use crate::name::NodeName;
 use crate::rng::SeededRng;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::time::Time;
 use crate::wire::{MemberHead, Profile, ProfileError, RoutesHead};
 
@@ -100,13 +100,13 @@ pub struct Membership {
     engine: Engine,
     timers: Timers,
     rng: SeededRng,
-    view: SortedMap<NodeName, KnownMember>,
+    view: BTreeMap<NodeName, KnownMember>,
     /// foca's list at the last synchronization. Most entries are unchanged, and comparing them by position is
     /// faster than looking up their names.
     synced: Vec<foca::Member<Id>>,
-    heads: SortedMap<NodeName, RoutesHead>,
-    suspicions: SortedMap<NodeName, Suspicion>,
-    connected: SortedSet<NodeName>,
+    heads: BTreeMap<NodeName, RoutesHead>,
+    suspicions: BTreeMap<NodeName, Suspicion>,
+    connected: BTreeSet<NodeName>,
     /// When to contact the next dead member, while no member is alive.
     revive_at: Option<Time>,
     /// Until then, own suspicions get more time.
@@ -136,11 +136,11 @@ impl Membership {
             engine: Engine::new(Arc::clone(&own), SeededRng::new(seed), &settings),
             timers: Timers::default(),
             rng,
-            view: SortedMap::new(),
+            view: BTreeMap::new(),
             synced: Vec::new(),
-            heads: SortedMap::new(),
-            suspicions: SortedMap::new(),
-            connected: SortedSet::new(),
+            heads: BTreeMap::new(),
+            suspicions: BTreeMap::new(),
+            connected: BTreeSet::new(),
             revive_at: None,
             lenient_until: Time::ZERO,
             claims: (0, Time::ZERO),

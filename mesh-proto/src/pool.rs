@@ -34,10 +34,10 @@
 //! next action, and [`Pool::next_wake`] the time of the next poll. Each dial must end in exactly one call
 //! of [`Pool::connected`] or [`Pool::failed`], and each connection that is kept in [`Pool::closed`].
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::name::NodeName;
-use crate::sorted::SortedMap;
 use crate::time::Time;
 use crate::tracker::{DEFAULT_TTL, LeaseId, Tracker};
 
@@ -118,12 +118,12 @@ pub struct Pool {
     configured_count: Option<u32>,
     /// The number of connections that a proxy announced last.
     announced_count: Option<u32>,
-    members: SortedMap<NodeName, KnownProxy>,
+    members: BTreeMap<NodeName, KnownProxy>,
     /// Dials in progress: to this proxy, or, through a configured address, to any.
-    dials: SortedMap<LeaseId, Option<NodeName>>,
-    connections: SortedMap<LeaseId, PooledConnection>,
+    dials: BTreeMap<LeaseId, Option<NodeName>>,
+    connections: BTreeMap<LeaseId, PooledConnection>,
     /// Connections that are open, but do not count.
-    silent: SortedMap<LeaseId, PooledConnection>,
+    silent: BTreeMap<LeaseId, PooledConnection>,
     /// The proxies whose connections have failed, the oldest first.
     lost: Vec<LostProxy>,
     is_urgent: bool,
@@ -170,10 +170,10 @@ impl Pool {
             tracker,
             configured_count: connection_count,
             announced_count: None,
-            members: SortedMap::new(),
-            dials: SortedMap::new(),
-            connections: SortedMap::new(),
-            silent: SortedMap::new(),
+            members: BTreeMap::new(),
+            dials: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            silent: BTreeMap::new(),
             lost: Vec::new(),
             is_urgent: false,
             fallback: None,

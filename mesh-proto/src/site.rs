@@ -1,9 +1,9 @@
 //! The table of sites: finds the entry for a host name and a path.
 
-use crate::sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The sites of one name, by path.
-type Paths<T> = SortedMap<String, T>;
+type Paths<T> = BTreeMap<String, T>;
 
 /// Sites by name and path.
 ///
@@ -12,11 +12,11 @@ type Paths<T> = SortedMap<String, T>;
 /// bytes, so callers normalize hosts and paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SiteTable<T> {
-    exact: SortedMap<String, Paths<T>>,
+    exact: BTreeMap<String, Paths<T>>,
     /// By the text after the star, which is empty for `*`.
-    wildcards: SortedMap<String, Paths<T>>,
+    wildcards: BTreeMap<String, Paths<T>>,
     /// The [`stem`] of each exact name.
-    stems: SortedSet<String>,
+    stems: BTreeSet<String>,
 }
 
 /// The name that matches a host best.
@@ -29,15 +29,15 @@ pub struct NameMatch<'a, T> {
     pub is_catch_all: bool,
     host: &'a str,
     paths: &'a Paths<T>,
-    stems: &'a SortedSet<String>,
+    stems: &'a BTreeSet<String>,
 }
 
 impl<T> Default for SiteTable<T> {
     fn default() -> Self {
         Self {
-            exact: SortedMap::new(),
-            wildcards: SortedMap::new(),
-            stems: SortedSet::new(),
+            exact: BTreeMap::new(),
+            wildcards: BTreeMap::new(),
+            stems: BTreeSet::new(),
         }
     }
 }

@@ -18,10 +18,10 @@
 //!
 //! The *desired* proxies are the tracked ones with the highest generation of their group.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::sorted::{SortedMap, SortedSet};
 use crate::time::Time;
 
 /// How long a proxy is tracked after its last sighting, unless the sighting has its own time to live.
@@ -66,10 +66,10 @@ pub struct Tracker {
     suffix: Box<str>,
     ttl: Duration,
     count: u32,
-    tracked: SortedMap<Arc<str>, Entry>,
-    claimed: SortedSet<Arc<str>>,
+    tracked: BTreeMap<Arc<str>, Entry>,
+    claimed: BTreeSet<Arc<str>>,
     /// The leases that have not been released, with the proxy that each has claimed.
-    leases: SortedMap<LeaseId, Option<Arc<str>>>,
+    leases: BTreeMap<LeaseId, Option<Arc<str>>>,
     last_lease: u64,
 }
 
@@ -82,9 +82,9 @@ impl Tracker {
             suffix: format!(".{cluster}").into(),
             ttl,
             count: 0,
-            tracked: SortedMap::new(),
-            claimed: SortedSet::new(),
-            leases: SortedMap::new(),
+            tracked: BTreeMap::new(),
+            claimed: BTreeSet::new(),
+            leases: BTreeMap::new(),
             last_lease: 0,
         }
     }
@@ -189,7 +189,7 @@ impl Tracker {
 
     /// The tracked proxies with the highest generation of their group, ordered by name.
     pub fn desired(&self) -> impl Iterator<Item = &Arc<str>> {
-        let mut newest: SortedMap<&str, u64> = SortedMap::new();
+        let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
         for entry in self.tracked.values() {
             let newest = newest.entry(&entry.group).or_default();
             *newest = entry.generation.max(*newest);

@@ -8,6 +8,7 @@
 
 mod cuts;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::cuts::{CutSeries, SilentFlow};
@@ -15,7 +16,6 @@ use crate::backoff::Backoff;
 use crate::labels;
 use crate::name::NodeName;
 use crate::pool::JitterSource;
-use crate::sorted::SortedMap;
 use crate::time::Time;
 
 /// How long the preferred transport is tried alone, unless UDP is known to work or to be blocked.
@@ -88,7 +88,7 @@ pub struct TransportSelector {
     trial_bytes: Option<u64>,
     /// Until when the last silence counts, and the head start meanwhile.
     silence: (Time, Duration),
-    schedules: SortedMap<NodeName, Schedule>,
+    schedules: BTreeMap<NodeName, Schedule>,
 }
 
 #[derive(Debug)]

@@ -1,9 +1,9 @@
 //! Finds the grants whose patterns match a name, without visiting the others.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::pattern::Names;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// The positions of grants, by their patterns. The members of a set are stored once, however many grants name it.
 #[derive(Debug, Clone, Default)]
@@ -12,9 +12,9 @@ pub(super) struct GrantIndex {
     /// The numbers of the sets, by their members.
     sets_by_member: GlobIndex,
     /// The numbers of the sets, by their addresses. The grants keep the sets alive.
-    sets_by_address: SortedMap<usize, usize>,
+    sets_by_address: BTreeMap<usize, usize>,
     /// By the number of a set.
-    by_set: SortedMap<usize, Vec<usize>>,
+    by_set: BTreeMap<usize, Vec<usize>>,
 }
 
 impl GrantIndex {
@@ -49,11 +49,11 @@ impl GrantIndex {
 /// Positions, by patterns with at most one star.
 #[derive(Debug, Clone, Default)]
 pub(super) struct GlobIndex {
-    exact: SortedMap<String, Vec<usize>>,
+    exact: BTreeMap<String, Vec<usize>>,
     /// By the text before the star, and the text after it.
-    starred: SortedMap<String, SortedMap<String, Vec<usize>>>,
+    starred: BTreeMap<String, BTreeMap<String, Vec<usize>>>,
     /// The lengths of these two texts, in bytes.
-    lengths: SortedSet<(usize, usize)>,
+    lengths: BTreeSet<(usize, usize)>,
 }
 
 impl GlobIndex {

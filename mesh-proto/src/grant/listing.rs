@@ -5,7 +5,6 @@ use super::{DialScope, Grant, Permission, Policy};
 use crate::actor::UserAttributes;
 use crate::name::Cluster;
 use crate::principal::Principal;
-use crate::sorted::Sort as _;
 use crate::target::{IpProtocol, Target, TargetRange};
 
 /// Represents the agents or the targets of a grant that does not restrict them. It is not a valid name.
@@ -79,7 +78,7 @@ impl Policy {
         };
         let mut positions = lists.concat();
         if lists.len() > 1 {
-            positions.order();
+            positions.sort();
             positions.dedup();
         }
         Vec::from_iter(

@@ -1,11 +1,12 @@
 //! Handles incoming gossip. It is checked here first, because foca returns errors for invalid input.
 
+use std::collections::BTreeSet;
+
 use foca::Member;
 
 use super::engine::{self, Id};
 use super::{Event, Membership};
 use crate::name::NodeName;
-use crate::sorted::SortedSet;
 use crate::time::Time;
 use crate::wire::{
     About, GOSSIP_BYTES_MAX, Gossip, GossipKind, GossipMessage, MemberHead, MemberUpdate,
@@ -161,7 +162,7 @@ impl Membership {
     /// limit.
     fn limit_new_members(&mut self, updates: Vec<MemberUpdate>) -> Vec<Member<Id>> {
         let mut room = self.room();
-        let mut new = SortedSet::new();
+        let mut new = BTreeSet::new();
         let mut accepted = Vec::new();
         for member in updates.into_iter().filter_map(engine::member) {
             let name = &member.id().key.name;

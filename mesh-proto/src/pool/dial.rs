@@ -1,6 +1,7 @@
 //! The choice of the next dial, and the waits before it.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::name::NodeName;
@@ -10,7 +11,6 @@ use crate::tracker::LeaseId;
 use super::cooldown::{DelayBounds, JitterSource};
 use super::member::KnownProxy;
 use super::{Action, DialDestination, Pool, PooledConnection, rendezvous};
-use crate::sorted::SortedSet;
 
 /// A discovery ends when a balancer that chooses at random has a lower chance to cause its duplicates.
 const MISSES_CHANCE_MIN: f64 = 1e-4;
@@ -185,7 +185,7 @@ impl Pool {
         {
             return Vec::new();
         }
-        let desired: SortedSet<&str> = self.tracker.desired().map(|name| &**name).collect();
+        let desired: BTreeSet<&str> = self.tracker.desired().map(|name| &**name).collect();
         self.members
             .iter()
             .filter(|(name, known)| {
@@ -208,7 +208,7 @@ impl Pool {
         let tier = |name: &NodeName| self.distances.tier(name);
         // A whole zone may be lost, and each dial to it would prolong the outage.
         let is_cut_off = self.in_use().next().is_none();
-        let failed_tiers: SortedSet<usize> = candidates
+        let failed_tiers: BTreeSet<usize> = candidates
             .iter()
             .filter(|(_, known)| is_cut_off && known.is_unreachable)
             .map(|(name, _)| tier(name))

@@ -6,12 +6,12 @@
 //!
 //! Tier 0 has the proxies that are [near](is_near), tier 1 those that are near among the rest, and so on.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Pool;
 use crate::distance::is_near;
 use crate::name::NodeName;
-use crate::sorted::{Sort as _, SortedMap};
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
@@ -79,7 +79,7 @@ impl Shortest {
 #[derive(Debug)]
 struct Measurement {
     own: Shortest,
-    peers: SortedMap<NodeName, Shortest>,
+    peers: BTreeMap<NodeName, Shortest>,
     at: Time,
     /// The number of samples after the first one.
     repeats: usize,
@@ -107,8 +107,8 @@ impl Measurement {
 #[derive(Debug, Default)]
 pub(super) struct Distances {
     /// By name, so that they outlast a proxy's restart.
-    measured: SortedMap<NodeName, Measurement>,
-    tiers: SortedMap<NodeName, usize>,
+    measured: BTreeMap<NodeName, Measurement>,
+    tiers: BTreeMap<NodeName, usize>,
     /// The desired proxies that may be near, and that no measurement covers.
     unknown: Vec<NodeName>,
     /// The measured proxies that may be near, and that are much farther than other measurements suggest.
@@ -167,7 +167,7 @@ impl Distances {
         let distances: Vec<_> = desired.iter().map(|name| self.distance(name)).collect();
         let nearest = distances.iter().flatten().min().copied();
         let is_far = |bound: &Duration| nearest.is_some_and(|it| !is_near(*bound, it, false));
-        let (mut rest, mut unknown, mut tiers) = (Vec::new(), Vec::new(), SortedMap::new());
+        let (mut rest, mut unknown, mut tiers) = (Vec::new(), Vec::new(), BTreeMap::new());
         let mut doubtful = Vec::new();
         for (&name, distance) in desired.iter().zip(distances) {
             if self.measured.contains_key(name)
@@ -259,7 +259,7 @@ impl Pool {
             },
             None => Measurement {
                 own: Shortest::new(covered.unwrap_or(own)),
-                peers: SortedMap::new(),
+                peers: BTreeMap::new(),
                 at: now,
                 repeats: 0,
                 used_at: None,
@@ -315,7 +315,7 @@ impl Pool {
         if names.iter().all(|name| self.distances.tier(name) == 0) {
             return;
         }
-        names.order_by_key(|name| self.distances.tier(name));
+        names.sort_by_key(|name| self.distances.tier(name));
         let Some(near_wanted) = self.near_beside_far() else {
             return;
         };

@@ -1,5 +1,6 @@
 //! The pool's view of proxies, built from the lists of members that proxies send.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use crate::tracker::{DEFAULT_TTL, LeaseId, Sighting};
 use super::cooldown::Cooldown;
 use super::ignored::is_address;
 use super::{Ignored, IgnoredCounts, Pool, ReachedProxy, rendezvous};
-use crate::sorted::SortedSet;
 
 /// An entry of a proxy's list of members.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl Pool {
         let sender = from.and_then(|lease| self.connected_to(lease)).cloned();
         let mut first_change = None;
         let mut ignored = IgnoredCounts::default();
-        let names: SortedSet<&NodeName> = view.iter().map(|member| &member.name).collect();
+        let names: BTreeSet<&NodeName> = view.iter().map(|member| &member.name).collect();
         ignored.add(Ignored::Duplicate, view.len() - names.len());
         for member in view {
             let id = (member.name.clone(), member.epoch);

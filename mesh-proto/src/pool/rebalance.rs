@@ -12,6 +12,7 @@
 //! *searches*: it dials the balancer until that leads to the proxy.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::name::{Generation, NodeName};
@@ -19,7 +20,6 @@ use crate::time::Time;
 use crate::tracker::LeaseId;
 
 use super::{Action, DialDestination, Pool, rendezvous};
-use crate::sorted::SortedMap;
 
 /// The hold times by the number of setbacks. One setback is an ordinary restart.
 const HOLD_TIMES: [Duration; 4] = [
@@ -57,8 +57,8 @@ const RELEASED_MAX: usize = 32;
 #[derive(Debug, Default)]
 pub(super) struct Rebalancing {
     /// The desired proxies that rank above a connected one.
-    better: SortedMap<NodeName, BetterProxy>,
-    setbacks: SortedMap<NodeName, Setbacks>,
+    better: BTreeMap<NodeName, BetterProxy>,
+    setbacks: BTreeMap<NodeName, Setbacks>,
     step: Step,
     /// No new move begins. One that has begun is completed, because its proxy may be the one that switches moves off.
     is_paused: bool,

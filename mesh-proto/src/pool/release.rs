@@ -1,12 +1,13 @@
 //! The choice of the next connection to release. Its replacement must be open first.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::labels;
 use crate::name::{Generation, Group, NodeName};
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
 use super::{Action, Pool, PooledConnection};
-use crate::sorted::{SortedMap, SortedSet};
 
 labels! {
     /// Why a connection is released: the proxy is notified, and the connection closed after its last stream.
@@ -107,7 +108,7 @@ impl Pool {
         if !is_due || want == 0 || self.tracker.claimed_desired() <= want {
             return None;
         }
-        let desired: SortedSet<&str> = self.tracker.desired().map(|name| &**name).collect();
+        let desired: BTreeSet<&str> = self.tracker.desired().map(|name| &**name).collect();
         let connections = self
             .in_use()
             .filter(|(_, connection)| desired.contains(connection.reached.proxy.as_str()));
@@ -126,7 +127,7 @@ impl Pool {
     /// Whether enough desired proxies are settled that are not draining.
     fn is_replaced(&self) -> bool {
         let want = self.tracker.want();
-        let settled: SortedSet<&str> = self
+        let settled: BTreeSet<&str> = self
             .in_use()
             .filter(|(_, connection)| connection.settled && !connection.draining)
             .map(|(_, connection)| connection.reached.proxy.as_str())
@@ -174,8 +175,8 @@ impl Pool {
         settled >= old && new_known >= old_known
     }
 
-    fn newest_generations(&self) -> SortedMap<&Group, Generation> {
-        let mut newest = SortedMap::new();
+    fn newest_generations(&self) -> BTreeMap<&Group, Generation> {
+        let mut newest = BTreeMap::new();
         for known in self.members.values().filter(|known| known.is_alive()) {
             let generation = newest.entry(&known.group).or_insert(known.generation);
             *generation = known.generation.max(*generation);

@@ -15,6 +15,7 @@ pub mod tap;
 #[cfg_attr(not(unix), path = "develop/workload/unsupported.rs")]
 pub mod workload;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mesh_core::config::{AgentSpec, ServiceConfig};
@@ -23,7 +24,6 @@ use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedSet;
 use mesh_quic::random::Random;
 use tokio::sync::{Semaphore, watch};
 
@@ -91,7 +91,7 @@ impl DevelopContext {
     /// Returns the services of the config, and then those found in Kubernetes.
     pub(crate) fn services(&self) -> Vec<ServiceConfig> {
         let (config, discovered) = (self.config(), self.kubernetes.services.now());
-        let own: SortedSet<_> = config.services.iter().map(|own| &own.name).collect();
+        let own: BTreeSet<_> = config.services.iter().map(|own| &own.name).collect();
         let discovered = discovered
             .iter()
             .map(|service| &service.config)

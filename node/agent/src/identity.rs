@@ -10,6 +10,7 @@ pub mod applicant;
 pub(crate) mod renewal;
 pub(crate) mod signer;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mesh_core::api::expiry::Lifetime;
@@ -17,7 +18,6 @@ use mesh_core::config::AgentSpec;
 use mesh_core::link::denied::{AddEntryError, DenyAdditions, Repetition};
 use mesh_io::live::Live;
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::SortedMap;
 
 use self::signer::Signer;
 use crate::develop::kubernetes::KubernetesState;
@@ -29,7 +29,7 @@ pub(crate) struct IdentityContext {
     pub(crate) denials: Arc<DenyAdditions>,
     pub(crate) signer: Option<Arc<Signer>>,
     /// The errors of the signer's services, which check their own health.
-    pub(crate) service_errors: Arc<Live<SortedMap<ServiceName, String>>>,
+    pub(crate) service_errors: Arc<Live<BTreeMap<ServiceName, String>>>,
     /// The validity of the certificate in the agent's files, while a renewed one is only in memory.
     pub(crate) outdated_files: Live<Option<Lifetime>>,
     pool: Arc<PoolContext>,
@@ -46,7 +46,7 @@ impl IdentityContext {
                 config.deny.clone(),
             )),
             signer: Signer::new(&config.renewal),
-            service_errors: Arc::new(Live::new(SortedMap::new())),
+            service_errors: Arc::new(Live::new(BTreeMap::new())),
             outdated_files: Live::new(None),
             pool,
             kubernetes,

@@ -3,6 +3,7 @@
 mod catalog;
 pub(crate) mod disconnect;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_core::link::connect::ConnectErrorKind;
@@ -10,7 +11,6 @@ use mesh_core::observe::metrics::{self, MetricsError, gauge_value};
 use mesh_proto::labels;
 use mesh_proto::name::ServiceName;
 use mesh_proto::pool::{Counts, IgnoredCounts};
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Refused;
 use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
@@ -123,7 +123,7 @@ impl AgentMetrics {
     pub(super) fn set_checks<'a>(
         &self,
         services: impl Iterator<Item = &'a ServiceName>,
-        errors: &SortedMap<ServiceName, String>,
+        errors: &BTreeMap<ServiceName, String>,
     ) {
         let series = services.map(|name| (name.as_str(), errors.contains_key(name).into()));
         metrics::set_series(&self.checks_failing, &series.collect());

@@ -1,5 +1,6 @@
 //! Applies new settings to a running node.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use certs::{Credentials, Identity};
@@ -11,7 +12,6 @@ use mesh_core::link::renewal::RenewalHistory;
 use mesh_core::observe::log::Log;
 use mesh_core::observe::problems::{LastReload, Rejection};
 use mesh_io::live::Live;
-use mesh_proto::sorted::SortedSet;
 
 use super::{Bound, Role};
 use crate::admin::AdminAuth;
@@ -135,7 +135,7 @@ impl ReloadHandle {
     }
 
     /// Returns the files on the disk with the tokens and the authorities of clients that are in force.
-    pub fn auth_files(&self) -> SortedSet<AuthFile> {
+    pub fn auth_files(&self) -> BTreeSet<AuthFile> {
         match &self.role {
             RoleHandle::Proxy(proxy) => {
                 let mut files = proxy.settings.config().auth_files();

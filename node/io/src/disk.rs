@@ -7,13 +7,12 @@
 mod tests;
 mod threads;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -46,10 +45,10 @@ static OPERATIONS: LazyLock<Mutex<Operations>> = LazyLock::new(Mutex::default);
 #[derive(Default)]
 struct Operations {
     next_id: u64,
-    running: SortedMap<u64, RunningOperation>,
+    running: BTreeMap<u64, RunningOperation>,
     /// The file system of each path, which cannot be queried once it hangs. All other paths count as one more.
     devices: HashMap<PathBuf, u64>,
-    slow: SortedMap<PathBuf, SlowFile>,
+    slow: BTreeMap<PathBuf, SlowFile>,
 }
 
 struct RunningOperation {
@@ -223,7 +222,7 @@ impl Operations {
         let paths = late
             .map(|operation| &operation.path)
             .chain(slow.map(|(path, _)| path));
-        SortedSet::from_iter(paths).into_iter().cloned().collect()
+        BTreeSet::from_iter(paths).into_iter().cloned().collect()
     }
 
     fn is_hung(&self, path: &Path) -> bool {

@@ -26,6 +26,7 @@ mod schedule;
 mod state;
 mod turns;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -35,7 +36,6 @@ use mesh_io::changes::Watcher;
 use mesh_io::live::Live;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use tokio::sync::Notify;
@@ -69,22 +69,22 @@ pub(crate) struct AcmeContext {
 pub(crate) struct Acme {
     wanted: Live<WantedCertificates>,
     /// The names that the agents at this proxy announce for sites with `acme_on_demand`.
-    announced: Live<SortedSet<String>>,
+    announced: Live<BTreeSet<String>>,
     quotas: Live<Quotas>,
-    certificates: Live<SortedMap<String, Arc<CertifiedKey>>>,
+    certificates: Live<BTreeMap<String, Arc<CertifiedKey>>>,
     /// The challenges of open orders, by name. The authority may validate one while its order waits for a retry.
-    challenges: Live<SortedMap<String, Challenge>>,
+    challenges: Live<BTreeMap<String, Challenge>>,
     problems: Live<Vec<Problem>>,
     /// The names whose last order has failed, each with its wait and the end of the certificate that it still has.
-    failed: Live<SortedMap<String, (WaitFile, Option<i64>)>>,
+    failed: Live<BTreeMap<String, (WaitFile, Option<i64>)>>,
     retries: RetryRequests,
     /// Cancelled when the stored certificates were read after the start.
     loaded: CancellationToken,
-    claims: Mutex<SortedMap<String, Claim>>,
+    claims: Mutex<BTreeMap<String, Claim>>,
     offers: Live<CertificateOffers>,
     sync_requested: Notify,
     /// Certificates that are served but not stored yet, by wanted name, each with the peer that sent it.
-    received: Mutex<SortedMap<String, (NodeName, SiteCertificate)>>,
+    received: Mutex<BTreeMap<String, (NodeName, SiteCertificate)>>,
     store_requested: Notify,
     round: Live<ChallengeRound>,
     round_requested: Notify,
@@ -103,7 +103,7 @@ impl fmt::Debug for Acme {
 struct WantedCertificates {
     settings: Option<AcmeSettings>,
     /// The names of the config.
-    names: SortedSet<String>,
+    names: BTreeSet<String>,
     on_demand: OnDemandSites,
     /// `proxy.acme_names_per_week`
     names_per_week: u32,
@@ -112,7 +112,7 @@ struct WantedCertificates {
     /// Whether an ingress suggests that port 80 leads to this proxy.
     expects_http: bool,
     /// The last sequence number of each peer and epoch that was handled. A reload can add names, and so starts again.
-    cursors: Mutex<SortedMap<(NodeName, u64), u64>>,
+    cursors: Mutex<BTreeMap<(NodeName, u64), u64>>,
 }
 
 impl WantedCertificates {
@@ -143,12 +143,12 @@ impl Acme {
     pub(crate) fn new() -> Self {
         Self {
             wanted: Live::new(WantedCertificates::default()),
-            announced: Live::new(SortedSet::new()),
+            announced: Live::new(BTreeSet::new()),
             quotas: Live::new(Quotas::default()),
-            certificates: Live::new(SortedMap::new()),
-            challenges: Live::new(SortedMap::new()),
+            certificates: Live::new(BTreeMap::new()),
+            challenges: Live::new(BTreeMap::new()),
             problems: Live::new(Vec::new()),
-            failed: Live::new(SortedMap::new()),
+            failed: Live::new(BTreeMap::new()),
             retries: RetryRequests::default(),
             loaded: CancellationToken::new(),
             claims: Mutex::default(),

@@ -22,12 +22,12 @@ pub(crate) mod round_trips;
 pub(crate) mod route_tables;
 pub(crate) mod silent_agents;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_io::changes::Changes;
 use mesh_proto::name::{AgentName, NodeName};
-use mesh_proto::sorted::SortedSet;
 
 use self::absent::{AbsentAgents, DisconnectCause};
 use self::agent_changes::AgentChanges;
@@ -87,7 +87,7 @@ impl AgentDirectory {
     }
 
     /// The ids of an agent's connected processes, here and at peers.
-    pub(super) fn instances(&self, agent: &AgentName) -> SortedSet<[u8; 16]> {
+    pub(super) fn instances(&self, agent: &AgentName) -> BTreeSet<[u8; 16]> {
         let here = self.connections.live(agent);
         let there = self.routes_of(agent).instances(agent);
         here.iter()

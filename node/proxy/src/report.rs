@@ -22,6 +22,7 @@ mod users;
 mod view;
 mod whole_mesh;
 
+use std::collections::BTreeSet;
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 
@@ -35,7 +36,6 @@ use mesh_io::live::Live;
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::{InvalidPattern, Permission};
 use mesh_proto::name::{AgentName, InvalidName, NodeName};
-use mesh_proto::sorted::SortedSet;
 
 pub use self::explain::ExplainQuery;
 pub use self::explain_access::AccessQuery;
@@ -122,7 +122,7 @@ impl Observer {
         let in_use = connections
             .iter()
             .filter(|connection| !connection.is_replaced());
-        let agents: SortedSet<_> = in_use.map(|connection| &connection.agent).collect();
+        let agents: BTreeSet<_> = in_use.map(|connection| &connection.agent).collect();
         let members = self.mesh.members();
         let phase = self.lifecycle.phase();
         let missing = self.missing_agents();
@@ -240,7 +240,7 @@ impl Observer {
     fn holders(&self, agent: &AgentName, connections: &[Arc<AgentConnection>]) -> Vec<RouteEntry> {
         let mut holders = Vec::new();
         if !connections.is_empty() {
-            let instances: SortedSet<_> = connections
+            let instances: BTreeSet<_> = connections
                 .iter()
                 .map(|connection| connection.instance)
                 .collect();

@@ -1,6 +1,7 @@
 //! The Unix socket through which other verbs reach a running session. A connection carries one request and one response,
 //! each in JSON and followed by the end of its direction.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -11,7 +12,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use mesh_core::api::admin_api::InterceptReport;
 use mesh_core::api::workload::{Workload, sha256};
-use mesh_proto::sorted::SortedMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -64,9 +64,9 @@ pub struct SessionInfo {
     pub services: Vec<LocalService>,
     pub files: Vec<String>,
     /// The files that do not appear, each with the reason.
-    pub withheld_files: SortedMap<String, String>,
+    pub withheld_files: BTreeMap<String, String>,
     pub volumes: Vec<VolumeInfo>,
-    pub withheld_volumes: SortedMap<String, String>,
+    pub withheld_volumes: BTreeMap<String, String>,
     pub warnings: Vec<String>,
     pub flag: mesh_proto::intercept::Flag,
     /// The URL of the inspector.

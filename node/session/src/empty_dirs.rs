@@ -1,5 +1,6 @@
 //! Gives a session a private, writable directory for each `emptyDir` of a pod.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown};
@@ -8,7 +9,6 @@ use std::time::SystemTime;
 
 use anyhow::{Result, bail, ensure};
 use mesh_core::api::workload::{Workload, is_file_path};
-use mesh_proto::sorted::SortedMap;
 use nix::libc::O_DIRECTORY;
 use serde::{Deserialize, Serialize};
 
@@ -50,7 +50,7 @@ pub(super) struct EmptyDirs {
     /// Shared locks on the directories outside the namespaces, which keep other sessions from removing them.
     locks: Vec<File>,
     /// Each with the reason.
-    pub(super) withheld: SortedMap<PathBuf, String>,
+    pub(super) withheld: BTreeMap<PathBuf, String>,
 }
 
 impl EmptyDirs {

@@ -1,7 +1,8 @@
 //! Decides which variables of a workload a command gets.
 
+use std::collections::BTreeMap;
+
 use mesh_core::api::workload::{Workload, is_variable_name, is_variable_value};
-use mesh_proto::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// Variables that describe the developer's machine. A star matches any end of a name.
@@ -246,11 +247,11 @@ pub struct VariableFilter {
 /// The variables to set.
 #[derive(Default)]
 pub struct Environment {
-    pub variables: SortedMap<String, String>,
+    pub variables: BTreeMap<String, String>,
     /// The variables that are not set, each with the reason.
-    pub withheld: SortedMap<String, String>,
+    pub withheld: BTreeMap<String, String>,
     /// The variables that are set, but not exactly for all readers of a format; each with those readers.
-    pub inexact: SortedMap<String, String>,
+    pub inexact: BTreeMap<String, String>,
 }
 
 impl VariableFilter {

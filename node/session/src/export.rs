@@ -2,13 +2,13 @@
 
 mod env_format;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use mesh_core::api::workload::Workload;
-use mesh_proto::sorted::{Sort as _, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use super::environment::{Environment, VariableFilter};
@@ -158,7 +158,7 @@ impl Export {
         let mut variables = Vec::from_iter(variables);
         if self.format == Format::Sh {
             // zsh ends `eval` at the first assignment that fails.
-            variables.order_by_key(|(name, _)| ZSH_RESERVED.contains(&name.as_str()));
+            variables.sort_by_key(|(name, _)| ZSH_RESERVED.contains(&name.as_str()));
         }
         let entries = variables.iter().map(|(name, value)| match self.format {
             Format::Sh => format!("export {name}='{}'\n", value.replace('\'', r"'\''")),
@@ -218,7 +218,7 @@ impl ExportFile {
             withheld
                 .chain(inexact)
                 .map(|text| format!("{}: {text}", self.path.display()))
-                .collect::<SortedSet<_>>()
+                .collect::<BTreeSet<_>>()
         };
         warnings(new).difference(&warnings(old)).cloned().collect()
     }

@@ -2,13 +2,13 @@
 //!
 //! Other programs sort and align the file, and remove its comment lines. Each line of a block therefore names its session.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use mesh_core::api::workload::{DNS_SETTINGS, HOST_ALIASES, Workload};
-use mesh_proto::sorted::SortedSet;
 
 use super::isolation::Mode;
 
@@ -123,7 +123,7 @@ pub(super) fn is_session_id(id: &str) -> bool {
 }
 
 /// Returns the ids of the sessions in the mode "host" that have a block in `file`.
-pub(super) fn host_sessions(file: &[u8]) -> SortedSet<String> {
+pub(super) fn host_sessions(file: &[u8]) -> BTreeSet<String> {
     file.split(|byte| *byte == b'\n')
         .filter_map(|line| parse_line(line)?.0.strip_prefix("host-"))
         .filter(|id| is_session_id(id))
@@ -145,9 +145,9 @@ pub(super) const ORIGIN_COMMENT: &str = " # mesh ";
 #[derive(Default)]
 pub(super) struct OtherEntries {
     /// The addresses and names that the session cannot use.
-    pub(super) in_use: SortedSet<String>,
+    pub(super) in_use: BTreeSet<String>,
     /// The names that lead into a session with another agent or identity.
-    pub(super) of_other_origins: SortedSet<String>,
+    pub(super) of_other_origins: BTreeSet<String>,
 }
 
 impl OtherEntries {

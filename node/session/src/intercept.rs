@@ -5,6 +5,7 @@ mod kind;
 mod pool;
 mod spec;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +16,6 @@ use mesh_core::api::workload::{ReverseQuery, Workload};
 use mesh_io::tasks::Tasks;
 use mesh_proto::intercept::Flag;
 use mesh_proto::name::{NodeName, ServiceName};
-use mesh_proto::sorted::SortedMap;
 use mesh_quic::random::Random;
 use procfs::process::Process;
 use rand::Rng as _;
@@ -259,7 +259,7 @@ struct Intercept {
     owner: Option<Process>,
     /// The agents that should have a pool.
     agents: watch::Sender<Vec<NodeName>>,
-    pools: watch::Sender<SortedMap<NodeName, PoolState>>,
+    pools: watch::Sender<BTreeMap<NodeName, PoolState>>,
     /// Until then, a refusal is the error of the start, and no warning.
     has_started: AtomicBool,
     stop: CancellationToken,

@@ -4,6 +4,7 @@
 mod relay;
 mod tls;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -18,7 +19,6 @@ use mesh_core::user::forward::{ConnectionRelay, Forwarder};
 use mesh_core::user::spec::{ForwardSpec, Local};
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::net::{self, BoxFuture, Listener, Socket};
-use mesh_proto::sorted::SortedMap;
 use mesh_quic::random::Random;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -51,7 +51,7 @@ const CONNECTIONS_MAX: usize = 1024;
 pub(super) struct KubeApi {
     service: LocalService,
     /// The token and the authority's certificate, by path.
-    pub(super) files: SortedMap<PathBuf, Bytes>,
+    pub(super) files: BTreeMap<PathBuf, Bytes>,
     _forwarder: Forwarder,
     _cut: DropGuard,
 }
@@ -102,7 +102,7 @@ impl KubeApi {
                 names,
                 is_udp: false,
             },
-            files: SortedMap::from([
+            files: BTreeMap::from([
                 (account.join("token"), Bytes::from(token)),
                 (account.join("ca.crt"), Bytes::from(authority)),
             ]),

@@ -9,6 +9,7 @@ mod mounts;
 pub(super) mod sockets;
 mod ssh_config;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -16,7 +17,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use mesh_io::tasks::or_pending;
-use mesh_proto::sorted::SortedMap;
 use nix::unistd::{Gid, Uid};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
@@ -175,7 +175,7 @@ impl Namespaces {
     fn start_pasta(&self) -> Result<Child> {
         let program = find_program("pasta").context("pasta is not installed")?;
         let log = File::create(self.directory.join("pasta.log"))?;
-        processes::child(program.as_os_str(), None, &SortedMap::new())?
+        processes::child(program.as_os_str(), None, &BTreeMap::new())?
             .args(["--foreground", "--quiet", "--config-net", "--no-map-gw"])
             // The session forwards ports itself.
             .args(

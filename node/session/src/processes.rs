@@ -3,6 +3,7 @@
 //! Code between `fork` and `exec` would be unsafe. A child therefore starts as this program, with the hidden verb
 //! `launch`, which prepares the process and then replaces itself.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
@@ -12,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use mesh_proto::sorted::SortedMap;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -44,7 +44,7 @@ pub(super) fn hidden_verb(verb: &str) -> Result<Command> {
 pub fn child(
     program: &OsStr,
     join: Option<u32>,
-    variables: &SortedMap<String, String>,
+    variables: &BTreeMap<String, String>,
 ) -> Result<Command> {
     let mut command = hidden_verb("launch")?;
     command

@@ -2,11 +2,10 @@
 //!
 //! The shell gets a startup file in the session's directory, which runs the user's own files and then adds the prefix.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
-
-use mesh_proto::sorted::SortedMap;
 
 use super::files;
 
@@ -18,7 +17,7 @@ const OWN_STARTUP: &str = "MESH_SESSION_OWN_STARTUP";
 pub struct Prompt {
     /// These precede the user's arguments.
     pub arguments: Vec<OsString>,
-    pub variables: SortedMap<String, String>,
+    pub variables: BTreeMap<String, String>,
 }
 
 impl Prompt {

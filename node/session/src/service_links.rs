@@ -1,9 +1,9 @@
 //! Makes variables such as `DB_SERVICE_HOST` work where a cluster address does not lead to the agent.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use mesh_core::api::workload::Workload;
-use mesh_proto::sorted::SortedMap;
 
 /// Replaces the cluster address of each linked service by its name in all variables, unless the address `is_remote`.
 pub(super) fn use_names(workload: &mut Workload, is_remote: impl Fn(IpAddr) -> bool) {
@@ -11,7 +11,7 @@ pub(super) fn use_names(workload: &mut Workload, is_remote: impl Fn(IpAddr) -> b
         let mut all = workload.variables.iter();
         all.any(|(name, value)| name.ends_with("_SERVICE_HOST") && value == ip)
     };
-    let mut names = SortedMap::new();
+    let mut names = BTreeMap::new();
     for service in workload.all_services() {
         if let Some(Ok(address)) = service.address.as_deref().map(str::parse::<SocketAddr>)
             && let Some(name) = service.names.first()
@@ -67,7 +67,7 @@ mod tests {
         ];
         let mut workload: Workload = serde_json::from_value(json!({
             "services": [service("db", "10.0.0.1:80"), service("v6", "[fd00::1]:80"), service("routed", "10.0.0.3:80"), service("other", "10.0.0.2:80")],
-            "variables": SortedMap::from(cases.map(|(name, value, _)| (name, value))),
+            "variables": BTreeMap::from(cases.map(|(name, value, _)| (name, value))),
             "withheld": {}, "files": [],
         }))
         .unwrap();

@@ -1,5 +1,6 @@
 //! Gives each service of a workload an address, names, and a local listener that forwards to it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -11,7 +12,6 @@ use mesh_core::user::forward::{ConnectionRelay, Forwarder};
 use mesh_core::user::spec::{ForwardSpec, Local};
 use mesh_io::net::Listener as _;
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::target::Target;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -48,9 +48,9 @@ pub(super) struct LocalServices {
     /// Notified when a listener has rejected a connection.
     pub(super) rejected: Arc<Notify>,
     /// An address is never given to another service, because programs cache it.
-    addresses: SortedMap<ServiceName, Ipv4Addr>,
+    addresses: BTreeMap<ServiceName, Ipv4Addr>,
     /// The listener and its forwarder for each service and port.
-    forwarders: SortedMap<(ServiceName, u16), (SocketAddr, Forwarder)>,
+    forwarders: BTreeMap<(ServiceName, u16), (SocketAddr, Forwarder)>,
     udp_ports: UdpPorts,
 }
 
@@ -68,8 +68,8 @@ impl LocalServices {
             mode,
             reserved_ports,
             rejected,
-            addresses: SortedMap::new(),
-            forwarders: SortedMap::new(),
+            addresses: BTreeMap::new(),
+            forwarders: BTreeMap::new(),
         }
     }
 
@@ -93,12 +93,12 @@ impl LocalServices {
                 "the name {name} leads into a session with another agent or identity: close or leave that one first"
             );
         }
-        let keys: SortedSet<_> = wanted
+        let keys: BTreeSet<_> = wanted
             .iter()
             .map(|service| (service.name.clone(), service.port))
             .collect();
         self.forwarders.retain(|key, _| keys.contains(key));
-        let taken: SortedSet<Ipv4Addr> = in_use
+        let taken: BTreeSet<Ipv4Addr> = in_use
             .iter()
             .filter_map(|word| word.parse().ok())
             .chain(self.addresses.values().copied())
@@ -125,7 +125,7 @@ impl LocalServices {
                 is_udp: false,
             });
         }
-        let of_tcp: SortedMap<_, _> = services
+        let of_tcp: BTreeMap<_, _> = services
             .iter()
             .flat_map(|tcp| {
                 tcp.names
@@ -133,7 +133,7 @@ impl LocalServices {
                     .map(|name| (name.clone(), tcp.address.ip()))
             })
             .collect();
-        let mut used = SortedSet::new();
+        let mut used = BTreeSet::new();
         for service in &workload.udp_services {
             let name = &service.name;
             let (shared, own): (Vec<_>, Vec<_>) =
@@ -148,7 +148,7 @@ impl LocalServices {
                 }
             };
             let own = claim(name, own.into_iter(), &mut in_use, &mut warnings);
-            let mut by_ip = SortedMap::from([(ip.into(), own)]);
+            let mut by_ip = BTreeMap::from([(ip.into(), own)]);
             for name in shared {
                 by_ip.entry(of_tcp[&name]).or_default().push(name);
             }
@@ -192,7 +192,7 @@ impl LocalServices {
         &mut self,
         service: &WorkloadService,
         address: SocketAddr,
-        used: &mut SortedSet<SocketAddr>,
+        used: &mut BTreeSet<SocketAddr>,
     ) -> Result<SocketAddr> {
         let port = address.port();
         if self.mode == Mode::Container && self.reserved_ports.contains(&port) {
@@ -278,7 +278,7 @@ impl LocalServices {
 
 /// Gives the hosts that have a UDP service an address in the session: their real ones lead to the agent only for TCP.
 pub(super) fn avoid_dns_for_udp(workload: &mut Workload) {
-    let hosts: SortedSet<_> = workload
+    let hosts: BTreeSet<_> = workload
         .udp_services
         .iter()
         .map(WorkloadService::host)
@@ -297,7 +297,7 @@ fn host_names(service: &WorkloadService) -> impl Iterator<Item = String> {
 fn claim(
     service: &ServiceName,
     names: impl Iterator<Item = String>,
-    in_use: &mut SortedSet<String>,
+    in_use: &mut BTreeSet<String>,
     warnings: &mut Vec<String>,
 ) -> Vec<String> {
     let (names, known): (Vec<_>, Vec<_>) = names.partition(|name| in_use.insert(name.clone()));
@@ -312,7 +312,7 @@ fn claim(
 
 /// Returns the lines for a hosts file. Each has one name, because musl limits the length of lines.
 pub(super) fn hosts_entries(services: &[LocalService], origin: &str) -> String {
-    let (mut entries, mut listed) = (String::new(), SortedSet::new());
+    let (mut entries, mut listed) = (String::new(), BTreeSet::new());
     for service in services {
         let ip = service.address.ip();
         for name in service.names.iter().filter(|name| listed.insert(*name)) {

@@ -2,6 +2,7 @@
 
 mod local;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,6 @@ use futures_util::future::OptionFuture;
 use mesh_core::api::workload::{Workload, WorkloadName};
 use mesh_io::tasks::{Tasks, or_pending, sleep_until};
 use mesh_io::throttle::Throttle;
-use mesh_proto::sorted::SortedMap;
 use tokio::net::UnixListener;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -93,7 +93,7 @@ pub struct Session {
     volumes: SessionVolumes,
     warnings: mpsc::Receiver<String>,
     isolation: Isolation,
-    exports: SortedMap<PathBuf, ExportFile>,
+    exports: BTreeMap<PathBuf, ExportFile>,
     updates: mpsc::Receiver<Result<Workload>>,
     follower: Tasks,
 }
@@ -172,9 +172,9 @@ impl Session {
             isolation: mode,
             services: Vec::new(),
             files: Vec::new(),
-            withheld_files: SortedMap::new(),
+            withheld_files: BTreeMap::new(),
             volumes: Vec::new(),
-            withheld_volumes: SortedMap::new(),
+            withheld_volumes: BTreeMap::new(),
             warnings: Vec::new(),
             flag,
             inspector: format!("http://{}", inspector.address()),
@@ -202,7 +202,7 @@ impl Session {
             warnings,
             volumes,
             isolation,
-            exports: SortedMap::new(),
+            exports: BTreeMap::new(),
             files: SessionFiles::new(api.clone(), workload.clone()),
             api,
             workload,

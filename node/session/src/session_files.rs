@@ -1,12 +1,12 @@
 //! Creates the files of a workload in a session, and keeps those of a pod up to date.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use mesh_core::api::workload::{FileVersion, Workload, WorkloadName, sha256};
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::api::WorkloadApi;
 use super::control::SessionInfo;
@@ -30,15 +30,15 @@ pub(super) struct SessionFiles {
     api: WorkloadApi,
     workload: WorkloadName,
     /// The files that come from the session instead of the agent. They are created only at the start.
-    pub(super) own: SortedMap<PathBuf, Bytes>,
+    pub(super) own: BTreeMap<PathBuf, Bytes>,
     is_started: bool,
     empty_dirs: EmptyDirs,
     /// Of the latest [`FileSet`].
     serial: u64,
     /// By the workload's path.
-    created: SortedMap<PathBuf, CreatedFile>,
+    created: BTreeMap<PathBuf, CreatedFile>,
     /// Each with the version that was tried, and the reason.
-    withheld: SortedMap<PathBuf, (Option<FileVersion>, String)>,
+    withheld: BTreeMap<PathBuf, (Option<FileVersion>, String)>,
 }
 
 struct CreatedFile {
@@ -60,7 +60,7 @@ struct FetchedFile {
 #[derive(Default)]
 struct SetChange {
     /// By the workload's path.
-    written: SortedMap<PathBuf, CreatedFile>,
+    written: BTreeMap<PathBuf, CreatedFile>,
     /// Relative to the top.
     removed: Vec<PathBuf>,
 }
@@ -70,12 +70,12 @@ impl SessionFiles {
         Self {
             api,
             workload,
-            own: SortedMap::new(),
+            own: BTreeMap::new(),
             is_started: false,
             empty_dirs: EmptyDirs::default(),
             serial: 0,
-            created: SortedMap::new(),
-            withheld: SortedMap::new(),
+            created: BTreeMap::new(),
+            withheld: BTreeMap::new(),
         }
     }
 
@@ -139,10 +139,13 @@ impl SessionFiles {
         directory: &SessionDir,
     ) -> Result<()> {
         let versions = &workload.file_versions;
-        let mut sets = SortedMap::<PathBuf, SetChange>::new();
+        let mut sets = BTreeMap::<PathBuf, SetChange>::new();
         let removed = self
             .created
-            .take_where(|path, file| file.version.is_some() && !versions.contains_key(path));
+            .extract_if(.., |path, file| {
+                file.version.is_some() && !versions.contains_key(path)
+            })
+            .collect::<Vec<_>>();
         for (_, file) in removed {
             match &file.set {
                 Some((top, _)) => {
@@ -256,7 +259,7 @@ impl SessionFiles {
             .iter()
             .chain(self.own.keys())
             .filter(|_| !self.is_started);
-        let paths: SortedSet<_> = copied_once.chain(workload.file_versions.keys()).collect();
+        let paths: BTreeSet<_> = copied_once.chain(workload.file_versions.keys()).collect();
         let mut outdated = Vec::new();
         for path in paths {
             let version = workload.file_versions.get(path);

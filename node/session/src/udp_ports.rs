@@ -1,6 +1,6 @@
 //! The sockets at which a session receives the packets for UDP services.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +14,6 @@ use mesh_core::user::forward::Forwarder;
 use mesh_io::net::flow::SystemFlowSocket;
 use mesh_io::net::{FlowSocket, UdpPath};
 use mesh_proto::flow::IDLE_TIMEOUT;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::Target;
 use nix::unistd::Uid;
 use parking_lot::Mutex;
@@ -44,7 +43,7 @@ pub(super) struct UdpPorts {
     mode: Mode,
     sides: Sides,
     rejected: Arc<Notify>,
-    open: SortedMap<SocketAddr, UdpPort>,
+    open: BTreeMap<SocketAddr, UdpPort>,
 }
 
 struct UdpPort {
@@ -66,7 +65,7 @@ impl UdpPorts {
             mode,
             sides,
             rejected,
-            open: SortedMap::new(),
+            open: BTreeMap::new(),
         }
     }
 

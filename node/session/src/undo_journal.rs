@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use mesh_core::api::workload::{FILE_BYTES_MAX, sha256};
 use mesh_core::config::input::read_bounded;
-use mesh_proto::sorted::Sort as _;
 use mesh_quic::random::Random;
 use nix::unistd::{Uid, User};
 use serde::{Deserialize, Serialize};
@@ -194,7 +193,7 @@ pub async fn recover(warn: impl Fn(&str)) -> Result<Vec<PathBuf>> {
         }
     }
     changes::recover(&warn).await;
-    running.order();
+    running.sort();
     Ok(running)
 }
 

@@ -6,6 +6,7 @@ mod mount;
 mod relay;
 mod sshfs;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,6 @@ use anyhow::{Context as _, Result, bail, ensure};
 use mesh_core::api::workload::{VOLUMES_MAX, WorkloadName, WorkloadVolume};
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::SortedMap;
 use mesh_quic::random::Random;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc};
@@ -81,7 +81,7 @@ pub(super) struct SessionVolumes {
     context: Arc<VolumeContext>,
     mounts: Vec<LocalMount>,
     /// The volumes that do not appear at the workload's paths, each with the reason.
-    pub(super) withheld: SortedMap<String, String>,
+    pub(super) withheld: BTreeMap<String, String>,
 }
 
 impl SessionVolumes {
@@ -89,7 +89,7 @@ impl SessionVolumes {
         Self {
             context: Arc::new(context),
             mounts: Vec::new(),
-            withheld: SortedMap::new(),
+            withheld: BTreeMap::new(),
         }
     }
 

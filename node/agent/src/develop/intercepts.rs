@@ -10,6 +10,7 @@ mod reverse_connection;
 mod reverse_connection_pool;
 pub(crate) mod split;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::Request;
@@ -20,7 +21,6 @@ use mesh_io::http::request_target;
 use mesh_proto::actor::UserAttributes;
 use mesh_proto::intercept::{EndReason, InterceptRule, InterceptState, InterceptTable, OpenError};
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::time::Time;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -39,7 +39,7 @@ type Table = InterceptTable<Arc<Intercept>>;
 pub(crate) struct Intercepts {
     table: Mutex<Table>,
     /// Each connection that is copied unparsed holds a clone of the value of its service.
-    unsplit: Mutex<SortedMap<ServiceName, Arc<()>>>,
+    unsplit: Mutex<BTreeMap<ServiceName, Arc<()>>>,
     changes: Changes,
     started: Instant,
     pub(super) clock: WallClock,

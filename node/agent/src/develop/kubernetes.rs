@@ -23,6 +23,7 @@ mod services;
 pub(crate) mod taps;
 mod watch;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +34,6 @@ use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
 use mesh_proto::name::{NodeName, ServiceName};
-use mesh_proto::sorted::SortedMap;
 use mesh_quic::random::Random;
 use parking_lot::Mutex;
 use rand::Rng as _;
@@ -75,7 +75,7 @@ pub(crate) struct KubernetesState {
     random: Random,
     pub(crate) services: Live<Vec<DiscoveredService>>,
     /// The namespaces whose first attempt to list the Services has ended. An entry stays `Ok` after the first success.
-    listed: Live<SortedMap<NodeName, Result<(), String>>>,
+    listed: Live<BTreeMap<NodeName, Result<(), String>>>,
     workloads: Mutex<WorkloadCache>,
     owners: owners::OwnerCache,
     pods: pod_cache::PodCache,
@@ -85,7 +85,7 @@ pub(crate) struct KubernetesState {
 }
 
 /// By namespace and workload.
-type WorkloadCache = SortedMap<(NodeName, Selection), Arc<SharedRead>>;
+type WorkloadCache = BTreeMap<(NodeName, Selection), Arc<SharedRead>>;
 
 /// One attempt to read a workload, which concurrent requests share.
 #[derive(Default)]
@@ -237,7 +237,7 @@ impl KubernetesState {
             clock,
             random,
             services: Live::new(Vec::new()),
-            listed: Live::new(SortedMap::new()),
+            listed: Live::new(BTreeMap::new()),
             workloads: Mutex::default(),
             owners: owners::OwnerCache::default(),
             pods: pod_cache::PodCache::default(),

@@ -1,11 +1,11 @@
 //! Limits the warnings about repeated failures, so that a proxy that fails for a day does not fill the log. This also
 //! holds if the cause changes with each failure.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_io::throttle::Throttle;
 use mesh_proto::pool::Ignored;
-use mesh_proto::sorted::SortedMap;
 use tokio::time::Instant;
 
 /// The number of failures after which the warning is repeated.
@@ -56,7 +56,7 @@ struct Failing {
 /// The current failures.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
-    failing: SortedMap<(String, FailureKind), Failing>,
+    failing: BTreeMap<(String, FailureKind), Failing>,
     is_full: bool,
 }
 
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn warnings_about_many_addresses_are_limited() {
         let mut failures = Failures::default();
-        let mut decisions = SortedMap::<_, usize>::new();
+        let mut decisions = BTreeMap::<_, usize>::new();
         for index in 0..10_000u64 {
             let address = format!("proxy-{index}");
             let decision =

@@ -1,5 +1,6 @@
 //! The state of the pool, and the leases through which connections report to it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use mesh_proto::pool::{
     Action, Counts, Failover, Ignored, JitterSource, Limits, Member, MemberState, Pool, Probe,
     ReachedProxy, ReleaseReason, RoundTrips, Verdict,
 };
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::time::Time;
 use mesh_proto::tracker::LeaseId;
 use mesh_proto::wire::{self, ProxyHello};
@@ -46,12 +46,12 @@ struct Inner {
     pool: Pool,
     rng: Jitter,
     /// For each lease, the channel that requests the end of its connection.
-    releases: SortedMap<LeaseId, watch::Sender<Option<ReleaseReason>>>,
+    releases: BTreeMap<LeaseId, watch::Sender<Option<ReleaseReason>>>,
     failures: Failures,
     /// The full text of the last failed attempt or lost connection.
     last_failure: Option<String>,
     /// The connections whose proxies ask agents not to rebalance.
-    against_rebalancing: SortedSet<LeaseId>,
+    against_rebalancing: BTreeSet<LeaseId>,
 }
 
 #[derive(Debug)]
@@ -76,10 +76,10 @@ impl PoolState {
         let inner = Inner {
             pool,
             rng: Jitter(rng),
-            releases: SortedMap::new(),
+            releases: BTreeMap::new(),
             failures: Failures::default(),
             last_failure: None,
-            against_rebalancing: SortedSet::new(),
+            against_rebalancing: BTreeSet::new(),
         };
         Self {
             pool: Mutex::new(inner),

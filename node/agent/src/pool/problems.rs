@@ -1,16 +1,17 @@
 //! The problems that the agent reports to its proxies.
 
+use std::collections::BTreeMap;
+
 use mesh_core::api::admin_api::{KnownKind, Problem};
 use mesh_core::api::agent_problems::remedy;
 use mesh_io::changes::{Changes, Watcher};
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
 use parking_lot::Mutex;
 
 #[derive(Debug, Default)]
 pub(crate) struct ReportedProblems {
     /// The texts are for the agent's own status, and never leave its host.
-    current: Mutex<SortedMap<AgentProblem, Option<String>>>,
+    current: Mutex<BTreeMap<AgentProblem, Option<String>>>,
     changes: Changes,
 }
 

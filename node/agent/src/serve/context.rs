@@ -1,5 +1,6 @@
 //! The state that the streams of an agent share, and the agent as the owner of its pool.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mesh_core::api::expiry::Lifetime;
@@ -7,7 +8,6 @@ use mesh_core::config::AgentSpec;
 use mesh_core::link::targets::AttemptLimits;
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::wire::{Members, Protocol, SERVICES_MAX, Service};
 
 use super::embedded::EmbeddedServices;
@@ -71,11 +71,11 @@ impl PoolOwner for ServeContext {
         exposed.retain(|name| services.iter().all(|service| service.name != *name));
         let discovered = self.develop.kubernetes.services.now();
         let defaults = discovered.iter().filter_map(DiscoveredService::as_default);
-        let aliases: SortedMap<_, _> = discovered
+        let aliases: BTreeMap<_, _> = discovered
             .iter()
             .filter_map(|it| Some((&it.config.name, it.alias.as_ref()?)))
             .collect();
-        let mut seen = SortedSet::new();
+        let mut seen = BTreeSet::new();
         let embedded = self.embedded.names().into_iter();
         embedded
             .map(|name| (name, Protocol::Tcp))

@@ -1,5 +1,6 @@
 //! Services that an embedding application serves in the agent's own process.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,7 +12,6 @@ use mesh_io::net::{Socket, delegate, pipe};
 use mesh_proto::name::{InvalidName, ServiceName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::Target;
 use mesh_proto::wire::{Dial, Refused, SERVICES_MAX};
 use parking_lot::Mutex;
@@ -149,7 +149,7 @@ impl AsyncWrite for ServiceStream {
 /// The listeners of an agent.
 #[derive(Debug, Default)]
 pub(super) struct EmbeddedServices {
-    queues: Mutex<SortedMap<ServiceName, mpsc::Sender<Accepted>>>,
+    queues: Mutex<BTreeMap<ServiceName, mpsc::Sender<Accepted>>>,
     pub(super) changes: Changes,
 }
 

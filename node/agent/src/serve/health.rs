@@ -2,6 +2,7 @@
 
 mod schedule;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,6 @@ use mesh_io::live::Live;
 use mesh_io::net::Network;
 use mesh_io::tasks::sleep_until;
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 use parking_lot::Mutex;
@@ -46,11 +46,11 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug)]
 pub(crate) struct HealthChecks {
     /// The errors of the services that fail their health checks.
-    pub(crate) errors: Mutex<SortedMap<ServiceName, String>>,
+    pub(crate) errors: Mutex<BTreeMap<ServiceName, String>>,
     /// Those services, as they are reported to the proxies.
     pub(super) failing: Live<Vec<ServiceName>>,
     /// The errors of the agent's own services, which check themselves.
-    built_in: Arc<Live<SortedMap<ServiceName, String>>>,
+    built_in: Arc<Live<BTreeMap<ServiceName, String>>>,
     config: Arc<Live<AgentSpec>>,
     network: Arc<dyn Network>,
     /// Not those of the agent's dials, so that a check never waits behind a burst.
@@ -61,7 +61,7 @@ pub(crate) struct HealthChecks {
 impl HealthChecks {
     pub(super) fn new(
         pool: &PoolContext,
-        built_in: Arc<Live<SortedMap<ServiceName, String>>>,
+        built_in: Arc<Live<BTreeMap<ServiceName, String>>>,
     ) -> Self {
         Self {
             errors: Mutex::default(),
@@ -91,7 +91,7 @@ pub(crate) async fn run(health: Arc<HealthChecks>) {
         {
             let (built_in, mut errors) = (health.built_in.now(), errors.lock());
             errors.retain(|name, _| checks.contains_key(name));
-            errors.extend(SortedMap::clone(&built_in));
+            errors.extend(BTreeMap::clone(&built_in));
         }
         health.metrics.set_checks(checks.keys(), &errors.lock());
         loop {
@@ -129,9 +129,7 @@ pub(crate) async fn run(health: Arc<HealthChecks>) {
     }
 }
 
-fn configured_checks(
-    health: &HealthChecks,
-) -> SortedMap<ServiceName, (ServiceConfig, HealthCheck)> {
+fn configured_checks(health: &HealthChecks) -> BTreeMap<ServiceName, (ServiceConfig, HealthCheck)> {
     let config = health.config.now();
     let checks = config.services.iter().filter_map(|service| {
         let kind = config.checks.get(&service.name)?;

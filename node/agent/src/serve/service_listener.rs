@@ -1,5 +1,6 @@
 //! The listeners of `service.listen`, which put the agent in front of a service for clients in its own network.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -12,7 +13,6 @@ use mesh_io::net::{Listener, Socket};
 use mesh_io::tasks::{Tasks, sleep_until};
 use mesh_io::throttle::Throttle;
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::Target;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -100,7 +100,7 @@ async fn pause_after_failure(
 #[derive(Default)]
 struct BoundListeners {
     bound: Vec<(ServiceName, SocketAddr, Box<dyn Listener>)>,
-    failures: SortedMap<ServiceName, Throttle<SocketAddr>>,
+    failures: BTreeMap<ServiceName, Throttle<SocketAddr>>,
 }
 
 impl BoundListeners {

@@ -4,6 +4,7 @@
 //! more than one, and none is taken without a viewer. A viewer that has the previous snapshot gets only the
 //! changes, any other viewer the whole snapshot. The viewers also share the rounds in which a proxy reads its peers.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -14,7 +15,6 @@ use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use mesh_core::api::admin_api::{FleetAgent, Peer, RefusedDials, Status, Traffic, Tunnels};
-use mesh_proto::sorted::SortedMap;
 use mesh_proxy::{MeshOverview, PeerOverviews, SitesReport, UsageReport};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -70,7 +70,7 @@ struct Snapshot {
     number: u64,
     taken: Instant,
     summary: Summary,
-    agents: SortedMap<String, FleetAgent>,
+    agents: BTreeMap<String, FleetAgent>,
     /// The event with the whole snapshot, encoded when a viewer first needs it.
     whole: OnceLock<Bytes>,
     /// The event with the changes since the previous snapshot, if that still existed.
@@ -147,7 +147,7 @@ impl Snapshot {
 }
 
 impl Summary {
-    fn take(node: &Node, peers: Option<&PeerOverviews>) -> (Self, SortedMap<String, FleetAgent>) {
+    fn take(node: &Node, peers: Option<&PeerOverviews>) -> (Self, BTreeMap<String, FleetAgent>) {
         let mut summary = Self {
             interval_seconds: INTERVAL.as_secs_f64(),
             status: node.status(),
@@ -164,7 +164,7 @@ impl Summary {
             agents_cut: false,
             mesh: None,
         };
-        let mut agents = SortedMap::new();
+        let mut agents = BTreeMap::new();
         if let Node::Proxy(proxy) = node {
             summary.peers = proxy.peers();
             summary.sites = proxy.sites();

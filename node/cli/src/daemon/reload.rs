@@ -9,6 +9,7 @@
 mod apply;
 mod denials;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,7 +27,6 @@ use mesh_io::tasks::Blocking;
 use mesh_io::tasks::sleep_until;
 use mesh_os::signals::Reload;
 use mesh_proto::backoff::Backoff;
-use mesh_proto::sorted::SortedSet;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -68,7 +68,7 @@ pub(super) struct Reloader {
     /// The next attempt after a failure.
     retry: Option<Retry>,
     /// The warnings of the last valid config; they are not logged again.
-    warnings: SortedSet<String>,
+    warnings: BTreeSet<String>,
 }
 
 /// The parts of the config in force that later reloads need.

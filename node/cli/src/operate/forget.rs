@@ -1,12 +1,13 @@
 //! `mesh agents forget` and `mesh peers forget`: remove nodes that are gone. Each proxy has its own list of them.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use http::{Method, StatusCode};
 use mesh_core::api::admin_api::DenyScope;
 use mesh_core::user::UserConfig;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedSet;
 
 use crate::client::admin::{self, AdminArgs, AdminClient, ClientError};
 use crate::terminal::error::CliError;
@@ -32,7 +33,7 @@ pub(super) fn run(args: &ForgetArgs, list: &str) -> Result<(), CliError> {
             Some(user) => forget_at_peers(client, user, list, &args.names).await?,
             None => {
                 client.require_single_node()?;
-                SortedSet::new()
+                BTreeSet::new()
             }
         };
         let request = async |name: &NodeName| match forget(client, list, name).await {
@@ -59,7 +60,7 @@ async fn forget_at_peers(
     user: &UserConfig,
     list: &str,
     names: &[NodeName],
-) -> Result<SortedSet<NodeName>, ClientError> {
+) -> Result<BTreeSet<NodeName>, ClientError> {
     // Unlike the list of peers, this one needs the same right as the removal.
     let scope: DenyScope = client.get("/api/v1/deny").await?;
     let at_peer = |(proxy, addresses): (String, Vec<String>)| async move {

@@ -1,5 +1,6 @@
 //! Whether a command shows one node or the whole mesh, and the lines that mark a partial answer.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use clap::{Args, ValueEnum};
@@ -8,7 +9,6 @@ use http::StatusCode;
 use mesh_core::api::admin_api::Coverage;
 use mesh_io::escape;
 use mesh_io::message::list_first;
-use mesh_proto::sorted::SortedMap;
 use serde::Serialize;
 
 use crate::client::admin::ClientError;
@@ -118,7 +118,7 @@ pub(super) fn names(proxies: &[String], coverage: &Coverage) -> String {
 
 /// Returns a line for each reason for which proxies are missing.
 pub(super) fn missing_text(coverage: &Coverage) -> String {
-    let mut by_reason: SortedMap<&str, Vec<&str>> = SortedMap::new();
+    let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for missing in &coverage.missing {
         let proxies = by_reason.entry(&missing.why).or_default();
         proxies.push(&missing.proxy);

@@ -8,6 +8,7 @@ mod paths;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +20,6 @@ use mesh_io::disk;
 use mesh_io::tasks::Blocking;
 use mesh_io::tasks::sleep_until;
 use mesh_os::fs::FileStatus;
-use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -56,7 +56,7 @@ pub(crate) struct FileVersion {
 }
 
 /// The watched files that exist, with the config files of watched directories.
-type Versions = SortedMap<PathBuf, FileVersion>;
+type Versions = BTreeMap<PathBuf, FileVersion>;
 
 /// Notifies the [`FileWatch`] of new events.
 #[derive(Default)]
@@ -84,7 +84,7 @@ pub(crate) struct Scanner {
     /// `None` if the system reports no events.
     watcher: Option<Arc<Watcher>>,
     activity: Arc<Activity>,
-    files: Arc<SortedSet<PathBuf>>,
+    files: Arc<BTreeSet<PathBuf>>,
     /// The result of the last scan.
     versions: Arc<Versions>,
     coverage: Coverage,
@@ -186,7 +186,7 @@ impl Scanner {
     /// Adds the versions of `paths`, and returns the config files of those that are directories.
     fn add_versions(&mut self, paths: &[PathBuf], versions: &mut Versions) -> Vec<PathBuf> {
         let mut listed = Vec::new();
-        let mut hung = SortedSet::new();
+        let mut hung = BTreeSet::new();
         for (path, examined) in paths.iter().zip(disk::try_each(paths, examine)) {
             let (version, files) = examined.unwrap_or_else(|| {
                 hung.insert(path.as_path());
@@ -220,7 +220,7 @@ pub(crate) struct FileWatch {
     /// The versions at the last read that found all files settled.
     settled: Versions,
     /// When a scan last found each file changed, since that read.
-    changes: SortedMap<PathBuf, Instant>,
+    changes: BTreeMap<PathBuf, Instant>,
     /// When events were last lost, since that read.
     events_lost_at: Option<Instant>,
 }
@@ -240,7 +240,7 @@ impl FileWatch {
             scanning: None,
             read: Versions::new(),
             settled: Versions::new(),
-            changes: SortedMap::new(),
+            changes: BTreeMap::new(),
             events_lost_at: None,
         };
         let changed = this.changed_during_read(&scan, read_at);
@@ -332,7 +332,7 @@ impl FileWatch {
         let recent = changes.filter(|(_, at)| self.latest.started < **at + quiet);
         let recent = recent.map(|(file, _)| file);
         let mut files: Vec<PathBuf> = recent.chain(self.open_files()).cloned().collect();
-        files.order();
+        files.sort();
         files.dedup();
         files
     }

@@ -3,6 +3,7 @@
 mod instance;
 mod server;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
@@ -16,7 +17,6 @@ use mesh_core::config::{self, AgentSpec, Role, RoleSpec, Sources};
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::sleep_until;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::Target;
 use mesh_proto::wire::SHARE_URLS_MAX;
 use mesh_proto::wire::members::CertificateWait;
@@ -185,7 +185,7 @@ impl ShareReporter {
             target_host,
         } = self;
         let print = |text| printer.line(false, text, &Value::Null);
-        let (mut printed, mut waits) = (SortedSet::new(), SortedSet::new());
+        let (mut printed, mut waits) = (BTreeSet::new(), BTreeSet::new());
         let (mut hint_at, mut is_hint_printed) = (None, false);
         let mut note = server.virtual_host_note().filter(|_| target_host.is_none());
         let (mut is_first_answer, mut suggests_target_host) = (true, true);

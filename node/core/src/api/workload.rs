@@ -5,6 +5,7 @@ pub mod names;
 #[cfg_attr(not(unix), path = "workload/paths/unsupported.rs")]
 pub mod paths;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
@@ -13,7 +14,6 @@ use std::time::Duration;
 use aws_lc_rs::digest;
 use mesh_proto::intercept::{Flag, HeaderMatch, InterceptRule, PathPrefix};
 use mesh_proto::name::{NodeName, ServiceName};
-use mesh_proto::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -93,29 +93,29 @@ pub struct Workload {
     /// The host names of the Kubernetes Services that select the workload's pods.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub selected_by: Vec<ServiceName>,
-    pub variables: SortedMap<String, String>,
+    pub variables: BTreeMap<String, String>,
     /// The variables, objects and paths that the user does not get, each with the reason.
-    pub withheld: SortedMap<String, String>,
+    pub withheld: BTreeMap<String, String>,
     /// The keys of `withheld` that are secrets. Agents of version 0.4.0 do not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub withheld_secrets: Option<Vec<String>>,
     pub files: Vec<PathBuf>,
     /// The files of a pod. They are not in `files`, because a session fails if it cannot create one of those.
-    #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
-    pub file_versions: SortedMap<PathBuf, FileVersion>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub file_versions: BTreeMap<PathBuf, FileVersion>,
     /// Further entries for `file_versions`, in the directory of the service account. For them, a session of version
     /// 0.2.0 would replace `/run`.
-    #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
-    pub account_files: SortedMap<PathBuf, FileVersion>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub account_files: BTreeMap<PathBuf, FileVersion>,
     /// The directories whose files in `file_versions` change together.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub file_sets: Vec<PathBuf>,
     /// The mounts of `emptyDir` volumes, each with `/VOLUME/SUBPATH`. They are also in `withheld`, for released sessions.
-    #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
-    pub empty_dirs: SortedMap<PathBuf, PathBuf>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub empty_dirs: BTreeMap<PathBuf, PathBuf>,
     /// The entries of a pod's hosts file. They are also in `withheld`, for sessions that do not apply them.
-    #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
-    pub host_aliases: SortedMap<String, Vec<IpAddr>>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub host_aliases: BTreeMap<String, Vec<IpAddr>>,
     /// The servers that a pod queries in place of the agent's, if the agent may dial them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub name_servers: Vec<IpAddr>,

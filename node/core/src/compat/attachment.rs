@@ -6,11 +6,11 @@
 //! The stored keys, the deny list, the transport and the signer apply, unless a field overrides them. Sites, sessions,
 //! ingresses with newer keys and files to write never do: the program cannot see them, so it could not restrict them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use certs::Credentials;
 use mesh_proto::IpProtocol;
-use mesh_proto::sorted::SortedSet;
 
 use super::extensions::{Extensions, PUBLIC_INGRESSES_MAX, StoredKeys};
 use super::{CommonConfig, IngressConfig, NodeConfig};
@@ -68,7 +68,7 @@ impl Extensions {
         // An ingress that has lost its extended keys replaces the running one at its address.
         let public = ingresses.iter().map(|ingress| ingress.listen);
         let further = self.further_ingresses().map(|ingress| ingress.listen);
-        let taken: SortedSet<_> = public.chain(further).filter(|it| it.port() != 0).collect();
+        let taken: BTreeSet<_> = public.chain(further).filter(|it| it.port() != 0).collect();
         self.extended_ingresses.retain(|_, ingress| {
             let range = ingress.range();
             range.protocol == IpProtocol::Udp || !range.addresses().any(|it| taken.contains(&it))

@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 
-use mesh_proto::sorted::Sort as _;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -24,7 +23,7 @@ pub(super) fn values(text: &str) -> Vec<(String, usize)> {
 /// Returns `text` with a comment after each value.
 pub(super) fn annotated<T: Display>(text: &str, comment: impl Fn(&str) -> T) -> String {
     let mut values = values(text);
-    values.order_by_key(|(_, end)| *end);
+    values.sort_by_key(|(_, end)| *end);
     let mut annotated = String::with_capacity(2 * text.len());
     let mut done = 0;
     for (key, end) in values {

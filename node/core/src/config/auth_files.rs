@@ -3,12 +3,12 @@
 //!
 //! A token or an authority is in force if a valid config has loaded it, and its file still has it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use certs::PEM_BYTES_MAX;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::secret::{TOKENS_FILE_BYTES_MAX, remaining_tokens};
 use super::sections::authorities::remaining_authorities;
@@ -19,7 +19,7 @@ const LOG_TARGET: &str = "node::config::auth_files";
 
 /// The current texts of files. It omits those whose content is unknown.
 #[derive(Clone, Default)]
-pub struct AuthFiles(SortedMap<AuthFile, String>);
+pub struct AuthFiles(BTreeMap<AuthFile, String>);
 
 /// Only the paths, because the texts have tokens.
 impl fmt::Debug for AuthFiles {
@@ -31,7 +31,7 @@ impl fmt::Debug for AuthFiles {
 impl AuthFiles {
     /// Reads `files`. A deleted one counts as empty, unless it is in `may_return` or the `new` config no longer names it.
     pub fn read(
-        files: SortedSet<AuthFile>,
+        files: BTreeSet<AuthFile>,
         new: &Result<Resolved, ConfigErrors>,
         may_return: &[PathBuf],
     ) -> Self {
@@ -62,7 +62,7 @@ impl AuthFiles {
     }
 
     /// Returns those of `files` that are part of a follower's copy, as `newer` has them. One that it lacks counts as empty.
-    pub fn in_snapshot(files: SortedSet<AuthFile>, newer: &SharedFiles) -> Self {
+    pub fn in_snapshot(files: BTreeSet<AuthFile>, newer: &SharedFiles) -> Self {
         let texts = files.into_iter().filter_map(|file| {
             let text = newer.texts.get(&name_in_copy(file.path())?);
             Some((file, text.cloned().unwrap_or_default()))
@@ -102,7 +102,7 @@ impl AuthFiles {
 
 impl<C: RoleConfig> NodeSpec<C> {
     /// Returns the files from which the tokens and the authorities of clients were loaded.
-    pub fn auth_files(&self) -> SortedSet<AuthFile> {
+    pub fn auth_files(&self) -> BTreeSet<AuthFile> {
         let admin = self.common().admin.as_ref();
         let admin = admin.map(|admin| AuthSpec::from(admin.auth.clone()));
         let ingresses = self.ingresses.iter().map(|ingress| &ingress.auth);
@@ -118,7 +118,7 @@ impl<C: RoleConfig> NodeSpec<C> {
     /// Limits the tokens and the authorities of clients to those that `files` contain. Returns whether that is a change.
     pub fn limit_auth(&mut self, files: &AuthFiles) -> bool {
         // Thousands of ingresses and sites can share a list, so each one is limited once.
-        let mut results: SortedMap<AuthFile, Vec<(AuthSpec, AuthSpec)>> = SortedMap::new();
+        let mut results: BTreeMap<AuthFile, Vec<(AuthSpec, AuthSpec)>> = BTreeMap::new();
         let mut limit = |auth: &mut AuthSpec| {
             let Some(file) = file_of(auth) else { return };
             let results = results.entry(file.clone()).or_default();

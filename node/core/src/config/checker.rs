@@ -1,11 +1,11 @@
 //! The state of a validation: the merged values, their effective form, and the findings.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use certs::PEM_BYTES_MAX;
 use mesh_os::fs::OtherReaders;
-use mesh_proto::sorted::{Sort as _, SortedSet};
 use serde_json::{Map, Value};
 
 use super::deny_list::DenyEntry;
@@ -91,7 +91,7 @@ impl<'a> Checker<'a> {
     /// Returns the effective values, and the warnings sorted by place.
     pub(super) fn finish(mut self) -> (Value, Vec<Warning>) {
         self.warnings
-            .order_by(|a, b| a.place.order().cmp(&b.place.order()));
+            .sort_by(|a, b| a.place.order().cmp(&b.place.order()));
         (self.effective, self.warnings)
     }
 
@@ -285,7 +285,7 @@ impl<'a> Checker<'a> {
         path: &Path,
         noun: &str,
         parse: impl Fn(&str) -> Result<T, String>,
-    ) -> Option<SortedSet<T>> {
+    ) -> Option<BTreeSet<T>> {
         let text = self.read_text(key, path, LINES_FILE_BYTES_MAX)?;
         if mesh_io::message::has_pem_key(&text) {
             let what = format!("{} contains a private key", path.display());
@@ -295,7 +295,7 @@ impl<'a> Checker<'a> {
                 format!("name a file in which each line is {noun}"),
             );
         }
-        let mut entries = SortedSet::new();
+        let mut entries = BTreeSet::new();
         let mut errors = 0;
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default().trim();

@@ -1,7 +1,7 @@
 //! The digests by which proxies compare their grants and sites. Their input is part of the protocol, and must not
 //! change.
 
-use mesh_proto::sorted::SortedSet;
+use std::collections::BTreeSet;
 
 use super::ProxySpec;
 use super::rights::listed;
@@ -14,8 +14,8 @@ impl ProxySpec {
             .map(|lines| digest_of(String::from_iter(lines).as_bytes()))
     }
 
-    fn grant_lines(&self) -> SortedSet<String> {
-        let (mut lines, mut patterns) = (SortedSet::new(), SortedSet::new());
+    fn grant_lines(&self) -> BTreeSet<String> {
+        let (mut lines, mut patterns) = (BTreeSet::new(), BTreeSet::new());
         for kind in self.policy().unrestricted_kinds() {
             lines.insert(format!("default\t{kind}\n"));
         }
@@ -39,8 +39,8 @@ impl ProxySpec {
         lines
     }
 
-    fn site_lines(&self) -> SortedSet<String> {
-        let mut lines = SortedSet::new();
+    fn site_lines(&self) -> BTreeSet<String> {
+        let mut lines = BTreeSet::new();
         for site in self.sites.iter() {
             for (key, value) in site.canonical_values() {
                 lines.insert(format!("{}\t{key}\t{value}\n", site.label));

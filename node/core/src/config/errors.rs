@@ -1,12 +1,12 @@
 //! Configuration errors. All are reported at once, each with its place and remedy.
 
 use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mesh_io::message;
-use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 
 use super::format::Format;
 use super::lookalikes::lookalike;
@@ -93,7 +93,7 @@ impl ConfigErrors {
         if errors.is_empty() {
             return None;
         }
-        errors.order_by(|a, b| a.place.order().cmp(&b.place.order()));
+        errors.sort_by(|a, b| a.place.order().cmp(&b.place.order()));
         errors.dedup();
         if errors.len() > ERRORS_MAX {
             let left_out = errors.len() - ERRORS_MAX;
@@ -115,7 +115,7 @@ impl ConfigErrors {
     pub(super) fn and(self, others: Vec<ConfigError>) -> Self {
         let Self { mut errors, files } = self;
         errors.extend(others);
-        errors.order_by(|a, b| a.place.order().cmp(&b.place.order()));
+        errors.sort_by(|a, b| a.place.order().cmp(&b.place.order()));
         Self { errors, files }
     }
 
@@ -208,13 +208,13 @@ impl fmt::Display for Warning {
 pub(super) struct Report {
     pub(super) errors: Vec<ConfigError>,
     /// Keys that already have an error: they are not also reported as missing.
-    pub(super) invalid_keys: SortedSet<String>,
+    pub(super) invalid_keys: BTreeSet<String>,
     /// Parts of a file could not be parsed and may contain the keys that seem to be missing.
     pub(super) incomplete: bool,
     /// The files that were read or looked for.
-    pub(super) files: SortedSet<PathBuf>,
+    pub(super) files: BTreeSet<PathBuf>,
     /// The config files that are not TOML.
-    pub(super) formats: SortedMap<Arc<Path>, Format>,
+    pub(super) formats: BTreeMap<Arc<Path>, Format>,
     /// The missing files that the load has accepted, each with its place and key.
     pub(super) unchecked: Vec<(Place, String)>,
 }

@@ -1,5 +1,6 @@
 //! When the config files are read, and from where: the disk, staged files, or an earlier load.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fmt;
 use std::ops::Deref;
@@ -7,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use certs::{ReadError, decode_pem};
-use mesh_proto::sorted::{Sort as _, SortedMap};
 
 use super::include;
 use super::input::{self, Unreadable};
@@ -24,7 +24,7 @@ pub enum ReloadTrigger {
 
 /// The texts of the file of `--config` and of those that it includes.
 #[derive(Clone, Default)]
-pub struct ConfigTexts(pub(super) Arc<SortedMap<PathBuf, Arc<str>>>);
+pub struct ConfigTexts(pub(super) Arc<BTreeMap<PathBuf, Arc<str>>>);
 
 impl ConfigTexts {
     /// Returns the names of the files that an `include` of this directory reads.
@@ -39,7 +39,7 @@ impl ConfigTexts {
 }
 
 impl Deref for ConfigTexts {
-    type Target = SortedMap<PathBuf, Arc<str>>;
+    type Target = BTreeMap<PathBuf, Arc<str>>;
 
     fn deref(&self) -> &Self::Target {
         &self.0
@@ -78,7 +78,7 @@ impl ConfigFiles {
 
     /// Stages these texts. Of two for one place, the later one counts.
     pub fn of_texts<'a>(files: impl IntoIterator<Item = (&'a Path, &'a str)>) -> Self {
-        let mut texts = SortedMap::new();
+        let mut texts = BTreeMap::new();
         for (place, text) in files {
             texts.insert(resolved(place), text.into());
         }
@@ -142,7 +142,7 @@ impl ConfigFiles {
                     include::files(path)?
                 };
                 files.extend(staged);
-                files.order();
+                files.sort();
                 files.dedup();
                 Ok(files)
             }

@@ -3,8 +3,6 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use mesh_proto::sorted::Sort as _;
-
 use super::input;
 use super::last_read::access;
 
@@ -45,7 +43,7 @@ fn list(path: &Path) -> Result<Vec<PathBuf>, (String, &'static str)> {
             ));
         }
     }
-    files.order();
+    files.sort();
     Ok(files)
 }
 

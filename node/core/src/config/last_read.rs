@@ -5,12 +5,11 @@
 
 use std::any::{Any, TypeId};
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mesh_io::disk;
-use mesh_proto::sorted::SortedSet;
 
 /// By the path, and the type of the function that has read it.
 type Results = HashMap<(PathBuf, TypeId), Arc<dyn Any + Send + Sync>>;
@@ -24,7 +23,7 @@ thread_local! {
 #[derive(Clone, Default)]
 pub struct LastRead {
     results: Arc<Results>,
-    hung: SortedSet<PathBuf>,
+    hung: BTreeSet<PathBuf>,
 }
 
 impl LastRead {
@@ -44,7 +43,7 @@ impl LastRead {
     }
 
     /// The files that did not respond.
-    pub fn hung(&self) -> &SortedSet<PathBuf> {
+    pub fn hung(&self) -> &BTreeSet<PathBuf> {
         &self.hung
     }
 }

@@ -1,10 +1,10 @@
 //! The layers of a configuration, lowest first, and how they are merged.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ::config::{Config, ConfigError as MergeError, Map, Source, Value, ValueKind};
-use mesh_proto::sorted::SortedMap;
 
 use super::environment::{self, ENV_PREFIX};
 use super::errors::{Place, Report, quoted};
@@ -42,7 +42,7 @@ pub(super) struct Layers {
     layers: Vec<Layer>,
     /// The lists of tables in the files that were read, by name. They become one layer above the files.
     lists: Map<String, Value>,
-    texts: SortedMap<PathBuf, Arc<str>>,
+    texts: BTreeMap<PathBuf, Arc<str>>,
     origins: Origins,
     report: Report,
 }

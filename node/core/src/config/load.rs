@@ -1,8 +1,8 @@
 //! Loads the layers of a configuration into a validated one.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use serde_json::{Value, json};
 
 use super::Warning;
@@ -80,7 +80,7 @@ impl EffectiveConfig {
     }
 
     pub fn to_json(&self) -> Result<Value, toml::ser::Error> {
-        let origins: SortedMap<String, Origin> = annotate::values(&self.to_toml()?)
+        let origins: BTreeMap<String, Origin> = annotate::values(&self.to_toml()?)
             .into_iter()
             .map(|(key, _)| (key.clone(), self.origin(&key)))
             .collect();
@@ -165,7 +165,7 @@ pub fn check_without_files(sources: &Sources) -> Result<PartialCheck, ConfigErro
     }
     report
         .unchecked
-        .order_by(|(first, _), (second, _)| first.order().cmp(&second.order()));
+        .sort_by(|(first, _), (second, _)| first.order().cmp(&second.order()));
     Ok(PartialCheck {
         warnings: checked.warnings,
         unchecked: report.unchecked.into_iter().map(|(_, line)| line).collect(),
@@ -198,7 +198,7 @@ pub(super) fn merge_layers(
     }
     layers.end_files();
     let mut variables: Vec<_> = sources.env.iter().collect();
-    variables.order();
+    variables.sort();
     for (name, value) in variables {
         layers.variable(name, value);
     }

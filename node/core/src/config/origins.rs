@@ -1,11 +1,11 @@
 //! The origin of each value.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ::config::{Value, ValueKind};
-use mesh_proto::sorted::SortedMap;
 use serde::Serialize;
 
 use super::errors::{Place, Report};
@@ -17,7 +17,7 @@ pub(super) struct Origins {
     /// The values of all layers. The origin that the `config` crate keeps with a value is its index here.
     tracked: Vec<SourceLocation>,
     /// The values that remain after the merge, by their key in the result.
-    by_key: SortedMap<String, SourceLocation>,
+    by_key: BTreeMap<String, SourceLocation>,
     /// The file of `--config`.
     pub(super) file: Option<Arc<Path>>,
     /// The entries of its `include`.

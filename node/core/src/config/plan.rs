@@ -7,9 +7,9 @@ mod grants;
 mod site_grants;
 mod sites;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use serde::Serialize;
 
 use self::access::AccessChange;
@@ -138,10 +138,10 @@ fn count_step() {
 
 /// Returns each name whose values differ, with its old and its new value.
 fn differences<'a, T: PartialEq>(
-    old: &'a SortedMap<String, T>,
-    new: &'a SortedMap<String, T>,
+    old: &'a BTreeMap<String, T>,
+    new: &'a BTreeMap<String, T>,
 ) -> impl Iterator<Item = (&'a String, Option<&'a T>, Option<&'a T>)> {
-    let names: SortedSet<&String> = old.keys().chain(new.keys()).collect();
+    let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     names
         .into_iter()
         .map(move |name| (name, old.get(name), new.get(name)))

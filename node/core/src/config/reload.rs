@@ -1,8 +1,7 @@
 //! The result of applying a reloaded config to a running node.
 
+use std::collections::BTreeMap;
 use std::fmt;
-
-use mesh_proto::sorted::SortedMap;
 
 use super::key::{Effect, Key, full_key};
 use super::sections::listeners::ListenRange;
@@ -63,7 +62,7 @@ impl Reloaded {
 }
 
 /// By their keys in [`Reloaded`].
-pub(super) type IngressChanges = SortedMap<String, IngressChange>;
+pub(super) type IngressChanges = BTreeMap<String, IngressChange>;
 
 /// What a reload does to an ingress. An index refers to the new config. `Display` writes the key for [`Reloaded`].
 pub(super) enum IngressChange {

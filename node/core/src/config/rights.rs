@@ -1,12 +1,13 @@
 //! The grants of a proxy in a form that does not depend on their order, nor on how principals are grouped.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use mesh_proto::grant::{Permission, Policy};
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::ProxySpec;
 
 /// Patterns as they are written, with sets as `@name`. `None` matches everything.
-pub(super) type Patterns = Option<SortedSet<String>>;
+pub(super) type Patterns = Option<BTreeSet<String>>;
 
 /// One permission of a grant, with its scope.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +21,7 @@ impl Right {
     /// Whether it permits nothing.
     pub(super) fn is_empty(&self) -> bool {
         let mut lists = self.agents.iter().chain(&self.targets);
-        lists.any(SortedSet::is_empty)
+        lists.any(BTreeSet::is_empty)
     }
 }
 
@@ -33,8 +34,8 @@ impl ProxySpec {
     }
 
     /// Returns the principals of each right, each as its kind and its pattern.
-    pub(super) fn rights(&self) -> SortedMap<Right, SortedSet<(&'static str, String)>> {
-        let mut rights: SortedMap<Right, SortedSet<_>> = SortedMap::new();
+    pub(super) fn rights(&self) -> BTreeMap<Right, BTreeSet<(&'static str, String)>> {
+        let mut rights: BTreeMap<Right, BTreeSet<_>> = BTreeMap::new();
         for grant in &self.grants {
             for &may in &grant.may {
                 let is_dial = may == Permission::Dial;
@@ -53,7 +54,7 @@ impl ProxySpec {
 }
 
 /// Returns the distinct texts of `items`.
-pub(super) fn texts<T: ToString>(items: impl IntoIterator<Item = T>) -> SortedSet<String> {
+pub(super) fn texts<T: ToString>(items: impl IntoIterator<Item = T>) -> BTreeSet<String> {
     items.into_iter().map(|item| item.to_string()).collect()
 }
 

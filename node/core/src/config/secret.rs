@@ -4,12 +4,12 @@ mod proof;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest;
 use mesh_proto::name::TokenName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::lookalikes::lookalike;
 
@@ -37,13 +37,13 @@ pub type Digest = [u8; digest::SHA256_OUTPUT_LEN];
 /// not reveal how much of a guess was right, and a memory dump contains no token.
 #[derive(Clone, Default, Eq)]
 pub struct TokenTable {
-    by_digest: SortedMap<Digest, TokenName>,
+    by_digest: BTreeMap<Digest, TokenName>,
     /// The digest of all entries, which compares tables in constant time; `None` without entries.
     content: Option<Digest>,
     /// The file that the table was loaded from.
     pub(in crate::config) file: Option<PathBuf>,
     /// The loaded tokens that the file no longer has. They are not accepted.
-    withdrawn: SortedMap<Digest, TokenName>,
+    withdrawn: BTreeMap<Digest, TokenName>,
 }
 
 impl PartialEq for TokenTable {
@@ -60,8 +60,8 @@ impl TokenTable {
     /// All invalid lines at once; the errors contain no token.
     pub fn from_text(text: &str) -> Result<Self, TokenTableErrors> {
         let mut table = Self::default();
-        let mut names = SortedMap::new();
-        let mut lines_by_digest = SortedMap::new();
+        let mut names = BTreeMap::new();
+        let mut lines_by_digest = BTreeMap::new();
         let mut faults = Vec::new();
         if text.len() > TOKENS_FILE_BYTES_MAX {
             faults.push(TokenFault::at(
@@ -131,7 +131,7 @@ impl TokenTable {
         Ok(Self::of(table.by_digest))
     }
 
-    fn of(by_digest: SortedMap<Digest, TokenName>) -> Self {
+    fn of(by_digest: BTreeMap<Digest, TokenName>) -> Self {
         let entries = by_digest.iter();
         let parts =
             entries.flat_map(|(digest, name)| [digest.as_slice(), name.as_str().as_bytes()]);
@@ -179,7 +179,7 @@ impl TokenTable {
         let entries = text.lines().filter_map(|line| entry(line.trim()).ok());
         let mut withdrawn = self.withdrawn.clone();
         withdrawn.extend(self.by_digest.clone());
-        let mut kept = SortedMap::new();
+        let mut kept = BTreeMap::new();
         for (name, token) in entries {
             let digest = digest_of(token.as_bytes());
             if withdrawn.get(&digest) == Some(&name) {
@@ -350,7 +350,7 @@ pub fn presented(text: &str) -> Result<Vec<&str>, TokenFault> {
 
 /// Returns a valid tokens file without the entries that `current` lacks.
 pub(super) fn remaining_tokens(loaded: &str, current: &str) -> String {
-    let present = SortedSet::from_iter(current.lines().filter_map(|line| entry(line.trim()).ok()));
+    let present = BTreeSet::from_iter(current.lines().filter_map(|line| entry(line.trim()).ok()));
     let is_kept = |line: &&str| {
         entry(line.trim())
             .ok()

@@ -1,8 +1,8 @@
 //! A key with its Rust type: how its value is parsed, shown and reloaded.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use mesh_proto::sorted::SortedMap;
 use serde_json::Value;
 
 use super::checker::Checker;
@@ -230,7 +230,7 @@ impl<T: 'static> Setting<T> {
     }
 
     /// A table of at most `max` such values, under names that the user chooses. An entry is `None` after an error.
-    pub(super) fn by_name(self, max: usize) -> Setting<SortedMap<String, Option<T>>> {
+    pub(super) fn by_name(self, max: usize) -> Setting<BTreeMap<String, Option<T>>> {
         let shape = Shape::Map(Box::new(self.key.shape));
         let accepts = format!("table of at most {max} names, each a {}", self.key.accepts);
         Setting::new(shape, accepts, move |check, key, declared| {

@@ -1,11 +1,11 @@
 //! `proxy.serve_config` and `proxy.follow` during a load: collects the files of a source, and combines those of a
 //! follower with a copy of them.
 
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::checker::Checker;
 use super::errors::{ConfigError, ConfigErrors, Place, Report, Warning};
@@ -51,7 +51,7 @@ pub struct Sharing {
 pub(super) struct OwnFiles {
     sources: Sources,
     configs: ConfigTexts,
-    named: SortedMap<PathBuf, Arc<str>>,
+    named: BTreeMap<PathBuf, Arc<str>>,
 }
 
 impl fmt::Debug for OwnFiles {
@@ -70,7 +70,7 @@ pub(super) struct NamedFiles {
     is_repeated: bool,
     /// By their keys.
     paths: Vec<(String, PathBuf)>,
-    texts: SortedMap<PathBuf, Arc<str>>,
+    texts: BTreeMap<PathBuf, Arc<str>>,
 }
 
 impl NamedFiles {
@@ -270,7 +270,7 @@ impl Sharing {
             let remedy = "name a directory as `include` does, and keep the main config outside it";
             check.error(SERVE_KEY, "is not a directory of included files", remedy);
         }
-        let (mut shared, mut obstacles) = (SortedSet::new(), Report::default());
+        let (mut shared, mut obstacles) = (BTreeSet::new(), Report::default());
         for path in &origins.included {
             if let Some((name, text)) = files.name_at_source(path).zip(configs.get(path)) {
                 let format = check.format_of(path);
@@ -304,11 +304,12 @@ impl Sharing {
                 obstacles.error(place, &key, OUTSIDE, OUTSIDE_REMEDY);
                 continue;
             };
-            if !files.texts.contains_key(&name) {
+            if let Entry::Vacant(entry) = files.texts.entry(name) {
+                let name = entry.key();
                 if !shares_keys && mesh_io::message::has_pem_key(text) {
                     obstacles.error(place, &key, format!("{name} {WITHHELD}"), WITHHELD_REMEDY);
                 }
-                files.texts.insert(name, text.to_string());
+                entry.insert(text.to_string());
             }
         }
         if files.texts.values().map(String::len).sum::<usize>() > TEXTS_BYTES_MAX {

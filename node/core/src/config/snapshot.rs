@@ -3,6 +3,7 @@
 
 mod lineage;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
@@ -12,7 +13,6 @@ use certs::{FileKinds, ReadError};
 use data_encoding::HEXLOWER;
 use mesh_io::message::has_pem_key;
 use mesh_proto::name::{Cluster, NodeName};
-use mesh_proto::sorted::SortedMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::lineage::Lineage;
@@ -33,7 +33,7 @@ pub struct SharedFiles {
     /// The names of the config files, in the order in which they are read.
     pub configs: Vec<String>,
     /// The config files and the files that they name, by their paths within the directory.
-    pub texts: SortedMap<String, String>,
+    pub texts: BTreeMap<String, String>,
     /// The names of the files that are left out because they have a private key.
     pub withheld: Vec<String>,
     pub dial_needs_grant: bool,
@@ -68,8 +68,8 @@ impl SharedFiles {
 
     #[must_use]
     pub fn without_keys(mut self) -> Self {
-        let keys = self.texts.take_where(|_, text| has_pem_key(text));
-        self.withheld.extend(keys.into_iter().map(|(name, _)| name));
+        let keys = self.texts.extract_if(.., |_, text| has_pem_key(text));
+        self.withheld.extend(keys.map(|(name, _)| name));
         self
     }
 
@@ -123,7 +123,7 @@ pub struct SavedSnapshot {
     /// At a source, the proxies for which it waits when it starts.
     pub followers: Vec<NodeName>,
     /// At a source, the followers with changes that it lacks.
-    pub ahead: SortedMap<NodeName, Lineage>,
+    pub ahead: BTreeMap<NodeName, Lineage>,
 }
 
 fn write_copy<S: Serializer>(copy: &Option<Arc<SharedFiles>>, to: S) -> Result<S::Ok, S::Error> {

@@ -1,11 +1,11 @@
 //! All settings of a node as one value, which a running role keeps and a reload replaces.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
 use mesh_proto::ServiceName;
 use mesh_proto::site::SiteTable;
-use mesh_proto::sorted::SortedMap;
 
 use super::sections::grant::GrantOrigins;
 use super::sections::sets::Sets;
@@ -47,7 +47,7 @@ pub struct NodeSpec<C> {
     /// What an agent offers to developer sessions.
     pub sessions: SessionsConfig,
     /// The health checks of an agent's services.
-    pub checks: SortedMap<ServiceName, HealthCheck>,
+    pub checks: BTreeMap<ServiceName, HealthCheck>,
 }
 
 /// The settings of a node, with the type of its role.

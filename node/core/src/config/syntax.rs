@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::path::Path;
 
-use mesh_proto::sorted::Sort as _;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
@@ -54,12 +53,12 @@ pub(super) fn report_errors(
     for (name, value) in root {
         find_damaged(value, &full_key("", name.get_ref()), &offsets, &mut damaged);
     }
-    damaged.order_by_key(|(at, _)| at.end);
+    damaged.sort_by_key(|(at, _)| at.end);
     let mut errors: Vec<_> = errors
         .iter()
         .map(|error| (error.span().unwrap_or(0..0), error.message()))
         .collect();
-    errors.order_by_key(|(span, _)| span.start);
+    errors.sort_by_key(|(span, _)| span.start);
     let mut last_place = None;
     for (span, message) in errors {
         let (value, key) = damaged
@@ -95,7 +94,7 @@ pub(super) fn report_errors(
 pub(super) fn error_offsets(errors: &[Error]) -> Vec<usize> {
     let spans = errors.iter().filter_map(Error::span);
     let mut offsets: Vec<usize> = spans.map(|span| span.start).collect();
-    offsets.order();
+    offsets.sort();
     offsets
 }
 

@@ -1,9 +1,9 @@
 //! Reads YAML and JSON into the table that the TOML parser would return, so that all formats have the same checks.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
-use mesh_proto::sorted::SortedMap;
 use serde_saphyr::granit_parser::{Event, Marker, Parser, ScalarStyle, StrInput, Tag};
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
@@ -36,7 +36,7 @@ pub(super) fn table<'t>(
         text,
         format,
         parser: Parser::new_from_str(text),
-        anchors: SortedMap::new(),
+        anchors: BTreeMap::new(),
         copied_bytes: 0,
         place_at,
         report,
@@ -63,7 +63,7 @@ struct YamlReader<'t, 'r> {
     format: Format,
     parser: Parser<'t, StrInput<'t>>,
     /// The values of anchors, by the parser's ids.
-    anchors: SortedMap<usize, Value<'t>>,
+    anchors: BTreeMap<usize, Value<'t>>,
     copied_bytes: usize,
     place_at: &'r dyn Fn(usize) -> Place,
     report: &'r mut Report,

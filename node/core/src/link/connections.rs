@@ -1,12 +1,12 @@
 //! The state that every role keeps about its open connections.
 
 use std::borrow::Borrow;
+use std::collections::BTreeMap;
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
 
 use certs::Inspection;
 use mesh_io::slots::Slots;
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use tokio::runtime::Handle;
@@ -94,11 +94,11 @@ impl Deref for TrackedConnection {
 /// Connections by the name of the remote node, which may have several. The owner provides the lock, so that it can
 /// update its gauges together with the map.
 #[derive(Debug)]
-pub struct ConnectionMap<K, T>(SortedMap<K, Vec<Arc<T>>>);
+pub struct ConnectionMap<K, T>(BTreeMap<K, Vec<Arc<T>>>);
 
 impl<K, T> Default for ConnectionMap<K, T> {
     fn default() -> Self {
-        Self(SortedMap::new())
+        Self(BTreeMap::new())
     }
 }
 

@@ -1,12 +1,12 @@
 //! `history.json` in `proxy.state_dir`: the peers and the entrances that a proxy has had. Gossip forgets a stopped
 //! proxy after minutes, and the config does not show a removed site, but either can bring removed access back.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use certs::FileKinds;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::wire::MEMBERS_MAX;
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +51,7 @@ impl ProxyHistory {
         }
     }
 
-    pub fn record_entrances(&mut self, current: &SortedSet<&str>) {
+    pub fn record_entrances(&mut self, current: &BTreeSet<&str>) {
         self.entrances.retain(|it| !current.contains(it.as_str()));
         self.entrances.truncate(FORMER_ENTRANCES_MAX);
         self.entrances
@@ -59,7 +59,7 @@ impl ProxyHistory {
     }
 
     pub fn record_peers(&mut self, current: Vec<PastPeer>) {
-        let names = SortedSet::from_iter(current.iter().map(|it| &it.name));
+        let names = BTreeSet::from_iter(current.iter().map(|it| &it.name));
         self.peers.retain(|it| !names.contains(&it.name));
         self.peers.splice(..0, current);
         self.peers.truncate(MEMBERS_MAX);
@@ -74,10 +74,10 @@ mod tests {
     fn the_entrances_that_went_first_are_forgotten_first() {
         let mut history = ProxyHistory::default();
         let many = Vec::from_iter((0..FORMER_ENTRANCES_MAX).map(|it| it.to_string()));
-        history.record_entrances(&SortedSet::from_iter(["first"]));
+        history.record_entrances(&BTreeSet::from_iter(["first"]));
         history.record_entrances(&many.iter().map(String::as_str).collect());
         assert_eq!(history.entrances.last().unwrap(), "first");
-        history.record_entrances(&SortedSet::from_iter(["last"]));
+        history.record_entrances(&BTreeSet::from_iter(["last"]));
         assert_eq!(history.entrances.len(), FORMER_ENTRANCES_MAX + 1);
         assert!(!history.entrances.contains(&"first".to_owned()));
     }

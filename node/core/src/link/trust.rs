@@ -1,6 +1,7 @@
 //! The trusted clusters: the authorities of their proxies, and the targets that they may reach in this cluster. The
 //! set can be replaced while connections are open.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -9,7 +10,6 @@ use mesh_io::changes::{Changes, Watcher};
 use mesh_io::clock::WallClock;
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::Cluster;
-use mesh_proto::sorted::SortedMap;
 use rustls_pki_types::CertificateDer;
 
 use crate::config::TrustConfig;
@@ -17,7 +17,7 @@ use crate::config::TrustConfig;
 /// The clusters that are trusted now.
 #[derive(Debug)]
 pub struct Trust {
-    clusters: ArcSwap<SortedMap<Cluster, TrustConfig>>,
+    clusters: ArcSwap<BTreeMap<Cluster, TrustConfig>>,
     changes: Changes,
     clock: WallClock,
 }
@@ -59,7 +59,7 @@ impl Trust {
         }
     }
 
-    fn now(&self) -> Arc<SortedMap<Cluster, TrustConfig>> {
+    fn now(&self) -> Arc<BTreeMap<Cluster, TrustConfig>> {
         self.clusters.load_full()
     }
 
@@ -154,7 +154,7 @@ impl TrustedClusters for Trust {
     }
 }
 
-fn by_cluster(trust: Vec<TrustConfig>) -> SortedMap<Cluster, TrustConfig> {
+fn by_cluster(trust: Vec<TrustConfig>) -> BTreeMap<Cluster, TrustConfig> {
     trust
         .into_iter()
         .map(|trust| (trust.cluster.clone(), trust))
@@ -162,8 +162,8 @@ fn by_cluster(trust: Vec<TrustConfig>) -> SortedMap<Cluster, TrustConfig> {
 }
 
 fn missing(
-    of: &SortedMap<Cluster, TrustConfig>,
-    from: &SortedMap<Cluster, TrustConfig>,
+    of: &BTreeMap<Cluster, TrustConfig>,
+    from: &BTreeMap<Cluster, TrustConfig>,
 ) -> Vec<Cluster> {
     of.keys()
         .filter(|cluster| !from.contains_key(*cluster))

@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use certs::Credentials;
-use mesh_proto::sorted::SortedMap;
 use mesh_quic::meter::StreamMetrics;
 #[doc(hidden)]
 pub use mesh_quic::meter::{OnEnd, StreamMeter, StreamTotals};
@@ -46,7 +45,7 @@ pub fn encode(registry: &Registry) -> Result<String, MetricsError> {
 }
 
 /// Replaces the series of a gauge with one label. A concurrent scrape misses none of those that remain.
-pub fn set_series(gauge: &IntGaugeVec, values: &SortedMap<&str, i64>) {
+pub fn set_series(gauge: &IntGaugeVec, values: &BTreeMap<&str, i64>) {
     for label in values_by_label(gauge).keys() {
         if !values.contains_key(label.as_str()) {
             // Fails only if the series does not exist.
@@ -81,7 +80,7 @@ pub fn gauge_value(number: impl TryInto<i64>) -> i64 {
 }
 
 /// Returns the values of a gauge with one label.
-pub fn values_by_label(gauge: &IntGaugeVec) -> SortedMap<String, i64> {
+pub fn values_by_label(gauge: &IntGaugeVec) -> BTreeMap<String, i64> {
     let families = gauge.collect();
     let series = families.iter().flat_map(|family| family.get_metric());
     series
@@ -230,7 +229,7 @@ impl NodeMetrics {
 
     /// Returns the lifetime of each certificate.
     #[doc(hidden)]
-    pub fn certificate_lifetimes(&self) -> SortedMap<String, Lifetime> {
+    pub fn certificate_lifetimes(&self) -> BTreeMap<String, Lifetime> {
         let starts = values_by_label(&self.cert_not_before);
         let ends = values_by_label(&self.cert_expiry).into_iter();
         ends.map(|(name, not_after)| {

@@ -3,6 +3,7 @@
 //! Each role lists its current problems in one place, its `Observer`. `mesh status`, the page, `mesh_problems`
 //! and the alerts all follow from that list.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use mesh_io::disk;
 use mesh_io::live::Live;
 use mesh_io::message::list_first;
 use mesh_io::throttle::Throttle;
-use mesh_proto::sorted::SortedMap;
 use mesh_quic::stall::StallBudget;
 use prometheus::{IntGaugeVec, Registry};
 use tokio::time::Instant;
@@ -230,7 +230,7 @@ pub fn listed(items: &[impl Display]) -> Option<String> {
 
 /// Returns a problem for each certificate that has expired or expires soon. The keys of `lifetimes` are the
 /// names in `mesh_cert_expiry_timestamp_seconds`.
-pub fn expiring_certificates(lifetimes: &SortedMap<String, Lifetime>, now: i64) -> Vec<Problem> {
+pub fn expiring_certificates(lifetimes: &BTreeMap<String, Lifetime>, now: i64) -> Vec<Problem> {
     let problem = |(name, lifetime): (&String, &Lifetime)| {
         let expires = lifetime.warning(now)?;
         let (kind, owner) = name.split_once(':').unwrap_or((name, ""));
@@ -354,7 +354,7 @@ mod tests {
     #[test]
     fn certificates_are_problems_when_they_expire_soon() {
         let now = 1_800_000_000;
-        let expiries = |expiries: &[(&str, i64)]| -> SortedMap<String, Lifetime> {
+        let expiries = |expiries: &[(&str, i64)]| -> BTreeMap<String, Lifetime> {
             let until = |not_after| Lifetime {
                 not_before: None,
                 not_after,

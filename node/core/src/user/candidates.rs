@@ -1,7 +1,8 @@
 //! Selects the next address to try: the least recently tried one.
 
+use std::collections::BTreeMap;
+
 use mesh_io::net::race::{Address, Addresses};
-use mesh_proto::sorted::SortedMap;
 
 /// The most addresses that one round tries.
 pub(super) const CANDIDATES_MAX: usize = 32;
@@ -15,9 +16,9 @@ const REMEMBERED_MAX: usize = 4 * CANDIDATES_MAX;
 pub(super) struct Candidates<A> {
     /// The number of the last try.
     tries: u64,
-    tried: SortedMap<A, u64>,
+    tried: BTreeMap<A, u64>,
     /// The addresses of this round, each with its position in the order in which they were added.
-    round: SortedMap<A, usize>,
+    round: BTreeMap<A, usize>,
     /// The addresses of this round that were not tried yet.
     waiting: Vec<A>,
 }
@@ -26,8 +27,8 @@ impl<A> Default for Candidates<A> {
     fn default() -> Self {
         Self {
             tries: 0,
-            tried: SortedMap::new(),
-            round: SortedMap::new(),
+            tried: BTreeMap::new(),
+            round: BTreeMap::new(),
             waiting: Vec::new(),
         }
     }

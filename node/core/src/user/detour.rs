@@ -2,13 +2,13 @@
 //!
 //! The client does not move for this: while the link between two zones is down, its agents may be on both sides.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use certs::Kind;
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::refusal::Reason;
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
@@ -31,7 +31,7 @@ const AGENTS_MAX: usize = 1024;
 
 /// The results of recent searches: the proxy that reaches each agent, if any, and until when that counts.
 #[derive(Debug, Default)]
-pub(super) struct Detours(Mutex<SortedMap<AgentRef, (Option<NodeName>, Instant)>>);
+pub(super) struct Detours(Mutex<BTreeMap<AgentRef, (Option<NodeName>, Instant)>>);
 
 impl Detours {
     pub(super) fn record(&self, agent: &AgentRef, proxy: Option<&NodeName>) {

@@ -3,6 +3,7 @@
 //! A probe is an ordinary connection, which is closed as soon as the proxy has accepted it. Proxies of all versions
 //! log it only at the level `debug`, and their answer shows whether they drain or are isolated.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,7 +12,6 @@ use certs::Kind;
 use futures_util::future::join_all;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::distance::is_near;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::transport_selection::PacketTransport;
 use rand::Rng as _;
 use tokio::time::{Instant, sleep, timeout};
@@ -136,7 +136,7 @@ pub(super) struct Search<'a> {
     context: &'a ClientContext,
     current: &'a UserConnection,
     /// The addresses that have answered: how often, and when they may be tried again.
-    resting: SortedMap<Remote, (u32, Instant)>,
+    resting: BTreeMap<Remote, (u32, Instant)>,
 }
 
 /// Why a probe has not led to a nearer proxy.
@@ -152,7 +152,7 @@ impl<'a> Search<'a> {
         Self {
             context,
             current,
-            resting: SortedMap::new(),
+            resting: BTreeMap::new(),
         }
     }
 

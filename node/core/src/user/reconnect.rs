@@ -1,6 +1,6 @@
 //! Maintains one connection. Replaces it if it is lost, if its proxy drains, and if its proxy does not respond.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,7 +11,6 @@ use mesh_io::tasks::Tasks;
 use mesh_io::throttle::Throttle;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::close::CloseCode;
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::UserFrame;
 use rand::Rng as _;
@@ -79,7 +78,7 @@ struct Reconnector {
     backoff: Backoff,
     rng: StdRng,
     was_connected: bool,
-    unreachable: Throttle<SortedSet<(String, ConnectErrorKind)>>,
+    unreachable: Throttle<BTreeSet<(String, ConnectErrorKind)>>,
     current: Current,
     retiring: VecDeque<Weak<UserConnection>>,
     tasks: Tasks,
@@ -320,7 +319,7 @@ impl Reconnector {
     }
 
     fn report_unreachable(&mut self, failures: Vec<ConnectFailure>, retry_in: Duration) {
-        let causes: SortedSet<_> = failures
+        let causes: BTreeSet<_> = failures
             .iter()
             .map(|failure| (failure.at.clone(), failure.kind))
             .collect();

@@ -1,9 +1,9 @@
 //! Limits the reports of refused connections to one for each reason and period.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_io::throttle::Throttle;
-use mesh_proto::sorted::SortedMap;
 use tokio::time::Instant;
 
 /// The least time between two reports with the same reason.
@@ -11,7 +11,7 @@ pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The last report of each reason. The size is bounded, because the reasons are a closed set.
 #[derive(Debug, Default)]
-pub(super) struct RefusalThrottle(SortedMap<&'static str, Throttle>);
+pub(super) struct RefusalThrottle(BTreeMap<&'static str, Throttle>);
 
 impl RefusalThrottle {
     /// Counts a refused connection. If it should be reported, returns the number of refusals since the last report.

@@ -1,11 +1,11 @@
 //! Limits the threads that wait for file systems. A thread in one that hangs outlasts the timeout of its request.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -20,7 +20,7 @@ const THREADS_MAX: usize = 256;
 const WRITE_TIMEOUT: Duration = super::OVERDUE;
 
 static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
-static SUBJECTS: Mutex<SortedMap<PathBuf, Weak<Semaphore>>> = Mutex::new(SortedMap::new());
+static SUBJECTS: Mutex<BTreeMap<PathBuf, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
 
 /// Runs `work` on another thread, when one is free for `subject`: the path or the name of the workload that it reads.
 pub async fn run_blocking<T: Send + 'static>(

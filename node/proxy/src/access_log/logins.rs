@@ -3,12 +3,12 @@
 //! Programs such as fail2ban block the addresses in these lines. A line therefore has no text that a client chooses, and
 //! the filter in the manual depends on the order of its first fields.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use mesh_proto::refusal::Reason;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::TraceId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -96,7 +96,7 @@ impl LoginLog {
 struct LineBudget {
     began: Option<Instant>,
     lines: u32,
-    by_source: SortedMap<Option<IpAddr>, u32>,
+    by_source: BTreeMap<Option<IpAddr>, u32>,
     suppressed: u64,
 }
 

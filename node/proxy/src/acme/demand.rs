@@ -2,6 +2,7 @@
 //!
 //! Nothing that a visitor sends leads here. Peers find the names of their own agents, and offer their certificates.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use mesh_proto::actor::Actor;
 use mesh_proto::grant::{DialScope, Policy};
 use mesh_proto::name::{AgentName, Cluster, NodeName};
 use mesh_proto::site::SiteTable;
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::{HostName, IpProtocol, Target};
 use mesh_proto::wire::members::CertificateWait;
 
@@ -117,7 +117,7 @@ impl OnDemandSites {
         connections: &AgentConnections,
         policy: &Policy,
         own: &Cluster,
-    ) -> SortedSet<String> {
+    ) -> BTreeSet<String> {
         let names = self.sites().flat_map(|site| {
             let agents = selectable_agents(site, connections, own);
             agents.into_iter().flat_map(move |agent| {

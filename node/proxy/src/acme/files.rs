@@ -1,5 +1,6 @@
 //! Reads and writes the files of ACME. Contents that cannot be written stay in memory.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -7,7 +8,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use mesh_core::link::quic::state_dir;
 use mesh_io::disk::run_blocking;
-use mesh_proto::sorted::SortedMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -19,7 +19,7 @@ const LISTED_MAX: usize = 100_000;
 #[derive(Default)]
 pub(super) struct StateFiles {
     /// The files that must still be written, or removed if they have no content.
-    unsaved: SortedMap<PathBuf, Option<Vec<u8>>>,
+    unsaved: BTreeMap<PathBuf, Option<Vec<u8>>>,
     /// The cause, if the last [`Self::save`] failed.
     pub(super) error: Option<String>,
 }

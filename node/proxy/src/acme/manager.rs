@@ -6,13 +6,13 @@ mod orders;
 mod publish;
 mod sharing;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use certs::format_utc;
 use mesh_core::config::AcmeSettings;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::acme::AcmeSubject;
 use rand::rngs::StdRng;
 use tokio::task::JoinSet;
@@ -64,7 +64,7 @@ pub(crate) async fn run(context: Arc<AcmeContext>) {
             accounts: None,
             wanted: Arc::default(),
             list_again_at: None,
-            names: SortedMap::new(),
+            names: BTreeMap::new(),
             files: StateFiles::default(),
         };
         Box::pin(manager.run()).await;
@@ -89,7 +89,7 @@ struct OrderManager {
     wanted: Arc<WantedCertificates>,
     /// Set while the stored names cannot be listed.
     list_again_at: Option<Instant>,
-    names: SortedMap<String, NameState>,
+    names: BTreeMap<String, NameState>,
     files: StateFiles,
 }
 

@@ -1,10 +1,10 @@
 //! The state that a proxy with `proxy.share_acme_keys` reports to its peers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use mesh_proto::wire::acme::{
     AcmeQuery, AcmeReport, AcmeSubject, CertificatePem, NameReport, REPORT_NAMES_MAX,
 };
@@ -30,17 +30,17 @@ pub(super) struct CertificateOffers {
     /// The highest sequence number so far.
     pub(super) sequence: u64,
     /// Each has its sequence number.
-    pub(super) certificates: SortedMap<String, (u64, Arc<SiteCertificate>)>,
+    pub(super) certificates: BTreeMap<String, (u64, Arc<SiteCertificate>)>,
     /// Other failures may be those of this host or its account, and must not delay peers. These delay only the peers
     /// that were linked at the time, because the missing link may have been the cause.
-    failed_validations: SortedMap<String, (WaitFile, Vec<NodeName>)>,
-    failed_challenges: SortedMap<String, u32>,
+    failed_validations: BTreeMap<String, (WaitFile, Vec<NodeName>)>,
+    failed_challenges: BTreeMap<String, u32>,
     /// The directory and the start of each order whose certificate the authority may still deliver.
-    finalized_orders: SortedMap<String, (String, i64)>,
+    finalized_orders: BTreeMap<String, (String, i64)>,
 }
 
 impl CertificateOffers {
-    pub(super) fn updated(&self, names: &SortedMap<String, NameState>) -> Self {
+    pub(super) fn updated(&self, names: &BTreeMap<String, NameState>) -> Self {
         let mut new = Self {
             sequence: self.sequence,
             ..Self::default()
@@ -86,7 +86,7 @@ impl CertificateOffers {
                 ..NameReport::default()
             })
             .collect();
-        names.order_by_key(|report| report.sequence);
+        names.sort_by_key(|report| report.sequence);
         names
     }
 
@@ -226,7 +226,7 @@ impl Acme {
                 ..NameReport::default()
             })
             .collect();
-        names.order_by_key(|report| !report.is_claimed);
+        names.sort_by_key(|report| !report.is_claimed);
         names.truncate(REPORT_NAMES_MAX);
         let answers = names.iter().filter_map(|it| {
             let answer = challenges.get(&it.name)?.http_answer.as_deref()?;
@@ -249,7 +249,7 @@ mod tests {
     async fn keys_need_the_setting_and_the_same_directory() {
         let acme = Acme::new();
         acme.loaded.cancel();
-        let names = SortedMap::from([("a.test".to_owned(), certified())]);
+        let names = BTreeMap::from([("a.test".to_owned(), certified())]);
         acme.offers
             .replace(CertificateOffers::default().updated(&names));
         for (is_shared, directory, name, expected) in [
@@ -291,7 +291,7 @@ mod tests {
                 ..NameState::default()
             };
             known.record_failure("ca", &AcmeFailure::validation(None), 0);
-            let names = SortedMap::from([("a".to_owned(), known)]);
+            let names = BTreeMap::from([("a".to_owned(), known)]);
             acme.offers
                 .replace(CertificateOffers::default().updated(&names));
             let query = AcmeQuery {
@@ -332,7 +332,7 @@ mod tests {
 
     #[test]
     fn only_new_certificates_are_listed_again() {
-        let mut names = SortedMap::from(["a", "b"].map(|name| (name.to_owned(), certified())));
+        let mut names = BTreeMap::from(["a", "b"].map(|name| (name.to_owned(), certified())));
         let offers = CertificateOffers::default().updated(&names);
         names.insert("a".into(), certified());
         let offers = offers.updated(&names);
@@ -382,7 +382,7 @@ mod tests {
             let mut failure = AcmeFailure::refusal("failed");
             failure.is_failed_challenge = is_failed_challenge;
             known.record_failure("ca", &failure, 0);
-            let names = SortedMap::from([("a".to_owned(), known)]);
+            let names = BTreeMap::from([("a".to_owned(), known)]);
             let report = CertificateOffers::default().updated(&names).name(
                 &peer.parse().unwrap(),
                 "a",

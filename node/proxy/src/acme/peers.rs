@@ -1,11 +1,11 @@
 //! Queries the peers, and fetches the certificates that they have obtained.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use mesh_core::link::quic::frames::FrameReader;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::Answer;
 use mesh_proto::wire::acme::{
     AcmeQuery, AcmeReport, AcmeSubject, CertificatePem, CertificateVersion, NameReport,
@@ -73,7 +73,7 @@ pub(super) async fn sync(context: &AcmeContext) {
                 announced = sequence;
                 query_all(context, directory, AcmeSubject::Announcement).await;
             }
-            let mut cursors = SortedMap::new();
+            let mut cursors = BTreeMap::new();
             for link in context.links.all() {
                 let after = cursor(&wanted, &link);
                 let last = fetch_page(context, &link, directory, after).await;

@@ -5,9 +5,10 @@
 //! its first certificate. Configured names take places too, but never wait for one. Renewals and failed orders take
 //! none, because Let's Encrypt does not count them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use certs::format_utc;
 use mesh_core::api::admin_api::{KnownKind, Problem};
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::schedule::{Demand, NameState};
 
@@ -27,13 +28,13 @@ const NEAR_PERCENT: usize = 80;
 pub(super) struct Quotas {
     /// 0 while the proxy cannot count the names.
     places: usize,
-    domains: SortedMap<String, DomainUse>,
+    domains: BTreeMap<String, DomainUse>,
     /// The number of names that the proxy keeps on demand.
     kept: usize,
     /// The announced names that may be ordered or renewed.
-    pub(super) admitted: SortedSet<String>,
+    pub(super) admitted: BTreeSet<String>,
     /// The other announced names.
-    pub(super) waiting: SortedSet<String>,
+    pub(super) waiting: BTreeSet<String>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -71,8 +72,8 @@ pub(super) fn is_obsolete(known: &NameState, directory: &str, now: i64, last_iss
 
 impl Quotas {
     pub(super) fn new(
-        names: &SortedMap<String, NameState>,
-        announced: &SortedSet<String>,
+        names: &BTreeMap<String, NameState>,
+        announced: &BTreeSet<String>,
         places: usize,
         directory: &str,
         now: i64,
@@ -152,7 +153,7 @@ impl Quotas {
             )];
         }
         let mut problems = Vec::new();
-        for name in wildcards.map(domain).collect::<SortedSet<_>>() {
+        for name in wildcards.map(domain).collect::<BTreeSet<_>>() {
             let used = self.domains.get(name);
             let Some(used) = used.filter(|it| self.places > 0 && is_near(it.taken, self.places))
             else {

@@ -1,11 +1,11 @@
 //! The orders that an operator requests with `mesh certs retry`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use certs::format_utc;
 use mesh_core::api::admin_api::{AcmeOrder, AcmeOrderState};
 use mesh_io::changes::Changes;
-use mesh_proto::sorted::SortedSet;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -17,7 +17,7 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The requested names whose attempt has not ended. The proxy orders all of them, which bounds their number.
 #[derive(Default)]
 pub(super) struct RetryRequests {
-    names: Mutex<SortedSet<String>>,
+    names: Mutex<BTreeSet<String>>,
     pub(super) requested: Notify,
     ended: Changes,
 }
@@ -40,9 +40,9 @@ impl Acme {
         &self,
         sites: &[String],
         now: i64,
-    ) -> Result<SortedSet<String>, String> {
+    ) -> Result<BTreeSet<String>, String> {
         let wanted = self.wanted.now();
-        let mut names: SortedSet<_> = sites.iter().map(|site| site.to_ascii_lowercase()).collect();
+        let mut names: BTreeSet<_> = sites.iter().map(|site| site.to_ascii_lowercase()).collect();
         if let Some(unknown) = names.iter().find(|name| !self.orders(name)) {
             return Err(unknown.clone());
         }
@@ -62,7 +62,7 @@ impl Acme {
     }
 
     /// Waits for the requested attempts, for at most [`RESULT_TIMEOUT`].
-    pub(crate) async fn retry_results(&self, names: SortedSet<String>) -> Vec<AcmeOrder> {
+    pub(crate) async fn retry_results(&self, names: BTreeSet<String>) -> Vec<AcmeOrder> {
         let mut ended = self.retries.ended.watch();
         let is_finished = || self.retries.names.lock().is_disjoint(&names);
         let finished = async {

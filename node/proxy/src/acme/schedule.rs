@@ -1,5 +1,6 @@
 //! Decides which request is next, and how long failures delay one name or all. All times are in Unix seconds.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aws_lc_rs::digest;
@@ -7,7 +8,6 @@ use instant_acme::CertificateIdentifier;
 use mesh_core::config::AcmeSettings;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{Sort as _, SortedMap};
 
 use super::WantedCertificates;
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage, RETRY_AFTER_SECS_MAX};
@@ -89,7 +89,7 @@ pub(super) enum Demand {
 /// Returns the next task, with its time and its name. Overdue tasks run by [their rank](NameState::order_rank), and
 /// then in the order in which they became due, so a name that fails does not keep others waiting.
 pub(super) fn next<'a>(
-    names: &'a SortedMap<String, NameState>,
+    names: &'a BTreeMap<String, NameState>,
     pauses: &AuthorityPauses,
     directory: &str,
     now: i64,
@@ -379,11 +379,11 @@ pub(super) struct AuthorityPauses {
 
 impl AuthorityPauses {
     /// Charges the stored failures, so that a restart or a reload does not renew the credit of new names.
-    pub(super) fn new(names: &SortedMap<String, NameState>, now: i64) -> Self {
+    pub(super) fn new(names: &BTreeMap<String, NameState>, now: i64) -> Self {
         let on_demand = names.values().filter(|it| it.demand != Demand::Configured);
         let waits = on_demand.flat_map(|it| &it.wait);
         let mut times = Vec::from_iter(waits.map(|it| it.failed_at.min(now)));
-        times.order_by_key(|time| *time);
+        times.sort_by_key(|time| *time);
         let mut pauses = Self::default();
         times.into_iter().for_each(|at| pauses.charge_new_name(at));
         pauses

@@ -1,8 +1,9 @@
 //! What the states and generations of proxies mean.
 
+use std::collections::BTreeMap;
+
 use mesh_proto::Generation;
 use mesh_proto::name::Group;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::MemberState;
 
 /// Whether a proxy in this state may serve.
@@ -31,8 +32,8 @@ pub(crate) fn state_name(state: MemberState) -> &'static str {
 /// Returns the highest generation of each group. Agents leave the proxies of lower ones.
 pub(crate) fn highest_generations<'a>(
     proxies: impl Iterator<Item = (&'a Group, Generation)>,
-) -> SortedMap<&'a Group, Generation> {
-    let mut highest = SortedMap::new();
+) -> BTreeMap<&'a Group, Generation> {
+    let mut highest = BTreeMap::new();
     for (group, generation) in proxies {
         let known = highest.entry(group).or_insert(generation);
         *known = generation.max(*known);

@@ -5,7 +5,7 @@ pub(crate) mod file;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,6 @@ use certs::Enrolment;
 use mesh_io::changes::Changes;
 use mesh_io::clock::WallClock;
 use mesh_proto::name::{AgentName, NodeName};
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -30,7 +29,7 @@ pub(crate) const DISCONNECTS_MAX: usize = 50_000;
 const EVICTED_AT_ONCE: usize = 1_000;
 
 /// The last disconnect of each agent.
-pub(crate) type Disconnects = SortedMap<NodeName, Disconnect>;
+pub(crate) type Disconnects = BTreeMap<NodeName, Disconnect>;
 
 /// The last disconnects and the expected agents.
 #[derive(Debug)]
@@ -177,14 +176,14 @@ impl AbsentAgents {
 
     /// Returns the agents whose reason for a disconnect only a peer knows, by peer. Each list has the latest
     /// `count_max` disconnects.
-    pub(crate) fn unexplained(&self, count_max: usize) -> SortedMap<NodeName, Vec<NodeName>> {
+    pub(crate) fn unexplained(&self, count_max: usize) -> BTreeMap<NodeName, Vec<NodeName>> {
         let disconnects = self.disconnects.lock();
         let mut unexplained: Vec<_> = disconnects
             .iter()
             .filter(|(_, end)| end.cause == DisconnectCause::AtPeer)
             .collect();
-        unexplained.order_by_key(|(_, end)| std::cmp::Reverse(end.seen));
-        let mut by_peer = SortedMap::<NodeName, Vec<NodeName>>::new();
+        unexplained.sort_by_key(|(_, end)| std::cmp::Reverse(end.seen));
+        let mut by_peer = BTreeMap::<NodeName, Vec<NodeName>>::new();
         for (agent, end) in unexplained {
             let agents = by_peer.entry(end.proxy.clone()).or_default();
             if agents.len() < count_max {
@@ -253,7 +252,7 @@ fn insert(disconnects: &mut Disconnects, agent: NodeName, end: Disconnect) {
 /// Chooses shares and forgotten agents, and then the oldest among the most numerous names with one prefix. Pods that
 /// enrol under ever new names thus displace each other, and not a machine that has been away for longer.
 fn expendable(disconnects: &Disconnects, count: usize) -> Vec<NodeName> {
-    let mut by_prefix = SortedMap::<Option<&str>, Vec<(i64, &NodeName)>>::new();
+    let mut by_prefix = BTreeMap::<Option<&str>, Vec<(i64, &NodeName)>>::new();
     for (agent, end) in disconnects {
         let prefix = agent
             .as_str()
@@ -265,7 +264,7 @@ fn expendable(disconnects: &Disconnects, count: usize) -> Vec<NodeName> {
     // The rank of an entry is the number of newer ones with its prefix.
     let mut ranked = BinaryHeap::new();
     for (prefix, mut agents) in by_prefix {
-        agents.order();
+        agents.sort();
         for (rank, (seen, agent)) in agents.into_iter().rev().enumerate() {
             ranked.push((prefix.is_none(), rank, std::cmp::Reverse(seen), agent));
         }

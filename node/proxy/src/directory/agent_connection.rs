@@ -1,5 +1,6 @@
 //! The connections of agents to this proxy, by the agent's name.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -11,7 +12,6 @@ use mesh_core::link::quic::identity;
 use mesh_core::observe::metrics::{GaugeGuard, NodeMetrics};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName, ServiceName};
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use mesh_proto::target::{DialTarget, Target};
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Service;
@@ -378,7 +378,7 @@ impl AgentConnections {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) % live.len();
             live.rotate_left(turn);
         }
-        live.order_by_key(|connection| connection.quic.is_silent());
+        live.sort_by_key(|connection| connection.quic.is_silent());
         live
     }
 
@@ -429,7 +429,7 @@ impl AgentConnections {
 
     /// The certificates of connected agents that expire soon after `now`, in Unix seconds. Of an agent's several
     /// processes, the certificate that ends first counts.
-    pub(crate) fn expiring_certificates(&self, now: i64) -> SortedMap<NodeName, Lifetime> {
+    pub(crate) fn expiring_certificates(&self, now: i64) -> BTreeMap<NodeName, Lifetime> {
         let by_agent = self.read();
         let expiring = |agent: &AgentName| {
             let first = by_agent

@@ -1,11 +1,11 @@
 //! The addresses of the processes that share one agent's identity, here and at peers.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_io::changes::{Changes, Watcher};
 use mesh_proto::name::{AgentName, NodeName};
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 
 use super::AgentDirectory;
@@ -20,7 +20,7 @@ pub(crate) type Addresses = Vec<([u8; 16], SocketAddr)>;
 
 /// The cloned agents at one proxy.
 #[derive(Debug, Default)]
-pub(crate) struct CloneList(Mutex<SortedMap<AgentName, Addresses>>);
+pub(crate) struct CloneList(Mutex<BTreeMap<AgentName, Addresses>>);
 
 impl CloneList {
     /// Replaces the processes that a peer has reported.
@@ -65,7 +65,7 @@ impl OwnClones {
         self.changes.watch()
     }
 
-    pub(crate) fn all(&self) -> SortedMap<AgentName, Addresses> {
+    pub(crate) fn all(&self) -> BTreeMap<AgentName, Addresses> {
         self.list.0.lock().clone()
     }
 

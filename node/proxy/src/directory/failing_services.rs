@@ -1,7 +1,8 @@
 //! The services that fail their health checks at a peer.
 
+use std::collections::BTreeMap;
+
 use mesh_proto::name::{AgentName, ServiceName};
-use mesh_proto::sorted::SortedMap;
 
 /// The most failing services that one peer can list. Further ones count as healthy.
 const SERVICES_MAX: usize = 100_000;
@@ -9,7 +10,7 @@ const SERVICES_MAX: usize = 100_000;
 /// The services that a peer has reported as failing.
 #[derive(Debug, Default)]
 pub(crate) struct FailingServices {
-    by_agent: SortedMap<AgentName, Vec<ServiceName>>,
+    by_agent: BTreeMap<AgentName, Vec<ServiceName>>,
     count: usize,
 }
 

@@ -11,7 +11,6 @@ use mesh_proto::membership::{
     Event, GossipError, KnownMember, Membership, Output, PeerAdmission, Settings,
 };
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::Sort as _;
 use mesh_proto::time::Time;
 use mesh_proto::wire::{Member, MemberState, Profile, ProfileError, RoutesHead};
 use parking_lot::{Mutex, MutexGuard};
@@ -293,7 +292,7 @@ impl Mesh {
             MemberState::Alive
         };
         view.push(member(own, state));
-        view.order_by(|a, b| a.name.cmp(&b.name));
+        view.sort_by(|a, b| a.name.cmp(&b.name));
         view
     }
 }

@@ -1,6 +1,7 @@
 //! The route tables of [`mesh_proto::routes`], shared between tasks: the agents at this proxy, and copies of the
 //! routes of its peers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,7 +9,6 @@ use std::time::Duration;
 use mesh_io::changes::Changes;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::routes::{Cursor, Head, Limits, OwnRoutes, PeerRoutes};
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::{Open, OpenRoutes, RoutesFrame, RoutesHead};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -63,7 +63,7 @@ pub(crate) struct RouteTable {
     pub(crate) changes: Changes,
     copies: RwLock<PeerRoutes>,
     /// The sequence number of the last own change that each reader has confirmed.
-    confirmed: Mutex<SortedMap<u64, u64>>,
+    confirmed: Mutex<BTreeMap<u64, u64>>,
     confirmations: Changes,
     next_reader: AtomicU64,
     /// Gossip has announced the state of a peer's routes.
@@ -105,7 +105,7 @@ impl RouteTable {
         self.copies.write()
     }
 
-    fn confirmed(&self) -> MutexGuard<'_, SortedMap<u64, u64>> {
+    fn confirmed(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
         self.confirmed.lock()
     }
 

@@ -1,5 +1,6 @@
 //! Exports how many agents the cluster has, and which certificates of the agents here expire soon.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,6 @@ use mesh_core::api::expiry::Lifetime;
 use mesh_core::observe::metrics::{gauge_value, set_series};
 use mesh_io::clock::WallClock;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{Sort as _, SortedMap};
 
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::ProxyMetrics;
@@ -42,12 +42,12 @@ pub(crate) async fn export(
 }
 
 /// Returns the ends of the certificates that expire first, by agent, in Unix seconds.
-fn first_expiries(lifetimes: &SortedMap<NodeName, Lifetime>) -> SortedMap<&str, i64> {
+fn first_expiries(lifetimes: &BTreeMap<NodeName, Lifetime>) -> BTreeMap<&str, i64> {
     let mut expiries: Vec<(&str, i64)> = lifetimes
         .iter()
         .map(|(agent, lifetime)| (agent.as_str(), lifetime.not_after))
         .collect();
-    expiries.order_by_key(|(_, not_after)| *not_after);
+    expiries.sort_by_key(|(_, not_after)| *not_after);
     expiries.into_iter().take(EXPIRIES_MAX).collect()
 }
 

@@ -1,11 +1,11 @@
 //! Collects and counts the problems that the agents at this proxy report.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::observe::metrics::gauge_value;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
 use prometheus::IntGaugeVec;
 
@@ -21,12 +21,12 @@ pub(crate) fn find(
     connections: &[Arc<AgentConnection>],
     directory: &AgentDirectory,
     settings: &ProxySettings,
-) -> SortedMap<NodeName, AgentProblems> {
+) -> BTreeMap<NodeName, AgentProblems> {
     let has_signer = || {
         let signer = settings.config().renewal.signer.clone();
         signer.is_some_and(|signer| directory.is_connected(&signer.into()))
     };
-    let mut found = SortedMap::<NodeName, AgentProblems>::new();
+    let mut found = BTreeMap::<NodeName, AgentProblems>::new();
     for connection in connections.iter().filter(|it| !it.is_leaving()) {
         let reported = connection.problems().kinds();
         // The absence of a signer is no fault of an agent.

@@ -1,7 +1,8 @@
 //! Exports the samples of sites and ports as metrics.
 
+use std::collections::BTreeSet;
+
 use mesh_core::observe::metrics::{self, gauge_value};
-use mesh_proto::sorted::SortedSet;
 
 use super::sites::SiteHealth;
 use crate::context::metrics::HealthMetrics;
@@ -11,7 +12,7 @@ const AGENT_STATES: [&str; 3] = ["healthy", "unhealthy", "remote"];
 /// Exports a sample in place of the `previous` one.
 pub(super) fn export(gauges: &HealthMetrics, previous: &[SiteHealth], sites: &[SiteHealth]) {
     let gauge = &gauges.agents;
-    let mut counted = SortedSet::new();
+    let mut counted = BTreeSet::new();
     for site in sites {
         let Some(agents) = site.agents else {
             continue;

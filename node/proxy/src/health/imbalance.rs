@@ -2,6 +2,7 @@
 //! prefer near proxies, so each proxy compares only the shares of its own zone.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use mesh_io::live::Live;
 use mesh_proto::distance::is_near;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::pool::rank;
-use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 use mesh_proto::wire::{Member, MemberState};
 use prometheus::Gauge;
 use tokio::time::Instant;
@@ -36,7 +36,7 @@ const TOLERATED_AGENTS: usize = 2;
 const AGENTS_PER_PAGE: usize = 256;
 
 /// A number of agents for each desired proxy.
-type Shares = SortedMap<NodeName, usize>;
+type Shares = BTreeMap<NodeName, usize>;
 
 /// Compares the shares of the proxies.
 #[derive(Debug)]
@@ -55,8 +55,8 @@ impl ImbalanceMonitor {
     pub(crate) async fn run(self) {
         let mut changes = self.mesh.changes();
         // The proxies with their epochs, and since when their shares have been uneven.
-        let mut uneven: Option<(SortedMap<NodeName, u64>, Instant)> = None;
-        let mut near = SortedSet::new();
+        let mut uneven: Option<(BTreeMap<NodeName, u64>, Instant)> = None;
+        let mut near = BTreeSet::new();
         loop {
             let mut proxies = desired_proxies(&self.mesh.view());
             let is_alone = proxies.len() < 2;
@@ -85,7 +85,7 @@ impl ImbalanceMonitor {
     }
 
     /// The connected peers that are near this proxy and each other. Between two of them, the distances add up.
-    fn near_peers(&self, earlier: &SortedSet<NodeName>) -> SortedSet<NodeName> {
+    fn near_peers(&self, earlier: &BTreeSet<NodeName>) -> BTreeSet<NodeName> {
         let peers = self.links.round_trips().into_iter();
         peers
             .filter(|(name, time)| {
@@ -100,7 +100,7 @@ impl ImbalanceMonitor {
     }
 
     /// `None` if the routes of one of the proxies are not known.
-    fn shares(&self, proxies: &SortedMap<NodeName, u64>) -> Option<Shares> {
+    fn shares(&self, proxies: &BTreeMap<NodeName, u64>) -> Option<Shares> {
         let routes = &self.directory.agent_routes;
         let share = |proxy: &NodeName| {
             let head = if *proxy == self.settings.name {
@@ -140,7 +140,7 @@ impl ImbalanceMonitor {
     async fn ranked_shares(&self, shares: &Shares) -> Shares {
         let mut ranked: Shares = shares.keys().map(|proxy| (proxy.clone(), 0)).collect();
         let routes = &self.directory.agent_routes;
-        let mut only_here: SortedSet<AgentName> = SortedSet::new();
+        let mut only_here: BTreeSet<AgentName> = BTreeSet::new();
         if shares.contains_key(&self.settings.name) {
             let own = routes.own();
             only_here.extend(own.rows(None, usize::MAX).map(|row| row.agent.clone()));
@@ -168,7 +168,7 @@ impl ImbalanceMonitor {
 }
 
 /// The serving proxies with the highest generation of their group, and their epochs.
-fn desired_proxies(view: &[Member]) -> SortedMap<NodeName, u64> {
+fn desired_proxies(view: &[Member]) -> BTreeMap<NodeName, u64> {
     let serving = || {
         let members = view.iter();
         members.filter(|member| matches!(member.state, MemberState::Alive | MemberState::Suspect))
@@ -211,7 +211,7 @@ fn describe(shares: &Shares, ranked: &Shares) -> Option<Problem> {
         .filter(|((_, share), ranked)| differs(**share, mean) && differs(**share, **ranked))
         .map(|(share, _)| share)
         .collect();
-    uneven.order_by_key(|(_, share)| Reverse(share.abs_diff(mean)));
+    uneven.sort_by_key(|(_, share)| Reverse(share.abs_diff(mean)));
     let named: Vec<String> = uneven
         .iter()
         .map(|(proxy, share)| format!("{proxy} holds {share}"))

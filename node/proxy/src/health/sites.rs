@@ -2,14 +2,13 @@
 //!
 //! A `tcp` or `udp` ingress is sampled as a site whose requests are its connections.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::config::{AgentChoice, Site};
 use mesh_io::live::Live;
 use mesh_proto::name::{AgentName, NodeName};
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use tokio::time::Instant;
 
@@ -147,7 +146,7 @@ impl SiteRecord {
 }
 
 /// By label and destination, so that a site with a new destination starts without failures.
-type SiteRecords = SortedMap<(String, String), SiteRecord>;
+type SiteRecords = BTreeMap<(String, String), SiteRecord>;
 
 /// Takes the samples.
 #[derive(Debug)]
@@ -196,7 +195,7 @@ impl SiteMonitor {
     async fn sample(&self, records: &mut SiteRecords, now: Instant) -> Vec<SiteHealth> {
         let config = self.settings.config();
         let mut configured: Vec<&Site> = config.sites.iter().collect();
-        configured.order_by_key(|site| &site.label);
+        configured.sort_by_key(|site| &site.label);
         let mut earlier = std::mem::take(records);
         let mut by_destination = HashMap::new();
         let mut sites = Vec::with_capacity(configured.len());

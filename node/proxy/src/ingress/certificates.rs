@@ -1,9 +1,9 @@
 //! Selects the certificate of an ingress by the TLS server name. The resolver of rustls has no wildcards.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mesh_core::config::IngressCertificate;
-use mesh_proto::sorted::SortedMap;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
@@ -15,7 +15,7 @@ use crate::acme::Acme;
 #[derive(Debug, Default)]
 pub(super) struct CertificateResolver {
     /// The keys are the DNS names of the certificates, in lower case.
-    by_name: SortedMap<String, Vec<Arc<CertifiedKey>>>,
+    by_name: BTreeMap<String, Vec<Arc<CertifiedKey>>>,
     /// The certificates for sites that `by_name` does not cover.
     acme: Option<Arc<Acme>>,
     /// The certificate for all other names.

@@ -1,5 +1,6 @@
 //! The kinds `socks5` and `connect`: their authentication and dials. `mesh_core::gateway` has the protocols.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +19,6 @@ use mesh_proto::actor::Actor;
 use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -40,7 +40,7 @@ pub(super) struct Server {
     /// The kind of the ingress, as a label of metrics.
     kind: &'static str,
     /// By [`GatewayError::class`].
-    refusals: Mutex<SortedMap<&'static str, Throttle>>,
+    refusals: Mutex<BTreeMap<&'static str, Throttle>>,
     refused_logins: LoginLog,
 }
 

@@ -1,6 +1,7 @@
 //! The sockets of an ingress, one for each port. A reload passes them from removed ingresses to new ones, so that a
 //! range can change while its remaining ports stay open.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -9,7 +10,6 @@ use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use mesh_core::config::ListenRange;
 use mesh_io::net::{FlowSocket, Listener, Socket};
-use mesh_proto::sorted::SortedMap;
 use tokio::sync::Semaphore;
 
 use super::{IngressContext, open_files};
@@ -23,8 +23,8 @@ pub(super) type BindError = (SocketAddr, io::Error);
 /// Sockets by address. Only the task of an ingress keeps them open.
 #[derive(Debug, Default)]
 pub(super) struct BoundPorts {
-    tcp: SortedMap<SocketAddr, Weak<dyn Listener>>,
-    udp: SortedMap<SocketAddr, Weak<UdpPort>>,
+    tcp: BTreeMap<SocketAddr, Weak<dyn Listener>>,
+    udp: BTreeMap<SocketAddr, Weak<UdpPort>>,
 }
 
 impl BoundPorts {
@@ -126,8 +126,8 @@ pub(super) fn bind_udp(
 
 fn bind_all<S: ?Sized>(
     listen: ListenRange,
-    vacated: &SortedMap<SocketAddr, Weak<S>>,
-    bound: &mut SortedMap<SocketAddr, Weak<S>>,
+    vacated: &BTreeMap<SocketAddr, Weak<S>>,
+    bound: &mut BTreeMap<SocketAddr, Weak<S>>,
     bind: impl Fn(SocketAddr) -> io::Result<(SocketAddr, Arc<S>)>,
 ) -> Result<(ListenRange, Vec<Arc<S>>), BindError> {
     let (mut name, mut sockets) = (listen, Vec::new());

@@ -1,6 +1,6 @@
 //! The ingresses of a running proxy, which follow its config.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 
 use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, PortSpec, ProxySpec, Site};
@@ -10,7 +10,6 @@ use mesh_io::tasks::Tasks;
 use mesh_io::throttle::Throttle;
 use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use rustls::ClientConfig;
@@ -100,7 +99,7 @@ impl Ingresses {
     ) -> Result<Vec<PreparedIngress>, IngressError> {
         let _entered = self.runtime.enter();
         // Several ingresses can have the port 0.
-        let mut running: SortedMap<ListenRange, VecDeque<_>> = SortedMap::new();
+        let mut running: BTreeMap<ListenRange, VecDeque<_>> = BTreeMap::new();
         for ingress in &self.running {
             let listen = ingress.settings().config.range();
             running.entry(listen).or_default().push_back(ingress);
@@ -167,7 +166,7 @@ impl Ingresses {
     /// connections. This is the last step of a reload, after which all open streams check their rights.
     pub(crate) fn replace(&mut self, prepared: Vec<PreparedIngress>, config: &ProxySpec) {
         let env = &self.context.env;
-        let staying: SortedSet<_> = prepared
+        let staying: BTreeSet<_> = prepared
             .iter()
             .map(|new| Arc::as_ptr(&new.ingress))
             .collect();
@@ -185,7 +184,7 @@ impl Ingresses {
             prepared.iter().map(|new| new.ingress.name),
         );
         self.running.clear();
-        let mut reported = SortedSet::new();
+        let mut reported = BTreeSet::new();
         for PreparedIngress { ingress, action } in prepared {
             match action {
                 Action::Update(settings) => {

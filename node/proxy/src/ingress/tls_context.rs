@@ -1,5 +1,6 @@
 //! The parts of TLS that the ingresses of one config share, so that each list of authorities is parsed once.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -11,7 +12,6 @@ use mesh_io::clock::WallClock;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::Cluster;
 use mesh_proto::site::SiteTable;
-use mesh_proto::sorted::SortedMap;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -25,7 +25,7 @@ use crate::context::web_tls;
 pub(super) struct ServerContext {
     pub(super) builder: ConfigBuilder<ServerConfig, WantsVerifier>,
     /// One for each distinct `client_ca` that has an authority.
-    verifiers: SortedMap<Digest, Arc<dyn ClientCertVerifier>>,
+    verifiers: BTreeMap<Digest, Arc<dyn ClientCertVerifier>>,
     cluster: Cluster,
     /// Verifies against the cluster's own authority, because another one can issue certificates
     /// with any name.
@@ -54,7 +54,7 @@ impl ServerContext {
             builder: ServerConfig::builder_with_details(certs::provider(), time.clone())
                 .with_safe_default_protocol_versions()
                 .map_err(|error| failed(first, error.to_string()))?,
-            verifiers: SortedMap::new(),
+            verifiers: BTreeMap::new(),
             cluster: common.cluster.clone(),
             user_verifier: certs::client_verifier(&common.credentials)
                 .map_err(|error| failed(first, error.to_string()))?,
@@ -157,7 +157,7 @@ impl fmt::Debug for ServerContext {
 pub(crate) struct TargetConfigs<'a> {
     /// Outlasts reloads, because reading the system's authorities blocks the thread.
     system: &'a OnceLock<Arc<ClientConfig>>,
-    by_authorities: SortedMap<Digest, Arc<ClientConfig>>,
+    by_authorities: BTreeMap<Digest, Arc<ClientConfig>>,
     clock: &'a WallClock,
 }
 
@@ -165,7 +165,7 @@ impl<'a> TargetConfigs<'a> {
     pub(crate) fn new(system: &'a OnceLock<Arc<ClientConfig>>, clock: &'a WallClock) -> Self {
         Self {
             system,
-            by_authorities: SortedMap::new(),
+            by_authorities: BTreeMap::new(),
             clock,
         }
     }

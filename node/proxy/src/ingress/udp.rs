@@ -1,5 +1,6 @@
 //! UDP ports, each of which forwards its flows to one target of an agent.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,6 @@ use mesh_io::tasks::Tasks;
 use mesh_io::throttle::Throttle;
 use mesh_proto::flow::IDLE_TIMEOUT;
 use mesh_proto::refusal::Reason;
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::time::Instant;
@@ -91,7 +91,7 @@ struct Origin {
     /// The distance from the first port.
     offset: u16,
     /// For all ports of the ingress.
-    logs: Arc<Mutex<SortedMap<(Step, &'static str), Throttle>>>,
+    logs: Arc<Mutex<BTreeMap<(Step, &'static str), Throttle>>>,
 }
 
 impl Origin {

@@ -7,6 +7,7 @@ mod pending;
 mod port;
 mod request;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -18,7 +19,6 @@ use mesh_io::net::Socket;
 use mesh_io::ports::file_limits;
 use mesh_io::tasks::Tasks;
 use mesh_proto::close::CloseCode;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_quic::websocket::{WebSocketEndpoint, server_config};
 use parking_lot::{Mutex, MutexGuard};
@@ -62,7 +62,7 @@ pub(crate) struct WebSocketServer {
     tls: Arc<rustls::ServerConfig>,
     quic: Live<ServerConfigs>,
     /// The endpoints of authenticated connections.
-    endpoints: Mutex<SortedMap<ConnectionToken, WebSocketEndpoint>>,
+    endpoints: Mutex<BTreeMap<ConnectionToken, WebSocketEndpoint>>,
     from_ingress: mpsc::Sender<NodeSocket>,
 }
 
@@ -184,7 +184,7 @@ impl WebSocketServer {
         tracing::debug!(target: LOG_TARGET, %remote, claimed_remote, result = result.as_str(), "rejected a WebSocket request");
     }
 
-    fn endpoints(&self) -> MutexGuard<'_, SortedMap<ConnectionToken, WebSocketEndpoint>> {
+    fn endpoints(&self) -> MutexGuard<'_, BTreeMap<ConnectionToken, WebSocketEndpoint>> {
         self.endpoints.lock()
     }
 }

@@ -1,6 +1,7 @@
 //! Reports the peers that admit other clients than this proxy, by their deny lists or their access rules. Also adopts
 //! the entries of their deny lists.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use mesh_core::observe::problems::listed;
 use mesh_io::changes::Changes;
 use mesh_io::message::truncated;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ const SUBJECT_CHARS_MAX: usize = 200;
 
 /// The subjects in which a peer differs. Each has its own start, so that a series of quick changes is no problem.
 #[derive(Debug, Clone, Default)]
-struct Differences(Arc<SortedMap<Arc<str>, Instant>>);
+struct Differences(Arc<BTreeMap<Arc<str>, Instant>>);
 
 impl Differences {
     fn update(&mut self, subjects: &[Arc<str>]) {
@@ -64,7 +64,7 @@ struct Compared {
 #[derive(Debug, Default)]
 pub(crate) struct Comparison {
     /// By name, so that the replacement of a connection does not restart the time.
-    peers: Mutex<SortedMap<NodeName, Compared>>,
+    peers: Mutex<BTreeMap<NodeName, Compared>>,
     /// Changes after each comparison.
     pub(crate) compared: Changes,
 }
@@ -162,11 +162,11 @@ impl Comparison {
     ) {
         let config = settings.config();
         let digest = settings.deny_digest();
-        let (before, mut after) = (self.peers.lock().clone(), SortedMap::new());
+        let (before, mut after) = (self.peers.lock().clone(), BTreeMap::new());
         // Most peers have the same lists, and most calls change none.
         let mut results =
             Vec::from_iter(before.values().filter_map(|it| Some(it.source.clone()?.1)));
-        let mut denials = SortedMap::new();
+        let mut denials = BTreeMap::new();
         for (link, list) in links.iter().zip(lists) {
             let before = before.get(&link.name).cloned();
             if matches!(list, PeerDenyList::Announced) {
@@ -260,6 +260,6 @@ fn lacks_entries(config: &ProxySpec, list: Option<&DenyList>) -> bool {
 fn describe<'a>(subjects: impl Iterator<Item = &'a str>) -> Option<String> {
     let printable = |it: &str| truncated(it, SUBJECT_CHARS_MAX).replace(char::is_control, " ");
     listed(&Vec::from_iter(
-        SortedSet::from_iter(subjects).into_iter().map(printable),
+        BTreeSet::from_iter(subjects).into_iter().map(printable),
     ))
 }

@@ -1,5 +1,6 @@
 //! Maintains a connection to each peer, from the config and from gossip.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use mesh_io::tasks::{Tasks, sleep_until};
 use mesh_io::throttle::Throttle;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::wire::{MemberState, Profile};
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -59,7 +59,7 @@ impl Peers {
             keys: EndpointKeys::random(&mut self.env.random.generator()),
         });
         let mut tasks = Tasks::new("connection to a peer");
-        let (mut config, mut seeds) = (self.settings.changes(), SortedMap::new());
+        let (mut config, mut seeds) = (self.settings.changes(), BTreeMap::new());
         self.update_seeds(&source, &mut seeds, &mut tasks);
         tasks.spawn(self.clone().maintain_source_and_followers(source.clone()));
         tasks.spawn_until(
@@ -68,7 +68,7 @@ impl Peers {
         );
         let mut changes = self.mesh.changes();
         // Each member has a task while the mesh knows it.
-        let mut maintained = SortedSet::new();
+        let mut maintained = BTreeSet::new();
         loop {
             changes.mark_unchanged();
             let members = self.mesh.members();
@@ -94,7 +94,7 @@ impl Peers {
     fn update_seeds(
         self: &Arc<Self>,
         source: &Arc<DialEndpoints>,
-        seeds: &mut SortedMap<String, CancellationToken>,
+        seeds: &mut BTreeMap<String, CancellationToken>,
         tasks: &mut Tasks,
     ) {
         let config = self.settings.config();
@@ -240,7 +240,7 @@ impl Peers {
         tasks: &mut Tasks,
     ) {
         let mut attempts = RetryState::new(self, address.to_owned());
-        let mut known: SortedMap<Remote, NodeName> = SortedMap::new();
+        let mut known: BTreeMap<Remote, NodeName> = BTreeMap::new();
         let mut interval = Backoff::new(SEED_INTERVAL_FIRST, SEED_INTERVAL);
         let mut again = false;
         while self.wait_until_active().await {
@@ -267,7 +267,7 @@ impl Peers {
             let asleep = tokio::time::sleep(wait);
             tokio::pin!(asleep);
             let mut links = self.links.changes();
-            let mut linked = SortedSet::new();
+            let mut linked = BTreeSet::new();
             loop {
                 links.mark_unchanged();
                 let is_linked = |name: &&NodeName| self.links.best(name).is_some();
@@ -311,7 +311,7 @@ impl Peers {
         self: &Arc<Self>,
         source: &Arc<DialEndpoints>,
         address: &str,
-        known: &mut SortedMap<Remote, NodeName>,
+        known: &mut BTreeMap<Remote, NodeName>,
         tasks: &mut Tasks,
         fresh: bool,
     ) -> Result<SeedResult, PeerError> {

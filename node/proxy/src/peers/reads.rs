@@ -10,7 +10,6 @@ use mesh_core::api::admin_api::{Coverage, MissingProxy};
 use mesh_core::link::quic::frames::FrameReader;
 use mesh_io::net::BoxFuture;
 use mesh_proto::refusal::Reason;
-use mesh_proto::sorted::Sort as _;
 use mesh_proto::wire::acme::PeerOpening;
 use mesh_proto::wire::read::PeerRead;
 use mesh_proto::wire::{Answer, MemberState, Profile};
@@ -233,7 +232,7 @@ impl PeerReader {
                 Err(error) => coverage.add_missing(error.at(peer)),
             }
         }
-        coverage.answered.order();
+        coverage.answered.sort();
         coverage
     }
 

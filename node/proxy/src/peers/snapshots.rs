@@ -8,6 +8,7 @@ mod problems;
 mod source;
 mod transfer;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,6 @@ use mesh_core::link::state_file::{StateFileWriter, write_json};
 use mesh_io::changes::Changes;
 use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 
 use self::source::Offer;
@@ -34,7 +34,7 @@ const LOG_TARGET: &str = "node::proxy::follow";
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The reports of the connected peers, as far as they have arrived.
-type Reports = SortedMap<NodeName, Arc<SnapshotReport>>;
+type Reports = BTreeMap<NodeName, Arc<SnapshotReport>>;
 
 /// Orders the copies of followers. One that is not connected has `None`.
 fn recency(reports: &Reports, peer: &NodeName) -> Option<(u64, bool)> {

@@ -6,7 +6,7 @@ mod entrances;
 mod filter;
 mod notes;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use mesh_core::api::admin_api::{AccessNote, AccessPath, AccessRule, EntranceKind};
@@ -15,7 +15,6 @@ use mesh_proto::grant::{
     DialScope, Grant, OfferedAgents, OfferedTargets, Permission, Policy, PrincipalPattern,
 };
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use self::filter::ANYONE;
@@ -93,10 +92,10 @@ struct Listing<'a> {
     /// The rights without a grant, in the form of one.
     defaults: &'a Grant,
     filter: &'a AccessFilter,
-    rows: SortedMap<AccessPath, Vec<AccessRule>>,
+    rows: BTreeMap<AccessPath, Vec<AccessRule>>,
     rule_count: usize,
     /// The principals that a grant names in vain.
-    denied: SortedSet<String>,
+    denied: BTreeSet<String>,
     /// Whether an entrance with rows has a `deny_from`.
     denies_networks: bool,
     /// The selected principals of each table by its address, because thousands of sites can share one.
@@ -122,9 +121,9 @@ impl Observer {
             policy: &catalog.policy,
             defaults: &defaults,
             filter,
-            rows: SortedMap::new(),
+            rows: BTreeMap::new(),
             rule_count: 0,
-            denied: SortedSet::new(),
+            denied: BTreeSet::new(),
             denies_networks: false,
             tokens: HashMap::new(),
         };

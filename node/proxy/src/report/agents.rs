@@ -8,7 +8,6 @@ use mesh_core::api::admin_api::{
 };
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, NodeName};
-use mesh_proto::sorted::SortedSet;
 
 use super::{InvalidQuery, Observer, View, parse};
 use crate::context::disconnect::DisconnectReason;
@@ -31,7 +30,7 @@ struct Filter<'a> {
 
 /// The selected names.
 struct Found {
-    names: SortedSet<NodeName>,
+    names: BTreeSet<NodeName>,
     /// Whether more names may follow.
     more: bool,
 }
@@ -94,7 +93,7 @@ impl Observer {
                     .is_none_or(|pattern| pattern.covers(DialScope::Agent(name), own))
                 && self.shows_agent(filter.view, name)
         };
-        let mut names = SortedSet::new();
+        let mut names = BTreeSet::new();
         // The last name that was read from the routes of peers, if not all were read.
         let mut until = None;
         if !matches!(filter.state, Some(AgentState::Gone | AgentState::Missing)) {

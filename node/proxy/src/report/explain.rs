@@ -9,6 +9,7 @@ mod speed;
 mod suggestions;
 mod tls;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,6 @@ use mesh_core::config::{AgentSelector, Backend, SiteScheme};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::{AgentRef, ServiceName};
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use tokio::time::Instant;
 
@@ -226,7 +226,7 @@ impl Observer {
         service: &ServiceName,
     ) -> Option<(AgentRef, IpProtocol)> {
         let connections = self.directory.connections.all();
-        let offering: SortedMap<_, _> = connections
+        let offering: BTreeMap<_, _> = connections
             .iter()
             .filter_map(|connection| {
                 let services = connection.services();
@@ -235,7 +235,7 @@ impl Observer {
             })
             .collect();
         let Some((first, protocol)) = offering.first_key_value() else {
-            let offered: SortedSet<String> = connections
+            let offered: BTreeSet<String> = connections
                 .iter()
                 .flat_map(|connection| connection.services())
                 .map(|service| service.name.to_string())

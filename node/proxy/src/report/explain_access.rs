@@ -1,5 +1,6 @@
 //! The step `grant` of `mesh explain`, and the explanation of a decision without a dial.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mesh_core::api::admin_api::{AccessDecision, AccessRequest, StepState};
@@ -9,7 +10,6 @@ use mesh_proto::diagnosis::Remedy;
 use mesh_proto::grant::GrantReview;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::DialTarget;
 
 use super::Observer;
@@ -139,7 +139,7 @@ impl Observer {
         let requested = request.protocol.to(&request.target);
         let services = self.directory.connections.aliased_services(&agent);
         // Each connection of the agent announces its services.
-        let mut reported = SortedSet::new();
+        let mut reported = BTreeSet::new();
         for service in services.into_iter().flatten() {
             let (other, relation) = if service.name == requested {
                 (service.alias, "its alias")

@@ -1,5 +1,6 @@
 //! The steps of `mesh explain` before the agent is known: the site of a URL, and the candidates of a pattern.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use http::Uri;
@@ -11,7 +12,6 @@ use mesh_core::config::{
 use mesh_proto::actor::Actor;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::{Sort as _, SortedMap};
 
 use super::Observer;
 use super::steps::Steps;
@@ -193,7 +193,7 @@ impl Observer {
             return list(agents);
         }
         let mut measured = Vec::from_iter(agents.iter().map(|it| (self.router.distance(it), it)));
-        measured.order_by_key(|(distance, _)| (distance.is_none(), *distance));
+        measured.sort_by_key(|(distance, _)| (distance.is_none(), *distance));
         let texts = measured.iter().map(|(distance, agent)| match distance {
             Some(distance) => format!("{agent} ({} ms)", distance.as_millis()),
             None => agent.to_string(),
@@ -251,7 +251,7 @@ impl Observer {
             let remedy = format!("`mesh explain {denied} {target}` shows the missing grant");
             steps.add("agent", StepState::Warning, found, Some(remedy));
         }
-        let mut by_condition: SortedMap<_, Vec<_>> = SortedMap::new();
+        let mut by_condition: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for name in &all {
             let condition = self.router.condition(name, &request.dial_target());
             by_condition

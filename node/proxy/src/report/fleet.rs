@@ -1,8 +1,9 @@
 //! A short report about all agents of the cluster, for the overview in a browser.
 
+use std::collections::BTreeMap;
+
 use mesh_core::api::admin_api::{AgentState, FleetAgent, FleetAgentFields};
 use mesh_proto::name::{AgentName, NodeName};
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use tokio::time::Instant;
 
 use super::Observer;
@@ -19,7 +20,7 @@ const GONE_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub struct Fleet {
     /// The agents by name.
-    pub agents: SortedMap<String, FleetAgent>,
+    pub agents: BTreeMap<String, FleetAgent>,
     /// Whether agents were left out.
     pub is_cut: bool,
 }
@@ -112,7 +113,7 @@ impl Observer {
                     agent
                         .proxies
                         .extend(holders.iter().map(ToString::to_string));
-                    agent.proxies.order();
+                    agent.proxies.sort();
                 }
             }
             match page.into_iter().next_back() {

@@ -1,5 +1,6 @@
 //! The problems of a proxy, and of its mesh as far as it knows.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_core::api::admin_api::{KnownKind, Problem};
@@ -8,7 +9,6 @@ use mesh_core::observe::problems::{expiring_certificates, listed, slow_readers};
 use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
 use mesh_proto::name::{AgentName, Group, NodeName};
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use mesh_proto::wire::MemberState;
 
 use super::Observer;
@@ -107,7 +107,7 @@ impl Observer {
                 drains: known.profile.draining,
             });
             let mut proxies: Vec<_> = others.chain([own]).collect();
-            proxies.order_by_key(|proxy| proxy.name);
+            proxies.sort_by_key(|proxy| proxy.name);
             problems.extend(generation_problems(&proxies));
         }
         problems.extend(self.failed_over_agents());
@@ -269,7 +269,7 @@ fn missing_agents_problem(missing: &[NodeName]) -> Option<Problem> {
 
 /// `now` is in Unix seconds.
 fn agent_certificates_problem(
-    lifetimes: &SortedMap<NodeName, Lifetime>,
+    lifetimes: &BTreeMap<NodeName, Lifetime>,
     now: i64,
 ) -> Option<Problem> {
     let mut near: Vec<(i64, String)> = lifetimes
@@ -279,7 +279,7 @@ fn agent_certificates_problem(
             Some((lifetime.not_after, format!("{agent} {expires}")))
         })
         .collect();
-    near.order();
+    near.sort();
     let texts: Vec<&str> = near.iter().map(|(_, text)| text.as_str()).collect();
     let texts = listed(&texts)?;
     let what = match near.len() {
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn agents_are_named_whose_certificates_end_first() {
         let now = 1_800_000_000;
-        let ends = |days: &[i64]| -> SortedMap<NodeName, Lifetime> {
+        let ends = |days: &[i64]| -> BTreeMap<NodeName, Lifetime> {
             let until = |not_after| Lifetime {
                 not_before: None,
                 not_after,

@@ -1,5 +1,7 @@
 //! `/api/v1/services`: the services of the agents at this proxy, and the results of their health checks.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use mesh_core::api::admin_api::{
     CheckedServices, Problem, ServiceSummary, ServicesQuery, StepState,
 };
@@ -7,7 +9,6 @@ use mesh_core::api::sso;
 use mesh_core::observe::problems::failing_checks;
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, AgentRef};
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::target::Target;
 
 use super::steps::Steps;
@@ -20,7 +21,7 @@ const NAMES_MAX: usize = 10_000;
 const CHECK_REMEDY: &str = "find the error with `mesh status` at the agent, or in its log; repair the service, or correct its `check`";
 
 /// The names of agents, by the name and protocol of a service.
-type Offers = SortedMap<(String, String), SortedSet<String>>;
+type Offers = BTreeMap<(String, String), BTreeSet<String>>;
 
 impl Observer {
     /// The services of the agents that are connected here, ordered by name.
@@ -75,7 +76,7 @@ impl Observer {
             .signer
             .as_ref()
             .map(AgentName::from);
-        let mut failing = SortedSet::new();
+        let mut failing = BTreeSet::new();
         for connection in self.directory.connections.all() {
             if !connection.is_leaving() {
                 let services = connection.failing().into_iter();

@@ -9,7 +9,6 @@ mod tls;
 use std::collections::HashMap;
 
 use mesh_core::api::admin_api::{SiteAccess, SiteState};
-use mesh_proto::sorted::Sort as _;
 use serde::{Deserialize, Serialize};
 
 use self::list::Catalog;
@@ -101,7 +100,7 @@ type Describe<'a> = &'a dyn Fn(&SiteHealth) -> Option<(SiteState, SiteAccess, Op
 /// Chooses the sites by the sample, and describes only those.
 fn report(sites: &[SiteHealth], describe: Describe<'_>) -> SitesReport {
     let mut ordered: Vec<&SiteHealth> = sites.iter().collect();
-    ordered.order_by_key(|site| {
+    ordered.sort_by_key(|site| {
         health_state(site).min(match site.certificate {
             CertificateState::Missing => SiteState::NoCertificate,
             CertificateState::NotRenewed => SiteState::Degraded,
@@ -126,7 +125,7 @@ fn report(sites: &[SiteHealth], describe: Describe<'_>) -> SitesReport {
         })
     });
     let mut reports = Vec::from_iter(reports);
-    reports.order_by_key(|site| site.state.min(SiteState::Ok));
+    reports.sort_by_key(|site| site.state.min(SiteState::Ok));
     SitesReport {
         count: sites.len(),
         sites: reports,

@@ -1,11 +1,12 @@
 //! Limits the reports for a user without the right `read`.
 
+use std::collections::BTreeMap;
+
 use mesh_core::api::admin_api::RouteEntry;
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::{DialScope, Permission};
 use mesh_proto::name::{AgentName, AgentRef, NodeName};
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::SortedMap;
 
 use super::Observer;
 use crate::router::open_streams::StreamPath;
@@ -72,7 +73,7 @@ impl Observer {
         holders: impl IntoIterator<Item = &'a mut RouteEntry>,
     ) {
         let View::Own(user) = view else { return };
-        let mut own: SortedMap<u64, usize> = SortedMap::new();
+        let mut own: BTreeMap<u64, usize> = BTreeMap::new();
         for (_, stream) in self.router.streams.pages().flatten() {
             if let StreamPath::Agent(connection) = &stream.path
                 && stream.request.principal == user.principal

@@ -1,6 +1,7 @@
 //! Finds the peers that hold an agent: those that claim it or, if there are none, those that confirm it when
 //! queried.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -9,7 +10,6 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use mesh_core::link::quic::frames::FrameReader;
 use mesh_proto::name::{AgentName, NodeName};
-use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 use mesh_proto::wire::{Answer, MemberState, Open, OpenFind};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -40,7 +40,7 @@ const DISTANCE_STEP: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(super) struct PeerLookups {
     /// The cached results: the peer that holds the agent, or `None`.
-    results: Mutex<SortedMap<AgentName, (Instant, Option<NodeName>)>>,
+    results: Mutex<BTreeMap<AgentName, (Instant, Option<NodeName>)>>,
     running: Semaphore,
     checking: Semaphore,
     turn: AtomicUsize,
@@ -91,7 +91,7 @@ impl Router {
                 Some(((link.is_silent_for(agent), leaves, distance, in_turn), link))
             })
             .collect();
-        claimants.order_by_key(|(key, _)| *key);
+        claimants.sort_by_key(|(key, _)| *key);
         claimants.into_iter().map(|(_, link)| link).collect()
     }
 
@@ -99,7 +99,7 @@ impl Router {
     pub(super) async fn query_peers(
         &self,
         agent: &AgentName,
-        tried: &SortedSet<NodeName>,
+        tried: &BTreeSet<NodeName>,
         until: Instant,
     ) -> Option<Arc<PeerLink>> {
         match self.lookups.recent(agent) {

@@ -1,5 +1,6 @@
 //! The open streams of dials at this proxy, for the reports of the admin API and the samples of their traffic.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Bound, Deref};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +12,6 @@ use mesh_core::observe::metrics::{StreamMeter, StreamTotals};
 use mesh_io::slots::{Slot, SlotLimit};
 use mesh_proto::name::{AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::IpProtocol;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -107,7 +107,7 @@ pub(crate) fn client_name(principal: &Principal, address: Option<IpAddr>) -> Str
 /// All open streams, by an increasing id.
 #[derive(Debug)]
 pub(crate) struct Streams {
-    open: Mutex<SortedMap<u64, Arc<OpenStream>>>,
+    open: Mutex<BTreeMap<u64, Arc<OpenStream>>>,
     last: AtomicU64,
     ledger: Arc<TrafficLedger>,
     cluster: Cluster,
@@ -129,7 +129,7 @@ impl Streams {
         })
     }
 
-    fn open(&self) -> MutexGuard<'_, SortedMap<u64, Arc<OpenStream>>> {
+    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<OpenStream>>> {
         self.open.lock()
     }
 

@@ -7,7 +7,6 @@ use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::sorted::Sort as _;
 use mesh_proto::target::DialTarget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -122,7 +121,7 @@ impl RecentRefusals {
 
     fn latest_first(&self) -> Vec<RefusalRecord> {
         let mut recent = self.0.lock().clone();
-        recent.order_by_key(|refused| std::cmp::Reverse(refused.last));
+        recent.sort_by_key(|refused| std::cmp::Reverse(refused.last));
         recent
     }
 }

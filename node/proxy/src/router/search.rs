@@ -1,5 +1,6 @@
 //! Tries one hop after the other, until one leads to the agent or the deadline has passed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,6 @@ use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::silence::LOOK_INTERVAL;
-use mesh_proto::sorted::SortedSet;
 use tokio::time::Instant;
 
 use super::hop::NextHop;
@@ -37,7 +37,7 @@ pub(super) struct Search<'a, 'e> {
     pub(super) until: Instant,
     early: &'a mut EarlyBytes<'e>,
     /// Peers that were tried. Each is tried once in a round.
-    pub(super) tried: SortedSet<NodeName>,
+    pub(super) tried: BTreeSet<NodeName>,
     /// The only process of the agent that can serve the dial.
     instance: Option<&'a [u8; 16]>,
     /// The refusals of the hops that failed.
@@ -69,7 +69,7 @@ impl<'a, 'e> Search<'a, 'e> {
             scope,
             until: Instant::now() + request.deadline,
             early,
-            tried: SortedSet::new(),
+            tried: BTreeSet::new(),
             instance: resume.map(|resume| &resume.instance),
             refusals: Vec::new(),
             rounds: 1,

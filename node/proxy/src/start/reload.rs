@@ -1,12 +1,12 @@
 //! Applies a new config to a running proxy.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_core::config::{AuthFiles, DenyList, ProxySpec, Reloaded};
 use mesh_core::link::quic::Endpoint;
 use mesh_core::link::quic::keys::EndpointKeys;
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 
 use super::{StartError, advertised};
@@ -104,7 +104,7 @@ impl ProxyReload {
         let mut ingresses = self.ingresses.lock();
         if self.lifecycle.phase() == Phase::Draining {
             // The listeners are closed, and the next process may have bound the new ports. Several can have the port 0.
-            let mut running: SortedMap<_, Vec<_>> = SortedMap::new();
+            let mut running: BTreeMap<_, Vec<_>> = BTreeMap::new();
             for ingress in &before.ingresses {
                 running.entry(ingress.range()).or_default().push(ingress);
             }

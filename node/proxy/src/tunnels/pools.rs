@@ -2,11 +2,11 @@
 //! the identity of this proxy. In the other cluster, the proxy appears as an instance of the agent that has the name of
 //! this cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::Cluster;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::tunnel::Tunnel;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -23,8 +23,8 @@ const TUNNELS_MAX: usize = 16_384;
 /// The tunnels of a proxy.
 #[derive(Debug)]
 pub struct Tunnels {
-    wanted: watch::Sender<SortedMap<Cluster, PoolSpec>>,
-    statuses: Mutex<SortedMap<Cluster, Arc<PoolStatus>>>,
+    wanted: watch::Sender<BTreeMap<Cluster, PoolSpec>>,
+    statuses: Mutex<BTreeMap<Cluster, Arc<PoolStatus>>>,
 }
 
 impl Tunnels {
@@ -40,7 +40,7 @@ impl Tunnels {
     /// closed connections have `drain_deadline` to end. Of several tunnels to one cluster, the last
     /// one applies.
     pub fn apply(&self, tunnels: Vec<Tunnel>) {
-        let mut wanted: SortedMap<Cluster, PoolSpec> = tunnels
+        let mut wanted: BTreeMap<Cluster, PoolSpec> = tunnels
             .into_iter()
             .map(|tunnel| (tunnel.cluster().clone(), PoolSpec::of(&tunnel)))
             .collect();
@@ -71,7 +71,7 @@ impl Tunnels {
             .collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, SortedMap<Cluster, Arc<PoolStatus>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Cluster, Arc<PoolStatus>>> {
         self.statuses.lock()
     }
 
@@ -80,7 +80,7 @@ impl Tunnels {
         let mut wanted = self.wanted.subscribe();
         let mut phase = context.lifecycle.phases();
         let mut tasks = Tasks::new("tunnel");
-        let mut maintainers: SortedMap<Cluster, watch::Sender<Option<PoolSpec>>> = SortedMap::new();
+        let mut maintainers: BTreeMap<Cluster, watch::Sender<Option<PoolSpec>>> = BTreeMap::new();
         loop {
             let now = *phase.borrow_and_update();
             let drains = now == Phase::Draining;
@@ -88,7 +88,7 @@ impl Tunnels {
                 Phase::Serving | Phase::Notice => wanted.borrow_and_update().clone(),
                 // A joining proxy does not know the agents yet. It would refuse dials of the other
                 // cluster that another proxy could serve.
-                Phase::Joining | Phase::Draining => SortedMap::new(),
+                Phase::Joining | Phase::Draining => BTreeMap::new(),
             };
             maintainers.retain(|cluster, maintainer| {
                 let stays = specs.contains_key(cluster);

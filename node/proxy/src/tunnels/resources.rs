@@ -10,7 +10,6 @@ use mesh_core::store::{Change, Freshness, Revision, Store, StoreError, Update, W
 use mesh_io::changes::Changes;
 use mesh_io::clock::WallClock;
 use mesh_proto::name::Cluster;
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use mesh_proto::tunnel::{KEY_PREFIX, Tunnel};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::Registry;
@@ -53,11 +52,11 @@ pub struct Resources {
 #[derive(Debug)]
 struct View {
     /// The last valid tunnel of each cluster, as long as a value is stored for it.
-    tunnels: SortedMap<Cluster, Tunnel>,
+    tunnels: BTreeMap<Cluster, Tunnel>,
     /// The keys of stored values that are not valid tunnels, with the errors.
-    invalid: SortedMap<String, String>,
+    invalid: BTreeMap<String, String>,
     /// The revision of each stored key.
-    revisions: SortedMap<String, Revision>,
+    revisions: BTreeMap<String, Revision>,
     freshness: Freshness,
     /// Whether the store has responded once.
     is_known: bool,
@@ -82,9 +81,9 @@ impl Resources {
             clock,
             runner: OnceLock::new(),
             view: Mutex::new(View {
-                tunnels: SortedMap::new(),
-                invalid: SortedMap::new(),
-                revisions: SortedMap::new(),
+                tunnels: BTreeMap::new(),
+                invalid: BTreeMap::new(),
+                revisions: BTreeMap::new(),
                 freshness: Freshness::Stale {
                     since: Instant::now(),
                     error: None,
@@ -267,9 +266,9 @@ impl Resources {
         self.view().freshness == Freshness::UpToDate
     }
 
-    fn states(&self) -> SortedMap<Cluster, TunnelState> {
+    fn states(&self) -> BTreeMap<Cluster, TunnelState> {
         let runner = self.runner.get();
-        runner.map_or_else(SortedMap::new, |runner| {
+        runner.map_or_else(BTreeMap::new, |runner| {
             runner.states().into_iter().collect()
         })
     }
@@ -341,7 +340,7 @@ impl Resources {
                 }),
             }
         }
-        tunnels.order_by(|a, b| a.cluster.cmp(&b.cluster));
+        tunnels.sort_by(|a, b| a.cluster.cmp(&b.cluster));
         Tunnels { store, tunnels }
     }
 

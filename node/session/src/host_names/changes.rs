@@ -3,6 +3,7 @@
 //! Root must not act on a journal that the developer can write. The changes therefore identify themselves: each has the
 //! session's id in its name. They are abandoned unless a process locks the session's file in `/run`.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use mesh_proto::sorted::SortedSet;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use nix::unistd::Uid;
@@ -116,7 +116,7 @@ impl HostChanges {
 /// Undoes the abandoned changes of all users, and passes errors to `warn`.
 pub(crate) async fn recover(warn: &impl Fn(&str)) {
     let files = fs::read_dir(LOCK_DIRECTORY).into_iter().flatten().flatten();
-    let ids: SortedSet<_> = files
+    let ids: BTreeSet<_> = files
         .filter_map(|file| {
             Some(
                 file.file_name()

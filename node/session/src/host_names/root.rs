@@ -3,6 +3,7 @@
 //! Requests and responses are lines of JSON on standard input and output. The input ends when the session's process
 //! does, also after SIGKILL. This process then undoes its changes.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::IpAddr;
@@ -11,7 +12,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use mesh_core::api::workload::is_host_name;
-use mesh_proto::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
@@ -145,7 +145,7 @@ impl NamesServer {
             .as_ref()
             .zip(self.names.as_ref())
             .context("the session is unknown")?;
-        let addresses: SortedSet<_> = services
+        let addresses: BTreeSet<_> = services
             .iter()
             .map(|service| service.address.ip().to_string())
             .collect();

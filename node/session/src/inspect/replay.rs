@@ -1,5 +1,6 @@
 //! Repeats a recorded request, optionally with changes. It always goes to the target of the original.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -9,7 +10,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, Version
 use http_body_util::BodyExt as _;
 use hyper::rt::Executor as _;
 use mesh_io::http::transparent::{RelayBody, full, send_once};
-use mesh_proto::sorted::SortedMap;
 use serde::Deserialize;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -34,7 +34,7 @@ pub(super) struct Replay {
     pub(super) id: String,
     method: Option<String>,
     uri: Option<String>,
-    headers: Option<SortedMap<String, Vec<String>>>,
+    headers: Option<BTreeMap<String, Vec<String>>>,
     text: Option<String>,
 }
 
@@ -142,7 +142,7 @@ pub(super) fn whole_body(entry: &Entry) -> Result<&[u8]> {
 
 /// A masked value means the original one.
 fn parse_headers(
-    edited: &SortedMap<String, Vec<String>>,
+    edited: &BTreeMap<String, Vec<String>>,
     original: &HeaderMap,
 ) -> Result<HeaderMap> {
     ensure!(
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn an_edited_value_may_have_utf8() {
-        let edited = SortedMap::from_iter([("x-city".to_owned(), vec!["Köln".to_owned()])]);
+        let edited = BTreeMap::from_iter([("x-city".to_owned(), vec!["Köln".to_owned()])]);
         let headers = parse_headers(&edited, &HeaderMap::new()).unwrap();
         assert_eq!(headers["x-city"], "Köln");
     }

@@ -1,12 +1,12 @@
 //! The recorded exchanges and connections. The oldest ones are removed when a limit is reached.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
 use mesh_io::http::transparent::ClientEnd;
-use mesh_proto::sorted::SortedMap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -149,7 +149,7 @@ pub(super) struct EntryStore(Mutex<Entries>);
 #[derive(Default)]
 struct Entries {
     /// Copied on write, so that readers format entries without the lock.
-    by_id: SortedMap<u64, Arc<Entry>>,
+    by_id: BTreeMap<u64, Arc<Entry>>,
     last_id: u64,
     bytes: usize,
     revision: u64,

@@ -1,11 +1,11 @@
 //! Entries as the API returns them.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use data_encoding::BASE64;
 use http::HeaderMap;
 use mesh_io::http::request_target::readable;
-use mesh_proto::sorted::SortedMap;
 use serde_json::{Value, json};
 
 use super::content::Content;
@@ -93,7 +93,7 @@ pub(super) fn fields(
 
 fn head(message: &Message, mask: bool) -> Value {
     let [headers, trailers] = [&message.headers, &message.trailers].map(|headers| {
-        let mut by_name = SortedMap::<_, Vec<_>>::new();
+        let mut by_name = BTreeMap::<_, Vec<_>>::new();
         for (name, value) in fields(headers, mask) {
             by_name.entry(name).or_default().push(value);
         }

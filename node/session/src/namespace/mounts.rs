@@ -1,5 +1,6 @@
 //! The mounts of a session. They exist only in its mount namespace.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, symlink};
@@ -8,7 +9,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use mesh_core::api::workload::sha256;
 use mesh_io::dns;
-use mesh_proto::sorted::SortedMap;
 use nix::fcntl::{OFlag, openat};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::Mode;
@@ -105,7 +105,7 @@ pub(super) struct FileMounts {
     /// Where a replacement is assembled.
     staging: PathBuf,
     /// The replaced directories, by their new device.
-    replaced: SortedMap<u64, PathBuf>,
+    replaced: BTreeMap<u64, PathBuf>,
     /// The links that have become directories, with their former targets.
     expanded_links: Vec<(PathBuf, PathBuf)>,
     /// Has the content of all `emptyDir` volumes.
@@ -119,7 +119,7 @@ impl FileMounts {
     pub(super) fn new(directory: &Path) -> Self {
         Self {
             staging: directory.join("staging"),
-            replaced: SortedMap::new(),
+            replaced: BTreeMap::new(),
             scratch: directory.join("scratch"),
             scratch_device: None,
             expanded_links: Vec::new(),

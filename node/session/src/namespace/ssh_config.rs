@@ -3,11 +3,11 @@
 //! ssh rejects an included file unless root or the user owns it. In a user namespace, the files of root appear to
 //! belong to the user `nobody`, so the session mounts copies over them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use mesh_proto::sorted::SortedSet;
 use nix::unistd::Uid;
 
 use crate::isolation::home;
@@ -20,7 +20,7 @@ const WRITABLE_BY_OTHERS: u32 = 0o022;
 
 /// Returns the files that need a copy.
 pub(super) fn files_of_root() -> Vec<PathBuf> {
-    let mut files = SortedSet::new();
+    let mut files = BTreeSet::new();
     let system = Path::new("/etc/ssh");
     add_included(&system.join("ssh_config"), system, &mut files);
     if let Some(own) = home().map(|home| home.join(".ssh")) {
@@ -35,7 +35,7 @@ pub(super) fn files_of_root() -> Vec<PathBuf> {
     files.into_iter().filter(needs_copy).collect()
 }
 
-fn add(path: &Path, base: &Path, files: &mut SortedSet<PathBuf>) {
+fn add(path: &Path, base: &Path, files: &mut BTreeSet<PathBuf>) {
     if let Ok(path) = path.canonicalize()
         && path.is_file()
         && files.len() < FILES_MAX
@@ -46,7 +46,7 @@ fn add(path: &Path, base: &Path, files: &mut SortedSet<PathBuf>) {
 }
 
 /// Relative paths in `Include` begin at `base`. Of their patterns, this knows one `*` in the name of the file.
-fn add_included(config: &Path, base: &Path, files: &mut SortedSet<PathBuf>) {
+fn add_included(config: &Path, base: &Path, files: &mut BTreeSet<PathBuf>) {
     let text = fs::read(config).unwrap_or_default();
     for line in String::from_utf8_lossy(&text).lines() {
         let words = shlex::split(&line.replacen('=', " ", 1)).unwrap_or_default();

@@ -7,7 +7,7 @@
 mod ports;
 mod relay;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::tasks::Tasks;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::IpProtocol;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -35,7 +34,7 @@ pub(super) struct Mirrors {
     /// The session's own TCP listeners in the namespace, which other users of the host must not reach.
     own_ports: Vec<u16>,
     /// By the side on which the mirror listens.
-    open: SortedMap<(Side, Port), Mirror>,
+    open: BTreeMap<(Side, Port), Mirror>,
     /// The ports whose failure was reported.
     reported: HashSet<Port>,
     connections: TrackedExecutor,
@@ -60,7 +59,7 @@ impl Mirrors {
             sides,
             init_pid,
             own_ports,
-            open: SortedMap::new(),
+            open: BTreeMap::new(),
             reported: HashSet::new(),
             connections,
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
@@ -77,7 +76,7 @@ impl Mirrors {
         let is_stale = |(side, port): &(Side, Port), mirror: &mut Mirror| {
             programs.get(&(side.other(), *port)) != Some(&mirror.binding)
         };
-        for (_, mut mirror) in self.open.take_where(is_stale) {
+        for (_, mut mirror) in self.open.extract_if(.., is_stale).collect::<Vec<_>>() {
             // Otherwise the next read could take its sockets for those of a program.
             mirror.tasks.shutdown(Duration::ZERO).await;
         }

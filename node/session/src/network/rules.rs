@@ -8,7 +8,6 @@ use std::str::FromStr;
 use ipnet::IpNet;
 use mesh_core::api::workload::names::{covers, is_localhost};
 use mesh_core::api::workload::{Workload, WorkloadService};
-use mesh_proto::sorted::Sort as _;
 use mesh_proto::target::HostName;
 use serde::{Deserialize, Serialize};
 
@@ -192,10 +191,10 @@ impl Rules {
         // The most specific option decides, and of equal ones `--local`.
         rules
             .networks
-            .order_by_key(|(network, _)| Reverse(network.prefix_len()));
+            .sort_by_key(|(network, _)| Reverse(network.prefix_len()));
         rules
             .names
-            .order_by_key(|(pattern, _)| (pattern.starts_with('*'), Reverse(pattern.len())));
+            .sort_by_key(|(pattern, _)| (pattern.starts_with('*'), Reverse(pattern.len())));
         rules
             .networks
             .extend(host_routes.iter().map(|route| (*route, false)));
@@ -226,7 +225,7 @@ impl Rules {
         rules
             .sidecar_ports
             .retain(|port| *port > 0 && !local_ports.contains(port));
-        rules.sidecar_ports.order();
+        rules.sidecar_ports.sort();
         rules.sidecar_ports.dedup();
         let aliases = workload.host_aliases.keys().take(DECLARED_MAX);
         rules.aliases = aliases.filter_map(|name| name_pattern(name)).collect();

@@ -1,7 +1,8 @@
 //! Finds the variables that name a port of localhost, which means another machine in a session.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use mesh_core::api::workload::Workload;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::wire::clean_message;
 
 const LOCALHOST: [&str; 4] = ["localhost", "127.0.0.1", "[::1]", "::1"];
@@ -10,14 +11,14 @@ const LOCALHOST: [&str; 4] = ["localhost", "127.0.0.1", "[::1]", "::1"];
 const WARNINGS_MAX: usize = 8;
 
 /// Returns the port on which the program itself will listen.
-pub(super) fn own_port(variables: &SortedMap<String, String>) -> Option<u16> {
+pub(super) fn own_port(variables: &BTreeMap<String, String>) -> Option<u16> {
     variables.get("PORT")?.parse().ok()
 }
 
 /// Returns the other ports that the variables name, each with these variables.
-pub(super) fn ports(variables: &SortedMap<String, String>) -> SortedMap<u16, SortedSet<&str>> {
+pub(super) fn ports(variables: &BTreeMap<String, String>) -> BTreeMap<u16, BTreeSet<&str>> {
     let own = own_port(variables);
-    let mut by_port: SortedMap<u16, SortedSet<&str>> = SortedMap::new();
+    let mut by_port: BTreeMap<u16, BTreeSet<&str>> = BTreeMap::new();
     for (name, value) in variables {
         // As in `DB_HOST` with `DB_PORT`, and `PGHOST` with `PGPORT`.
         let beside = name
@@ -37,7 +38,7 @@ pub(super) fn ports(variables: &SortedMap<String, String>) -> SortedMap<u16, Sor
 
 /// Returns a warning for each port that a variable names and that is not `expected`. None has a value.
 pub(crate) fn warnings(workload: &Workload, expected: &[u16], has_namespace: bool) -> Vec<String> {
-    let warning = |(port, names): (u16, SortedSet<&str>)| {
+    let warning = |(port, names): (u16, BTreeSet<&str>)| {
         let names = clean_message(&Vec::from_iter(names).join(", "));
         let remedy = match &workload.pod_ports_setting {
             _ if !has_namespace => "use the name of a service instead".to_owned(),

@@ -1,12 +1,12 @@
 //! Keeps the agent's services equal to the Services of its namespaces.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_io::tasks::Tasks;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 use tokio::sync::watch::Sender;
 use tokio::time::{Instant, sleep};
 
@@ -32,8 +32,8 @@ const HEADLESS: &str = "?labelSelector=service.kubernetes.io%2Fheadless&";
 pub(crate) async fn run(kubernetes: Arc<KubernetesState>) {
     let _tasks = kubernetes.stopped.clone().drop_guard();
     let (all, mut reloads) = (Sender::new(Namespaces::new()), kubernetes.config.changes());
-    let (mut changes, mut followers) = (all.subscribe(), SortedMap::new());
-    let (mut logged, mut pause, mut changed_at) = (SortedMap::new(), PAUSE, Instant::now());
+    let (mut changes, mut followers) = (all.subscribe(), BTreeMap::new());
+    let (mut logged, mut pause, mut changed_at) = (BTreeMap::new(), PAUSE, Instant::now());
     loop {
         let wanted = namespaces(&kubernetes);
         if followers.keys().any(|name| !wanted.contains(name)) {
@@ -100,7 +100,7 @@ fn publish(
     kubernetes: &KubernetesState,
     namespaces: &[NodeName],
     all: &Namespaces,
-    logged: &mut SortedMap<String, String>,
+    logged: &mut BTreeMap<String, String>,
 ) -> bool {
     let config = kubernetes.config();
     let configured = config.services.iter();

@@ -1,9 +1,9 @@
 //! The fields that several models of Kubernetes objects share, and the rule that names a pod's workload.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use mesh_core::config::WorkloadKind;
-use mesh_proto::sorted::SortedMap;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -20,7 +20,7 @@ pub(super) struct Metadata<A = IgnoredAny> {
     pub(super) uid: String,
     pub(super) creation_timestamp: Option<String>,
     pub(super) deletion_timestamp: Option<String>,
-    pub(super) labels: SortedMap<String, String>,
+    pub(super) labels: BTreeMap<String, String>,
     pub(super) annotations: A,
     pub(super) owner_references: Owners,
 }

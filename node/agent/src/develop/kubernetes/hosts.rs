@@ -1,9 +1,9 @@
 //! The host names that the Services of a namespace define, and the ports that clients use with them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Protocol;
 
@@ -17,7 +17,7 @@ pub(super) struct Host<'a> {
     /// The pod's hostname.
     pub(super) pod: Option<&'a str>,
     pub(super) cluster_ip: Option<IpAddr>,
-    pub(super) selector: &'a SortedMap<String, String>,
+    pub(super) selector: &'a BTreeMap<String, String>,
     pub(super) uses_unready_pods: bool,
     /// `None` if the Service has no ports, and none were found for it.
     pub(super) ports: Option<Vec<HostPort<'a>>>,
@@ -52,7 +52,7 @@ pub(super) struct HostPort<'a> {
 
 /// Returns the hosts of the namespaces that have been listed, in the order of `namespaces`, the derived ones last.
 pub(super) fn hosts<'a>(all: &'a Namespaces, namespaces: &'a [NodeName]) -> Vec<Host<'a>> {
-    let listed: SortedMap<_, _> = all
+    let listed: BTreeMap<_, _> = all
         .iter()
         .filter(|(_, objects)| objects.listed().is_some())
         .map(|(name, objects)| (name.as_str(), Index::new(objects)))
@@ -81,7 +81,7 @@ pub(super) fn hosts<'a>(all: &'a Namespaces, namespaces: &'a [NodeName]) -> Vec<
             };
             hosts.push(host(None, index.ports(service, slices).or_else(of_target)));
             // With two address families, a pod is in two slices.
-            let pods: SortedMap<_, _> = slices
+            let pods: BTreeMap<_, _> = slices
                 .iter()
                 .filter(|_| spec.is_headless())
                 .flat_map(|&slice| slice.hostnames().map(move |pod| (pod, slice)))
@@ -91,14 +91,14 @@ pub(super) fn hosts<'a>(all: &'a Namespaces, namespaces: &'a [NodeName]) -> Vec<
             }
         }
     }
-    hosts.order_by_key(|host| (host.is_derived, host.pod.is_some()));
+    hosts.sort_by_key(|host| (host.is_derived, host.pod.is_some()));
     hosts
 }
 
 /// The objects of a namespace, with its EndpointSlices by Service.
 struct Index<'a> {
     objects: &'a NamespaceObjects,
-    slices: SortedMap<&'a str, Vec<&'a EndpointSlice>>,
+    slices: BTreeMap<&'a str, Vec<&'a EndpointSlice>>,
 }
 
 impl<'a> Index<'a> {
@@ -124,7 +124,7 @@ impl<'a> Index<'a> {
             &spec.ports
         };
         let of = |protocol| ports.iter().filter(move |port| port.protocol == protocol);
-        let (tcp, udp, mut seen) = (of("TCP").count(), of("UDP").count(), SortedSet::new());
+        let (tcp, udp, mut seen) = (of("TCP").count(), of("UDP").count(), BTreeSet::new());
         let default = default_port(ports, annotated);
         let found = of("TCP").chain(of("UDP")).filter_map(|port| {
             let (declared, number) = numbers(spec, port, slices);

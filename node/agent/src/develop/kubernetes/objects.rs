@@ -1,11 +1,12 @@
 //! The fields of workloads and their sources that the agent reads. They have no `Debug`, because values may be secrets.
 
-use mesh_proto::sorted::SortedMap;
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
 
 use super::fields::{Address, Conditions, Metadata, Port};
 
-pub(super) type AnnotatedMetadata = Metadata<SortedMap<String, String>>;
+pub(super) type AnnotatedMetadata = Metadata<BTreeMap<String, String>>;
 
 /// An object that creates pods, or the template of a Job.
 #[derive(Clone, Default, PartialEq, Deserialize)]
@@ -31,7 +32,7 @@ pub(super) struct ControllerSpec {
 #[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct LabelSelector {
-    pub(super) match_labels: SortedMap<String, String>,
+    pub(super) match_labels: BTreeMap<String, String>,
     pub(super) match_expressions: Vec<LabelRequirement>,
 }
 
@@ -190,8 +191,8 @@ pub(super) struct Container {
 #[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Resources {
-    pub(super) limits: SortedMap<String, String>,
-    pub(super) requests: SortedMap<String, String>,
+    pub(super) limits: BTreeMap<String, String>,
+    pub(super) requests: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Default, PartialEq, Deserialize)]
@@ -280,7 +281,7 @@ pub(super) struct Volume {
     pub(super) projected: Option<ProjectedVolume>,
     /// Any other type, such as `emptyDir`.
     #[serde(flatten)]
-    pub(super) other: SortedMap<String, serde_json::Value>,
+    pub(super) other: BTreeMap<String, serde_json::Value>,
 }
 
 #[derive(Clone, Default, PartialEq, Deserialize)]
@@ -313,6 +314,6 @@ pub(super) struct FileItem {
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct DataObject {
     pub(super) r#type: String,
-    pub(super) data: SortedMap<String, Option<String>>,
-    pub(super) binary_data: SortedMap<String, Option<String>>,
+    pub(super) data: BTreeMap<String, Option<String>>,
+    pub(super) binary_data: BTreeMap<String, Option<String>>,
 }

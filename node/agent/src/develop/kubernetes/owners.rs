@@ -2,12 +2,12 @@
 //!
 //! The agent reads only built-in objects on the way, so it needs no right on custom resources.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use mesh_core::config::WorkloadKind;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -29,7 +29,7 @@ const DEPTH_MAX: usize = 4;
 const CONCURRENT_MAX: usize = 8;
 
 /// Each result with the time at which it was read.
-type Results = SortedMap<(NodeName, Owner), (Instant, Option<CustomOwner>)>;
+type Results = BTreeMap<(NodeName, Owner), (Instant, Option<CustomOwner>)>;
 
 #[derive(Default)]
 pub(super) struct OwnerCache(Mutex<Results>);

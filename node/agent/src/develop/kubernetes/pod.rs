@@ -12,13 +12,13 @@ mod tests;
 mod variables;
 mod volumes;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use mesh_core::api::workload::POD_SETTINGS;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 pub(super) use self::downward::nano_units;
 pub(crate) use self::files::PodFile;
@@ -42,13 +42,13 @@ const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 pub(crate) struct PodContents {
     pub(crate) variables: Variables,
     /// The objects that could not be read, such as `secrets/web`, each with the reason.
-    pub(crate) withheld_objects: SortedMap<String, String>,
-    pub(crate) files: SortedMap<PathBuf, PodFile>,
+    pub(crate) withheld_objects: BTreeMap<String, String>,
+    pub(crate) files: BTreeMap<PathBuf, PodFile>,
     /// The mounts whose files change together.
     pub(crate) file_sets: Vec<PathBuf>,
     /// The mounts of `emptyDir` volumes, each with `/VOLUME/SUBPATH`.
-    pub(crate) empty_dirs: SortedMap<PathBuf, PathBuf>,
-    pub(crate) host_aliases: SortedMap<String, Vec<IpAddr>>,
+    pub(crate) empty_dirs: BTreeMap<PathBuf, PathBuf>,
+    pub(crate) host_aliases: BTreeMap<String, Vec<IpAddr>>,
     /// Of `dnsConfig`.
     pub(crate) search_domains: Vec<String>,
     pub(crate) name_servers: Vec<IpAddr>,
@@ -57,9 +57,9 @@ pub(crate) struct PodContents {
     /// In the order of their paths.
     pub(crate) volumes: Vec<PodVolume>,
     /// The files and volumes that the agent cannot build, each with the reason.
-    pub(crate) withheld_paths: SortedMap<PathBuf, String>,
+    pub(crate) withheld_paths: BTreeMap<PathBuf, String>,
     /// The Secrets that the container names, and the variables and mounts that come from them, read or not.
-    pub(crate) of_secrets: SortedSet<String>,
+    pub(crate) of_secrets: BTreeSet<String>,
     /// Set if the agent's Role has left no variable and no file of the container.
     pub(crate) nothing_readable: Option<String>,
     /// The pod whose localhost sessions can reach, or why there is none. It is not set for a workload without an object.
@@ -70,7 +70,7 @@ pub(crate) struct PodContents {
     /// Of the object that was read.
     pub(super) lineage: Option<Lineage>,
     /// Of each running pod, or else of the template.
-    pub(super) labels: Vec<SortedMap<String, String>>,
+    pub(super) labels: Vec<BTreeMap<String, String>>,
 }
 
 /// A container of a pod, or of a template.

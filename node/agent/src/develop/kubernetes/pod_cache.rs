@@ -1,5 +1,6 @@
 //! The pods that sessions and taps use. Each query has one watch, which begins with its first use.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,6 @@ use anyhow::anyhow;
 use hyper::rt::Executor as _;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::sync::watch::{Receiver, Sender};
 use tokio::time::{Instant, sleep};
@@ -33,7 +33,7 @@ pub(super) enum PodQuery {
 }
 
 /// Each watch with the time of its last use. It ends with its last receiver.
-type Watches = SortedMap<(NodeName, PodQuery), (Receiver<Collection<Pod>>, Instant)>;
+type Watches = BTreeMap<(NodeName, PodQuery), (Receiver<Collection<Pod>>, Instant)>;
 
 #[derive(Default)]
 pub(super) struct PodCache(Mutex<Watches>);
@@ -78,7 +78,7 @@ pub(super) fn subscribe(
     pods
 }
 
-pub(super) fn label_terms(labels: &SortedMap<String, String>) -> Vec<String> {
+pub(super) fn label_terms(labels: &BTreeMap<String, String>) -> Vec<String> {
     let terms = labels.iter().map(|(key, value)| format!("{key}={value}"));
     terms.collect()
 }
@@ -126,7 +126,7 @@ impl Store<Pod> for PodStore {
 
     fn reduce(&self, mut pod: Pod) -> Pod {
         if self.query == PodQuery::Outlines {
-            (pod.spec, pod.metadata.annotations) = (PodSpec::default(), SortedMap::new());
+            (pod.spec, pod.metadata.annotations) = (PodSpec::default(), BTreeMap::new());
         }
         pod
     }

@@ -3,6 +3,7 @@
 //! It gets a key of its own. Tools that apply the Secret again therefore do not restore an expired certificate, and
 //! an operator's new one wins, because the key's name has the digest of the configured certificate.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use anyhow::{Context as _, bail, ensure};
@@ -13,7 +14,6 @@ use mesh_core::config::join::JoinFile;
 use mesh_core::config::{MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name};
 use mesh_core::link::renewal;
 use mesh_io::http::fetch;
-use mesh_proto::sorted::SortedMap;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
@@ -28,7 +28,7 @@ struct Secret {
     metadata: SecretMetadata,
     /// In base64.
     #[serde(default)]
-    data: SortedMap<String, String>,
+    data: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]

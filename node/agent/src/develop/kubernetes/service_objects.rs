@@ -2,15 +2,16 @@
 //!
 //! The addresses and the readiness of pods are left out, so that their frequent changes have no effect.
 
+use std::collections::BTreeMap;
+
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 use serde::Deserialize;
 
 use super::fields::Port;
 use super::watch::Collection;
 
 /// What the agent has read from each of its namespaces.
-pub(super) type Namespaces = SortedMap<NodeName, NamespaceObjects>;
+pub(super) type Namespaces = BTreeMap<NodeName, NamespaceObjects>;
 
 #[derive(Default)]
 pub(super) struct NamespaceObjects {
@@ -18,7 +19,7 @@ pub(super) struct NamespaceObjects {
     /// Only those of headless Services.
     pub(super) slices: Collection<EndpointSlice>,
     /// By the name of a headless Service without ports.
-    pub(super) container_ports: SortedMap<String, ContainerPorts>,
+    pub(super) container_ports: BTreeMap<String, ContainerPorts>,
 }
 
 impl NamespaceObjects {
@@ -29,8 +30,8 @@ impl NamespaceObjects {
     }
 
     /// Returns the EndpointSlices by the name of their Service.
-    pub(super) fn slices_by_service(&self) -> SortedMap<&str, Vec<&EndpointSlice>> {
-        let mut all = SortedMap::<_, Vec<_>>::new();
+    pub(super) fn slices_by_service(&self) -> BTreeMap<&str, Vec<&EndpointSlice>> {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
         for slice in self.slices.by_name.values() {
             let service = slice.metadata.labels.service.as_str();
             all.entry(service).or_default().push(&**slice);
@@ -84,7 +85,7 @@ pub(super) struct ServiceSpec {
     pub(super) publish_not_ready_addresses: bool,
     pub(super) external_name: String,
     pub(super) ports: Vec<Port>,
-    pub(super) selector: SortedMap<String, String>,
+    pub(super) selector: BTreeMap<String, String>,
 }
 
 impl ServiceSpec {

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use aws_lc_rs::digest;
@@ -11,7 +12,6 @@ use mesh_core::api::workload::{SERVICE, WorkloadService, host_names};
 use mesh_core::config::ServiceConfig;
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::{NodeName, ServiceName};
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
@@ -86,7 +86,7 @@ pub(super) fn select(
     namespaces: &[NodeName],
     allow: &AllowList,
     configured: Vec<(IpProtocol, Vec<String>)>,
-) -> (Vec<DiscoveredService>, SortedMap<String, String>) {
+) -> (Vec<DiscoveredService>, BTreeMap<String, String>) {
     let mut selection = Selection {
         all,
         namespaces,
@@ -101,7 +101,7 @@ pub(super) fn select(
             .flat_map(|(protocol, names)| names.into_iter().map(move |name| (protocol, name)))
             .collect(),
         services: Vec::new(),
-        skipped: SortedMap::new(),
+        skipped: BTreeMap::new(),
     };
     let hosts = hosts(all, namespaces);
     // UDP comes last, so that it takes no name and no place of a TCP port.
@@ -117,7 +117,7 @@ pub(super) fn select(
 /// Returns the services as a workload in `namespace` addresses them: only those of its namespace have short names.
 pub(super) fn seen_from(all: &[DiscoveredService], namespace: &NodeName) -> Vec<WorkloadService> {
     let own = all.iter().filter(|found| found.namespace == *namespace);
-    let own: SortedSet<_> = own.flat_map(|found| &found.in_sessions.names).collect();
+    let own: BTreeSet<_> = own.flat_map(|found| &found.in_sessions.names).collect();
     let seen = |found: &DiscoveredService| {
         let mut service = found.in_sessions.clone();
         if found.namespace != *namespace {
@@ -133,18 +133,18 @@ pub(super) fn seen_from(all: &[DiscoveredService], namespace: &NodeName) -> Vec<
 pub(super) fn selecting(
     all: &[DiscoveredService],
     namespace: &NodeName,
-    pods: &[SortedMap<String, String>],
+    pods: &[BTreeMap<String, String>],
 ) -> Vec<ServiceName> {
     let targets = all.iter().filter_map(|found| found.tap.as_ref());
     let selecting = targets.filter(|target| {
-        let selects = |labels: &SortedMap<String, String>| {
+        let selects = |labels: &BTreeMap<String, String>| {
             let mut terms = target.selector.iter();
             terms.all(|(label, value)| labels.get(label) == Some(value))
         };
         target.namespace == *namespace && pods.iter().any(selects)
     });
     let names = selecting.filter_map(|target| target.service.parse().ok());
-    Vec::from_iter(SortedSet::from_iter(names))
+    Vec::from_iter(BTreeSet::from_iter(names))
 }
 
 struct Selection<'a> {
@@ -154,17 +154,17 @@ struct Selection<'a> {
     /// The most services that can be added to those of the config.
     room: usize,
     /// The host names of the config's services.
-    configured: SortedSet<(IpProtocol, String)>,
+    configured: BTreeSet<(IpProtocol, String)>,
     /// Those of `services`, and of the config's services.
-    names: SortedSet<ServiceName>,
+    names: BTreeSet<ServiceName>,
     services: Vec<DiscoveredService>,
-    skipped: SortedMap<String, String>,
+    skipped: BTreeMap<String, String>,
 }
 
 impl Selection<'_> {
     /// Removes the aliases that are names of something else too.
     fn settle_aliases(&mut self) {
-        let (mut seen, mut contested) = (SortedSet::new(), self.configured.clone());
+        let (mut seen, mut contested) = (BTreeSet::new(), self.configured.clone());
         for found in &self.services {
             for name in found.alias.iter().chain([&found.config.name]) {
                 let key = (found.config.protocol.ip_protocol(), name.to_string());

@@ -14,13 +14,13 @@ mod service;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::config::{NameOrAny, SessionsConfig, WorkloadConfig};
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::{NodeName, ServiceName};
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -47,7 +47,7 @@ pub(crate) struct TapTarget {
     pub(super) namespace: NodeName,
     /// That of the Service.
     pub(super) service: String,
-    pub(super) selector: SortedMap<String, String>,
+    pub(super) selector: BTreeMap<String, String>,
     /// The number or the name of the pods' port.
     pub(super) port: PortReference,
     pub(super) is_http: bool,
@@ -110,7 +110,7 @@ impl TapTarget {
 }
 
 /// Each with the time of its last use.
-type UsedServices = SortedMap<ServiceName, (Arc<TappedService>, Instant)>;
+type UsedServices = BTreeMap<ServiceName, (Arc<TappedService>, Instant)>;
 
 /// The Services whose pods an agent follows.
 #[derive(Default)]
@@ -152,7 +152,7 @@ impl Taps {
 /// Runs a task for each Service that is in use. Never completes.
 pub(crate) async fn supervise(agent: Arc<DevelopContext>) {
     let taps = &agent.kubernetes.taps;
-    let mut tasks = SortedMap::new();
+    let mut tasks = BTreeMap::new();
     loop {
         let services = taps.in_use(|name| agent.intercepts.is_intercepted(name));
         tasks.retain(|name, _| services.contains_key(name));

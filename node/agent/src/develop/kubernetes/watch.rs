@@ -1,5 +1,6 @@
 //! Keeps a copy of the objects of one kind in one namespace.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,6 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
@@ -59,7 +59,7 @@ pub(super) trait Watched: DeserializeOwned + Default + PartialEq {
 /// The objects of one kind in one namespace.
 #[derive(Clone, Default)]
 pub(super) struct Collection<T> {
-    pub(super) by_name: SortedMap<String, Arc<T>>,
+    pub(super) by_name: BTreeMap<String, Arc<T>>,
     /// `None` during the first attempt to list them. It stays `Ok` after the first success.
     pub(super) listed: Option<Result<(), String>>,
     /// Set while changes do not arrive.
@@ -257,7 +257,7 @@ async fn list<T: Watched>(
         if metadata.r#continue.is_empty() {
             let count = objects.len();
             all.edit(|known| {
-                (known.by_name, known.listed) = (SortedMap::from_iter(objects), Some(Ok(())));
+                (known.by_name, known.listed) = (BTreeMap::from_iter(objects), Some(Ok(())));
                 true
             });
             return Ok((metadata.resource_version, count));
@@ -372,7 +372,7 @@ mod tests {
     #[test]
     fn an_error_event_need_not_fit_the_watched_kind() {
         // As in a pod, `status` must be an object.
-        type Object = SortedMap<String, SortedMap<String, String>>;
+        type Object = BTreeMap<String, BTreeMap<String, String>>;
         let line = br#"{"type":"ERROR","object":{"metadata":{},"status":"Failure","code":410}}"#;
         assert!(matches!(
             parse_event::<Object>(line),

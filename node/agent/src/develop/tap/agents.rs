@@ -1,5 +1,6 @@
 //! The tap's ends of the channels to agents.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,7 +17,6 @@ use mesh_io::http::http2::client_builder;
 use mesh_io::net::{Socket, pipe};
 use mesh_proto::intercept::ANSWER_TIMEOUT;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode;
 use tokio::sync::{Notify, watch};
@@ -37,7 +37,7 @@ pub(super) type ChannelPlan = (Arc<Channel>, Arc<Plan>);
 /// The channels that have a plan, by the order of their start.
 #[derive(Default)]
 pub(super) struct Channels {
-    plans: Mutex<SortedMap<u64, ChannelPlan>>,
+    plans: Mutex<BTreeMap<u64, ChannelPlan>>,
     pub(super) changed: Notify,
 }
 

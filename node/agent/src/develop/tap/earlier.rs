@@ -1,11 +1,11 @@
 //! Closes the quiet connections from before a redirect, so that their clients reconnect through the tap.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mesh_io::tasks::Tasks;
-use mesh_proto::sorted::SortedSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::diagnostics::{AddressPair, SocketActivity, SocketDiagnostics};
@@ -84,7 +84,7 @@ async fn close_quiet(tap_port: u16, port: u16) -> io::Result<()> {
     Ok(())
 }
 
-async fn direct_connections(tap_port: u16, port: u16) -> io::Result<SortedSet<AddressPair>> {
+async fn direct_connections(tap_port: u16, port: u16) -> io::Result<BTreeSet<AddressPair>> {
     let mut sockets = PodSockets::read(tap_port).await?;
     Ok(sockets.direct.remove(&port).unwrap_or_default())
 }

@@ -1,11 +1,11 @@
 //! Keeps the kernel's rules equal to the plans, and decides when a tap ends.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -33,9 +33,9 @@ pub(super) struct Reconciler<'a> {
     /// Kept also without a redirected port, because open connections depend on its translation of addresses.
     redirect: Option<Redirect>,
     /// The ports that `redirect` has had.
-    used: SortedSet<u16>,
+    used: BTreeSet<u16>,
     /// By channel and intercept. Finished ones remain, so that they do not start again.
-    sweeps: SortedMap<(u64, u64), Sweep>,
+    sweeps: BTreeMap<(u64, u64), Sweep>,
 }
 
 impl<'a> Reconciler<'a> {
@@ -45,8 +45,8 @@ impl<'a> Reconciler<'a> {
             port,
             gateways: sockets::gateways(),
             redirect: None,
-            used: SortedSet::new(),
-            sweeps: SortedMap::new(),
+            used: BTreeSet::new(),
+            sweeps: BTreeMap::new(),
         }
     }
 
@@ -109,7 +109,7 @@ impl<'a> Reconciler<'a> {
         *self.tap.last_load.lock() = load;
         let excess = load.excess();
         // Otherwise the tap would answer a probe of the port in place of a dead application.
-        let mut ports: SortedSet<u16> = routes.keys().copied().collect();
+        let mut ports: BTreeSet<u16> = routes.keys().copied().collect();
         ports.retain(|port| {
             routes[port].has_intercepts() && excess.is_none() && known.listening.contains(port)
         });
@@ -119,7 +119,7 @@ impl<'a> Reconciler<'a> {
         self.update_sweeps(&plans, |port| failure.is_none() && ports.contains(&port));
         for ((channel, plan), mut status) in plans.iter().zip(statuses) {
             let port = plan.port;
-            status.earlier = known.direct.get(&port).map_or(0, SortedSet::len) as u64;
+            status.earlier = known.direct.get(&port).map_or(0, BTreeSet::len) as u64;
             status.failure = failure.map(ToString::to_string);
             if let Some(excess) = &excess {
                 status.problem = Some(format!(
@@ -181,7 +181,7 @@ impl<'a> Reconciler<'a> {
         status
     }
 
-    fn redirect_ports(&mut self, ports: &SortedSet<u16>) -> io::Result<()> {
+    fn redirect_ports(&mut self, ports: &BTreeSet<u16>) -> io::Result<()> {
         self.used.extend(ports.iter().copied());
         match &mut self.redirect {
             Some(redirect) => redirect.set_ports(ports),

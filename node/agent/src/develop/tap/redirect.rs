@@ -4,12 +4,12 @@
 
 mod rules;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use mesh_proto::sorted::SortedSet;
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_netfilter::NetfilterMessage;
 use rustix::io::Errno;
@@ -47,7 +47,7 @@ impl Redirect {
     }
 
     /// Redirects new connections to exactly these ports for [`PORT_TIMEOUT`], in one transaction.
-    pub(super) fn set_ports(&mut self, ports: &SortedSet<u16>) -> io::Result<()> {
+    pub(super) fn set_ports(&mut self, ports: &BTreeSet<u16>) -> io::Result<()> {
         if ports.len() > PORTS_MAX {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,

@@ -1,12 +1,12 @@
 //! The plans of all channels of a tap, by port. Several Services, and several agents, may use one port.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use http::Request;
 use http::header::USER_AGENT;
 use mesh_proto::intercept::{InterceptTable, OpenError};
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::time::Time;
 
 use super::plan::{Plan, Probes};
@@ -95,7 +95,7 @@ impl<S: Clone> PortRoutes<S> {
     }
 }
 
-pub(super) type Routes<S> = SortedMap<u16, PortRoutes<S>>;
+pub(super) type Routes<S> = BTreeMap<u16, PortRoutes<S>>;
 
 #[cfg(test)]
 mod tests {

@@ -1,9 +1,9 @@
 //! What the kernel shows of the pod's network.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use procfs::net::TcpState;
 
 use super::diagnostics::AddressPair;
@@ -15,13 +15,13 @@ type Entry = (SocketAddr, SocketAddr, TcpState);
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct PodSockets {
     /// The ports on which the application accepts clients from outside the pod.
-    pub(super) listening: SortedSet<u16>,
+    pub(super) listening: BTreeSet<u16>,
     /// The ports on which it listens, or has a connection that it has not closed.
-    pub(super) open: SortedSet<u16>,
+    pub(super) open: BTreeSet<u16>,
     /// By port, the sockets inside the pod that connect to it, with those that have recently closed.
-    pub(super) inside: SortedMap<u16, usize>,
+    pub(super) inside: BTreeMap<u16, usize>,
     /// By port, the connections from outside the pod that have not passed the tap.
-    pub(super) direct: SortedMap<u16, SortedSet<AddressPair>>,
+    pub(super) direct: BTreeMap<u16, BTreeSet<AddressPair>>,
     /// Whether a client of the tap still needs the kernel's rules, also after the tap has closed its socket.
     pub(super) has_clients: bool,
     /// Whether one of them has not received all bytes.
@@ -57,7 +57,7 @@ impl PodSockets {
 
     fn new(entries: &[Entry], tap_port: u16) -> Self {
         let ip = |address: &SocketAddr| address.ip().to_canonical();
-        let from_inside: SortedSet<_> = entries
+        let from_inside: BTreeSet<_> = entries
             .iter()
             .filter(|(local, peer, _)| ip(local) == ip(peer))
             .map(|(local, peer, _)| (peer.port(), translated_port(local)))

@@ -1,5 +1,6 @@
 //! Builds the document of a workload from the config and the files that it names.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +16,6 @@ use mesh_core::config::{
     AgentBase, PodVolumeAccess, SessionsConfig, WorkloadConfig, writable_volumes,
 };
 use mesh_proto::actor::Actor;
-use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Protocol;
 
@@ -28,7 +28,7 @@ use crate::develop::remedy::Remedy;
 const DIRECTORY_ENTRIES_MAX: usize = 10_000;
 
 /// Values by name; `None` if a value cannot be that of a variable.
-type Values = SortedMap<String, Option<String>>;
+type Values = BTreeMap<String, Option<String>>;
 
 /// A workload for one user, and the number of secrets in it.
 pub(super) struct Document {
@@ -91,7 +91,7 @@ pub(super) fn read(
         files: workload.files.clone(),
         volumes: volumes.collect(),
         resolves: super::resolve::patterns(agent)
-            .collect::<SortedSet<_>>()
+            .collect::<BTreeSet<_>>()
             .into_iter()
             .collect(),
         sidecar_ports: workload.sidecar_ports.clone(),
@@ -328,7 +328,7 @@ fn services(
     protocol: IpProtocol,
 ) -> Vec<WorkloadService> {
     // A Service in the workload's namespace keeps its short name.
-    let taken: SortedSet<_> = discovered.iter().flat_map(|found| &found.names).collect();
+    let taken: BTreeSet<_> = discovered.iter().flat_map(|found| &found.names).collect();
     let mut services = Vec::new();
     let own = agent.services.iter();
     for service in own.filter(|service| service.protocol.ip_protocol() == protocol) {
@@ -352,12 +352,12 @@ fn services(
         });
     }
     // After a reload, the discovery may still have a name that the config has taken.
-    let own: SortedSet<_> = agent.services.iter().map(|own| &own.name).collect();
+    let own: BTreeSet<_> = agent.services.iter().map(|own| &own.name).collect();
     services.extend(
         discovered
             .into_iter()
             .filter(|found| !own.contains(&found.name)),
     );
-    services.order_by(|a, b| a.name.cmp(&b.name));
+    services.sort_by(|a, b| a.name.cmp(&b.name));
     services
 }

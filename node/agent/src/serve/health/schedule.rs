@@ -1,10 +1,10 @@
 //! Decides when each service is checked. Checks are spread over their interval, and only a limited number run at once.
 //! Services whose last check was slow have a queue and a limit of their own, so that they do not delay the others.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use tokio::time::Instant;
 
 /// The interval between checks of a service.
@@ -27,7 +27,7 @@ pub(super) struct Schedule {
     /// The start of the first interval.
     origin: Instant,
     /// The time of each service's check within an interval.
-    offsets: SortedMap<ServiceName, Duration>,
+    offsets: BTreeMap<ServiceName, Duration>,
     /// For quick and for slow services.
     queues: [Queue; 2],
 }
@@ -35,9 +35,9 @@ pub(super) struct Schedule {
 #[derive(Debug, Default)]
 struct Queue {
     /// With the times at which they are due.
-    waiting: SortedSet<(Instant, ServiceName)>,
+    waiting: BTreeSet<(Instant, ServiceName)>,
     /// With the times at which they started.
-    running: SortedMap<ServiceName, Instant>,
+    running: BTreeMap<ServiceName, Instant>,
 }
 
 impl Queue {
@@ -51,7 +51,7 @@ impl Schedule {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             origin: now,
-            offsets: SortedMap::new(),
+            offsets: BTreeMap::new(),
             queues: Default::default(),
         }
     }
@@ -63,7 +63,7 @@ impl Schedule {
         names: impl Iterator<Item = &'a ServiceName> + Clone,
         now: Instant,
     ) {
-        let mut before = SortedMap::new();
+        let mut before = BTreeMap::new();
         for (index, queue) in self.queues.iter_mut().enumerate() {
             let waiting = std::mem::take(&mut queue.waiting).into_iter();
             before.extend(waiting.map(|(due, name)| (name, (index, due))));
@@ -143,7 +143,7 @@ mod tests {
         let origin = Instant::now();
         let mut schedule = Schedule::new(origin);
         let (mut starts, mut running_max) = (vec![Vec::new(); names.len()], 0);
-        let mut running = SortedSet::<(u32, usize)>::new();
+        let mut running = BTreeSet::<(u32, usize)>::new();
         for ms in 0..120_000 {
             let now = origin + MS * ms;
             if ms % reload_ms == 0 {

@@ -1,5 +1,6 @@
 //! The resumable streams of an agent by their ids, and the number of detached ones of each principal.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,6 @@ use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::throttle::Throttle;
 use mesh_proto::principal::Principal;
 use mesh_proto::resume::Violation;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::{Dial, ResumeId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -29,8 +29,8 @@ const REFUSED_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(crate) struct ResumableStreams {
-    by_id: Mutex<SortedMap<ResumeId, Arc<StreamEntry>>>,
-    detached: Mutex<SortedMap<Principal, u32>>,
+    by_id: Mutex<BTreeMap<ResumeId, Arc<StreamEntry>>>,
+    detached: Mutex<BTreeMap<Principal, u32>>,
     limit_warnings: Mutex<Throttle>,
     pub(super) tasks: TrackedExecutor,
 }

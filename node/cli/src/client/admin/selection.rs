@@ -10,7 +10,6 @@ use mesh_core::config::setup_layout::{ADMIN_SOCKET, RUNTIME_ROOT};
 use mesh_core::user::UserConfig;
 use mesh_io::net::{SystemNetwork, connector};
 use mesh_proto::name::Cluster;
-use mesh_proto::sorted::Sort as _;
 
 use super::{AdminClient, CONNECT_DEADLINE, address};
 use crate::client::identity::{self, IdentityFile, Logins, UserIdentity};
@@ -90,7 +89,7 @@ fn unit_sockets() -> Vec<String> {
         .filter(|socket| socket.exists())
         .map(|socket| format!("unix:{}", socket.display()))
         .collect();
-    sockets.order();
+    sockets.sort();
     sockets
 }
 

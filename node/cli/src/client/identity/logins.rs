@@ -26,7 +26,6 @@ use mesh_core::config::join::JoinFile;
 use mesh_os::dirs::{USER_CONFIG_VARIABLE, user_config};
 use mesh_os::fs::Lock;
 use mesh_proto::name::{Cluster, NodeName};
-use mesh_proto::sorted::Sort as _;
 use serde::{Deserialize, Serialize};
 
 use super::file::{IdentityFileError, read_join};
@@ -123,7 +122,7 @@ impl Logins {
             .filter_map(|entry| Login::at(&entry.ok()?.path()))
             .take(LOGINS_MAX)
             .collect();
-        all.order_by(|one, other| one.cluster.cmp(&other.cluster));
+        all.sort_by(|one, other| one.cluster.cmp(&other.cluster));
         Ok(all)
     }
 

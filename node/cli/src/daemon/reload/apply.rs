@@ -1,10 +1,11 @@
 //! Applies a config that has been read, and logs the result.
 
+use std::collections::BTreeSet;
+
 use mesh_app::{ReloadError, ReloadHandle};
 use mesh_core::config::{ReloadTrigger, Reloaded};
 use mesh_io::message::list_first;
 use mesh_os::signals::HOW_TO_RELOAD;
-use mesh_proto::sorted::SortedSet;
 
 use super::{LOG_TARGET, Reason, Reloader, Retry, RunningConfig, Update, text};
 
@@ -24,7 +25,7 @@ impl Reloader {
         let running = loaded.as_ref().ok().map(RunningConfig::of);
         let warnings = match &loaded {
             Ok(loaded) => loaded.warnings.iter().map(|it| it.text.clone()).collect(),
-            Err(_) => SortedSet::new(),
+            Err(_) => BTreeSet::new(),
         };
         let text = loaded.as_ref().map(text).unwrap_or_default();
         let result = match loaded {

@@ -1,10 +1,11 @@
 //! `--group`, and the names of users that single sign-on reserves.
 
+use std::collections::BTreeSet;
+
 use certs::{Identity, Kind, Terms};
 use clap::Args;
 use mesh_core::api::sso::{JOB_PREFIX, PERSON_PREFIX};
 use mesh_proto::name::{USER_GROUPS_MAX, UserGroup};
-use mesh_proto::sorted::SortedSet;
 
 use super::usage;
 use crate::terminal::error::CliError;
@@ -19,7 +20,7 @@ pub(super) struct GroupArgs {
 
 impl GroupArgs {
     pub(super) fn add_to(&self, terms: Terms) -> Result<Terms, CliError> {
-        let groups: SortedSet<UserGroup> = self.groups.iter().cloned().collect();
+        let groups: BTreeSet<UserGroup> = self.groups.iter().cloned().collect();
         if groups.len() > USER_GROUPS_MAX {
             return Err(usage(format!(
                 "--group: a user can have {USER_GROUPS_MAX} groups, and these are {}: leave some out",

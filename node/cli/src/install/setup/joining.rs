@@ -1,5 +1,6 @@
 //! `mesh setup proxy`, and the identity of each host that joins an existing cluster.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -7,7 +8,6 @@ use std::{fs, io};
 use certs::{Credentials, Kind};
 use clap::Args;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::IpProtocol;
 
 use super::host::Host;
@@ -181,7 +181,7 @@ pub(super) fn read_join(path: &Path, kind: Kind) -> Result<(Credentials, String)
 }
 
 /// Returns the text of each visible file by its name, including files of tokens and certificates.
-fn read_shared(dir: &Path) -> Result<SortedMap<PathBuf, String>, CliError> {
+fn read_shared(dir: &Path) -> Result<BTreeMap<PathBuf, String>, CliError> {
     let unreadable = |error: io::Error| failed(format!("cannot read {}: {error}", dir.display()));
     let not_shared = |problem: String| {
         usage(format!(
@@ -192,7 +192,7 @@ fn read_shared(dir: &Path) -> Result<SortedMap<PathBuf, String>, CliError> {
     if !dir.join(ACCESS_FILE).try_exists().map_err(unreadable)? {
         return Err(not_shared(format!("no {ACCESS_FILE}")));
     }
-    let mut files = SortedMap::new();
+    let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir).map_err(unreadable)? {
         let name = entry.map_err(unreadable)?.file_name();
         if files.len() == SHARED_FILES_MAX {

@@ -3,6 +3,7 @@
 mod change;
 mod ports;
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,6 @@ use mesh_core::config::{ConfigFiles, Resolved, Settings, Sources};
 use mesh_io::clock::WallClock;
 use mesh_io::message::shell_word;
 use mesh_os::fs::Lock;
-use mesh_proto::sorted::SortedSet;
 
 use self::change::Action;
 pub(super) use self::change::Changes;
@@ -283,7 +283,7 @@ impl PlannedFile {
                 beginning.eq(text.lines())
             }
             Content::List | Content::DenyList => {
-                let entries: SortedSet<&str> = existing.lines().collect();
+                let entries: BTreeSet<&str> = existing.lines().collect();
                 text.lines().all(|line| entries.contains(line))
             }
             Content::Join | Content::Login => is_same_identity(&self.path, existing, text),

@@ -1,10 +1,10 @@
 //! `mesh setup port`: a shared file with a public `tcp` or `udp` ingress, and its grant.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use clap::Args;
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::target::TargetRange;
 
@@ -130,7 +130,7 @@ pub(super) fn run(args: &PortArgs) -> Result<(), CliError> {
     );
     // The ends of a range show whether the agent's rule covers it.
     let targets: TargetRange = target.parse().map_err(usage)?;
-    for offset in SortedSet::from_iter([0, targets.count() - 1]) {
+    for offset in BTreeSet::from_iter([0, targets.count() - 1]) {
         let dialled = targets.at(offset).to_string();
         plan.checks
             .push(Check::dial(agent, Some(&dialled), Some(principal.clone())));

@@ -1,9 +1,9 @@
 //! Lets a removal proceed while the config has unrelated errors, as the same edit by hand would.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use mesh_core::config::{self, ConfigFiles, Place, ReplacedCertificates, Resolved, is_same_place};
-use mesh_proto::sorted::SortedMap;
 
 use super::plan::read;
 use super::{load, sources};
@@ -17,7 +17,7 @@ const LOADS_MAX: usize = 16;
 /// The main config loses the lines with errors, and any other file counts as empty. The result shows how to reach the
 /// node, and what a removal does to the valid part. These texts are never written.
 #[derive(Clone, Default)]
-pub(super) struct StandIns(SortedMap<PathBuf, String>);
+pub(super) struct StandIns(BTreeMap<PathBuf, String>);
 
 impl StandIns {
     /// Returns none if the config is valid once the file `removed` is empty, or if no stand-ins make it valid.

@@ -1,11 +1,11 @@
 //! Turns a follower's copy into the files of a source.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use mesh_core::config::snapshot::{SavedSnapshot, SharedFiles};
 use mesh_core::config::{ProxySpec, Sources, is_included_name, is_same_place};
-use mesh_proto::sorted::SortedSet;
 use toml_edit::DocumentMut;
 
 use super::host::Ownership;
@@ -35,7 +35,7 @@ pub(super) struct Unpacking<'a> {
 impl Unpacking<'_> {
     /// Plans the files, and last the main config, which must have `proxy.serve_config`.
     pub(super) fn add_to(&self, plan: &mut Plan, mut main: MainConfig) -> Result<(), CliError> {
-        let mut dirs = SortedSet::from_iter([self.directory.to_owned()]);
+        let mut dirs = BTreeSet::from_iter([self.directory.to_owned()]);
         for (name, text) in &self.copy.texts {
             let path = self.directory.join(name);
             if path.is_symlink() && self.keeps_link(&path, text) {
@@ -121,7 +121,7 @@ impl Unpacking<'_> {
     /// Returns the configs that the copy lacks, and the passwords that a new site of the same name would take over.
     fn outdated(&self) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.directory).into_iter().flatten().flatten();
-        let mut names = SortedSet::from_iter(entries.map(|it| it.file_name()).filter(|name| {
+        let mut names = BTreeSet::from_iter(entries.map(|it| it.file_name()).filter(|name| {
             let text = name.to_string_lossy();
             is_included_name(name) || text.starts_with("site-") && text.ends_with(".tokens")
         }));
@@ -145,7 +145,7 @@ impl Unpacking<'_> {
                 "this proxy cannot serve the copy, so nothing was changed: {obstacle}"
             )));
         }
-        let included = SortedSet::from_iter(staged.sharing.files.iter().flat_map(|it| &it.configs));
+        let included = BTreeSet::from_iter(staged.sharing.files.iter().flat_map(|it| &it.configs));
         match self
             .copy
             .configs

@@ -1,11 +1,11 @@
 //! Finds names and addresses that lead by IPv6 to a listener that has only IPv4.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, NodeSpec, ProxyBase};
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::tunnel::DialAddress;
 use tokio::time::{Instant, timeout_at};
 
@@ -37,7 +37,7 @@ pub(crate) async fn check_ipv6<C>(
             .is_some_and(|found| !found.is_catch_all)
     };
     let advertised = quic.advertise.iter().chain(&quic.peer_advertise);
-    let own: SortedSet<String> = advertised
+    let own: BTreeSet<String> = advertised
         .filter_map(|address| direct_host(address))
         .chain(
             given
@@ -56,7 +56,7 @@ pub(crate) async fn check_ipv6<C>(
         let found = spec.sites.lookup(name);
         found.is_some_and(|found| found.sites().any(|site| ingress.serves(site)))
     };
-    let mut seen = SortedSet::new();
+    let mut seen = BTreeSet::new();
     let configured = spec
         .sites
         .iter()

@@ -1,5 +1,6 @@
 //! Checks that this host resolves the names in a config.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -8,7 +9,6 @@ use futures_util::stream;
 use mesh_core::config::{HttpProxy, RoleBase, TransportMode, TransportSettings};
 use mesh_core::store::StoreUrl;
 use mesh_io::net::resolve_address;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::Target;
 use mesh_proto::tunnel::DialAddress;
 
@@ -101,8 +101,8 @@ fn failed(address: &str, key: &str, why: &str) -> Finding {
 }
 
 /// Returns each name as `host:port`, with the first key that has it.
-fn names(node: &RoleBase) -> SortedMap<String, &'static str> {
-    let mut names = SortedMap::new();
+fn names(node: &RoleBase) -> BTreeMap<String, &'static str> {
+    let mut names = BTreeMap::new();
     let mut add = |address: &str, key| {
         let address = match address.parse::<DialAddress>() {
             Ok(url) if url.url().is_some() => url.authority(),

@@ -1,5 +1,6 @@
 //! Checks of the network path to one address in the config.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use mesh_io::net::{Network as _, resolve_address};
 use mesh_os::host::ADVICE;
 use mesh_os::net::PROBES_MTU;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::transport_selection::PacketTransport;
 use tokio::time::Instant;
 
@@ -210,7 +210,7 @@ fn balancer(
         return Finding::warning("balancer", found, error.remedy.clone().unwrap_or_default());
     }
     let dials = others.len() + 1;
-    let proxies: SortedSet<&str> = others
+    let proxies: BTreeSet<&str> = others
         .iter()
         .flatten()
         .chain([&accepted.proxy])
@@ -309,7 +309,7 @@ pub(super) async fn check_self(prober: &Prober, proxy: &ProxyBase) -> OwnProxy {
             ),
         ),
     }];
-    let advertised: SortedMap<&String, &str> = quic
+    let advertised: BTreeMap<&String, &str> = quic
         .advertise
         .iter()
         .map(|address| (address, "quic.advertise"))

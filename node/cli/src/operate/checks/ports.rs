@@ -2,6 +2,7 @@
 //! program.
 
 use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
@@ -9,7 +10,6 @@ use mesh_core::config::{AdminListen, ListenRange, NodeSpec, RoleBase, WebSocketL
 use mesh_io::net::Network as _;
 use mesh_os::host::{self, ADVICE};
 use mesh_proto::IpProtocol;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::{Finding, Health, NETWORK};
 
@@ -226,7 +226,7 @@ fn listeners(spec: &NodeSpec<RoleBase>) -> Vec<(String, ListenRange)> {
 /// The listening sockets of this host by port. They are read once, because a proxy may have thousands.
 struct ListeningSockets(Option<SocketsByPort>);
 
-type SocketsByPort = SortedMap<(IpProtocol, u16), Vec<(SocketAddr, SocketOwner)>>;
+type SocketsByPort = BTreeMap<(IpProtocol, u16), Vec<(SocketAddr, SocketOwner)>>;
 
 impl ListeningSockets {
     fn read() -> Self {
@@ -265,7 +265,7 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 
 /// Returns whether the process runs this program, by name. Also true if the process is hidden.
 fn is_node(owner: &SocketOwner) -> bool {
-    let own: SortedSet<String> = std::env::current_exe()
+    let own: BTreeSet<String> = std::env::current_exe()
         .into_iter()
         .chain(std::env::args_os().next().map(Into::into))
         .filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()))

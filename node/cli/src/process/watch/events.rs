@@ -1,6 +1,6 @@
 //! Receives the events of files, and follows which files a writer has open.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,6 @@ use mesh_io::disk;
 use mesh_io::tasks::Tasks;
 use mesh_os::changes::{self, Event, EventKind, EventQueue, Scope, WatchId, Watches};
 use mesh_os::fs::{FileId, FileStatus, link_status};
-use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -42,9 +41,9 @@ pub(super) struct Watcher {
 #[derive(Default)]
 struct WatchState {
     /// With one of the paths of each file or directory.
-    interests: SortedMap<WatchId, (PathBuf, Interest)>,
+    interests: BTreeMap<WatchId, (PathBuf, Interest)>,
     /// Watched files, and entries of watched directories, that were not closed since they were written.
-    writers: SortedMap<(WatchId, Option<OsString>), Writer>,
+    writers: BTreeMap<(WatchId, Option<OsString>), Writer>,
 }
 
 #[derive(Clone, Copy)]
@@ -72,15 +71,15 @@ impl Watcher {
     }
 
     /// Replaces the watched files. Blocks on the disk.
-    pub(super) fn watch(&self, files: &SortedSet<PathBuf>) -> Coverage {
+    pub(super) fn watch(&self, files: &BTreeSet<PathBuf>) -> Coverage {
         let (wanted, mut is_interrupted) = interests(files);
         let mut wanted = Vec::from_iter(wanted);
         // If the watches run out, those of directories cover more.
-        wanted.order_by_key(|(_, interest)| interest.is_read);
+        wanted.sort_by_key(|(_, interest)| interest.is_read);
         // Watched paths are added again, because they may have been replaced. Replacing their scopes
         // would lose events.
         let results = self.add_watches(&wanted, Watches::widen);
-        let mut added = SortedMap::<WatchId, (PathBuf, Interest)>::new();
+        let mut added = BTreeMap::<WatchId, (PathBuf, Interest)>::new();
         let (mut is_complete, mut failure) = (true, None);
         for ((path, interest), result) in wanted.into_iter().zip(results) {
             let Some(result) = result else {
@@ -142,7 +141,7 @@ impl Watcher {
     }
 
     /// Returns the files that a writer has open now. Blocks on the disk.
-    pub(super) fn open_files(&self) -> SortedSet<FileId> {
+    pub(super) fn open_files(&self) -> BTreeSet<FileId> {
         let (paths, writers): (Vec<PathBuf>, Vec<Writer>) = {
             let state = self.state.lock();
             let with_path = |((watch, name), writer): (&(_, Option<OsString>), &Writer)| {
@@ -173,8 +172,8 @@ impl WatchState {
     /// Returns the previous interests.
     fn replace_interests(
         &mut self,
-        new: SortedMap<WatchId, (PathBuf, Interest)>,
-    ) -> SortedMap<WatchId, (PathBuf, Interest)> {
+        new: BTreeMap<WatchId, (PathBuf, Interest)>,
+    ) -> BTreeMap<WatchId, (PathBuf, Interest)> {
         self.writers.retain(|(watch, name), _| {
             new.get(watch)
                 .is_some_and(|(_, interest)| concerns(interest, name.as_deref()))

@@ -1,12 +1,11 @@
 //! Finds the files and directories whose changes can make a path refer to other contents.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use mesh_io::disk;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 /// The most links that are followed from one path.
 const LINKS_MAX: usize = 40;
@@ -15,7 +14,7 @@ const LINKS_MAX: usize = 40;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Interest {
     /// The entries of this directory that are watched files, links on the way to one, or missing.
-    pub(super) names: SortedSet<OsString>,
+    pub(super) names: BTreeSet<OsString>,
     /// Writes matter: to this file, or to the config files of this directory.
     pub(super) is_read: bool,
 }
@@ -29,14 +28,14 @@ impl Interest {
 
 /// Returns the interests for `files`, by paths without links, and whether a file did not respond. Examines each
 /// directory and link once.
-pub(super) fn interests(files: &SortedSet<PathBuf>) -> (SortedMap<PathBuf, Interest>, bool) {
+pub(super) fn interests(files: &BTreeSet<PathBuf>) -> (BTreeMap<PathBuf, Interest>, bool) {
     let mut resolver = Resolver::default();
     let found = disk::try_each(&Vec::from_iter(files.iter().cloned()), move |file| {
         resolver.add(file);
         std::mem::take(&mut resolver.interests)
     });
     let is_interrupted = found.contains(&None);
-    let mut interests = SortedMap::<PathBuf, Interest>::new();
+    let mut interests = BTreeMap::<PathBuf, Interest>::new();
     for (path, interest) in found.into_iter().flatten().flatten() {
         interests.entry(path).or_default().merge(interest);
     }
@@ -53,7 +52,7 @@ enum Entry {
 #[derive(Clone, Default)]
 struct Resolver {
     entries: HashMap<PathBuf, Entry>,
-    interests: SortedMap<PathBuf, Interest>,
+    interests: BTreeMap<PathBuf, Interest>,
 }
 
 impl Resolver {

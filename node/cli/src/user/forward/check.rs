@@ -1,5 +1,6 @@
 //! Warns of forwards whose connections would be refused. It only queries the proxy, so no target sees a connection.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +12,6 @@ use mesh_core::api::admin_api::{AccessDecision, AccessRequest, Route, StepState}
 use mesh_core::user::UserDialer;
 use mesh_core::user::spec::ForwardRange;
 use mesh_io::http::fetch;
-use mesh_proto::sorted::SortedSet;
 use serde::de::DeserializeOwned;
 
 use super::output::Printer;
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Reports each problem once. Reports nothing if the proxy cannot answer.
 pub(super) async fn warn(dialer: &UserDialer, forwards: &[ForwardRange], printer: &Printer) {
     let checks = async {
-        let mut reported = SortedSet::new();
+        let mut reported = BTreeSet::new();
         // One at a time, because all users of a proxy share its limit of admin requests.
         for range in forwards.iter().take(FORWARDS_MAX) {
             if let Some(problem) = problem(dialer, range).await

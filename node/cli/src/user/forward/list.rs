@@ -1,10 +1,10 @@
 //! The forwards of a command: its arguments, and the lines of its files.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use mesh_core::config::input::{Unreadable, read_text_or_pipe};
 use mesh_core::user::spec::{ForwardRange, Local};
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::{IpProtocol, TOTAL_PORTS_MAX};
 
 use crate::terminal::error::CliError;
@@ -42,7 +42,7 @@ pub(super) fn read(arguments: &[String], files: &[PathBuf]) -> Result<Vec<Forwar
 struct ForwardList {
     forwards: Vec<ForwardRange>,
     ports: usize,
-    locals: SortedSet<(IpProtocol, Local)>,
+    locals: BTreeSet<(IpProtocol, Local)>,
     errors: Vec<String>,
 }
 

@@ -19,7 +19,6 @@ use mesh_core::user::{DialError, Request, UserClient};
 use mesh_io::http::fetch;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
-use mesh_proto::sorted::Sort as _;
 use mesh_proto::target::Target;
 use serde_json::Value;
 use tokio::net::{TcpStream, lookup_host};
@@ -141,12 +140,12 @@ async fn find_server(
         ClientError::Unreachable { .. } | ClientError::Identity(_) | ClientError::InvalidResponse { .. } => error.into(),
     })?;
     if let Some(server) = &args.server {
-        ingresses.order_by_key(|ingress| {
+        ingresses.sort_by_key(|ingress| {
             ingress.public_url.as_ref() != Some(server)
                 && !server.ends_with(&format!(":{}", ingress.port))
         });
     } else {
-        ingresses.order_by_key(|ingress| ingress.public_url.is_none());
+        ingresses.sort_by_key(|ingress| ingress.public_url.is_none());
     }
     let ingress = ingresses.into_iter().next().ok_or_else(|| {
         CliError::Failed(

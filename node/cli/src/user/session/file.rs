@@ -11,7 +11,6 @@ use mesh_core::api::workload::sha256;
 use mesh_core::config::input::read_text;
 use mesh_core::config::syntax::parse_table;
 use mesh_core::config::truncated;
-use mesh_proto::sorted::Sort as _;
 use mesh_proto::wire::clean_message;
 use mesh_session::isolation::home;
 use mesh_session::undo_journal::state_directory;
@@ -113,7 +112,7 @@ impl SessionFile {
         })?;
         let mut entries =
             Vec::from_iter(parse_table(path, &text).map_err(|errors| errors.to_string())?);
-        entries.order_by_key(|(key, _)| key.span().start);
+        entries.sort_by_key(|(key, _)| key.span().start);
         let (mut keys, mut words, mut errors) = (Vec::new(), Vec::new(), Vec::new());
         for (written, value) in entries {
             let key = written.get_ref().replace('-', "_");

@@ -1,12 +1,12 @@
 //! `mesh session list`, `close` and `doctor`: the verbs that need no proxy.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use futures_util::future::join_all;
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::wire::clean_message;
 use mesh_session::control::{self, ControlRequest, SessionInfo, SessionState};
 use mesh_session::isolation::{Mode, Support, sudo_user};
@@ -93,7 +93,7 @@ pub(super) async fn list(json: bool) -> Result<()> {
 
 /// Describes the intercepts of each session, and those of all users at their agents.
 fn intercepts_text(sessions: &[SessionInfo]) -> String {
-    let (mut text, mut rows) = (String::new(), SortedSet::new());
+    let (mut text, mut rows) = (String::new(), BTreeSet::new());
     for info in sessions {
         text += &format!("\nsession {}\n{}\n", info.id, traffic_text(info));
         rows.extend(info.agent_intercepts.iter().map(|report| {

@@ -1,9 +1,9 @@
 //! The messages of a session, as text or JSON. None contains the value of a variable.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use mesh_proto::diagnosis::received;
-use mesh_proto::sorted::SortedMap;
 use mesh_session::control::{SessionInfo, SessionState};
 use mesh_session::holds::{HoldEvent, HoldSender};
 use mesh_session::intercept::{InterceptInfo, InterceptKind};
@@ -109,11 +109,7 @@ impl Messages {
         );
     }
 
-    pub(super) fn withheld(
-        &self,
-        withheld: &SortedMap<String, String>,
-        secrets: Option<&[String]>,
-    ) {
+    pub(super) fn withheld(&self, withheld: &BTreeMap<String, String>, secrets: Option<&[String]>) {
         if !withheld.is_empty() {
             self.print(
                 true,

@@ -1,7 +1,8 @@
 //! The summary of a session. After the first one, a terminal gets only the parts that are new.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use mesh_core::api::workload::{CURRENT_VALUES, POD_SETTINGS, Workload, is_variable_name};
-use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 use mesh_proto::wire::clean_message;
 use mesh_session::control::{SessionInfo, SessionState};
 use mesh_session::environment::VariableFilter;
@@ -22,7 +23,7 @@ pub(super) struct Summaries {
 struct Shown {
     /// Without the intercepts, of which a summary has none.
     workload: Workload,
-    withheld: SortedMap<String, String>,
+    withheld: BTreeMap<String, String>,
     remarks: Vec<String>,
 }
 
@@ -80,7 +81,7 @@ impl Summaries {
 }
 
 fn headline(info: &SessionInfo, variables: usize) -> String {
-    let services: SortedSet<_> = info.services.iter().map(|service| &service.name).collect();
+    let services: BTreeSet<_> = info.services.iter().map(|service| &service.name).collect();
     let counts = [
         (services.len(), "service"),
         (variables, "variable"),
@@ -130,14 +131,14 @@ fn remarks(info: &SessionInfo) -> Vec<String> {
 /// Returns a line for the secrets, without which programs usually fail, and one for the rest. Variables come first in each.
 /// Warnings about the whole workload follow.
 pub(super) fn withheld_lines(
-    withheld: &SortedMap<String, String>,
+    withheld: &BTreeMap<String, String>,
     secrets: Option<&[String]>,
 ) -> Vec<String> {
     let (warnings, mut entries): (Vec<_>, Vec<_>) = withheld
         .iter()
         .partition(|(name, _)| [CURRENT_VALUES, POD_SETTINGS].contains(&name.as_str()));
-    entries.order_by_key(|(name, _)| !is_variable_name(name));
-    let secrets = secrets.map(SortedSet::from_iter);
+    entries.sort_by_key(|(name, _)| !is_variable_name(name));
+    let secrets = secrets.map(BTreeSet::from_iter);
     let (secrets, others): (Vec<_>, Vec<_>) = entries.into_iter().partition(|(name, reason)| {
         if let Some(secrets) = &secrets {
             return secrets.contains(name);

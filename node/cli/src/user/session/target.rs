@@ -14,7 +14,6 @@ use mesh_io::tasks::Tasks;
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::NodeName;
 use mesh_proto::resume::ORIGIN_TIMEOUT;
-use mesh_proto::sorted::Sort as _;
 use mesh_session::agents;
 use mesh_session::api::WorkloadApi;
 use mesh_session::control::SessionState;
@@ -240,7 +239,7 @@ impl MeshClient {
         if choices.is_empty() {
             choices.push(format!("AGENT/{name}"));
         }
-        choices.order();
+        choices.sort();
         format!("\"{name}\" names no agent: write {}", choices.join(" or "))
     }
 }

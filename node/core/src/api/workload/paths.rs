@@ -7,6 +7,7 @@ mod mounts;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -16,7 +17,6 @@ use std::path::{Path, PathBuf};
 use cap_std::fs::{Dir, Metadata, MetadataExt as _};
 pub use mesh_io::disk::run_blocking;
 use mesh_io::net::{Network, Socket};
-use mesh_proto::sorted::SortedSet;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
@@ -39,7 +39,7 @@ type DirectoryId = (u64, u64);
 /// Resolves paths for one request. Its methods block: see [`run_blocking`].
 pub struct PathResolver {
     /// The paths of the writable volumes of all workloads.
-    volumes: SortedSet<PathBuf>,
+    volumes: BTreeSet<PathBuf>,
     /// The directories below which developers can write, with their paths. Found at the first link.
     writable: Option<Vec<(DirectoryId, PathBuf)>>,
 }
@@ -69,7 +69,7 @@ struct Entry {
 /// Connects to a Unix socket, which the developers of `writable_volumes` must not be able to redirect.
 pub(crate) async fn connect(
     network: &dyn Network,
-    writable_volumes: SortedSet<PathBuf>,
+    writable_volumes: BTreeSet<PathBuf>,
     path: &Path,
 ) -> io::Result<Box<dyn Socket>> {
     if writable_volumes.is_empty() {
@@ -81,7 +81,7 @@ pub(crate) async fn connect(
 }
 
 impl PathResolver {
-    pub fn new(writable_volumes: SortedSet<PathBuf>) -> Self {
+    pub fn new(writable_volumes: BTreeSet<PathBuf>) -> Self {
         Self {
             volumes: writable_volumes,
             writable: None,
@@ -265,7 +265,7 @@ fn directory_id(directory: &Dir) -> io::Result<DirectoryId> {
 }
 
 /// Returns the volumes, and the other places at which their content is mounted.
-fn find_writable(volumes: &SortedSet<PathBuf>) -> io::Result<Vec<(DirectoryId, PathBuf)>> {
+fn find_writable(volumes: &BTreeSet<PathBuf>) -> io::Result<Vec<(DirectoryId, PathBuf)>> {
     let mut paths = volumes.clone();
     let table = mounts::MountTable::read()?;
     for volume in volumes.iter().filter_map(|path| path.canonicalize().ok()) {

@@ -1,12 +1,12 @@
 //! Derives the rules of an [`AccessSummary`] from a config. They leave out what each host has for itself: addresses,
 //! ports and paths of files. Subjects and values are part of the protocol, and must not change.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use mesh_io::message::shortened;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::{AccessSummary, Entrance, Via};
 use crate::config::digests::without_host;
@@ -40,9 +40,9 @@ const DIGEST_BYTES: usize = 12;
 /// The access rules of a proxy, by their subjects.
 #[derive(Debug, Default)]
 pub struct AccessRules {
-    by_subject: SortedMap<String, (Scope, SortedSet<String>)>,
+    by_subject: BTreeMap<String, (Scope, BTreeSet<String>)>,
     /// The digests of tokens and authorities by their addresses, because thousands of sites can share a list.
-    lists: SortedMap<usize, String>,
+    lists: BTreeMap<usize, String>,
 }
 
 /// See `Rule` in [`super::summary`].
@@ -67,7 +67,7 @@ impl AccessRules {
     pub fn of(spec: &ProxySpec) -> Self {
         let mut rules = Self::default();
         // Thousands of sites can share an ingress with long lists.
-        let networks: SortedMap<*const IngressSpec, String> = spec
+        let networks: BTreeMap<*const IngressSpec, String> = spec
             .ingresses
             .iter()
             .map(|ingress| (std::ptr::from_ref(ingress), networks_digest(ingress)))
@@ -102,7 +102,7 @@ impl AccessRules {
         rules
     }
 
-    pub fn entrances(&self) -> SortedSet<&str> {
+    pub fn entrances(&self) -> BTreeSet<&str> {
         let scopes = self.by_subject.values().map(|(scope, _)| scope);
         scopes
             .map(|it| it.entrance.as_str())
@@ -123,7 +123,7 @@ impl AccessRules {
                 scope.entrance
             );
         }
-        let had = SortedSet::from_iter(had.iter().map(String::as_str));
+        let had = BTreeSet::from_iter(had.iter().map(String::as_str));
         for former in had.difference(&self.entrances()) {
             let _ = writeln!(text, "had\t{}", field(former));
         }
@@ -132,7 +132,7 @@ impl AccessRules {
 
     fn add(&mut self, subject: &str, scope: &Scope, value: String) {
         let rule = self.by_subject.entry(field(subject));
-        let (_, values) = rule.or_insert_with(|| (scope.clone(), SortedSet::new()));
+        let (_, values) = rule.or_insert_with(|| (scope.clone(), BTreeSet::new()));
         values.insert(value);
     }
 
@@ -202,7 +202,7 @@ impl AccessRules {
 
     fn add_grants(&mut self, spec: &ProxySpec) {
         let destinations = texts(self.by_subject.values().map(|(scope, _)| &scope.leads_to));
-        let mut ingresses: SortedMap<String, SortedSet<String>> = SortedMap::new();
+        let mut ingresses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for ingress in &spec.ingresses {
             let principal = without_host(&format!("ingress:{}", ingress.range()));
             ingresses
@@ -210,7 +210,7 @@ impl AccessRules {
                 .or_default()
                 .insert(describe(ingress).0);
         }
-        let (everywhere, mut patterns) = (Scope::default(), SortedSet::new());
+        let (everywhere, mut patterns) = (Scope::default(), BTreeSet::new());
         let mut defaults = spec.policy().unrestricted_kinds();
         defaults.extend((!spec.read_needs_grant).then_some("read"));
         self.add("the rights without a grant", &everywhere, listed(defaults));

@@ -3,7 +3,7 @@
 //! In this text, an *entrance* is something that one proxy may have alone, such as a host name or a published
 //! port. A rule that a proxy lacks is no difference if it belongs to an entrance that this proxy has never had.
 
-use mesh_proto::sorted::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Lines with tabs between their fields: `had` and an entrance, or `rule`, a subject and the fields of a `Rule`.
 /// It is empty if the proxy takes no part in the comparison.
@@ -24,17 +24,17 @@ struct Rule<'a> {
 
 #[derive(Default)]
 struct ParsedSummary<'a> {
-    rules: SortedMap<&'a str, Rule<'a>>,
+    rules: BTreeMap<&'a str, Rule<'a>>,
     /// The current entrances, and the former ones.
-    has: SortedSet<&'a str>,
-    had: SortedSet<&'a str>,
+    has: BTreeSet<&'a str>,
+    had: BTreeSet<&'a str>,
 }
 
 impl AccessSummary {
     /// Returns the subjects of the rules in which the proxies differ. Both get the same result.
-    pub fn differences(&self, other: &Self) -> SortedSet<String> {
+    pub fn differences(&self, other: &Self) -> BTreeSet<String> {
         if self.0.is_empty() || other.0.is_empty() || self == other {
-            return SortedSet::new();
+            return BTreeSet::new();
         }
         let (own, other) = (self.parse(), other.parse());
         let subjects = own.beyond(&other).into_iter().chain(other.beyond(&own));
@@ -94,7 +94,7 @@ impl<'a> ParsedSummary<'a> {
                 && !other.has_wildcard_for(rule.protects)
         };
         let local = self.rules.values().filter(|rule| is_local(rule));
-        let destinations = SortedSet::from_iter(local.map(|rule| rule.leads_to));
+        let destinations = BTreeSet::from_iter(local.map(|rule| rule.leads_to));
         let is_meant = |rule: &Rule<'_>| {
             is_local(rule) && (rule.serves.is_empty() || destinations.contains(rule.serves))
         };

@@ -1,7 +1,6 @@
 //! The digest by which proxies compare their deny lists. Its input is part of the protocol, and must not change.
 
 use data_encoding::HEXLOWER;
-use mesh_proto::sorted::Sort as _;
 
 use super::{DenyEntry, DenyList};
 use crate::config::secret::{Digest, digest_of};
@@ -10,7 +9,7 @@ impl DenyList {
     /// Returns the SHA-256 hash of the entries' canonical lines, sorted by their bytes.
     pub fn digest(&self) -> Digest {
         let mut lines: Vec<String> = self.entries.iter().map(canonical_line).collect();
-        lines.order();
+        lines.sort();
         digest_of(lines.concat().as_bytes())
     }
 }

@@ -1,10 +1,10 @@
 //! The clients that gain or lose access. Each kind of rule is compared by itself, so another rule may still admit or
 //! reject a client.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use mesh_proto::allow::AllowList;
-use mesh_proto::sorted::SortedMap;
 use serde::Serialize;
 
 use super::admissions::AdmissionChanges;
@@ -103,7 +103,7 @@ pub(super) fn of_new_token_files(old: &ProxySpec, new: &ProxySpec) -> Vec<Access
 }
 
 /// The keys lack the directory, because a follower's copy has another one than the files of a source.
-fn token_files(spec: &ProxySpec) -> SortedMap<String, &TokenTable> {
+fn token_files(spec: &ProxySpec) -> BTreeMap<String, &TokenTable> {
     let of_ingresses = spec.ingresses.iter().map(|ingress| &ingress.auth);
     let of_sites = spec.sites.iter().filter_map(|site| site.auth.as_ref());
     let named = of_ingresses.chain(of_sites).filter_map(|auth| {

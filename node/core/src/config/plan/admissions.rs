@@ -1,8 +1,7 @@
 //! The clients that gain or lose an ingress, a site or the admin listener.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-
-use mesh_proto::sorted::SortedMap;
 
 use super::access::{AccessChange, AccessEffect, directions};
 use super::differences;
@@ -101,7 +100,7 @@ pub(super) struct AdmissionChanges {
     changes: Vec<AccessChange>,
     /// Thousands of sites can share a file of tokens, so each pair of files is compared once.
     token_files: Vec<([Arc<TokenTable>; 2], Vec<String>)>,
-    positions: SortedMap<[*const TokenTable; 2], usize>,
+    positions: BTreeMap<[*const TokenTable; 2], usize>,
 }
 
 impl AdmissionChanges {
@@ -203,8 +202,8 @@ impl AdmissionChanges {
     }
 }
 
-fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> SortedMap<String, Admission> {
-    let mut all = SortedMap::new();
+fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> BTreeMap<String, Admission> {
+    let mut all = BTreeMap::new();
     if let Some(admin) = &spec.base.common().admin
         && let AdminListen::Tcp(address) = &admin.listen
     {
@@ -236,7 +235,7 @@ fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> SortedMap<String, Admission> 
 
 /// Gives each ingress a distinct name.
 pub(super) fn by_address(ingresses: &[IngressSpec]) -> Vec<(String, &IngressSpec)> {
-    let mut counts: SortedMap<_, usize> = SortedMap::new();
+    let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     let named = ingresses.iter().map(|ingress| {
         // Several ingresses can have the port 0.
         let count = counts.entry(ingress.range()).or_default();

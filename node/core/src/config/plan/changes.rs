@@ -1,8 +1,8 @@
 //! Adds the names of sites, ingresses and other entries to the keys that a reload reports.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use mesh_proto::sorted::SortedMap;
 use serde::Serialize;
 
 use super::differences;
@@ -68,9 +68,8 @@ pub(super) fn of_proxy(
             old.changed_keys(new)
         }),
         "grant" => {
-            let grants = [old, new].map(|spec| {
-                SortedMap::from_iter(spec.grants.iter().map(|it| (it.to_string(), ())))
-            });
+            let grants = [old, new]
+                .map(|spec| BTreeMap::from_iter(spec.grants.iter().map(|it| (it.to_string(), ()))));
             entries(key, &grants, no_fields)
         }
         "sets" => entries(key, &[old.sets.members(), new.sets.members()], no_fields),
@@ -98,14 +97,14 @@ fn expand(keys: &[String], details: impl Fn(&str) -> Vec<KeyChange>) -> Vec<KeyC
     changes
 }
 
-fn served_sites(spec: &ProxySpec) -> SortedMap<String, &Site> {
+fn served_sites(spec: &ProxySpec) -> BTreeMap<String, &Site> {
     let served = spec.sites.iter().filter(|site| !site.is_suspended());
     served.map(|site| (site.label.clone(), site)).collect()
 }
 
 fn entries<T: PartialEq>(
     key: &str,
-    [old, new]: &[SortedMap<String, T>; 2],
+    [old, new]: &[BTreeMap<String, T>; 2],
     fields: impl Fn(&T, &T) -> Vec<String>,
 ) -> Vec<KeyChange> {
     let changes = differences(old, new).map(|(name, old, new)| match (old, new) {

@@ -1,7 +1,8 @@
 //! The rights that principals gain or lose through grants and their defaults.
 
+use std::collections::BTreeMap;
+
 use mesh_proto::grant::Permission;
-use mesh_proto::sorted::SortedMap;
 
 use super::access::{AccessChange, directions};
 use crate::api::sso::can_match_logins;
@@ -47,7 +48,7 @@ pub(super) fn compare(old: &ProxySpec, new: &ProxySpec) -> Vec<AccessChange> {
                 changes.push(effect.of(format!("{kind}:*"), what));
             }
         }
-        let mut by_principal: SortedMap<&str, Vec<&Right>> = SortedMap::new();
+        let mut by_principal: BTreeMap<&str, Vec<&Right>> = BTreeMap::new();
         for (right, principals) in other_rights {
             for (_, who) in principals {
                 by_principal.entry(who.as_str()).or_default().push(right);

@@ -1,6 +1,7 @@
 //! The effect of changed grants on the clients of sites. Clients with the same rights are examined together. Each array
 //! of two has the old value, and then the new one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -8,7 +9,6 @@ use mesh_io::message::list_first;
 use mesh_proto::actor::{GROUP_PREFIX, UserAttributes};
 use mesh_proto::grant::{Grant, Permission, Policy};
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::access::AccessEffect;
 use super::{LISTED_MAX, count_step, differences};
@@ -20,7 +20,7 @@ use crate::config::{AuthSpec, Coverage, Entrance, IngressSpec, Offer, ProxySpec}
 const ANY_NAME: &str = "x0x0";
 
 /// The scopes that a principal may dial; `None` if it has the default right.
-type Rights = Option<SortedSet<usize>>;
+type Rights = Option<BTreeSet<usize>>;
 
 /// Clients whose rights change in the same way.
 #[derive(PartialEq)]
@@ -49,7 +49,7 @@ pub(super) struct SiteGrants<'a> {
     scopes: Vec<&'a Grant>,
     /// The position in `scopes` of each grant.
     scope_ids: [Vec<usize>; 2],
-    affected: SortedMap<Audience, Rc<[Clients]>>,
+    affected: BTreeMap<Audience, Rc<[Clients]>>,
 }
 
 impl<'a> SiteGrants<'a> {
@@ -57,8 +57,8 @@ impl<'a> SiteGrants<'a> {
         let [old, new] = specs;
         let [old_sets, new_sets] = specs.map(|spec| spec.sets.members());
         let changed_sets =
-            SortedSet::from_iter(differences(&old_sets, &new_sets).map(|(name, ..)| name.as_str()));
-        let (mut scopes, mut ids) = (Vec::new(), SortedMap::new());
+            BTreeSet::from_iter(differences(&old_sets, &new_sets).map(|(name, ..)| name.as_str()));
+        let (mut scopes, mut ids) = (Vec::new(), BTreeMap::new());
         let scope_ids = [0, 1].map(|side| {
             Vec::from_iter(specs[side].grants.iter().map(|grant| {
                 let lists: [Patterns; 2] = [
@@ -80,7 +80,7 @@ impl<'a> SiteGrants<'a> {
             policies: is_changed.then(|| specs.map(ProxySpec::policy)),
             scopes,
             scope_ids,
-            affected: SortedMap::new(),
+            affected: BTreeMap::new(),
         }
     }
 
@@ -105,7 +105,7 @@ impl<'a> SiteGrants<'a> {
             return known.clone();
         }
         let principals = match (&audience, auths) {
-            (Audience::Anonymous(at), _) => SortedSet::from([format!("ingress:{at}")]),
+            (Audience::Anonymous(at), _) => BTreeSet::from([format!("ingress:{at}")]),
             (Audience::Certificates(at), _) => {
                 let mut all = self.named_users();
                 all.insert(format!("ingress:{at}"));
@@ -121,7 +121,7 @@ impl<'a> SiteGrants<'a> {
             }
             _ => self.named_users(),
         };
-        let mut by_rights: SortedMap<_, Vec<&str>> = SortedMap::new();
+        let mut by_rights: BTreeMap<_, Vec<&str>> = BTreeMap::new();
         for who in &principals {
             if let Some(rights) = self.rights_of(who).filter(|[old, new]| old != new) {
                 // The address is left out, so that ingresses with the same rights form one group.
@@ -185,8 +185,8 @@ impl<'a> SiteGrants<'a> {
     }
 
     /// Returns the users, patterns and groups in the grants to dial, and `user:*` for all others.
-    fn named_users(&self) -> SortedSet<String> {
-        let mut users = SortedSet::from(["user:*".to_owned()]);
+    fn named_users(&self) -> BTreeSet<String> {
+        let mut users = BTreeSet::from(["user:*".to_owned()]);
         for spec in self.specs {
             let grants = spec
                 .grants

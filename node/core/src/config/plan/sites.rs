@@ -1,10 +1,10 @@
 //! The clients that gain or lose a site. A site is compared once for each group of ingresses that treat it alike, and
 //! all sites with the same placement share those groups. Each array of two has the old value, and then the new one.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use mesh_io::message::list_first;
-use mesh_proto::sorted::SortedMap;
 
 use super::admissions::{Admission, AdmissionChanges, by_address, clients};
 use super::site_grants::{Clients, SiteGrants};
@@ -34,8 +34,8 @@ pub(super) fn compare(specs: [&ProxySpec; 2], admissions: &mut AdmissionChanges)
     let mut grants = SiteGrants::new(specs);
     let pairs = ingress_pairs(specs, &mut grants);
     let all = specs.into_iter().flat_map(|spec| spec.sites.iter());
-    let places = SortedMap::from_iter(all.map(|site| (site.label.as_str(), site)));
-    let mut groups_by_placement = SortedMap::new();
+    let places = BTreeMap::from_iter(all.map(|site| (site.label.as_str(), site)));
+    let mut groups_by_placement = BTreeMap::new();
     for (label, place) in places {
         let sites = specs.map(|spec| serving(spec, place));
         let placement = sites.map(|site| {
@@ -100,7 +100,7 @@ fn ingress_pairs<'a>(
     specs: [&'a ProxySpec; 2],
     grants: &mut SiteGrants<'_>,
 ) -> Vec<IngressPair<'a>> {
-    let mut pairs: SortedMap<String, [Option<&IngressSpec>; 2]> = SortedMap::new();
+    let mut pairs: BTreeMap<String, [Option<&IngressSpec>; 2]> = BTreeMap::new();
     for (side, spec) in specs.into_iter().enumerate() {
         for (at, ingress) in by_address(&spec.ingresses) {
             if matches!(ingress.protocol, IngressProtocol::Sites { .. }) {
@@ -144,7 +144,7 @@ fn ingress_groups<'a>(
     pairs: &[IngressPair<'a>],
     sites: [Option<&Site>; 2],
 ) -> Vec<IngressGroup<'a>> {
-    let mut groups = SortedMap::new();
+    let mut groups = BTreeMap::new();
     for pair in pairs {
         count_step();
         let served = [0, 1].map(|side| {

@@ -1,11 +1,11 @@
 //! `tls = { acme = … }` of an ingress, and its rules with the proxy and the sites.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use data_encoding::BASE64URL_NOPAD;
 use http::Uri;
 use mesh_proto::site::SiteTable;
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::HostName;
 use rustls::pki_types::CertificateDer;
 
@@ -45,9 +45,9 @@ impl fmt::Debug for AccountBinding {
 
 impl IngressSpec {
     /// Returns the names of the sites that need a certificate, and have none in the files of this ingress.
-    pub fn uncertified_names<'a>(&self, sites: &'a SiteTable<Site>) -> SortedSet<&'a str> {
+    pub fn uncertified_names<'a>(&self, sites: &'a SiteTable<Site>) -> BTreeSet<&'a str> {
         let names = self.certificates.iter().flat_map(|it| it.names());
-        let certified: SortedSet<&str> = names.map(String::as_str).collect();
+        let certified: BTreeSet<&str> = names.map(String::as_str).collect();
         let is_certified = |name: &str| {
             certified.contains(name)
                 || name

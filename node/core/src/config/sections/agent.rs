@@ -1,5 +1,6 @@
 //! `[agent]` and `[[service]]`
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut, RangeInclusive};
 use std::path::PathBuf;
@@ -10,7 +11,6 @@ use certs::Credentials;
 use mesh_proto::allow::{AllowList, AllowRule};
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::resume::TIMEOUT_MAX;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::Target;
 use mesh_proto::target::{DialTarget, IpProtocol};
 use mesh_proto::wire::Protocol;
@@ -260,7 +260,7 @@ pub(super) fn check_unique_names<'a, T: Ord + std::fmt::Display + 'a>(
     list: &str,
     names: impl Iterator<Item = &'a Option<T>>,
 ) {
-    let mut indexes = SortedMap::new();
+    let mut indexes = BTreeMap::new();
     for (index, name) in names.enumerate() {
         if let Some(name) = name
             && let Some(first) = indexes.insert(name, index)

@@ -1,10 +1,10 @@
 //! `request_headers` and `response_headers`: header fields that a site sets or removes.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use http::header::HOST;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use mesh_proto::sorted::SortedMap;
 
 use super::login::parse_field_name;
 use crate::config::checker::Checker;
@@ -63,7 +63,7 @@ pub(super) fn header_edits() -> Setting<HeaderEdits> {
         Shape::Map(Box::new(Shape::String)),
         accepts,
         |check, key, _| {
-            let fields: SortedMap<String, String> =
+            let fields: BTreeMap<String, String> =
                 serde_json::from_value(check.written(key)?.clone()).ok()?;
             if fields.len() > FIELDS_MAX {
                 let what = format!(

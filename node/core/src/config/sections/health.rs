@@ -1,11 +1,11 @@
 //! `check`, `check_host` and `check_status` of a `[[service]]`.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use http::StatusCode;
 use http::uri::PathAndQuery;
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::SortedMap;
 
 use super::agent::ServiceSection;
 use crate::config::checker::Checker;
@@ -47,7 +47,7 @@ impl HttpCheck {
 pub(super) fn validate(
     check: &mut Checker<'_>,
     services: &[ServiceSection],
-) -> SortedMap<ServiceName, HealthCheck> {
+) -> BTreeMap<ServiceName, HealthCheck> {
     let checks = services.iter().enumerate().filter_map(|(index, service)| {
         let mut kind = service.check.clone()?;
         if let Some(HealthCheck::Http(http)) = &mut kind {

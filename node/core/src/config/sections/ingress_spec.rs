@@ -1,13 +1,12 @@
 //! The model of an ingress that a running proxy uses, and its reload.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::discriminant;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use mesh_proto::IpProtocol;
-use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 
 use super::acme::AcmeSettings;
 use super::auth::AuthSpec;
@@ -245,7 +244,7 @@ pub(super) fn reload(
         changes.insert(key.clone(), change);
         key
     };
-    let mut positions: SortedMap<ListenRange, VecDeque<usize>> = SortedMap::new();
+    let mut positions: BTreeMap<ListenRange, VecDeque<usize>> = BTreeMap::new();
     for (position, old) in running.iter().enumerate() {
         // Several ingresses can have the port 0.
         positions
@@ -258,7 +257,7 @@ pub(super) fn reload(
         .map(|new| positions.get_mut(&new.range())?.pop_front())
         .collect();
     let mut removed: Vec<_> = positions.into_values().flatten().collect();
-    removed.order_by_key(|position| (running[*position].listen.port(), *position));
+    removed.sort_by_key(|position| (running[*position].listen.port(), *position));
     let ranges = removed
         .iter()
         .map(|position| (*position, running[*position].range()));
@@ -267,7 +266,7 @@ pub(super) fn reload(
         &Vec::from_iter(new.iter().map(IngressSpec::range)),
     );
     // The place in `new` of each previous ingress that stays until the restart.
-    let mut kept: SortedMap<usize, usize> = SortedMap::new();
+    let mut kept: BTreeMap<usize, usize> = BTreeMap::new();
     for (index, (mut spec, blockers)) in std::mem::take(new).into_iter().zip(blockers).enumerate() {
         let mut fields = Reloaded::default();
         if let Some(position) = same[index] {
@@ -309,13 +308,13 @@ pub(super) fn reload(
 
 /// Returns for each range of `new` the positions of the `removed` ones that keep it from starting. One that needs a socket
 /// of another address on the same port waits for a restart. All that it overlaps then stay, so their other successors wait too.
-fn blockers(removed: &SortedMap<usize, ListenRange>, new: &[ListenRange]) -> Vec<SortedSet<usize>> {
-    let ports: SortedSet<(u16, usize)> = removed
+fn blockers(removed: &BTreeMap<usize, ListenRange>, new: &[ListenRange]) -> Vec<BTreeSet<usize>> {
+    let ports: BTreeSet<(u16, usize)> = removed
         .iter()
         .flat_map(|(position, range)| range.ports().map(|port| (port, *position)))
         .filter(|(port, _)| *port != 0)
         .collect();
-    let overlaps = |range: &ListenRange| -> SortedSet<usize> {
+    let overlaps = |range: &ListenRange| -> BTreeSet<usize> {
         let (first, last) = range.ports().into_inner();
         let same_ports = ports
             .range((first, 0)..=(last, usize::MAX))
@@ -325,7 +324,7 @@ fn blockers(removed: &SortedMap<usize, ListenRange>, new: &[ListenRange]) -> Vec
             .collect()
     };
     let mut overlaps: Vec<_> = new.iter().map(overlaps).collect();
-    let (mut blockers, mut kept) = (vec![SortedSet::new(); new.len()], SortedSet::new());
+    let (mut blockers, mut kept) = (vec![BTreeSet::new(); new.len()], BTreeSet::new());
     loop {
         let is_blocked = |index: &usize| {
             let blocks = |position| {

@@ -1,11 +1,11 @@
 //! The ports on which a node listens, and the conflicts between them.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use mesh_proto::IpProtocol;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::{RANGE_PORTS_MAX, TOTAL_PORTS_MAX, ports_from, split_range};
 
 use crate::config::checker::Checker;
@@ -159,7 +159,7 @@ pub(super) fn written_ports<'k>(
 /// Reports the first port of each listener that an earlier one has.
 pub(super) fn check_conflicts(check: &mut Checker<'_>, ports: &[WrittenPort<'_>]) {
     // The index of the first listener for each protocol, port and family: at one IP address, and with `None` at any.
-    let mut first = SortedMap::new();
+    let mut first = BTreeMap::new();
     let mut reported = None;
     for (index, port) in ports.iter().enumerate() {
         let (protocol, address) = (port.range.protocol, port.address);

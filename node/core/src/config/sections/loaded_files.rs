@@ -1,9 +1,8 @@
 //! Loads each file of tokens, certificates or HTML once, because thousands of ingresses and sites may name the same one.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-
-use mesh_proto::sorted::SortedMap;
 
 use super::authorities::Authorities;
 use super::error_page::ErrorPage;
@@ -12,7 +11,7 @@ use crate::config::checker::Checker;
 use crate::config::secret::TokenTable;
 
 /// The contents of files by their paths; `None` if an error was reported.
-type Contents<P, T> = SortedMap<P, Option<T>>;
+type Contents<P, T> = BTreeMap<P, Option<T>>;
 
 /// The files that one validation has loaded.
 #[derive(Default)]

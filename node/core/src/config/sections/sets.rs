@@ -1,11 +1,11 @@
 //! `[sets]`, and the entries of lists that can name a set.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use mesh_proto::actor::GROUP_PREFIX;
 use mesh_proto::grant::{AgentPattern, InvalidPattern, PrincipalPattern};
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use crate::config::checker::Checker;
 use crate::config::declare::section;
@@ -22,7 +22,7 @@ const SETS_MAX: usize = 4096;
 const MEMBERS_MAX: usize = 65_536;
 
 /// The members of each set of one kind; `None` after an error.
-type Members<T> = SortedMap<String, Option<Vec<T>>>;
+type Members<T> = BTreeMap<String, Option<Vec<T>>>;
 
 section! {
     SetsSection {
@@ -43,13 +43,13 @@ section! {
 
 /// The sets of a config, by name. One is `None` after an error, which the keys that name it do not repeat.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Sets(SortedMap<String, Option<Set>>);
+pub struct Sets(BTreeMap<String, Option<Set>>);
 
 /// A set in the form of each use. An error is the remedy for that use.
 #[derive(Debug, PartialEq, Eq)]
 struct Set {
     /// Each with its kind, as in `user:alice`.
-    members: SortedSet<String>,
+    members: BTreeSet<String>,
     principals: Result<PrincipalPattern, String>,
     agents: Result<AgentPattern, String>,
     exact_agents: Result<Vec<NodeName>, String>,
@@ -74,7 +74,7 @@ impl SetsSection {
             let set = members.map(|members| Set::of_agents(&name, &members));
             all.push(("agent", name, set));
         }
-        let (mut sets, mut kinds) = (SortedMap::new(), SortedMap::new());
+        let (mut sets, mut kinds) = (BTreeMap::new(), BTreeMap::new());
         for (kind, name, mut set) in all {
             if let Some(other) = kinds.insert(name.clone(), kind) {
                 let [key, other] =
@@ -124,7 +124,7 @@ impl Set {
 
 impl Sets {
     /// Returns the members of each set, by `@name`.
-    pub fn members(&self) -> SortedMap<String, &SortedSet<String>> {
+    pub fn members(&self) -> BTreeMap<String, &BTreeSet<String>> {
         let sets = self.0.iter();
         sets.filter_map(|(name, set)| Some((format!("@{name}"), &set.as_ref()?.members)))
             .collect()
@@ -224,6 +224,6 @@ fn sets_of<T: Clone + 'static>(
             Some(members)
         })
         .by_name(SETS_MAX)
-        .or(SortedMap::new())
+        .or(BTreeMap::new())
         .live()
 }

@@ -1,5 +1,6 @@
 //! The `auth` of a site, which adds single sign-on to the methods of an ingress.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -10,7 +11,6 @@ use mesh_proto::actor::{Actor, GROUP_PREFIX};
 use mesh_proto::name::{InvalidName, NodeName, UserGroup};
 use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::HostName;
 
 use super::auth::{AuthMethod, AuthSpec, IngressAuthSection, load_tokens};
@@ -110,7 +110,7 @@ impl SiteAuthSection {
             None => None,
         };
         Some(AuthSpec::Sso(Arc::new(SsoAuth {
-            people: SortedSet::from_iter(people).into_iter().collect(),
+            people: BTreeSet::from_iter(people).into_iter().collect(),
             tokens,
             owns_wildcard: self.sso_owns_wildcard?.unwrap_or(false),
             port: self.sso_port?,

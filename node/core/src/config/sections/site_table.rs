@@ -1,9 +1,9 @@
 //! The rules between sites and with their ingresses, at a load and at a reload.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mesh_proto::site::SiteTable;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::auth::{AUTH_FORMS, AuthSpec};
 use super::backend::KnownClusters;
@@ -119,7 +119,7 @@ pub(super) fn reload_keys(
     if *running == **new {
         return;
     }
-    let running: SortedMap<_, _> = running.iter().map(|site| (&site.label, site)).collect();
+    let running: BTreeMap<_, _> = running.iter().map(|site| (&site.label, site)).collect();
     let mut entries = Reloaded::default();
     for site in Arc::make_mut(new).iter_mut() {
         if let Some(running) = running.get(&site.label) {
@@ -139,7 +139,7 @@ pub(super) fn suspend_unprotected(
     report: &mut Reloaded,
 ) {
     // The lists can differ in length and order.
-    let mut by_address: SortedMap<_, Vec<_>> = SortedMap::new();
+    let mut by_address: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for ingress in written {
         by_address.entry(ingress.listen).or_default().push(ingress);
     }
@@ -154,7 +154,7 @@ pub(super) fn suspend_unprotected(
     {
         return;
     }
-    let running: SortedMap<_, _> = running.iter().map(|site| (&site.label, site)).collect();
+    let running: BTreeMap<_, _> = running.iter().map(|site| (&site.label, site)).collect();
     // A suspended site stays in the table, so that its requests do not reach a less specific one.
     *new = table_of(new.iter().cloned().map(|mut site| {
         site.awaits_restart |= site.auth.is_none() && running.get(&site.label) != Some(&&site);
@@ -268,7 +268,7 @@ fn warn_if_uncertified(
     if specs().any(|spec| spec.acme.is_some()) {
         return;
     }
-    let (mut names, mut certified) = (SortedSet::new(), SortedSet::new());
+    let (mut names, mut certified) = (BTreeSet::new(), BTreeSet::new());
     for spec in specs().filter(|spec| spec.has_tls()) {
         let missing = spec.uncertified_names(sites);
         let served = sites.iter().filter(|site| spec.serves(site));
@@ -306,7 +306,7 @@ fn check_shared_names(
     sites: &[(String, Site)],
     ingresses: &[SitesIngress<'_>],
 ) {
-    let (mut by_label, mut by_name) = (SortedMap::new(), SortedMap::new());
+    let (mut by_label, mut by_name) = (BTreeMap::new(), BTreeMap::new());
     for (table, site) in sites {
         let same_label = *by_label.entry(&site.label).or_insert(table);
         let (first_table, first) = *by_name.entry(&site.name).or_insert((table, site));

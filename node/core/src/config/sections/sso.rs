@@ -1,11 +1,11 @@
 //! `[sso]`: the provider at which people log in, and the rules by which the signer issues their certificates.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use certs::ssh::SshKey;
 use mesh_proto::name::{Cluster, LABEL_BYTES_MAX, NodeName, USER_GROUPS_MAX, UserGroup};
-use mesh_proto::sorted::SortedMap;
 use serde_json::Value;
 
 use super::agent::ServiceSection;
@@ -153,7 +153,7 @@ settings! {
 }
 
 /// The names of claims, and their values as text.
-pub type RequiredClaims = SortedMap<String, String>;
+pub type RequiredClaims = BTreeMap<String, String>;
 
 /// The content of a file with one secret, such as `client_secret_file`.
 #[derive(Clone, PartialEq, Eq)]

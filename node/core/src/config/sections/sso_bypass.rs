@@ -1,9 +1,10 @@
 //! Warns of users who may dial the target of a site with `auth.sso`. They need no login there, and can send the identity
 //! headers of any person.
 
+use std::collections::BTreeMap;
+
 use mesh_io::message::list_first;
 use mesh_proto::grant::{Grant, Permission, Policy};
-use mesh_proto::sorted::SortedMap;
 
 use crate::config::checker::Checker;
 use crate::config::rights::texts;
@@ -42,7 +43,7 @@ pub(super) fn warn(
         clusters.own.clone(),
         scopes.iter().map(|it| grants[it[0]].clone()).collect(),
     );
-    let (mut covered, mut comparisons) = (SortedMap::<usize, Vec<&str>>::new(), 0);
+    let (mut covered, mut comparisons) = (BTreeMap::<usize, Vec<&str>>::new(), 0);
     for site in sites {
         if comparisons > COMPARISONS_MAX {
             warn(
@@ -96,7 +97,7 @@ fn lets_users_dial(grant: &Grant) -> bool {
 /// Groups the positions of the users' grants by their agents and targets. Administrators are trusted: every cluster
 /// starts with one who may dial everything.
 fn distinct_scopes(grants: &[Grant]) -> Vec<Vec<usize>> {
-    let mut scopes = SortedMap::<_, Vec<usize>>::new();
+    let mut scopes = BTreeMap::<_, Vec<usize>>::new();
     for (position, grant) in grants.iter().enumerate() {
         if lets_users_dial(grant) && !grant.may.contains(&Permission::Admin) {
             let scope = [

@@ -1,6 +1,6 @@
 //! The stored keys of the sections that have no private struct of their own.
 
-use mesh_proto::sorted::SortedMap;
+use std::collections::BTreeMap;
 
 use super::RootKeys;
 use super::admin::{AdminKeys, MetricsKeys};
@@ -28,9 +28,9 @@ pub struct NodeKeys {
     pub kubernetes: KubernetesKeys,
     pub sso: SsoKeys,
     /// By the name of the service. One that a program has added is absent, and has the defaults.
-    pub service: SortedMap<String, ServiceKeys>,
+    pub service: BTreeMap<String, ServiceKeys>,
     /// By the name of the cluster.
-    pub trust: SortedMap<String, TrustKeys>,
+    pub trust: BTreeMap<String, TrustKeys>,
 }
 
 impl NodeKeys {

@@ -1,11 +1,11 @@
 //! `[[trust]]`: other clusters, and the targets that they may reach here.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use certs::{Credentials, CredentialsError, ForeignAuthority, ForeignAuthorityError};
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::Cluster;
-use mesh_proto::sorted::SortedMap;
 
 use crate::config::checker::Checker;
 use crate::config::declare::settings;
@@ -56,11 +56,11 @@ pub(super) fn validate(
     check: &mut Checker<'_>,
     entries: Vec<TrustSection>,
     own: Option<&Credentials>,
-    keys: &mut SortedMap<String, TrustKeys>,
+    keys: &mut BTreeMap<String, TrustKeys>,
 ) -> Option<Vec<TrustConfig>> {
     let count = entries.len();
-    let mut indexes = SortedMap::new();
-    let mut owners: SortedMap<Vec<u8>, Cluster> = SortedMap::new();
+    let mut indexes = BTreeMap::new();
+    let mut owners: BTreeMap<Vec<u8>, Cluster> = BTreeMap::new();
     let mut trusted: Vec<TrustConfig> = Vec::new();
     for (index, mut entry) in entries.into_iter().enumerate() {
         let key = |name: &str| format!("trust[{index}].{name}");
@@ -110,7 +110,7 @@ pub(super) fn validate(
 
 /// Reports each cluster whose trust was added, changed or removed.
 pub(super) fn report_changes(running: &[TrustConfig], new: &[TrustConfig], report: &mut Reloaded) {
-    let [mut running, new]: [SortedMap<_, _>; 2] =
+    let [mut running, new]: [BTreeMap<_, _>; 2] =
         [running, new].map(|list| list.iter().map(|trust| (&trust.cluster, trust)).collect());
     for (cluster, trust) in new {
         let change = match running.remove(cluster) {

@@ -2,12 +2,12 @@
 
 mod selection;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use mesh_proto::grant::PrincipalPattern;
 use mesh_proto::name::{NodeName, ServiceName};
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::target::Target;
 use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
@@ -59,7 +59,7 @@ settings! {
         /// Variables, which override those of all other sources.
         ///
         /// `config show` prints them, so they are not for secrets.
-        env: SortedMap<String, String> = SortedMap::new() => variables().example(r#"{ LOG_LEVEL = "info" }"#).live(),
+        env: BTreeMap<String, String> = BTreeMap::new() => variables().example(r#"{ LOG_LEVEL = "info" }"#).live(),
         /// Files with lines of `NAME=VALUE`, as systemd reads them.
         env_files: Vec<PathBuf> = Vec::new() => sources(path()).example(r#"["/etc/web/env"]"#),
         /// Directories with one file for each variable, such as a mounted ConfigMap.
@@ -116,10 +116,10 @@ pub struct SessionsConfig {
     #[doc(hidden)]
     pub kubernetes: KubernetesSettings,
     /// Only services with a port or an alias.
-    pub(crate) services: SortedMap<ServiceName, ServiceNaming>,
+    pub(crate) services: BTreeMap<ServiceName, ServiceNaming>,
     /// The values of `service.listen`.
     #[doc(hidden)]
-    pub listeners: SortedMap<ServiceName, SocketAddr>,
+    pub listeners: BTreeMap<ServiceName, SocketAddr>,
     #[doc(hidden)]
     pub workloads: Vec<WorkloadConfig>,
 }
@@ -166,7 +166,7 @@ impl SessionsConfig {
             kubernetes,
             ..Self::default()
         };
-        let mut owners = SortedMap::new();
+        let mut owners = BTreeMap::new();
         for (index, service) in services.iter().enumerate() {
             let Some(name) = &service.name else { continue };
             if name.as_str() == SERVICE && !workloads.is_empty() {
@@ -418,12 +418,12 @@ pub(super) fn absolute_path(of: &'static str) -> Setting<PathBuf> {
     })
 }
 
-fn variables() -> Setting<SortedMap<String, String>> {
+fn variables() -> Setting<BTreeMap<String, String>> {
     Setting::new(
         Shape::Map(Box::new(Shape::String)),
         "table of strings",
         |check, key, _| {
-            let variables: SortedMap<String, String> =
+            let variables: BTreeMap<String, String> =
                 serde_json::from_value(check.written(key)?.clone()).ok()?;
             for (name, value) in &variables {
                 if !is_variable_name(name) {
@@ -446,7 +446,7 @@ fn variables() -> Setting<SortedMap<String, String>> {
 }
 
 /// Returns the directories to which developer sessions can write.
-pub fn writable_volumes(workloads: &[WorkloadConfig]) -> SortedSet<PathBuf> {
+pub fn writable_volumes(workloads: &[WorkloadConfig]) -> BTreeSet<PathBuf> {
     let volumes = workloads.iter().flat_map(|workload| &workload.volumes);
     volumes
         .filter(|volume| volume.write)

@@ -1,7 +1,6 @@
 //! Decides whether one snapshot descends from another. Numbers alone cannot: a source that was restored from a backup
 //! uses them a second time. Each start of a source therefore numbers its snapshots within a random *run*.
 
-use mesh_proto::sorted::Sort as _;
 use serde::{Deserialize, Serialize};
 
 /// The most runs that are remembered. A start without a change adds none.
@@ -47,7 +46,7 @@ impl Lineage {
                 None => self.0.push((run, number)),
             }
         }
-        self.0.order_by_key(|(_, number)| *number);
+        self.0.sort_by_key(|(_, number)| *number);
         self.0.drain(..self.0.len().saturating_sub(RUNS_MAX));
     }
 }

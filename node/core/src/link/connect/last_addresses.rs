@@ -1,11 +1,11 @@
 //! The last addresses of the names of proxies, for the time in which DNS is down. An outdated one does no harm, because
 //! the handshake verifies the proxy.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 
 /// The most names whose addresses are kept.
@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 1024;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct LastAddresses(Mutex<SortedMap<String, Entry>>);
+pub(super) struct LastAddresses(Mutex<BTreeMap<String, Entry>>);
 
 #[derive(Debug)]
 struct Entry {

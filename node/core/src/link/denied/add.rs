@@ -1,6 +1,7 @@
 //! The entries that `mesh certs deny` adds to a running node. They apply at once, whatever the disk does. The node
 //! keeps each in memory until it is saved, and a loaded list includes it.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,6 @@ use http::StatusCode;
 use mesh_io::changes::Changes;
 use mesh_io::disk::write_in_time;
 use mesh_proto::name::Cluster;
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 
 use super::file::{self, NewLine, Repetition};
@@ -73,7 +73,7 @@ pub struct DenyAdditions {
 #[derive(Debug)]
 struct Lists {
     loaded: Arc<DenyList>,
-    pending: SortedMap<DenyEntry, PendingEntry>,
+    pending: BTreeMap<DenyEntry, PendingEntry>,
     /// The list of the proxy that this one follows.
     inherited: DenyList,
 }
@@ -112,7 +112,7 @@ impl Lists {
 
 impl DenyAdditions {
     pub fn new(cluster: Cluster, loaded: Arc<DenyList>) -> Self {
-        let pending = SortedMap::new();
+        let pending = BTreeMap::new();
         Self {
             cluster,
             lists: Mutex::new(Lists {

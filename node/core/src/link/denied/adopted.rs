@@ -1,12 +1,12 @@
 //! The entries that a proxy enforces for its peers. They never apply to a proxy, so that a stolen one cannot split the
 //! mesh.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use certs::{Identity, Kind};
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::SortedMap;
 use rustls_pki_types::CertificateDer;
 
 use crate::config::DenyList;
@@ -18,7 +18,7 @@ use crate::config::DenyList;
 /// from. An entry therefore cannot circulate: it ends when the last list that has it drops it.
 #[derive(Debug, Default)]
 pub struct AdoptedDenials {
-    by_peer: SortedMap<NodeName, AdoptedList>,
+    by_peer: BTreeMap<NodeName, AdoptedList>,
     /// What the source of this follower has passed on.
     of_source: Arc<DenyList>,
     /// The entries of all of them, so that a check does not take longer with more peers.
@@ -34,7 +34,7 @@ pub struct AdoptedList {
 }
 
 impl AdoptedDenials {
-    pub fn new(by_peer: SortedMap<NodeName, AdoptedList>, of_source: Arc<DenyList>) -> Self {
+    pub fn new(by_peer: BTreeMap<NodeName, AdoptedList>, of_source: Arc<DenyList>) -> Self {
         let of_peers = by_peer.values().map(|adopted| &adopted.list);
         let mut lists: Vec<_> = of_peers.chain([&of_source]).collect();
         // Most peers share one list.
@@ -51,7 +51,7 @@ impl AdoptedDenials {
         }
     }
 
-    pub fn by_peer(&self) -> &SortedMap<NodeName, AdoptedList> {
+    pub fn by_peer(&self) -> &BTreeMap<NodeName, AdoptedList> {
         &self.by_peer
     }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_io::net::{FlowSocket, Network};
-use mesh_proto::sorted::Sort as _;
 use mesh_proto::target::IpProtocol;
 
 use super::{BindError, Forwarder, bind};
@@ -29,7 +28,7 @@ impl Forwarder {
             .flow_ports(connections_max, "--connections-max");
         let mut ranges: Vec<_> = ranges.iter_mut().collect();
         // Port 0 comes last, because the operating system could select a port that a range needs.
-        ranges.order_by_key(|range| range.has_free_port());
+        ranges.sort_by_key(|range| range.has_free_port());
         for range in ranges {
             let mut first = None;
             match range.protocol() {

@@ -1,6 +1,7 @@
 //! The manager's steps for sites with `acme_on_demand`.
 
-use mesh_proto::sorted::SortedSet;
+use std::collections::BTreeSet;
+
 use tokio::time::Instant;
 
 use super::{
@@ -14,10 +15,10 @@ use crate::acme::schedule::{Demand, NameState};
 impl OrderManager {
     /// Returns the names of `sites` that were ordered or fetched before. Their agents may be connected to a peer, or
     /// return later.
-    pub(super) async fn earlier_names(&mut self, sites: &OnDemandSites) -> SortedSet<String> {
+    pub(super) async fn earlier_names(&mut self, sites: &OnDemandSites) -> BTreeSet<String> {
         self.list_again_at = None;
         if sites.is_empty() {
-            return SortedSet::new();
+            return BTreeSet::new();
         }
         let stored = files::list(&self.root.join(SITES)).await;
         self.list_again_at = stored
@@ -42,7 +43,7 @@ impl OrderManager {
             self.load(wanted.clone()).await;
             self.publish();
         }
-        let mut announced = SortedSet::clone(&acme.announced.now());
+        let mut announced = BTreeSet::clone(&acme.announced.now());
         // The search may not have seen the last reload yet.
         announced.retain(|name| wanted.on_demand.covers(name));
         let now = self.context.env.clock.unix_time();
@@ -93,9 +94,13 @@ impl OrderManager {
     fn forget_obsolete(&mut self, directory: &str, now: i64) -> bool {
         let certificates = self.names.values().flat_map(|known| &known.certificate);
         let last_issue = certificates.map(|it| it.not_before).max().unwrap_or(0);
-        let obsolete = self.names.take_where(|_, known| {
-            known.demand == Demand::Absent && quota::is_obsolete(known, directory, now, last_issue)
-        });
+        let obsolete = self
+            .names
+            .extract_if(.., |_, known| {
+                known.demand == Demand::Absent
+                    && quota::is_obsolete(known, directory, now, last_issue)
+            })
+            .collect::<Vec<_>>();
         for (name, known) in &obsolete {
             for (file, was_read) in [
                 (CERTIFICATE, known.certificate.is_some()),

@@ -1,8 +1,9 @@
 //! Copies the manager's state to the parts of the proxy that read it.
 
+use std::collections::BTreeMap;
+
 use certs::format_utc;
 use mesh_core::api::admin_api::{KnownKind, Problem};
-use mesh_proto::sorted::SortedMap;
 
 use super::OrderManager;
 use crate::acme::schedule::Demand;
@@ -15,7 +16,7 @@ impl OrderManager {
     /// Updates the certificates and challenges of the ingresses, the metrics and the problems.
     pub(super) fn publish(&self) {
         let (acme, metrics) = (&self.context.acme, &self.context.env.node_metrics);
-        let mut certificates = SortedMap::new();
+        let mut certificates = BTreeMap::new();
         for (name, known) in &self.names {
             let Some(certificate) = &known.certificate else {
                 continue;

@@ -1,9 +1,9 @@
 //! The manager's steps with `proxy.share_acme_keys`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use certs::format_utc;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::acme::AcmeSubject;
 
 use super::{AcmeAuthority, CERTIFICATE, ORDER, OrderManager, WAIT};
@@ -52,7 +52,7 @@ impl OrderManager {
             }
         }
         // Any fetched certificate may have taken the place of a new name.
-        let is_outdated = |received: &SortedMap<String, _>| {
+        let is_outdated = |received: &BTreeMap<String, _>| {
             received.contains_key(name) || (is_new && !received.is_empty())
         };
         if is_outdated(&context.acme.received.lock()) {

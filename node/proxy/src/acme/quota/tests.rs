@@ -28,7 +28,7 @@ fn failed(at: i64) -> NameState {
     known
 }
 
-fn set(names: &[&str]) -> SortedSet<String> {
+fn set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|it| (*it).to_owned()).collect()
 }
 
@@ -54,7 +54,7 @@ fn a_name_takes_a_place_for_a_week_unless_its_order_fails() {
     .into_iter()
     .enumerate()
     {
-        let names = SortedMap::from([("www.example.com".to_owned(), other)]);
+        let names = BTreeMap::from([("www.example.com".to_owned(), other)]);
         let announced = set(&["a.share.example.com", "a.share.example.org"]);
         let quotas = Quotas::new(&names, &announced, 1, "ca", now);
         let admitted = quotas.admitted.contains("a.share.example.com");
@@ -66,7 +66,7 @@ fn a_name_takes_a_place_for_a_week_unless_its_order_fails() {
 
 #[test]
 fn a_full_domain_renews_but_orders_nothing_new() {
-    let names = SortedMap::from([
+    let names = BTreeMap::from([
         ("a.x.test".to_owned(), failed(0)),
         ("b.x.test".to_owned(), issued(Demand::Announced)),
         ("c.x.test".to_owned(), issued(Demand::Announced)),
@@ -88,7 +88,7 @@ fn a_full_domain_renews_but_orders_nothing_new() {
 fn limits_are_reported_before_they_are_reached() {
     let report = |count: usize, places| {
         let announced = (0..count).map(|it| format!("{it:05}.x.test")).collect();
-        let quotas = Quotas::new(&SortedMap::new(), &announced, places, "ca", 0);
+        let quotas = Quotas::new(&BTreeMap::new(), &announced, places, "ca", 0);
         let problems = quotas.problems(["*.x.test", "*.a.x.test", "*.y.test"].into_iter());
         let texts = Vec::from_iter(problems.into_iter().map(|it| it.what));
         (quotas.admitted.len(), texts.join("\n"))
@@ -119,7 +119,7 @@ fn a_name_is_forgotten_after_its_certificate_and_its_place() {
 
 #[test]
 fn configured_names_are_renewed_first_and_absent_ones_never() {
-    let mut names = SortedMap::from([
+    let mut names = BTreeMap::from([
         ("absent".to_owned(), issued(Demand::Absent)),
         ("new".to_owned(), fresh(Demand::New)),
         ("site".to_owned(), issued(Demand::Configured)),
@@ -150,7 +150,7 @@ fn only_a_valid_certificate_of_the_same_authority_is_continued() {
 fn a_deferred_new_name_precedes_the_queries_after_a_start() {
     let mut new = fresh(Demand::New);
     new.deferred_until = 5;
-    let names = SortedMap::from([
+    let names = BTreeMap::from([
         ("a".to_owned(), issued(Demand::Configured)),
         ("new".to_owned(), new),
     ]);
@@ -166,7 +166,7 @@ fn failing_new_names_leave_orders_for_configured_ones() {
         (500, Demand::New, 60),
         (500, Demand::Configured, 0),
     ] {
-        let mut names = SortedMap::from_iter((0..failures).map(|it| (format!("{it}"), failed(0))));
+        let mut names = BTreeMap::from_iter((0..failures).map(|it| (format!("{it}"), failed(0))));
         names.insert("a".to_owned(), fresh(demand));
         let task = next(&names, &AuthorityPauses::new(&names, 0), "ca", 0);
         assert_eq!(task, Some((start, AcmeTask::Order, "a")));

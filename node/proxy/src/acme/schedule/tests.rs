@@ -1,6 +1,6 @@
 //! The order of requests, and the waits after failures.
 
-use mesh_proto::sorted::SortedMap;
+use std::collections::BTreeMap;
 
 use super::AcmeFailureKind::{Delay, Limit, Outage, Refusal};
 use super::AcmeTask::{Order, QueryRenewal};
@@ -206,7 +206,7 @@ fn only_failed_new_orders_drop_replaces() {
 #[test]
 fn many_names_take_turns_in_an_outage() {
     let names = (0..4096).map(|index| (format!("{index:04}"), NameState::default()));
-    let (mut names, mut pauses) = (SortedMap::from_iter(names), AuthorityPauses::default());
+    let (mut names, mut pauses) = (BTreeMap::from_iter(names), AuthorityPauses::default());
     let (mut now, mut attempts) = (0, 0);
     while now < 3600 {
         let (start, _, name) = next(&names, &pauses, "ca", now).unwrap();
@@ -328,7 +328,7 @@ fn waits_of_another_directory_or_a_wrong_clock_are_ignored() {
 
 #[test]
 fn failed_queries_delay_no_order() {
-    let names = SortedMap::from([("a".to_owned(), certified())]);
+    let names = BTreeMap::from([("a".to_owned(), certified())]);
     for (directory, now, failed_queries, delay, task) in [
         ("ca", DAY, 0, 0, QueryRenewal),
         ("ca", DAY, 2, 120, QueryRenewal),

@@ -1,10 +1,11 @@
 //! The metrics of the mesh.
 
+use std::collections::BTreeMap;
+
 use mesh_core::observe::metrics::{MetricsError, gauge_value};
 use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
 use mesh_proto::name::Group;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::{MemberState, Profile};
 use prometheus::{IntGauge, IntGaugeVec, Registry};
 
@@ -75,7 +76,7 @@ impl MeshMetrics {
     }
 
     /// Updates the series of all groups, and removes those of groups without a proxy.
-    fn set_generations(&self, generations: &SortedMap<&Group, Generation>) {
+    fn set_generations(&self, generations: &BTreeMap<&Group, Generation>) {
         use prometheus::core::Collector as _;
         for family in self.generations.collect() {
             for series in family.get_metric() {
@@ -96,7 +97,7 @@ impl MeshMetrics {
 fn generations<'a>(
     own: (&'a Group, Generation),
     others: impl Iterator<Item = (&'a Group, Generation)>,
-) -> SortedMap<&'a Group, Generation> {
+) -> BTreeMap<&'a Group, Generation> {
     let mut highest = highest_generations(others.chain([own]));
     while highest.len() > GROUPS_MAX {
         let last = highest.keys().rev().find(|group| **group != own.0).copied();
@@ -127,7 +128,7 @@ mod tests {
                 let group = series.get_label()[0].value().to_owned();
                 (group, series.get_gauge().get_value() as u64)
             });
-            labelled.collect::<SortedMap<_, _>>()
+            labelled.collect::<BTreeMap<_, _>>()
         };
         let (blue, green, zulu) = (group("blue"), group("green"), group("zulu"));
         let others = [
@@ -137,12 +138,12 @@ mod tests {
         ];
         metrics.set_generations(&generations((&blue, Generation(2)), others.into_iter()));
         let expected = [("blue".to_owned(), 3), ("green".to_owned(), 5)];
-        assert_eq!(labelled(&metrics.generations), SortedMap::from(expected));
+        assert_eq!(labelled(&metrics.generations), BTreeMap::from(expected));
 
         // The series of a group ends with its last proxy.
         metrics.set_generations(&generations((&blue, Generation(2)), std::iter::empty()));
         let expected = [("blue".to_owned(), 2)];
-        assert_eq!(labelled(&metrics.generations), SortedMap::from(expected));
+        assert_eq!(labelled(&metrics.generations), BTreeMap::from(expected));
 
         let many: Vec<Group> = (0..100).map(|n| group(&format!("g{n:02}"))).collect();
         let others = many.iter().map(|group| (group, Generation(1)));

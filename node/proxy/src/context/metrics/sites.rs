@@ -1,5 +1,6 @@
 //! The metrics of sites, of failover between agents, and of the PROXY protocol.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,6 @@ use mesh_core::observe::metrics::MetricsError;
 use mesh_io::live::Live;
 use mesh_proto::labels;
 use mesh_proto::refusal::Reason;
-use mesh_proto::sorted::SortedMap;
 use prometheus::{
     Counter, CounterVec, Histogram, HistogramVec, IntCounter, IntCounterVec, Registry,
 };
@@ -28,7 +28,7 @@ pub(super) struct SiteMetrics {
     seconds: CounterVec,
     durations: HistogramVec,
     /// The series of the configured sites. A request that outlives its site must not create them again.
-    by_site: Arc<Live<SortedMap<String, SiteSeries>>>,
+    by_site: Arc<Live<BTreeMap<String, SiteSeries>>>,
     failovers: IntCounterVec,
     proxy_headers: IntCounterVec,
 }
@@ -53,7 +53,7 @@ impl SiteMetrics {
             requests: catalog::SITE_REQUESTS.register(registry)?,
             seconds: catalog::SITE_REQUEST_SECONDS.register(registry)?,
             durations: catalog::SITE_REQUEST_DURATION_SECONDS.register(registry)?,
-            by_site: Arc::new(Live::new(SortedMap::new())),
+            by_site: Arc::new(Live::new(BTreeMap::new())),
             failovers: catalog::INGRESS_FAILOVERS.register(registry)?,
             proxy_headers: catalog::INGRESS_PROXY_HEADERS.register(registry)?,
         })
@@ -62,8 +62,8 @@ impl SiteMetrics {
     fn set_sites<'a>(&self, sites: impl Iterator<Item = (&'a str, SiteScheme)>) {
         let before = self.by_site.now();
         let mut histograms = 0..HISTOGRAMS_MAX;
-        let mut new = SortedMap::new();
-        for (label, scheme) in sites.collect::<SortedMap<_, _>>() {
+        let mut new = BTreeMap::new();
+        for (label, scheme) in sites.collect::<BTreeMap<_, _>>() {
             let http = (scheme != SiteScheme::Passthrough).then(|| HttpSeries {
                 requests: CLASSES.map(|class| self.requests.with_label_values(&[label, class])),
                 seconds: self.seconds.with_label_values(&[label]),

@@ -3,11 +3,11 @@
 //! An agent chooses its version text. The label is therefore reduced to three numbers, and both the number of series
 //! and the rate at which they change are limited.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_core::observe::metrics::{GaugeGuard, MetricsError};
-use mesh_proto::sorted::SortedMap;
 use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, Registry};
 use tokio::time::Instant;
@@ -36,7 +36,7 @@ const OTHER: &str = "other";
 pub(crate) struct VersionMetrics {
     connections: IntGaugeVec,
     /// When the series of each version was created.
-    created: Arc<Mutex<SortedMap<String, Instant>>>,
+    created: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
 impl VersionMetrics {
@@ -62,7 +62,7 @@ impl VersionMetrics {
     }
 
     /// Returns whether `label` may have a series. At the limit, it replaces an unused one.
-    fn reserve(&self, created: &mut SortedMap<String, Instant>, label: &str, now: Instant) -> bool {
+    fn reserve(&self, created: &mut BTreeMap<String, Instant>, label: &str, now: Instant) -> bool {
         if created.contains_key(label) {
             return true;
         }

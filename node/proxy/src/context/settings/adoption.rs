@@ -1,6 +1,6 @@
 //! Keeps the adopted entries of other proxies' deny lists in memory, also while these proxies are down.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +9,6 @@ use mesh_core::config::DenyList;
 use mesh_core::link::denied::{AdoptedDenials, AdoptedList};
 use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::MEMBERS_MAX;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
@@ -20,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 const REJECTED_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The deny lists of peers, by their names.
-pub(crate) type PeerLists = SortedMap<NodeName, AdoptedList>;
+pub(crate) type PeerLists = BTreeMap<NodeName, AdoptedList>;
 
 /// The adopted entries of a proxy. They are not part of its config, so that it never stores them, and never
 /// sends them as its own.

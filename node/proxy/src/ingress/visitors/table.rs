@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use mesh_io::http::connection::ConnectionState;
 use mesh_io::slots::ApplicationId;
-use mesh_proto::sorted::SortedMap;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -73,7 +72,7 @@ pub(super) struct OccupantTable {
     ranking: BTreeSet<(Reverse<usize>, IpAddr)>,
     last_number: u64,
     /// For each target: the number of all open requests, and those of the source with the most.
-    requests: SortedMap<ApplicationId, (usize, HeldRequests)>,
+    requests: BTreeMap<ApplicationId, (usize, HeldRequests)>,
     counted_at: Option<Instant>,
 }
 
@@ -181,7 +180,7 @@ impl OccupantTable {
                 None => {}
             }
         }
-        (self.requests, self.counted_at) = (SortedMap::new(), Some(Instant::now()));
+        (self.requests, self.counted_at) = (BTreeMap::new(), Some(Instant::now()));
         for ((target, _), held) in all {
             let (total, most) = self.requests.entry(target).or_default();
             *total += held.count;

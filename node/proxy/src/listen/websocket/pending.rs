@@ -2,12 +2,12 @@
 //! affect the source with the most connections first, so that a flood does not block agents at other addresses.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_io::throttle::Throttle;
-use mesh_proto::sorted::SortedMap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -32,7 +32,7 @@ pub(super) struct PendingConnections {
 
 #[derive(Debug)]
 struct Table {
-    sources: SortedMap<IpAddr, Source>,
+    sources: BTreeMap<IpAddr, Source>,
     connections: usize,
     next_number: u64,
     warnings: Throttle<()>,
@@ -41,7 +41,7 @@ struct Table {
 #[derive(Debug)]
 struct Source {
     queue: Arc<Semaphore>,
-    connections: SortedMap<Rank, CancellationToken>,
+    connections: BTreeMap<Rank, CancellationToken>,
 }
 
 /// The order of eviction.
@@ -69,7 +69,7 @@ impl PendingConnections {
             rate: HandshakeRate::new(handshakes_per_second),
             queue: Semaphore::new(1),
             table: Mutex::new(Table {
-                sources: SortedMap::new(),
+                sources: BTreeMap::new(),
                 connections: 0,
                 next_number: 0,
                 warnings: Throttle::every(WARNING_INTERVAL),
@@ -92,7 +92,7 @@ impl PendingConnections {
         };
         let entry = table.sources.entry(source).or_insert_with(|| Source {
             queue: Arc::new(Semaphore::new(1)),
-            connections: SortedMap::new(),
+            connections: BTreeMap::new(),
         });
         let evicted = CancellationToken::new();
         entry.connections.insert(rank, evicted.clone());

@@ -1,8 +1,9 @@
 //! Reports to a peer the addresses of the processes here that share an agent's identity.
 
+use std::collections::BTreeMap;
+
 use mesh_io::changes::Watcher;
 use mesh_proto::name::AgentName;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::peer_update::PeerUpdate;
 
 use crate::directory::clones::{Addresses, OwnClones};
@@ -11,7 +12,7 @@ use crate::directory::clones::{Addresses, OwnClones};
 pub(super) struct CloneReporter<'a> {
     clones: &'a OwnClones,
     changes: Watcher,
-    reported: SortedMap<AgentName, Addresses>,
+    reported: BTreeMap<AgentName, Addresses>,
     is_due: bool,
 }
 
@@ -20,7 +21,7 @@ impl<'a> CloneReporter<'a> {
         Self {
             clones,
             changes: clones.watch(),
-            reported: SortedMap::new(),
+            reported: BTreeMap::new(),
             is_due: true,
         }
     }
@@ -31,7 +32,10 @@ impl<'a> CloneReporter<'a> {
             self.changes.changed().await;
         }
         let current = self.clones.all();
-        let ended = self.reported.keys().filter(|it| current.get(*it).is_none());
+        let ended = self
+            .reported
+            .keys()
+            .filter(|agent| !current.contains_key(*agent));
         let mut changes = Vec::from_iter(ended.map(|agent| (agent.clone(), Vec::new())));
         for (agent, addresses) in current.iter() {
             if self.reported.get(agent) != Some(addresses) {

@@ -1,10 +1,10 @@
 //! Reports to a peer which services of the agents here fail their health checks, so that it prefers other agents.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_io::tasks::sleep_until;
 use mesh_proto::name::{AgentName, ServiceName};
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::wire::peer_update::PeerUpdate;
 use tokio::time::Instant;
 
@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct HealthReporter<'a> {
     connections: &'a AgentConnections,
     /// The last report of each agent of which any process has a failing service.
-    listed: SortedMap<AgentName, Vec<ServiceName>>,
+    listed: BTreeMap<AgentName, Vec<ServiceName>>,
     check_at: Instant,
 }
 
@@ -25,7 +25,7 @@ impl<'a> HealthReporter<'a> {
     pub(super) fn new(connections: &'a AgentConnections) -> Self {
         Self {
             connections,
-            listed: SortedMap::new(),
+            listed: BTreeMap::new(),
             check_at: Instant::now(),
         }
     }

@@ -1,11 +1,11 @@
 //! Finds the services that a row covers only by their alias, which its target does not show.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use mesh_core::api::admin_api::AccessNote;
 use mesh_proto::grant::{AgentPattern, DialScope, glob_intersection};
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use tokio::task::yield_now;
 
 use super::Listing;
@@ -20,13 +20,13 @@ const ITEMS_PER_TURN: usize = 16;
 const BOTH: &str = " & ";
 
 /// For each alias, the agents that have it, and the main name there. Both names are written as targets.
-type Aliases = SortedMap<String, SortedSet<(NodeName, String)>>;
+type Aliases = BTreeMap<String, BTreeSet<(NodeName, String)>>;
 
 /// The agents of the rows that have one target.
 #[derive(Default)]
 struct RowAgents<'a> {
-    names: SortedSet<&'a str>,
-    patterns: SortedSet<&'a str>,
+    names: BTreeSet<&'a str>,
+    patterns: BTreeSet<&'a str>,
 }
 
 impl Listing<'_> {
@@ -62,8 +62,8 @@ impl Listing<'_> {
         notes
     }
 
-    fn service_targets(&self) -> SortedMap<&str, RowAgents<'_>> {
-        let mut targets = SortedMap::<&str, RowAgents<'_>>::new();
+    fn service_targets(&self) -> BTreeMap<&str, RowAgents<'_>> {
+        let mut targets = BTreeMap::<&str, RowAgents<'_>>::new();
         for path in self.rows.keys() {
             if path.target.contains("service:") {
                 let agents = targets.entry(&path.target).or_default();
@@ -111,7 +111,7 @@ impl Listing<'_> {
 fn covered_aliases<'a>(
     aliases: &'a Aliases,
     target: &'a str,
-) -> impl Iterator<Item = (&'a String, &'a SortedSet<(NodeName, String)>)> {
+) -> impl Iterator<Item = (&'a String, &'a BTreeSet<(NodeName, String)>)> {
     let prefix = target.split('*').next().unwrap_or_default();
     aliases
         .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))

@@ -1,11 +1,11 @@
 //! The test dial, and its steps from the peers to the target.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mesh_core::api::admin_api::StepState;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
-use mesh_proto::sorted::SortedSet;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::MemberState;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -190,7 +190,7 @@ impl Observer {
         let at_peers = self.directory.agent_routes.agents(None, COMPARED_MAX);
         let is_shown = |name: &&AgentName| self.shows(view, name);
         let names = here.chain(&at_peers).filter(is_shown);
-        let names: SortedSet<&str> = names.map(AgentName::as_str).collect();
+        let names: BTreeSet<&str> = names.map(AgentName::as_str).collect();
         let similar = similar(agent.as_str(), names.into_iter());
         let found = format!("no proxy of the cluster holds an agent {agent}{similar}");
         (found, remedy)

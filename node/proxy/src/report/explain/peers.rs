@@ -1,5 +1,7 @@
 //! What the other proxies add to an explanation: their faults, refusals and request times. They never dial for it.
 
+use std::collections::BTreeMap;
+
 use mesh_core::api::admin_api::{
     AccessRequest, Coverage, ExplainRequest, MeshAccessDecision, MeshExplanation, PeerStep,
     SiteEntry, SiteState, SitesQuery, Step, StepState,
@@ -7,7 +9,6 @@ use mesh_core::api::admin_api::{
 use mesh_core::config::AgentSelector;
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::Permission;
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use mesh_proto::target::{IpProtocol, Target};
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +91,7 @@ impl Observer {
     }
 
     async fn findings(&self, reader: Reader<'_>, request: ExplainRequest) -> Findings {
-        let (mut merged, mut offer) = (SortedMap::new(), None::<(String, String)>);
+        let (mut merged, mut offer) = (BTreeMap::new(), None::<(String, String)>);
         let add = |peer: &str, part: ExplainPart| {
             offer = offer.take().into_iter().chain(part.offer).min();
             for step in part.steps.into_iter().take(STEPS_MAX) {
@@ -102,7 +103,7 @@ impl Observer {
         };
         let coverage = self.gather(reader, Query::Explain(request), add).await;
         let mut steps: Vec<PeerStep> = merged.into_values().collect();
-        steps.order_by(|a, b| {
+        steps.sort_by(|a, b| {
             let [first, second] = [a, b].map(|it| it.step.seconds.unwrap_or_default());
             let order = (a.step.state == StepState::Ok).cmp(&(b.step.state == StepState::Ok));
             order.then(second.total_cmp(&first))

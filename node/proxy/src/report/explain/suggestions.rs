@@ -1,7 +1,5 @@
 //! Suggests names for a misspelled agent or service.
 
-use mesh_proto::sorted::Sort as _;
-
 /// The maximum number of similar names in a message.
 const SUGGESTIONS_MAX: usize = 3;
 
@@ -18,7 +16,7 @@ pub(super) fn similar<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> S
         .map(|other| (strsim::jaro_winkler(name, other), other))
         .filter(|(score, _)| *score >= SIMILARITY_MIN)
         .collect();
-    similar.order_by(|(a, one), (b, other)| b.total_cmp(a).then_with(|| one.cmp(other)));
+    similar.sort_by(|(a, one), (b, other)| b.total_cmp(a).then_with(|| one.cmp(other)));
     similar.truncate(SUGGESTIONS_MAX);
     let names: Vec<&str> = similar.into_iter().map(|(_, name)| name).collect();
     match names.is_empty() {

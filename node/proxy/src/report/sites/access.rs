@@ -1,9 +1,10 @@
 //! Sums up the entrances of a site or a port: which clients does the most exposed one admit?
 
+use std::collections::BTreeSet;
+
 use mesh_core::api::admin_api::{AccessLevel, Protection, SiteAccess};
 use mesh_core::config::{Closed, Credential, Entrance, Offer, Site, SsoEntry, Via};
 use mesh_io::message::list_first;
-use mesh_proto::sorted::SortedSet;
 
 use super::list::{Catalog, NamedIngress};
 
@@ -74,7 +75,7 @@ impl Conditions {
 /// The results of all entrances of a site or a port.
 #[derive(Default)]
 struct Exposure<'a> {
-    usable: SortedSet<Conditions>,
+    usable: BTreeSet<Conditions>,
     /// Why the first closed entrance admits no client.
     why_closed: Option<String>,
     has_open_preflight: bool,
@@ -126,7 +127,7 @@ impl Exposure<'_> {
             !others.any(|other| own.includes(*other))
         };
         let needed = Vec::from_iter(self.usable.iter().copied().filter(is_needed));
-        let protections = SortedSet::from_iter(needed.iter().flat_map(|it| it.protections()));
+        let protections = BTreeSet::from_iter(needed.iter().flat_map(|it| it.protections()));
         let protected_by = Vec::from_iter(protections.iter().copied());
         let (level, mut detail) = match protected_by[..] {
             [] => {

@@ -1,10 +1,10 @@
 //! The faults of sites and ports as data: finds them, adds up those of several proxies, and words their problems.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use mesh_core::api::admin_api::{KnownKind, MeshProblem, Problem};
 use mesh_core::observe::problems::listed;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use crate::health::sites::{SiteHealth, StandbyFault};
@@ -108,12 +108,12 @@ pub(in crate::report) fn find(sites: &[SiteHealth], ports: &[SiteHealth]) -> Vec
 pub(in crate::report) fn merge(reports: &[(&str, &SiteFaults)]) -> Vec<MeshProblem> {
     let mut merged = Vec::new();
     for (is_port, fault) in
-        SortedSet::from_iter(reports.iter().map(|(_, it)| (it.is_port, it.fault)))
+        BTreeSet::from_iter(reports.iter().map(|(_, it)| (it.is_port, it.fault)))
     {
         let same = reports
             .iter()
             .filter(|(_, it)| (it.is_port, it.fault) == (is_port, fault));
-        let mut sites = SortedMap::new();
+        let mut sites = BTreeMap::new();
         for (proxy, faults) in same.clone() {
             for site in &faults.affected {
                 let (sum, proxies) = sites
@@ -124,7 +124,7 @@ pub(in crate::report) fn merge(reports: &[(&str, &SiteFaults)]) -> Vec<MeshProbl
                                 counts: None,
                                 ..site.clone()
                             },
-                            SortedSet::new(),
+                            BTreeSet::new(),
                         )
                     });
                 let before = sum.counts.unwrap_or_default();
@@ -135,9 +135,9 @@ pub(in crate::report) fn merge(reports: &[(&str, &SiteFaults)]) -> Vec<MeshProbl
             }
         }
         let is_scattered =
-            SortedSet::from_iter(sites.values().map(|(_, proxies)| proxies)).len() > GROUPS_MAX;
-        let all = SortedSet::from_iter(same.map(|(proxy, _)| *proxy));
-        let mut groups = SortedMap::<_, Vec<Affected>>::new();
+            BTreeSet::from_iter(sites.values().map(|(_, proxies)| proxies)).len() > GROUPS_MAX;
+        let all = BTreeSet::from_iter(same.map(|(proxy, _)| *proxy));
+        let mut groups = BTreeMap::<_, Vec<Affected>>::new();
         for (site, proxies) in sites.values() {
             let proxies = if is_scattered { &all } else { proxies };
             groups.entry(proxies).or_default().push(site.clone());

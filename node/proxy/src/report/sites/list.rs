@@ -13,7 +13,6 @@ use mesh_core::config::{
 };
 use mesh_proto::grant::Policy;
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::Sort as _;
 use mesh_proto::target::IpProtocol;
 
 use super::{health_state, tls};
@@ -186,7 +185,7 @@ impl Observer {
             }
             Some(Selection::Port(..)) => Vec::new(),
         };
-        sites.order_by_key(|site| (&site.name, &site.path));
+        sites.sort_by_key(|site| (&site.name, &site.path));
         let (of_sites, of_ports) = (self.sites.now(), self.ports.now());
         let samples = of_sites.iter().chain(of_ports.iter());
         let samples: HashMap<&str, &SiteHealth> =

@@ -1,7 +1,8 @@
 //! Combines the sites of several proxies for the page.
 
+use std::collections::BTreeMap;
+
 use mesh_core::api::admin_api::SiteState;
-use mesh_proto::sorted::{Sort as _, SortedMap};
 
 use super::{SITES_MAX, SiteReport, SitesReport};
 use crate::report::whole_mesh::add_name;
@@ -9,7 +10,7 @@ use crate::report::whole_mesh::add_name;
 impl SitesReport {
     /// Makes one row of a site for the proxies at which it has the same destination, state and access.
     pub(in crate::report) fn merge<'a>(parts: impl Iterator<Item = (&'a str, &'a Self)>) -> Self {
-        let (mut rows, mut unlisted) = (SortedMap::new(), 0);
+        let (mut rows, mut unlisted) = (BTreeMap::new(), 0);
         for (proxy, part) in parts {
             unlisted = unlisted.max(part.count.saturating_sub(part.sites.len()));
             for site in &part.sites {
@@ -28,7 +29,7 @@ impl SitesReport {
         }
         let mut sites = Vec::from_iter(rows.into_values());
         let count = sites.len().saturating_add(unlisted);
-        sites.order_by_key(|site| site.state.min(SiteState::Ok));
+        sites.sort_by_key(|site| site.state.min(SiteState::Ok));
         sites.truncate(SITES_MAX);
         Self { count, sites }
     }

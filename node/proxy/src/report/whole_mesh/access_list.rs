@@ -1,5 +1,6 @@
 //! `/api/v1/mesh/access-list`: the rows of all proxies, and the proxies that lack each.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use mesh_core::api::admin_api::{
@@ -7,7 +8,6 @@ use mesh_core::api::admin_api::{
     KnownKind, MissingProxy,
 };
 use mesh_proto::actor::Actor;
-use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 
 use super::{Query, Reader, add_name};
 use crate::peers::reads::ReadError;
@@ -79,11 +79,11 @@ fn digest(part: &AccessPart) -> u64 {
 #[derive(Default)]
 struct MergedAccess {
     /// Each proxy with the number of the part that has its rows. That of the queried proxy is 0.
-    proxies: SortedMap<String, usize>,
+    proxies: BTreeMap<String, usize>,
     /// The rules, and the numbers of the parts with the row.
-    rows: SortedMap<AccessPath, (Vec<AccessRule>, Vec<usize>)>,
+    rows: BTreeMap<AccessPath, (Vec<AccessRule>, Vec<usize>)>,
     truncated: Vec<String>,
-    notes: SortedSet<AccessNote>,
+    notes: BTreeSet<AccessNote>,
 }
 
 impl MergedAccess {
@@ -125,7 +125,7 @@ impl MergedAccess {
                 not_at,
             });
         }
-        rows.order_by_key(|row| row.not_at.is_empty());
+        rows.sort_by_key(|row| row.not_at.is_empty());
         for proxy in &self.truncated {
             coverage.add_missing(MissingProxy {
                 why:

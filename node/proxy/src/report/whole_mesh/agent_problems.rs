@@ -1,10 +1,11 @@
 //! Makes one problem of the mesh from each kind of problem that agents report.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use mesh_core::api::admin_api::{KnownKind, MeshProblem, Problem};
 use mesh_core::api::agent_problems::{description, remedy};
 use mesh_core::observe::problems::listed;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
 
 use super::add_name;
@@ -15,7 +16,7 @@ use crate::report::Observer;
 const NAMES_MAX: usize = 1000;
 
 /// The agents of one proxy, by the name of their problem.
-pub(super) type AgentsByProblem = SortedMap<String, Vec<NodeName>>;
+pub(super) type AgentsByProblem = BTreeMap<String, Vec<NodeName>>;
 
 impl Observer {
     /// The problems of the agents at this proxy, which [`Self::problems`] omits.
@@ -30,7 +31,7 @@ impl Observer {
     }
 }
 
-fn group(agents: &SortedMap<NodeName, AgentProblems>) -> AgentsByProblem {
+fn group(agents: &BTreeMap<NodeName, AgentProblems>) -> AgentsByProblem {
     let entry = |kind: AgentProblem| {
         let affected = agents
             .iter()
@@ -44,7 +45,7 @@ fn group(agents: &SortedMap<NodeName, AgentProblems>) -> AgentsByProblem {
 /// An agent counts once, whatever the number of its proxies.
 pub(super) fn merge(parts: &[(&str, &AgentsByProblem)]) -> Vec<MeshProblem> {
     let problem = |kind: AgentProblem| {
-        let (mut agents, mut proxies, mut is_cut) = (SortedSet::new(), Vec::new(), false);
+        let (mut agents, mut proxies, mut is_cut) = (BTreeSet::new(), Vec::new(), false);
         for (proxy, part) in parts {
             if let Some(names) = part.get(kind.as_str()) {
                 agents.extend(names.iter().take(NAMES_MAX));

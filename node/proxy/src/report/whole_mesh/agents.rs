@@ -1,9 +1,10 @@
 //! `/api/v1/mesh/agents`: completes the list of the queried proxy with what only the others know.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use mesh_core::api::admin_api::{Agent, AgentState, Agents, AgentsFields, AgentsQuery, MeshAgents};
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, NodeName};
-use mesh_proto::sorted::{SortedMap, SortedSet};
 
 use super::{Query, Reader};
 use crate::peers::reads::ReadError;
@@ -67,12 +68,12 @@ impl Observer {
         let after: Option<NodeName> = parse(query.after.as_ref()).map_err(InvalidQuery::After)?;
         let names_one = query.name.as_ref().is_some_and(|name| !name.contains('*'));
         let expected = self.directory.absent.expected();
-        let mut names = SortedSet::from_iter(self.directory.connections.names());
+        let mut names = BTreeSet::from_iter(self.directory.connections.names());
         names.extend(self.directory.absent.disconnected());
         names.extend(expected.iter().cloned());
         let (mut agents, mut next) = (Vec::<Agent>::new(), None);
         // Connections that are included only because they have streams.
-        let mut busy = SortedSet::new();
+        let mut busy = BTreeSet::new();
         for (index, name) in names.into_iter().enumerate() {
             if index % AGENTS_PER_TURN == AGENTS_PER_TURN - 1 {
                 tokio::task::yield_now().await;
@@ -122,7 +123,7 @@ impl Observer {
     fn describes(&self, name: &NodeName) -> bool {
         let agent = AgentName::from(name);
         let claims = self.directory.routes_of(&agent).instances(&agent);
-        let peers: SortedSet<_> = claims.iter().map(|(peer, _)| peer).collect();
+        let peers: BTreeSet<_> = claims.iter().map(|(peer, _)| peer).collect();
         let position = peers.iter().filter(|it| ***it < self.settings.name).count();
         is_describing(name.as_str(), position, peers.len() + 1)
     }
@@ -143,7 +144,7 @@ fn is_page_of(part: &Agents, query: &AgentsQuery) -> bool {
 
 /// The first agents of all proxies.
 struct Page {
-    agents: SortedMap<String, Agent>,
+    agents: BTreeMap<String, Agent>,
     /// The last name up to which all lists are complete, if one of them continues.
     next: Option<String>,
     limit: usize,

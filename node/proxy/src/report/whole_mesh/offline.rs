@@ -3,12 +3,12 @@
 //!
 //! Later, a proxy notices only that an agent has left a peer. It requests the reasons while its page is open.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::SortedSet;
 
 use super::{Query, Reader};
 use crate::clients::administer::Caller;
@@ -58,7 +58,7 @@ impl Observer {
 
     /// Never completes.
     pub(crate) async fn learn_offline_agents(self) {
-        let (mut changes, mut copied) = (self.links.changes(), SortedSet::new());
+        let (mut changes, mut copied) = (self.links.changes(), BTreeSet::new());
         let mut backoff = RETRY_BACKOFF;
         loop {
             copied.retain(|peer| self.mesh.state(peer).is_some());

@@ -1,11 +1,11 @@
 //! The whole mesh on the page.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_core::api::admin_api::{
     Coverage, MeshProblem, ProxySummary, RefusedDials, TrafficGroup, TrafficQuery, TrafficTable,
 };
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use serde::{Deserialize, Serialize};
 
 use super::status::{StatusPart, merge_problems, summaries};
@@ -45,7 +45,7 @@ pub(super) struct OverviewPart {
 /// The answers of one round, which several snapshots of the page can use.
 #[derive(Debug)]
 pub struct PeerOverviews {
-    parts: SortedMap<String, OverviewPart>,
+    parts: BTreeMap<String, OverviewPart>,
     coverage: Coverage,
 }
 
@@ -99,7 +99,7 @@ impl Observer {
             caller: &caller,
             view: &view,
         };
-        let mut parts = SortedMap::new();
+        let mut parts = BTreeMap::new();
         let add = |peer: &str, part: OverviewPart| drop(parts.insert(peer.to_owned(), part));
         let (coverage, _) = tokio::join!(
             biased;
@@ -152,7 +152,7 @@ impl MeshOverview {
                 dials: dials.clone(),
             }));
         }
-        refusals.order_by(|a, b| a.dials.ago_seconds.total_cmp(&b.dials.ago_seconds));
+        refusals.sort_by(|a, b| a.dials.ago_seconds.total_cmp(&b.dials.ago_seconds));
         refusals.truncate(REFUSALS_MAX);
         Self {
             coverage,

@@ -1,7 +1,8 @@
 //! `/api/v1/mesh/sites`: one entry for the proxies that describe a site or a port in the same way.
 
+use std::collections::BTreeMap;
+
 use mesh_core::api::admin_api::{MeshSite, MeshSites, SiteEntry, SiteList, SitesQuery};
-use mesh_proto::sorted::{Sort as _, SortedMap};
 
 use super::{Query, Reader, add_name};
 use crate::report::Observer;
@@ -18,12 +19,12 @@ impl Observer {
         add(&proxy, self.site_list(&query).await);
         let coverage = self.gather(reader, Query::Sites(query), add).await;
         let (mut sites, mut ports) = (sites.list, ports.list);
-        sites.order_by(|a, b| {
+        sites.sort_by(|a, b| {
             let first = (&a.entry.name, &a.entry.path, a.entry.state, &a.proxies);
             first.cmp(&(&b.entry.name, &b.entry.path, b.entry.state, &b.proxies))
         });
         // The ports of this proxy keep the order of its config.
-        ports.order_by_key(|port| {
+        ports.sort_by_key(|port| {
             (!port.proxies.contains(&proxy)).then(|| (port.entry.name.clone(), port.entry.state))
         });
         MeshSites {
@@ -39,7 +40,7 @@ impl Observer {
 struct Entries {
     list: Vec<MeshSite>,
     /// By the JSON of an entry without its times.
-    positions: SortedMap<String, usize>,
+    positions: BTreeMap<String, usize>,
 }
 
 impl Entries {

@@ -1,9 +1,10 @@
 //! `/api/v1/mesh/status`: the problems and the main figures of all proxies.
 
+use std::collections::BTreeMap;
+
 use mesh_core::api::admin_api::{
     KnownKind, MeshProblem, MeshStatus, Problem, ProxySummary, Status,
 };
-use mesh_proto::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::agent_problems::{self, AgentsByProblem};
@@ -31,7 +32,7 @@ pub(super) struct StatusPart {
 impl Observer {
     /// The problems and the figures of all proxies.
     pub async fn mesh_status(&self, reader: Reader<'_>) -> MeshStatus {
-        let mut peers = SortedMap::new();
+        let mut peers = BTreeMap::new();
         let add = |peer: &str, part: StatusPart| drop(peers.insert(peer.to_owned(), part));
         let coverage = self.gather(reader, Query::Status, add).await;
         let node = self.status();
@@ -80,7 +81,7 @@ impl Observer {
 
 /// Returns the figures of the proxies, sorted by name.
 pub(super) fn summaries(parts: &[(&str, &StatusPart)]) -> Vec<ProxySummary> {
-    let sorted: SortedMap<&str, &StatusPart> = parts.iter().copied().collect();
+    let sorted: BTreeMap<&str, &StatusPart> = parts.iter().copied().collect();
     let named = sorted.into_iter().map(|(name, part)| ProxySummary {
         name: name.to_owned(),
         ..part.summary.clone()
@@ -91,7 +92,7 @@ pub(super) fn summaries(parts: &[(&str, &StatusPart)]) -> Vec<ProxySummary> {
 /// Makes one entry of equal problems, and adds up the faults of sites and ports. The problems of agents come last.
 pub(super) fn merge_problems(parts: &[(&str, &StatusPart)]) -> Vec<MeshProblem> {
     let mut merged: Vec<MeshProblem> = Vec::new();
-    let mut positions = SortedMap::new();
+    let mut positions = BTreeMap::new();
     let (mut reports, mut place_of_sites) = (Vec::new(), None);
     for (proxy, part) in parts {
         reports.extend(part.site_faults.iter().flatten().map(|it| (*proxy, it)));

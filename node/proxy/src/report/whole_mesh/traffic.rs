@@ -1,12 +1,12 @@
 //! `/api/v1/mesh/streams` and `/api/v1/mesh/traffic`. A stream that passes through two proxies counts only at the first.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use mesh_core::api::admin_api::{
     MeshStreams, MeshTraffic, StreamList, StreamOrder, StreamsQuery, TrafficQuery, TrafficRow,
     TrafficTable,
 };
-use mesh_proto::sorted::{Sort as _, SortedMap};
 
 use super::{Query, Reader, add_name};
 use crate::context::metrics::traffic::StreamSelection;
@@ -34,7 +34,7 @@ impl Observer {
             list.open = list.open.saturating_add(part.open);
             list.fitting = list.fitting.saturating_add(part.fitting);
             list.streams.append(&mut part.streams);
-            list.streams.order_by(|first, second| {
+            list.streams.sort_by(|first, second| {
                 let (a, b) = (&first.report, &second.report);
                 let order = match query.sort.unwrap_or_default() {
                     StreamOrder::Bytes => (b.sent_bytes.saturating_add(b.received_bytes))
@@ -95,7 +95,7 @@ fn has_traffic(row: &TrafficRow) -> bool {
 /// The sums of the tables of several proxies.
 #[derive(Default)]
 pub(super) struct Totals {
-    rows: SortedMap<String, TrafficRow>,
+    rows: BTreeMap<String, TrafficRow>,
     /// The highest count of one table.
     count: usize,
     /// The proxies whose tables may have left out rows with traffic.
@@ -134,7 +134,7 @@ impl Totals {
         let count = self.count.max(self.rows.len());
         let named = self.rows.into_iter();
         let mut rows = Vec::from_iter(named.map(|(name, row)| TrafficRow { name, ..row }));
-        rows.order_by_key(|row| {
+        rows.sort_by_key(|row| {
             let rate = (row.sent_bytes_per_second).saturating_add(row.received_bytes_per_second);
             let bytes = row.sent_bytes.saturating_add(row.received_bytes);
             Reverse((rate, bytes, has_traffic(row)))

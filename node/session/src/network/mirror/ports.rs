@@ -1,11 +1,11 @@
 //! Reads the ports of localhost that are open on the host and in the namespace.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use mesh_io::ports::ephemeral_ports;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::IpProtocol;
 
 use crate::network::Side;
@@ -30,13 +30,13 @@ pub(super) struct Binding {
 }
 
 /// `init_pid` is a process in the namespace.
-pub(super) async fn read(init_pid: u32) -> io::Result<SortedMap<(Side, Port), Binding>> {
+pub(super) async fn read(init_pid: u32) -> io::Result<BTreeMap<(Side, Port), Binding>> {
     #[expect(
         clippy::disallowed_methods,
         reason = "reading the tables takes milliseconds"
     )]
     let reading = mesh_io::tasks::spawn_blocking(move || {
-        let mut ports = SortedMap::new();
+        let mut ports = BTreeMap::new();
         // The sockets of clients have such ports, and only wait for responses.
         let of_clients = ephemeral_ports();
         for (side, process) in [

@@ -1,10 +1,11 @@
 //! Follows the framing of a connection whose bytes are copied, to know whether a request is open. Silence does not show
 //! that: a response may be slow, and a WebSocket quiet.
 
+use std::collections::BTreeSet;
+
 use bytes::Buf as _;
 use mesh_io::http::exchanges::ExchangeObserver;
 use mesh_io::http::server::HTTP2_PREFACE;
-use mesh_proto::sorted::SortedSet;
 
 /// The most open requests that are followed.
 const REQUESTS_MAX: usize = 1024;
@@ -106,7 +107,7 @@ pub(super) struct Http2Activity {
     client: FrameScanner,
     target: FrameScanner,
     /// The streams without a complete response.
-    open: SortedSet<u32>,
+    open: BTreeSet<u32>,
     last_stream: u32,
 }
 

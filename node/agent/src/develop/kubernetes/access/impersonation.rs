@@ -1,5 +1,7 @@
 //! Who a principal is in Kubernetes, and the header fields that state it.
 
+use std::collections::BTreeSet;
+
 use crate::develop::remedy::Remedy;
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Method, Request, StatusCode, Uri, Version};
@@ -10,13 +12,12 @@ use mesh_io::http::hop_by_hop;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::SortedSet;
 
 /// A user and its groups, without the prefix.
 #[derive(Debug)]
 pub(super) struct Impersonation {
     user: NodeName,
-    groups: SortedSet<String>,
+    groups: BTreeSet<String>,
 }
 
 /// The agent's own answer to a request.

@@ -1,6 +1,6 @@
 //! The downward API: fields of a pod, and the resources of its containers.
 
-use mesh_proto::sorted::SortedMap;
+use std::collections::BTreeMap;
 
 use super::PodView;
 use super::objects::{DownwardValue, ResourceSelector};
@@ -25,7 +25,7 @@ fn field(view: PodView<'_>, path: &str) -> Result<String, String> {
     };
     // A pod may have more entries than its template.
     let entry =
-        |map: &SortedMap<String, String>, key| map.get(key).cloned().or(is_pod.then(String::new));
+        |map: &BTreeMap<String, String>, key| map.get(key).cloned().or(is_pod.then(String::new));
     let subscript = path
         .strip_suffix("']")
         .and_then(|path| path.split_once("['"));
@@ -55,7 +55,7 @@ fn field(view: PodView<'_>, path: &str) -> Result<String, String> {
 }
 
 /// Formats labels or annotations as the kubelet does.
-fn lines(map: &SortedMap<String, String>) -> String {
+fn lines(map: &BTreeMap<String, String>) -> String {
     let lines: Vec<_> = map
         .iter()
         .map(|(key, value)| format!("{key}={}", serde_json::Value::from(value.as_str())))

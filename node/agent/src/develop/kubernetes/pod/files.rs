@@ -1,11 +1,11 @@
 //! Builds the files of a container's ConfigMap, Secret, downward and projected volumes.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::slice;
 
 use bytes::Bytes;
 use mesh_core::api::workload::{FileVersion, POD_FILES_MAX, is_file_path};
-use mesh_proto::sorted::{Sort as _, SortedMap};
 
 use super::objects::{Volume, VolumeMount};
 use super::sources::{Source, Sources, TOKEN_WITHHELD};
@@ -31,7 +31,7 @@ pub(crate) struct PodFile {
 #[derive(Default)]
 struct VolumeContent {
     /// Each file with its mode and whether it is a secret, or the reason why it is withheld.
-    files: SortedMap<PathBuf, Result<(Bytes, u32, bool), String>>,
+    files: BTreeMap<PathBuf, Result<(Bytes, u32, bool), String>>,
     /// The reasons for parts whose paths are unknown.
     problems: Vec<String>,
 }
@@ -40,7 +40,7 @@ struct VolumeContent {
 pub(super) fn add(contents: &mut PodContents, view: PodView<'_>, sources: &Sources) {
     let mut mounts = Vec::from_iter(&view.container.volume_mounts);
     // A mount covers the files of those above it.
-    mounts.order_by_key(|mount| absolute(&mount.mount_path));
+    mounts.sort_by_key(|mount| absolute(&mount.mount_path));
     for mount in mounts {
         let top = absolute(&mount.mount_path);
         contents.files.retain(|path, _| !path.starts_with(&top));

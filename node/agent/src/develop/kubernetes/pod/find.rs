@@ -1,12 +1,12 @@
 //! Finds the object that a workload names, and its running pods.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use mesh_core::config::{KindName, WorkloadKind};
 use mesh_proto::name::NodeName;
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -92,7 +92,7 @@ impl From<Pod> for Object {
 }
 
 /// The reason for each object that is withheld.
-type Withheld = SortedMap<String, String>;
+type Withheld = BTreeMap<String, String>;
 
 /// The result of reading the built-in kinds.
 enum BuiltIn {
@@ -311,7 +311,7 @@ impl Object {
             running.push(Arc::new(self.template.clone()));
         }
         let (mut ranked, mut best) = (Vec::from_iter(&running), None);
-        ranked.order_by_key(|pod| pod.rank());
+        ranked.sort_by_key(|pod| pod.rank());
         for pod in ranked.into_iter().take(PODS_MAX) {
             if is_pod || may_be_source(client, selection, pod).await? {
                 best = Some(pod);
@@ -382,9 +382,9 @@ impl Object {
         Ok(listed.map(|mut pods| {
             pods.retain(|pod| !pod.is_ending() && belongs_to(pod, kind, name));
             if kind == WorkloadKind::StatefulSet {
-                pods.order_by_key(|pod| (pod.metadata.name.len(), pod.metadata.name.clone()));
+                pods.sort_by_key(|pod| (pod.metadata.name.len(), pod.metadata.name.clone()));
             } else {
-                pods.order_by_key(|pod| pod.metadata.creation_timestamp.clone());
+                pods.sort_by_key(|pod| pod.metadata.creation_timestamp.clone());
             }
             pods
         }))

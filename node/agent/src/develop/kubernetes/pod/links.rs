@@ -1,9 +1,9 @@
 //! The variables by which a pod finds the Services of its namespace, such as `DB_SERVICE_HOST`.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use mesh_core::api::workload::WorkloadService;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::target::IpProtocol;
 
 use super::variables::{Variable, Variables};
@@ -16,7 +16,7 @@ pub(in crate::develop::kubernetes) fn use_cluster_ips(
     services: &mut [WorkloadService],
     all: &[DiscoveredService],
 ) {
-    let ips: SortedMap<_, _> = all
+    let ips: BTreeMap<_, _> = all
         .iter()
         .filter_map(|found| Some((&found.config.name, found.cluster_ip?)))
         .collect();

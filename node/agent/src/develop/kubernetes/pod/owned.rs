@@ -1,9 +1,9 @@
 //! Finds a workload of a kind that is not built into Kubernetes, by the pods that it owns.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mesh_core::config::WorkloadKind;
-use mesh_proto::sorted::{Sort as _, SortedMap, SortedSet};
 
 use super::find::{Selection, check_name};
 use super::objects::Pod;
@@ -81,7 +81,7 @@ pub(super) async fn search(
 
 /// Returns the pods whose owner or labels mention `name`, as most operators arrange, and then the others.
 fn candidates<'a>(pods: &'a [Arc<Pod>], name: &str) -> [Groups<'a>; 2] {
-    let mut groups = SortedMap::<_, Vec<_>>::new();
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
     for pod in pods {
         if let Some(owner) = pod.metadata.owner_references.first()
             && (owner.name == name || owner.built_in_api().is_some())
@@ -90,7 +90,7 @@ fn candidates<'a>(pods: &'a [Arc<Pod>], name: &str) -> [Groups<'a>; 2] {
         }
     }
     let mut groups = Vec::from_iter(groups);
-    groups.order_by_key(|(owner, _)| (!owner.name.starts_with(name), owner.name.len()));
+    groups.sort_by_key(|(owner, _)| (!owner.name.starts_with(name), owner.name.len()));
     let (likely, others) = groups.into_iter().partition(|(owner, pods)| {
         let mut values = pods.iter().flat_map(|pod| pod.metadata.labels.values());
         owner.name.contains(name) || values.any(|value| value == name)
@@ -112,8 +112,8 @@ fn choose(
     selection: &Selection,
     mut members: Vec<(&Pod, CustomOwner)>,
 ) -> Result<Option<(String, Option<String>)>, KubernetesError> {
-    members.order_by_key(|(pod, _)| (pod.rank(), pod.metadata.creation_timestamp.clone()));
-    let (mut offered, mut kinds, mut refusal) = (Vec::new(), SortedSet::new(), None);
+    members.sort_by_key(|(pod, _)| (pod.rank(), pod.metadata.creation_timestamp.clone()));
+    let (mut offered, mut kinds, mut refusal) = (Vec::new(), BTreeSet::new(), None);
     for (Pod { metadata, .. }, custom) in members {
         let (name, kind) = (&metadata.name, custom.kind().to_owned());
         let owners = &metadata.owner_references;

@@ -1,10 +1,11 @@
 //! Reads the ConfigMaps and Secrets of a container. Each is read once, so that its keys are of the same version.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use certs::{Credentials, Enrolment, Identity, Kind};
 use futures_util::future::join_all;
 use mesh_core::config::NameOrAny;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -36,13 +37,13 @@ pub(super) struct Source<'a> {
 /// The keys of a ConfigMap or a Secret.
 #[derive(Default)]
 pub(super) struct Data {
-    pub(super) values: SortedMap<String, Bytes>,
+    pub(super) values: BTreeMap<String, Bytes>,
     /// `binaryData`, which only volumes have.
-    pub(super) binary: SortedMap<String, Bytes>,
+    pub(super) binary: BTreeMap<String, Bytes>,
 }
 
 /// By resource.
-pub(super) struct Sources(pub(super) SortedMap<String, Result<Data, KubernetesError>>);
+pub(super) struct Sources(pub(super) BTreeMap<String, Result<Data, KubernetesError>>);
 
 impl<'a> Source<'a> {
     pub(super) fn new(
@@ -70,7 +71,7 @@ impl Sources {
         view: PodView<'_>,
         selection: &Selection,
     ) -> Result<Self, KubernetesError> {
-        let mut sources = SortedMap::new();
+        let mut sources = BTreeMap::new();
         for chunk in referenced(view).chunks(CONCURRENT_READS_MAX) {
             let results = join_all(chunk.iter().map(|source| read_one(client, source))).await;
             for (source, result) in chunk.iter().zip(results) {
@@ -95,8 +96,8 @@ impl Sources {
     /// Returns the keys of a source, or the reason why they are withheld.
     pub(super) fn data(&self, source: &Source<'_>) -> Result<&Data, String> {
         static EMPTY: Data = Data {
-            values: SortedMap::new(),
-            binary: SortedMap::new(),
+            values: BTreeMap::new(),
+            binary: BTreeMap::new(),
         };
         match self.0.get(&source.resource) {
             Some(Ok(data)) => Ok(data),
@@ -125,7 +126,7 @@ impl Sources {
 
 impl Data {
     pub(super) fn decode(object: DataObject, is_secret: bool) -> Self {
-        let convert = |values: SortedMap<String, Option<String>>, is_base64: bool| {
+        let convert = |values: BTreeMap<String, Option<String>>, is_base64: bool| {
             let entries = values.into_iter().filter_map(|(key, text)| {
                 let mut bytes = text.unwrap_or_default().into_bytes();
                 if is_base64 {
@@ -156,7 +157,7 @@ fn of_variables(view: PodView<'_>) -> impl Iterator<Item = Source<'_>> {
 fn referenced(view: PodView<'_>) -> Vec<Source<'_>> {
     let of_files = files::mounted_parts(view)
         .filter_map(|part| Source::new(part.config_map.as_ref(), part.secret.as_ref()));
-    let mut seen = SortedSet::new();
+    let mut seen = BTreeSet::new();
     of_variables(view)
         .chain(of_files)
         .filter(|source| seen.insert(source.resource.clone()))

@@ -263,7 +263,7 @@ fn contents(spec: &Value, is_running: bool) -> PodContents {
             is_secret,
         ))
     };
-    let many: SortedMap<_, _> = (0..300).map(|key| (key.to_string(), "")).collect();
+    let many: BTreeMap<_, _> = (0..300).map(|key| (key.to_string(), "")).collect();
     let sources = [
         (
             "configmaps/c",

@@ -1,7 +1,8 @@
 //! Computes the variables of a container, by the rules of the kubelet.
 
+use std::collections::BTreeMap;
+
 use mesh_core::api::workload::{VALUE_BYTES_MAX, VARIABLES_BYTES_MAX};
-use mesh_proto::sorted::SortedMap;
 
 use super::objects::{DataReference, EnvVarSource};
 use super::sources::{Source, Sources};
@@ -19,7 +20,7 @@ pub(crate) enum Variable {
 }
 
 /// By name.
-pub(super) type Variables = SortedMap<String, Variable>;
+pub(super) type Variables = BTreeMap<String, Variable>;
 
 /// Adds `envFrom` and `env`, whose values may refer to `links`.
 pub(super) fn add(

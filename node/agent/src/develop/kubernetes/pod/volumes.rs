@@ -2,12 +2,12 @@
 
 mod mount_points;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use mesh_core::api::tap::{DATA_VOLUME_TYPES, FILES};
 use mesh_core::api::workload::is_file_path;
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::SortedMap;
 use serde_json::{Value, json};
 
 pub(crate) use self::mount_points::MountPoints;
@@ -175,7 +175,7 @@ fn unused_name(contents: &PodContents, view: PodView<'_>, volume: &str) -> Optio
 }
 
 fn data_volumes(pod: &Pod, container: &Container) -> Vec<(String, bool)> {
-    let mut volumes = SortedMap::new();
+    let mut volumes = BTreeMap::new();
     for mount in &container.volume_mounts {
         if let Some(data) = DataVolume::of(pod, mount) {
             *volumes.entry(mount.name.clone()).or_default() |= data.is_writable(mount);

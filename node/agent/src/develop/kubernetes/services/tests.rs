@@ -38,7 +38,7 @@ fn selected(
     answers: &[(&str, Value)],
     allow: &str,
     configured: &str,
-) -> (Vec<DiscoveredService>, SortedMap<String, String>) {
+) -> (Vec<DiscoveredService>, BTreeMap<String, String>) {
     let (mut all, mut namespaces) = (Namespaces::new(), Vec::<NodeName>::new());
     for (name, answers) in answers {
         let pod = serde_json::from_value::<Pod>(answers["pods/db-0"].clone());

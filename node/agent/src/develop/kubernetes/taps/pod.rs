@@ -1,9 +1,10 @@
 //! A pod behind an intercepted Service: who may intercept it, and the plan for its tap.
 
+use std::collections::BTreeMap;
+
 use mesh_core::config::{SessionsConfig, WorkloadKind};
 use mesh_proto::actor::Actor;
 use mesh_proto::intercept::InterceptRule;
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -104,7 +105,7 @@ impl Pod {
         };
         // The last offer is that of the whole workload. One that has the user is nearer to a permission.
         let mut offers = lineage.offers(tables);
-        offers.order_by_key(|offer| user.is_in(&offer.table.who));
+        offers.sort_by_key(|offer| user.is_in(&offer.table.who));
         let mut denial = format!(
             "no table covers the {kind} {name}: name it and its kind in {}",
             in_config("a [[workload]]")
@@ -198,7 +199,7 @@ impl Pod {
 }
 
 /// By the first owner of a pod.
-pub(super) type CustomOwners = SortedMap<Owner, Option<CustomOwner>>;
+pub(super) type CustomOwners = BTreeMap<Owner, Option<CustomOwner>>;
 
 /// What decides who may intercept the pods of a Service.
 #[derive(Clone, Copy)]

@@ -1,12 +1,12 @@
 //! Follows the pods of one Service, and keeps a channel to the tap of each that an intercept covers.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use mesh_core::api::workload::ReverseQuery;
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::ServiceName;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -36,14 +36,14 @@ pub(crate) struct TappedService {
     /// That of the last [`TapTarget`].
     pub(super) other_name: Mutex<Option<ServiceName>>,
     /// The ids of the intercepts that close earlier connections.
-    closing: watch::Sender<SortedSet<u64>>,
+    closing: watch::Sender<BTreeSet<u64>>,
 }
 
 /// By the uid of their pod.
-pub(super) type TapStates = SortedMap<String, TapState>;
+pub(super) type TapStates = BTreeMap<String, TapState>;
 
 /// By the uid of their pod.
-type Channels = SortedMap<String, (watch::Sender<Assignment>, Tasks)>;
+type Channels = BTreeMap<String, (watch::Sender<Assignment>, Tasks)>;
 
 impl TappedService {
     /// Has the taps close earlier connections for an intercept, where it may. Returns `false` for a repeated call.
@@ -214,8 +214,8 @@ fn assignments(
     agent: &DevelopContext,
     rights: &Rights<'_>,
     pods: &Collection<Pod>,
-    closing_ids: &SortedSet<u64>,
-) -> SortedMap<String, Assignment> {
+    closing_ids: &BTreeSet<u64>,
+) -> BTreeMap<String, Assignment> {
     let (mut intercepts, target) = (agent.intercepts.all(), rights.target);
     intercepts.retain(|intercept| !intercept.rule.expose && intercept.rule.service == target.name);
     let started = pods.by_name.values().filter(|pod| pod.has_started());
@@ -252,7 +252,7 @@ fn first_owners(pods: &Collection<Pod>) -> Option<Vec<Owner>> {
     let all = started
         .chain(pods.by_name.values())
         .filter_map(|pod| pod.owner());
-    let mut seen = SortedSet::new();
+    let mut seen = BTreeSet::new();
     let distinct = all.filter(|owner| seen.insert(*owner));
     Some(distinct.take(PODS_MAX).cloned().collect())
 }

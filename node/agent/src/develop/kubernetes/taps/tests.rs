@@ -39,7 +39,7 @@ fn target(namespace: &str, port: Value) -> TapTarget {
         other_name: None,
         namespace: namespace.parse().unwrap(),
         service: "web".into(),
-        selector: SortedMap::new(),
+        selector: BTreeMap::new(),
         port: serde_json::from_value(port).unwrap(),
         is_http: false,
         uses_unready_pods: false,
@@ -168,7 +168,7 @@ fn a_pod_permits_nothing_until_its_owner_is_known() {
         sessions: &config.sessions,
         target: &target,
         own_namespace: "own",
-        owners: &SortedMap::new(),
+        owners: &BTreeMap::new(),
     };
     let owner = json!({"controller": true, "kind": "ReplicaSet", "name": "web-5d8f"});
     let pod = pod(json!({"metadata": {"name": "p", "ownerReferences": [owner]}}));
@@ -351,7 +351,7 @@ fn closing_connections_needs_the_right_of_the_pods_own_workload() {
         sessions: &config.sessions,
         target: &target,
         own_namespace: "own",
-        owners: &SortedMap::new(),
+        owners: &BTreeMap::new(),
     };
     for (name, flag, expected) in [
         ("pay", "alice-00000000", true),

@@ -15,7 +15,8 @@
 //! }
 //! ```
 
-use mesh_proto::sorted::SortedSet;
+use std::collections::BTreeSet;
+
 use netlink_packet_core::{
     DefaultNla, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, NetlinkMessage,
 };
@@ -101,7 +102,7 @@ pub(super) fn table(table: &str, listener_port: u16, local_only: bool) -> Vec<u8
 }
 
 /// Replaces the elements of the set.
-pub(super) fn set_ports(table: &str, ports: &SortedSet<u16>) -> Vec<u8> {
+pub(super) fn set_ports(table: &str, ports: &BTreeSet<u16>) -> Vec<u8> {
     let mut set = SetElementMessage {
         attributes: vec![
             SetElementList::Table(table.into()),

@@ -1,6 +1,7 @@
 //! Executes SFTP requests. All calls block. cap-std resolves each path beneath the volume's directory, so neither `..`,
 //! nor a link, nor a race leads outside.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
@@ -13,7 +14,6 @@ use mesh_core::api::sftp::{
     HANDLES_MAX, RawPacket, SftpError, encode, exact_text, relative, stays_inside,
 };
 use mesh_core::config::VolumeConfig;
-use mesh_proto::sorted::SortedMap;
 use nix::fcntl::OFlag;
 use russh_sftp::extensions::{
     FSYNC, FsyncExtension, HARDLINK, HardlinkExtension, STATVFS, Statvfs,
@@ -48,7 +48,7 @@ pub(super) struct VolumeFiles {
     config: VolumeConfig,
     /// Whether a directory is listed again after its end. SFTP has no request for `rewinddir`.
     rewinds: bool,
-    open: SortedMap<String, (OpenFile, [OwnedSemaphorePermit; 2])>,
+    open: BTreeMap<String, (OpenFile, [OwnedSemaphorePermit; 2])>,
     paths: OpenPaths,
     /// The limits of the agent and of the user.
     permits: [Arc<Semaphore>; 2],
@@ -69,7 +69,7 @@ impl VolumeFiles {
         Self {
             config,
             rewinds,
-            open: SortedMap::new(),
+            open: BTreeMap::new(),
             paths: OpenPaths::default(),
             permits,
             last_handle: first_handle,

@@ -2,13 +2,13 @@
 //! Linux detaches the mounts of other containers when such an entry is removed. Entries are compared by their inodes,
 //! because links give them further paths.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use cap_std::fs::{Dir, MetadataExt as _};
 use mesh_core::api::sftp::SftpError;
-use mesh_proto::sorted::SortedSet;
 
 use super::effect::Effect;
 use crate::develop::kubernetes::MountPoints;
@@ -18,9 +18,9 @@ type FileId = (u64, u64);
 
 #[derive(Default)]
 pub(super) struct MountGuard {
-    covered: SortedSet<FileId>,
+    covered: BTreeSet<FileId>,
     /// With the directories and links that lead to them.
-    fixed: SortedSet<FileId>,
+    fixed: BTreeSet<FileId>,
 }
 
 impl MountGuard {

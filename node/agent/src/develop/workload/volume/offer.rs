@@ -1,10 +1,10 @@
 //! Decides which data volumes of a pod a workload offers.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use mesh_core::api::workload::VOLUMES_MAX;
 use mesh_core::config::{PodVolumeAccess, SessionsConfig, WorkloadConfig};
-use mesh_proto::sorted::SortedMap;
 
 use crate::develop::kubernetes::{PodContents, PodVolume};
 use crate::develop::remedy::Remedy;
@@ -13,7 +13,7 @@ use crate::develop::remedy::Remedy;
 pub(in crate::develop::workload) struct VolumeOffer<'a> {
     pub(in crate::develop::workload) volumes: Vec<&'a PodVolume>,
     /// The paths of the others, each with the reason.
-    pub(in crate::develop::workload) withheld: SortedMap<PathBuf, String>,
+    pub(in crate::develop::workload) withheld: BTreeMap<PathBuf, String>,
 }
 
 pub(in crate::develop::workload) fn pod_volumes<'a>(

@@ -1,5 +1,6 @@
 //! The agent's end of a [worker](super::worker), which holds the open files of one mount in a pod.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,7 +12,6 @@ use http::StatusCode;
 use mesh_core::api::sftp::{HANDLES_MAX, HEARTBEAT, RawPacket};
 use mesh_io::net::Socket;
 use mesh_io::tasks::Tasks;
-use mesh_proto::sorted::SortedSet;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -202,7 +202,7 @@ async fn forward(
     mut socket: Box<dyn Socket>,
     mut queue: mpsc::Receiver<WorkerJob>,
 ) -> io::Result<()> {
-    let mut handles = SortedSet::new();
+    let mut handles = BTreeSet::new();
     while let Some(job) = queue.recv().await {
         match job {
             WorkerJob::Execute(requests, receiver) => {
@@ -224,7 +224,7 @@ async fn forward(
 async fn exchange(
     socket: &mut Box<dyn Socket>,
     requests: &[RawPacket],
-    handles: &mut SortedSet<Vec<u8>>,
+    handles: &mut BTreeSet<Vec<u8>>,
 ) -> io::Result<Vec<u8>> {
     let (mut reader, mut writer) = tokio::io::split(socket);
     let send = async {

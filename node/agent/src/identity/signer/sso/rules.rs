@@ -1,5 +1,7 @@
 //! Derives the name and the groups of a user from verified claims.
 
+use std::collections::BTreeSet;
+
 use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::BASE32_NOPAD;
 use mesh_core::api::jws::{Claims, text_of};
@@ -7,7 +9,6 @@ use mesh_core::api::sso::{PERSON_PREFIX, TestVerdict, Tested};
 use mesh_core::config::{RequiredClaims, SsoKeys, truncated};
 use mesh_io::message::shortened;
 use mesh_proto::name::{Cluster, LABEL_BYTES_MAX, NodeName, USER_GROUPS_MAX, UserGroup};
-use mesh_proto::sorted::SortedSet;
 use serde_json::Value;
 
 use super::token;
@@ -29,9 +30,9 @@ const REPORT_BYTES_MAX: usize = 32 << 10;
 const ADDRESS_BYTES_MAX: usize = 254;
 
 /// The claims from which a person's name and groups are derived.
-pub(super) fn claims_of_people(keys: &SsoKeys) -> SortedSet<&str> {
+pub(super) fn claims_of_people(keys: &SsoKeys) -> BTreeSet<&str> {
     let of_rules = keys.group.iter().flat_map(|rule| rule.claims.keys());
-    let mut names: SortedSet<&str> = of_rules
+    let mut names: BTreeSet<&str> = of_rules
         .chain([&keys.name_claim])
         .map(String::as_str)
         .collect();
@@ -42,7 +43,7 @@ pub(super) fn claims_of_people(keys: &SsoKeys) -> SortedSet<&str> {
 }
 
 /// The claims that the rules for the issuer of a job's token require.
-pub(super) fn claims_of_jobs<'a>(keys: &'a SsoKeys, claims: &Claims) -> SortedSet<&'a str> {
+pub(super) fn claims_of_jobs<'a>(keys: &'a SsoKeys, claims: &Claims) -> BTreeSet<&'a str> {
     let rules = keys.workload.iter();
     rules
         .filter(|rule| token::has_issuer(claims, &rule.issuer))
@@ -51,7 +52,7 @@ pub(super) fn claims_of_jobs<'a>(keys: &'a SsoKeys, claims: &Claims) -> SortedSe
 }
 
 /// Like [`explain`], the report of a test has no value of a rule.
-pub(super) fn report(used: &SortedSet<&str>, claims: &Claims, verdict: TestVerdict) -> Tested {
+pub(super) fn report(used: &BTreeSet<&str>, claims: &Claims, verdict: TestVerdict) -> Tested {
     let entry = |name: &&str| {
         let text = |value: &Value| shortened(value.to_string(), REPORT_BYTES_MAX / used.len());
         ((*name).to_owned(), find(claims, name).map(text))
@@ -122,7 +123,7 @@ pub(super) fn person(
     let name = user_name(account, keys.domain.as_ref(), &keys.other_domains)?;
 
     let rules = keys.group.iter();
-    let groups: SortedSet<&UserGroup> = rules
+    let groups: BTreeSet<&UserGroup> = rules
         .filter(|rule| matches(&rule.claims, &claims))
         .map(|rule| &rule.name)
         .collect();
@@ -166,7 +167,7 @@ pub(super) fn matches(required: &RequiredClaims, claims: &Claims) -> bool {
 
 /// Explains why no rule matches. It quotes only the claims, and no value of a rule.
 pub(super) fn explain(rules: &mut dyn Iterator<Item = &RequiredClaims>, claims: &Claims) -> String {
-    let failed: SortedSet<&String> = rules
+    let failed: BTreeSet<&String> = rules
         .flatten()
         .filter(|(name, value)| !has(claims, name, value))
         .map(|(name, _)| name)

@@ -1,12 +1,12 @@
 //! The deny entries for a proxy's join file, without which a revoked key could pose as its source.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use mesh_core::config::DenyEntry;
 use mesh_core::config::input::read_text_or_pipe;
 use mesh_core::config::setup_layout::DENY_FILE;
 use mesh_proto::name::Cluster;
-use mesh_proto::sorted::SortedSet;
 
 use crate::install::certs::trust::state_dirs_near;
 use crate::terminal::error::{CliError, usage};
@@ -23,7 +23,7 @@ pub(super) fn collect(
     named: Option<&Path>,
     cluster: &Cluster,
 ) -> Result<Vec<String>, CliError> {
-    let mut entries = SortedSet::new();
+    let mut entries = BTreeSet::new();
     if let Some(file) = named {
         add(&mut entries, file, cluster).map_err(|why| usage(format!("--deny {why}")))?;
     }
@@ -55,7 +55,7 @@ fn lists_near(ca_dir: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Adds the valid lines even if others are invalid.
-fn add(entries: &mut SortedSet<DenyEntry>, file: &Path, cluster: &Cluster) -> Result<(), String> {
+fn add(entries: &mut BTreeSet<DenyEntry>, file: &Path, cluster: &Cluster) -> Result<(), String> {
     let text = read_text_or_pipe(file, LIST_BYTES_MAX).map_err(|error| {
         let remedy = error.remedy.unwrap_or("check the path and its permissions");
         format!("{} {}: {remedy}", file.display(), error.what)

@@ -3,6 +3,7 @@
 //! The command connects to each proxy itself. If proxies forwarded entries to each other, the key of one proxy
 //! would suffice to lock the operators out of all of them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::maybe_done;
@@ -11,7 +12,6 @@ use http::Method;
 use mesh_core::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope, SharedConfig};
 use mesh_core::link::denied::AddEntryError;
 use mesh_core::user::UserConfig;
-use mesh_proto::sorted::SortedMap;
 use tokio::time::Instant;
 
 use crate::client::admin::{self, AdminClient, ClientError, json};
@@ -85,7 +85,7 @@ impl From<ClientError> for Delivery {
 /// The results of an entry at all nodes.
 pub(crate) struct Denial {
     text: String,
-    results: SortedMap<String, Delivery>,
+    results: BTreeMap<String, Delivery>,
     /// The proxies that are stopped, and so were not contacted.
     absent: Vec<String>,
     /// Further ones, which will fetch the entry from their source.
@@ -119,7 +119,7 @@ impl Denial {
                 (name, delivery)
             })
             .buffer_unordered(CONCURRENT_PROXIES_MAX)
-            .collect::<SortedMap<String, Delivery>>();
+            .collect::<BTreeMap<String, Delivery>>();
         // A node whose disk hangs must not delay the others.
         let ((), first, mut results) =
             tokio::join!(biased; &mut at_signer, send_to(client, &scope.node, text), others);
@@ -228,7 +228,7 @@ async fn find_listed(
     client: &AdminClient,
     entry: &str,
     followers: &[String],
-    results: &mut SortedMap<String, Delivery>,
+    results: &mut BTreeMap<String, Delivery>,
 ) {
     let until = Instant::now() + FOLLOWERS_TIMEOUT;
     while results.values().any(Delivery::is_unreachable) {
@@ -319,7 +319,7 @@ async fn send_directly(
 async fn send_through_balancer(
     user: &UserConfig,
     entry: &str,
-    results: &mut SortedMap<String, Delivery>,
+    results: &mut BTreeMap<String, Delivery>,
 ) {
     for address in &user.proxies {
         for _ in 0..BALANCER_ATTEMPTS_PER_PROXY * results.len() {

@@ -1,7 +1,8 @@
 //! Adds and removes the rules and services of an agent's config, names its deny list, and keeps its other text.
 
+use std::collections::BTreeSet;
+
 use mesh_proto::allow::AllowRule;
-use mesh_proto::sorted::SortedSet;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
 use super::entries::{Entry, ServiceEntry};
@@ -34,7 +35,7 @@ pub(in crate::install::setup) fn with_additions(new: &str, old: &str) -> String 
     }
     // Another form of the record is no reason to replace the file.
     let [planned, installed] = [&config, &existing].map(|it| it.document.to_string());
-    let is_same = |a: &[String], b: &[String]| SortedSet::from_iter(a) == SortedSet::from_iter(b);
+    let is_same = |a: &[String], b: &[String]| BTreeSet::from_iter(a) == BTreeSet::from_iter(b);
     let (wanted, found) = (&config.record, &existing.record);
     if planned.lines().eq(installed.lines())
         && is_same(&wanted.added, &found.added)

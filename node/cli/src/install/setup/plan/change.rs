@@ -1,12 +1,12 @@
 //! The differences between a plan and the disk: prints and writes them.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use mesh_os::service::files;
-use mesh_proto::sorted::SortedMap;
 use mesh_proto::tunnel::mask_password;
 use tempfile::TempPath;
 
@@ -218,7 +218,7 @@ impl Change {
 
 /// Returns the lines of `text` that `other` lacks or has less often, each after `prefix`.
 fn further_lines(prefix: &str, text: &str, other: &str) -> String {
-    let mut others = SortedMap::<&str, usize>::new();
+    let mut others = BTreeMap::<&str, usize>::new();
     for line in other.lines() {
         *others.entry(line).or_default() += 1;
     }

@@ -1,12 +1,13 @@
 //! The grants that logins need, and the effects of logins on the existing grants.
 
+use std::collections::BTreeSet;
+
 use mesh_core::api::sso::{PERSON_PREFIX, can_match_logins};
 use mesh_core::config::ProxySpec;
 use mesh_core::observe::problems::listed;
 use mesh_proto::actor::UserAttributes;
 use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::principal::Principal;
-use mesh_proto::sorted::SortedSet;
 
 use super::SsoArgs;
 use crate::install::setup::plan::Plan;
@@ -23,7 +24,7 @@ pub(super) fn first_grant(
     let (policy, first) = (spec.policy(), &args.group[0].name);
     let person = Principal::User(format!("{PERSON_PREFIX}x").parse().map_err(failed)?);
     let mut grant = None;
-    for group in SortedSet::from_iter(args.group.iter().map(|it| &it.name)) {
+    for group in BTreeSet::from_iter(args.group.iter().map(|it| &it.name)) {
         let attributes = UserAttributes::new(vec![group.clone()], true);
         let permissions = policy.of(&person, &attributes);
         let has_right = |right: &Permission| match right {
@@ -66,7 +67,7 @@ fn gives(grant: &Grant, right: Permission) -> bool {
 }
 
 /// Describes the effect of a first grant of `dial` for users. The proxy knows only the users in `named`.
-fn locked_out(spec: &ProxySpec, named: &SortedSet<String>) -> Option<String> {
+fn locked_out(spec: &ProxySpec, named: &BTreeSet<String>) -> Option<String> {
     if !spec.policy().unrestricted_kinds().contains(&"user") {
         return None;
     }
@@ -95,9 +96,9 @@ pub(super) fn matching_patterns(spec: &ProxySpec) -> Vec<String> {
 }
 
 /// The patterns in `who` of some grants, with the members of sets in their place.
-fn patterns(spec: &ProxySpec, selects: impl Fn(&Grant) -> bool) -> SortedSet<String> {
+fn patterns(spec: &ProxySpec, selects: impl Fn(&Grant) -> bool) -> BTreeSet<String> {
     let grants = spec.grants.iter().filter(|grant| selects(grant));
-    let written: SortedSet<String> = grants
+    let written: BTreeSet<String> = grants
         .flat_map(|grant| grant.who.iter().map(ToString::to_string))
         .collect();
     let sets = spec.sets.members();

@@ -1,7 +1,8 @@
 //! Names the settings of an earlier run that a run with `--replace` gives up, because it lacks their options.
 
+use std::collections::BTreeSet;
+
 use mesh_proto::name::Cluster;
-use mesh_proto::sorted::SortedSet;
 use serde_json::Value;
 
 use super::SsoArgs;
@@ -56,7 +57,7 @@ pub(super) fn at_proxy(args: &SsoArgs, old: Option<&str>, new: &str) -> Option<S
     Some(warning(&format!("the login at {old}"), "--site"))
 }
 
-fn group_names(sso: &Value) -> SortedSet<&str> {
+fn group_names(sso: &Value) -> BTreeSet<&str> {
     let rules = sso["group"].as_array().into_iter().flatten();
     rules.filter_map(|rule| rule["name"].as_str()).collect()
 }

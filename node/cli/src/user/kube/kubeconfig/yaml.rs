@@ -3,8 +3,9 @@
 //! The deserializer of `serde_saphyr` differs in the precedence of `<<` and in the types of scalars, so a rewrite
 //! would change what kubectl reads.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use data_encoding::BASE64;
-use mesh_proto::sorted::{SortedMap, SortedSet};
 use serde_json::{Map, Number, Value};
 use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, StrInput, Tag};
 
@@ -33,7 +34,7 @@ pub(super) fn load(text: &str) -> Result<(Value, bool), YamlError> {
     let mut loader = YamlLoader {
         parser: Parser::new_from_str_with_options(text, options),
         line: 1,
-        anchors: SortedMap::new(),
+        anchors: BTreeMap::new(),
         copied_bytes: 0,
         omits_values: false,
     };
@@ -47,7 +48,7 @@ pub(super) fn load(text: &str) -> Result<(Value, bool), YamlError> {
 struct YamlLoader<'a> {
     parser: Parser<'a, StrInput<'a>>,
     line: usize,
-    anchors: SortedMap<usize, Value>,
+    anchors: BTreeMap<usize, Value>,
     copied_bytes: usize,
     omits_values: bool,
 }
@@ -94,7 +95,7 @@ impl YamlLoader<'_> {
 
     /// A later entry replaces an earlier one, even if it comes from `<<`.
     fn mapping(&mut self, level: usize) -> Result<Map<String, Value>, YamlError> {
-        let (mut entries, mut own_keys) = (Map::new(), SortedSet::new());
+        let (mut entries, mut own_keys) = (Map::new(), BTreeSet::new());
         while let Some(key) = self.value(level)? {
             // go-yaml rejects such a key too. As text, its escapes would double with each level of nesting.
             if key.is_array() || key.is_object() {

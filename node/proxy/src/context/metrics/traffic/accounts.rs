@@ -2,9 +2,9 @@
 
 use std::borrow::Borrow;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use mesh_core::api::admin_api::{TrafficRow, TrafficTable};
-use mesh_proto::sorted::{Sort as _, SortedMap};
 use prometheus::{IntCounter, IntCounterVec};
 
 use super::StreamSelection;
@@ -73,7 +73,7 @@ impl NamedAccount {
 /// Accounts whose names come from clients.
 #[derive(Debug)]
 pub(super) struct RecentAccounts<K> {
-    by_name: SortedMap<K, NamedAccount>,
+    by_name: BTreeMap<K, NamedAccount>,
     others: Option<NamedAccount>,
     /// The number of names at which the next ones are forgotten.
     trim_at: usize,
@@ -82,7 +82,7 @@ pub(super) struct RecentAccounts<K> {
 impl<K: Ord + Clone> RecentAccounts<K> {
     pub(super) fn new() -> Self {
         Self {
-            by_name: SortedMap::new(),
+            by_name: BTreeMap::new(),
             others: None,
             trim_at: 2 * IDLE_NAMES_MAX,
         }
@@ -111,7 +111,7 @@ impl<K: Ord + Clone> RecentAccounts<K> {
         let mut idle: Vec<_> = idle
             .map(|(name, it)| (it.all.counts.sample, name.clone()))
             .collect();
-        idle.order_by_key(|(sample, _)| Reverse(*sample));
+        idle.sort_by_key(|(sample, _)| Reverse(*sample));
         for (_, name) in idle.iter().skip(IDLE_NAMES_MAX) {
             let forgotten = self.by_name.remove(name).unwrap_or_default();
             let others = self.others.get_or_insert_default();
@@ -135,7 +135,7 @@ impl<K: Ord + Clone> RecentAccounts<K> {
 /// Accounts whose names come from the config. Each has four series.
 #[derive(Debug)]
 pub(super) struct ConfiguredAccounts<K> {
-    by_name: SortedMap<K, (Account, [IntCounter; 4])>,
+    by_name: BTreeMap<K, (Account, [IntCounter; 4])>,
     bytes: IntCounterVec,
     dials: IntCounterVec,
     failures: IntCounterVec,
@@ -144,7 +144,7 @@ pub(super) struct ConfiguredAccounts<K> {
 impl<K: Ord + Clone + ToString> ConfiguredAccounts<K> {
     pub(super) fn new(bytes: IntCounterVec, dials: IntCounterVec, failures: IntCounterVec) -> Self {
         Self {
-            by_name: SortedMap::new(),
+            by_name: BTreeMap::new(),
             bytes,
             dials,
             failures,

@@ -1,5 +1,6 @@
 //! The steps of a login at the host of `login_url`: the code flow of OpenID Connect, with PKCE.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
@@ -17,7 +18,6 @@ use mesh_io::message::truncated;
 use mesh_proto::name::UserGroup;
 use mesh_proto::refusal::Reason;
 use mesh_proto::site::SiteTable;
-use mesh_proto::sorted::SortedSet;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -61,7 +61,7 @@ struct Destination<'a> {
     /// Set if the name counts only while an agent offers it, because someone else may run other names of the wildcard.
     to_confirm: Option<Backend>,
     /// Those that any site of the host names.
-    groups: SortedSet<UserGroup>,
+    groups: BTreeSet<UserGroup>,
 }
 
 impl LoginStep {

@@ -1,7 +1,6 @@
 //! New connections to targets: the dial, and the TLS handshake.
 
 use mesh_proto::refusal::Reason;
-use mesh_proto::sorted::Sort as _;
 use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
@@ -60,7 +59,7 @@ impl Upstream {
         let mut names = target_tls::server_names(&request.target, &key.target_identity.name)
             .map_err(|why| request.error(Reason::BadTarget, why))?;
         let accepted = self.notes.accepted_name(key);
-        names.order_by_key(|name| Some(name) != accepted.as_ref());
+        names.sort_by_key(|name| Some(name) != accepted.as_ref());
         let pins = key.target_identity.pins.as_deref();
         let connector = target_tls::connector(&self.ingress)
             .map(|connector| target_tls::with_pins(connector, pins))
