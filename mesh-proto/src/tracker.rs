@@ -189,13 +189,19 @@ impl Tracker {
 
     /// The tracked proxies with the highest generation of their group, ordered by name.
     pub fn desired(&self) -> impl Iterator<Item = &Arc<str>> {
+        let generations = || self.tracked.values().map(|entry| entry.generation);
+        let highest = generations().max();
         let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
-        for entry in self.tracked.values() {
-            let newest = newest.entry(&entry.group).or_default();
-            *newest = entry.generation.max(*newest);
+        // Outside a rollout, all have one generation, and an idle agent needs no map.
+        if generations().min() != highest {
+            for entry in self.tracked.values() {
+                let newest = newest.entry(&entry.group).or_default();
+                *newest = entry.generation.max(*newest);
+            }
         }
         self.tracked.iter().filter_map(move |(name, entry)| {
-            (newest.get(&*entry.group) == Some(&entry.generation)).then_some(name)
+            let of_group = newest.get(&*entry.group).copied().or(highest);
+            (of_group == Some(entry.generation)).then_some(name)
         })
     }
 
