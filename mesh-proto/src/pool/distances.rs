@@ -167,7 +167,9 @@ impl Distances {
         let distances: Vec<_> = desired.iter().map(|name| self.distance(name)).collect();
         let nearest = distances.iter().flatten().min().copied();
         let is_far = |bound: &Duration| nearest.is_some_and(|it| !is_near(*bound, it, false));
-        let (mut rest, mut unknown, mut tiers) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut rest = Vec::new();
+        let mut unknown = Vec::new();
+        let mut tiers = BTreeMap::new();
         let mut doubtful = Vec::new();
         for (&name, distance) in desired.iter().zip(distances) {
             if self.measured.contains_key(name)

@@ -312,7 +312,8 @@ fn claim(
 
 /// Returns the lines for a hosts file. Each has one name, because musl limits the length of lines.
 pub(super) fn hosts_entries(services: &[LocalService], origin: &str) -> String {
-    let (mut entries, mut listed) = (String::new(), BTreeSet::new());
+    let mut entries = String::new();
+    let mut listed = BTreeSet::new();
     for service in services {
         let ip = service.address.ip();
         for name in service.names.iter().filter(|name| listed.insert(*name)) {

@@ -185,7 +185,8 @@ impl ShareReporter {
             target_host,
         } = self;
         let print = |text| printer.line(false, text, &Value::Null);
-        let (mut printed, mut waits) = (BTreeSet::new(), BTreeSet::new());
+        let mut printed = BTreeSet::new();
+        let mut waits = BTreeSet::new();
         let (mut hint_at, mut is_hint_printed) = (None, false);
         let mut note = server.virtual_host_note().filter(|_| target_host.is_none());
         let (mut is_first_answer, mut suggests_target_host) = (true, true);

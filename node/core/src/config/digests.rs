@@ -15,7 +15,8 @@ impl ProxySpec {
     }
 
     fn grant_lines(&self) -> BTreeSet<String> {
-        let (mut lines, mut patterns) = (BTreeSet::new(), BTreeSet::new());
+        let mut lines = BTreeSet::new();
+        let mut patterns = BTreeSet::new();
         for kind in self.policy().unrestricted_kinds() {
             lines.insert(format!("default\t{kind}\n"));
         }

@@ -270,7 +270,8 @@ impl Sharing {
             let remedy = "name a directory as `include` does, and keep the main config outside it";
             check.error(SERVE_KEY, "is not a directory of included files", remedy);
         }
-        let (mut shared, mut obstacles) = (BTreeSet::new(), Report::default());
+        let mut shared = BTreeSet::new();
+        let mut obstacles = Report::default();
         for path in &origins.included {
             if let Some((name, text)) = files.name_at_source(path).zip(configs.get(path)) {
                 let format = check.format_of(path);

@@ -162,7 +162,8 @@ impl Comparison {
     ) {
         let config = settings.config();
         let digest = settings.deny_digest();
-        let (before, mut after) = (self.peers.lock().clone(), BTreeMap::new());
+        let before = self.peers.lock().clone();
+        let mut after = BTreeMap::new();
         // Most peers have the same lists, and most calls change none.
         let mut results =
             Vec::from_iter(before.values().filter_map(|it| Some(it.source.clone()?.1)));

@@ -59,7 +59,8 @@ impl Peers {
             keys: EndpointKeys::random(&mut self.env.random.generator()),
         });
         let mut tasks = Tasks::new("connection to a peer");
-        let (mut config, mut seeds) = (self.settings.changes(), BTreeMap::new());
+        let mut config = self.settings.changes();
+        let mut seeds = BTreeMap::new();
         self.update_seeds(&source, &mut seeds, &mut tasks);
         tasks.spawn(self.clone().maintain_source_and_followers(source.clone()));
         tasks.spawn_until(

@@ -245,7 +245,8 @@ impl<'a> Attempts<'a> {
         if let Some(agent) = self.choice.only_agent() {
             return Ok(self.attempt(agent.clone()));
         }
-        let (router, target) = (self.router, self.protocol.to(&self.backend.target));
+        let router = self.router;
+        let target = self.protocol.to(&self.backend.target);
         let matching = router.matching(self.choice, &target, self.actor);
         let Some(agent) = self.choose(&matching, &target) else {
             return match (failure, &matching.denied, self.choice.agents) {

@@ -32,8 +32,11 @@ const HEADLESS: &str = "?labelSelector=service.kubernetes.io%2Fheadless&";
 pub(crate) async fn run(kubernetes: Arc<KubernetesState>) {
     let _tasks = kubernetes.stopped.clone().drop_guard();
     let (all, mut reloads) = (Sender::new(Namespaces::new()), kubernetes.config.changes());
-    let (mut changes, mut followers) = (all.subscribe(), BTreeMap::new());
-    let (mut logged, mut pause, mut changed_at) = (BTreeMap::new(), PAUSE, Instant::now());
+    let mut changes = all.subscribe();
+    let mut followers = BTreeMap::new();
+    let mut logged = BTreeMap::new();
+    let mut pause = PAUSE;
+    let mut changed_at = Instant::now();
     loop {
         let wanted = namespaces(&kubernetes);
         if followers.keys().any(|name| !wanted.contains(name)) {

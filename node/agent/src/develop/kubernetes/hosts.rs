@@ -124,7 +124,9 @@ impl<'a> Index<'a> {
             &spec.ports
         };
         let of = |protocol| ports.iter().filter(move |port| port.protocol == protocol);
-        let (tcp, udp, mut seen) = (of("TCP").count(), of("UDP").count(), BTreeSet::new());
+        let tcp = of("TCP").count();
+        let udp = of("UDP").count();
+        let mut seen = BTreeSet::new();
         let default = default_port(ports, annotated);
         let found = of("TCP").chain(of("UDP")).filter_map(|port| {
             let (declared, number) = numbers(spec, port, slices);

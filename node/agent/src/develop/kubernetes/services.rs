@@ -164,7 +164,8 @@ struct Selection<'a> {
 impl Selection<'_> {
     /// Removes the aliases that are names of something else too.
     fn settle_aliases(&mut self) {
-        let (mut seen, mut contested) = (BTreeSet::new(), self.configured.clone());
+        let mut seen = BTreeSet::new();
+        let mut contested = self.configured.clone();
         for found in &self.services {
             for name in found.alias.iter().chain([&found.config.name]) {
                 let key = (found.config.protocol.ip_protocol(), name.to_string());

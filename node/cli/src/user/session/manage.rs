@@ -93,7 +93,8 @@ pub(super) async fn list(json: bool) -> Result<()> {
 
 /// Describes the intercepts of each session, and those of all users at their agents.
 fn intercepts_text(sessions: &[SessionInfo]) -> String {
-    let (mut text, mut rows) = (String::new(), BTreeSet::new());
+    let mut text = String::new();
+    let mut rows = BTreeSet::new();
     for info in sessions {
         text += &format!("\nsession {}\n{}\n", info.id, traffic_text(info));
         rows.extend(info.agent_intercepts.iter().map(|report| {

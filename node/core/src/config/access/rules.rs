@@ -210,7 +210,8 @@ impl AccessRules {
                 .or_default()
                 .insert(describe(ingress).0);
         }
-        let (everywhere, mut patterns) = (Scope::default(), BTreeSet::new());
+        let everywhere = Scope::default();
+        let mut patterns = BTreeSet::new();
         let mut defaults = spec.policy().unrestricted_kinds();
         defaults.extend((!spec.read_needs_grant).then_some("read"));
         self.add("the rights without a grant", &everywhere, listed(defaults));

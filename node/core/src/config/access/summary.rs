@@ -36,7 +36,8 @@ impl AccessSummary {
         if self.0.is_empty() || other.0.is_empty() || self == other {
             return BTreeSet::new();
         }
-        let (own, other) = (self.parse(), other.parse());
+        let own = self.parse();
+        let other = other.parse();
         let subjects = own.beyond(&other).into_iter().chain(other.beyond(&own));
         subjects.map(str::to_owned).collect()
     }

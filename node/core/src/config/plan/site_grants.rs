@@ -58,7 +58,8 @@ impl<'a> SiteGrants<'a> {
         let [old_sets, new_sets] = specs.map(|spec| spec.sets.members());
         let changed_sets =
             BTreeSet::from_iter(differences(&old_sets, &new_sets).map(|(name, ..)| name.as_str()));
-        let (mut scopes, mut ids) = (Vec::new(), BTreeMap::new());
+        let mut scopes = Vec::new();
+        let mut ids = BTreeMap::new();
         let scope_ids = [0, 1].map(|side| {
             Vec::from_iter(specs[side].grants.iter().map(|grant| {
                 let lists: [Patterns; 2] = [

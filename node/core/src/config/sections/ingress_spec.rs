@@ -324,7 +324,8 @@ fn blockers(removed: &BTreeMap<usize, ListenRange>, new: &[ListenRange]) -> Vec<
             .collect()
     };
     let mut overlaps: Vec<_> = new.iter().map(overlaps).collect();
-    let (mut blockers, mut kept) = (vec![BTreeSet::new(); new.len()], BTreeSet::new());
+    let mut blockers = vec![BTreeSet::new(); new.len()];
+    let mut kept = BTreeSet::new();
     loop {
         let is_blocked = |index: &usize| {
             let blocks = |position| {

@@ -74,7 +74,8 @@ impl SetsSection {
             let set = members.map(|members| Set::of_agents(&name, &members));
             all.push(("agent", name, set));
         }
-        let (mut sets, mut kinds) = (BTreeMap::new(), BTreeMap::new());
+        let mut sets = BTreeMap::new();
+        let mut kinds = BTreeMap::new();
         for (kind, name, mut set) in all {
             if let Some(other) = kinds.insert(name.clone(), kind) {
                 let [key, other] =

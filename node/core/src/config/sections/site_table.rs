@@ -268,7 +268,8 @@ fn warn_if_uncertified(
     if specs().any(|spec| spec.acme.is_some()) {
         return;
     }
-    let (mut names, mut certified) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut certified = BTreeSet::new();
     for spec in specs().filter(|spec| spec.has_tls()) {
         let missing = spec.uncertified_names(sites);
         let served = sites.iter().filter(|site| spec.serves(site));
@@ -306,7 +307,8 @@ fn check_shared_names(
     sites: &[(String, Site)],
     ingresses: &[SitesIngress<'_>],
 ) {
-    let (mut by_label, mut by_name) = (BTreeMap::new(), BTreeMap::new());
+    let mut by_label = BTreeMap::new();
+    let mut by_name = BTreeMap::new();
     for (table, site) in sites {
         let same_label = *by_label.entry(&site.label).or_insert(table);
         let (first_table, first) = *by_name.entry(&site.name).or_insert((table, site));

@@ -43,7 +43,8 @@ pub(super) fn warn(
         clusters.own.clone(),
         scopes.iter().map(|it| grants[it[0]].clone()).collect(),
     );
-    let (mut covered, mut comparisons) = (BTreeMap::<usize, Vec<&str>>::new(), 0);
+    let mut covered = BTreeMap::<usize, Vec<&str>>::new();
+    let mut comparisons = 0;
     for site in sites {
         if comparisons > COMPARISONS_MAX {
             warn(

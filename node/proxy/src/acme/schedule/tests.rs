@@ -206,7 +206,8 @@ fn only_failed_new_orders_drop_replaces() {
 #[test]
 fn many_names_take_turns_in_an_outage() {
     let names = (0..4096).map(|index| (format!("{index:04}"), NameState::default()));
-    let (mut names, mut pauses) = (BTreeMap::from_iter(names), AuthorityPauses::default());
+    let mut names = BTreeMap::from_iter(names);
+    let mut pauses = AuthorityPauses::default();
     let (mut now, mut attempts) = (0, 0);
     while now < 3600 {
         let (start, _, name) = next(&names, &pauses, "ca", now).unwrap();

@@ -91,7 +91,8 @@ impl Observer {
     }
 
     async fn findings(&self, reader: Reader<'_>, request: ExplainRequest) -> Findings {
-        let (mut merged, mut offer) = (BTreeMap::new(), None::<(String, String)>);
+        let mut merged = BTreeMap::new();
+        let mut offer = None::<(String, String)>;
         let add = |peer: &str, part: ExplainPart| {
             offer = offer.take().into_iter().chain(part.offer).min();
             for step in part.steps.into_iter().take(STEPS_MAX) {

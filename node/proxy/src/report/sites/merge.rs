@@ -10,7 +10,8 @@ use crate::report::whole_mesh::add_name;
 impl SitesReport {
     /// Makes one row of a site for the proxies at which it has the same destination, state and access.
     pub(in crate::report) fn merge<'a>(parts: impl Iterator<Item = (&'a str, &'a Self)>) -> Self {
-        let (mut rows, mut unlisted) = (BTreeMap::new(), 0);
+        let mut rows = BTreeMap::new();
+        let mut unlisted = 0;
         for (proxy, part) in parts {
             unlisted = unlisted.max(part.count.saturating_sub(part.sites.len()));
             for site in &part.sites {

@@ -45,7 +45,9 @@ fn group(agents: &BTreeMap<NodeName, AgentProblems>) -> AgentsByProblem {
 /// An agent counts once, whatever the number of its proxies.
 pub(super) fn merge(parts: &[(&str, &AgentsByProblem)]) -> Vec<MeshProblem> {
     let problem = |kind: AgentProblem| {
-        let (mut agents, mut proxies, mut is_cut) = (BTreeSet::new(), Vec::new(), false);
+        let mut agents = BTreeSet::new();
+        let mut proxies = Vec::new();
+        let mut is_cut = false;
         for (proxy, part) in parts {
             if let Some(names) = part.get(kind.as_str()) {
                 agents.extend(names.iter().take(NAMES_MAX));

@@ -58,7 +58,8 @@ impl Observer {
 
     /// Never completes.
     pub(crate) async fn learn_offline_agents(self) {
-        let (mut changes, mut copied) = (self.links.changes(), BTreeSet::new());
+        let mut changes = self.links.changes();
+        let mut copied = BTreeSet::new();
         let mut backoff = RETRY_BACKOFF;
         loop {
             copied.retain(|peer| self.mesh.state(peer).is_some());

@@ -113,7 +113,9 @@ fn choose(
     mut members: Vec<(&Pod, CustomOwner)>,
 ) -> Result<Option<(String, Option<String>)>, KubernetesError> {
     members.sort_by_key(|(pod, _)| (pod.rank(), pod.metadata.creation_timestamp.clone()));
-    let (mut offered, mut kinds, mut refusal) = (Vec::new(), BTreeSet::new(), None);
+    let mut offered = Vec::new();
+    let mut kinds = BTreeSet::new();
+    let mut refusal = None;
     for (Pod { metadata, .. }, custom) in members {
         let (name, kind) = (&metadata.name, custom.kind().to_owned());
         let owners = &metadata.owner_references;

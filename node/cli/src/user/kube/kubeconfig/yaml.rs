@@ -95,7 +95,8 @@ impl YamlLoader<'_> {
 
     /// A later entry replaces an earlier one, even if it comes from `<<`.
     fn mapping(&mut self, level: usize) -> Result<Map<String, Value>, YamlError> {
-        let (mut entries, mut own_keys) = (Map::new(), BTreeSet::new());
+        let mut entries = Map::new();
+        let mut own_keys = BTreeSet::new();
         while let Some(key) = self.value(level)? {
             // go-yaml rejects such a key too. As text, its escapes would double with each level of nesting.
             if key.is_array() || key.is_object() {
