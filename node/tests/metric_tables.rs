@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use mesh_core::api::admin_api::KnownKind;
+use mesh_config::api::admin_api::KnownKind;
 use mesh_quic::metric::{Label, Row, Table};
 
 /// The most values of a label that its cell lists.
@@ -13,7 +13,7 @@ const VALUES_MAX: usize = 7;
 fn tables() -> impl Iterator<Item = &'static Table> {
     let catalogs = [
         mesh_quic::meter::METRIC_TABLES,
-        mesh_core::observe::metrics::METRIC_TABLES,
+        mesh_link::observe::metrics::METRIC_TABLES,
         mesh_proxy::METRIC_TABLES,
         mesh_agent::metrics::METRIC_TABLES,
     ];

@@ -2,7 +2,7 @@
 
 #![allow(deprecated, reason = "this module implements the deprecated items")]
 
-use mesh_core::config::{AgentConfig, Extensions};
+use mesh_config::{AgentConfig, Extensions};
 
 use crate::start::{Agent, AgentParts, StartError};
 

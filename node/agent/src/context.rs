@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use mesh_core::config::{AgentSpec, AuthFiles, DenyList, Reloaded};
-use mesh_core::link::renewal::RenewalHistory;
-use mesh_core::observe::problems::{LastReload, Rejection};
+use mesh_config::{AgentSpec, AuthFiles, DenyList, Reloaded};
+use mesh_link::observe::problems::{LastReload, Rejection};
+use mesh_link::renewal::RenewalHistory;
 use mesh_proto::wire::problems::AgentProblem;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

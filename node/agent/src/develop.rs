@@ -18,7 +18,7 @@ pub mod workload;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mesh_core::config::{AgentSpec, ServiceConfig};
+use mesh_config::{AgentSpec, ServiceConfig};
 use mesh_io::clock::WallClock;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::live::Live;

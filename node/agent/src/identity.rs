@@ -13,10 +13,10 @@ pub(crate) mod signer;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mesh_core::api::expiry::Lifetime;
-use mesh_core::config::AgentSpec;
-use mesh_core::link::denied::{AddEntryError, DenyAdditions, Repetition};
+use mesh_config::AgentSpec;
+use mesh_config::api::expiry::Lifetime;
 use mesh_io::live::Live;
+use mesh_link::denied::{AddEntryError, DenyAdditions, Repetition};
 use mesh_proto::name::ServiceName;
 
 use self::signer::Signer;

@@ -6,8 +6,8 @@ pub(crate) mod disconnect;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mesh_core::link::connect::ConnectErrorKind;
-use mesh_core::observe::metrics::{self, MetricsError, gauge_value};
+use mesh_link::connect::ConnectErrorKind;
+use mesh_link::observe::metrics::{self, MetricsError, gauge_value};
 use mesh_proto::labels;
 use mesh_proto::name::ServiceName;
 use mesh_proto::pool::{Counts, IgnoredCounts};

@@ -31,9 +31,9 @@ pub mod tunnel;
 
 use std::sync::Arc;
 
-use mesh_core::link::connect::{AddressUse, ConnectErrorKind, Remote, close};
-use mesh_core::link::hooks::Connected;
 use mesh_io::tasks::{Tasks, sleep_until};
+use mesh_link::connect::{AddressUse, ConnectErrorKind, Remote, close};
+use mesh_link::hooks::Connected;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::pool::{Action, DialDestination, Verdict};

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api::{
     AgentStatusFields, ConfiguredServiceFields, DenyMatches, KnownKind, Problem, Status,
     StatusFields, Traffic,
 };
-use mesh_core::config::{DenyEntry, InvalidDenyEntry};
-use mesh_core::link::denied::{self, AddEntryError};
-use mesh_core::observe::problems::{expiring_certificates, slow_readers};
+use mesh_config::{DenyEntry, InvalidDenyEntry};
+use mesh_link::denied::{self, AddEntryError};
+use mesh_link::observe::problems::{expiring_certificates, slow_readers};
 use mesh_proto::pool::Failover;
 use mesh_proto::transport_selection::PacketTransport;
 

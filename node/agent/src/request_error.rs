@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
-use mesh_core::api::admin_api::ApiError;
+use mesh_config::api::admin_api::ApiError;
 
 pub(super) struct RequestError(pub(super) StatusCode, pub(super) String);
 

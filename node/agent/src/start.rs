@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{AgentSpec, Role, RoleSpec, RoleStartError, Settings};
-use mesh_core::link::connect::CLOSE_GRACE;
-use mesh_core::link::hooks::Hooks;
-use mesh_core::link::instance;
-use mesh_core::link::quic::keys::EndpointKeys;
-use mesh_core::link::quic::stall::StallBudget;
-use mesh_core::observe::metrics::{MetricsError, NodeMetrics, shards};
+use mesh_config::{AgentSpec, Role, RoleSpec, RoleStartError, Settings};
 use mesh_io::clock::WallClock;
 use mesh_io::net::{Network, SystemNetwork};
 use mesh_io::tasks::Tasks;
+use mesh_link::connect::CLOSE_GRACE;
+use mesh_link::hooks::Hooks;
+use mesh_link::instance;
+use mesh_link::observe::metrics::{MetricsError, NodeMetrics, shards};
+use mesh_link::quic::keys::EndpointKeys;
+use mesh_link::quic::stall::StallBudget;
 use mesh_proto::drain::Drain;
 use mesh_proto::name::InvalidName;
 use mesh_quic::random::Random;

@@ -30,8 +30,9 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use mesh_core::config::{AdminListen, CommonSpec};
+use mesh_config::{AdminListen, CommonSpec};
 use mesh_io::http::serve;
+pub(crate) use mesh_io::http::serve::CLOSE_GRACE;
 use mesh_io::net::{Listener, Network as _, Socket, SystemNetwork};
 use mesh_io::tasks::Tasks;
 use mesh_os::host::ADVICE;
@@ -50,7 +51,6 @@ pub(crate) use self::guard::AdminAuth;
 use self::guard::Guard;
 pub(crate) use self::page::routes as page;
 pub(crate) use self::state::{ApiState, Node};
-pub(crate) use mesh_io::http::serve::CLOSE_GRACE;
 
 const LOG_TARGET: &str = "node::admin";
 
@@ -327,7 +327,7 @@ fn health(checked: Result<&'static str, &'static str>) -> Response {
 }
 
 fn metrics(registry: &Registry) -> Response {
-    match mesh_core::observe::metrics::encode(registry) {
+    match mesh_link::observe::metrics::encode(registry) {
         Ok(text) => {
             let content_type = "text/plain; version=0.0.4; charset=utf-8";
             ([(header::CONTENT_TYPE, content_type)], text).into_response()

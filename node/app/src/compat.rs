@@ -5,10 +5,8 @@
 #[cfg(test)]
 mod tests;
 
-use mesh_core::compat::attachment::Attachment;
-use mesh_core::config::{
-    AgentSpec, ConfigErrors, Extensions, NodeConfig, ProxySpec, Reloaded, Settings,
-};
+use mesh_config::compat::attachment::Attachment;
+use mesh_config::{AgentSpec, ConfigErrors, Extensions, NodeConfig, ProxySpec, Reloaded, Settings};
 
 use crate::{Bound, BuildError, Parts, ReloadError, Role, start};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use certs::Credentials;
-use mesh_core::config::{Reloaded, ReplacedCertificates, Settings};
+use mesh_config::{Reloaded, ReplacedCertificates, Settings};
 
 use super::{Bound, ReloadError, ReloadHandle};
 

@@ -7,11 +7,9 @@ use std::time::Duration;
 use certs::{Renewed, format_utc};
 use http::StatusCode;
 use mesh_agent::applicant::SignerClient;
-use mesh_core::config::{
-    AgentSpec, CredentialFiles, Enrolled, ReplacedCertificates, RoleSpec, Settings,
-};
-use mesh_core::link::renewal::{self, AttemptError};
+use mesh_config::{AgentSpec, CredentialFiles, Enrolled, ReplacedCertificates, RoleSpec, Settings};
 use mesh_io::throttle::Throttle;
+use mesh_link::renewal::{self, AttemptError};
 use mesh_proto::backoff::Backoff;
 use rand::Rng as _;
 

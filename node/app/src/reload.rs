@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use certs::{Credentials, Identity};
-use mesh_core::config::snapshot::name_in_copy;
-use mesh_core::config::{
+use mesh_config::snapshot::name_in_copy;
+use mesh_config::{
     AuthFile, AuthFiles, CommonSpec, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
 };
-use mesh_core::link::renewal::RenewalHistory;
-use mesh_core::observe::log::Log;
-use mesh_core::observe::problems::{LastReload, Rejection};
 use mesh_io::live::Live;
+use mesh_link::observe::log::Log;
+use mesh_link::observe::problems::{LastReload, Rejection};
+use mesh_link::renewal::RenewalHistory;
 
 use super::{Bound, Role};
 use crate::admin::AdminAuth;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use mesh_agent::Agent;
-use mesh_core::config::testing::Files;
-use mesh_core::config::{NodeSpec, Role, RoleConfig, RoleStartError, Settings, resolve};
+use mesh_config::testing::Files;
+use mesh_config::{NodeSpec, Role, RoleConfig, RoleStartError, Settings, resolve};
 use mesh_proxy::Proxy;
 
 use super::{Bound, Parts, start};

@@ -13,7 +13,7 @@ pub mod admin {
 
 /// The types of the admin API's requests and responses, which the command line prints.
 pub mod admin_api {
-    pub use mesh_core::api::admin_api::{
+    pub use mesh_config::api::admin_api::{
         Agent, AgentEnd, AgentState, AgentStatus, Agents, AgentsQuery, ApiError, ConfiguredService,
         ConnectedProxy, DrainRequest, Expiry, ExplainRequest, Explanation, FleetAgent,
         InterceptActivity, InterceptReport, KickRequest, Kicked, LogLevel, LogLevelRequest, Peer,
@@ -58,7 +58,7 @@ pub mod clock {
 
 /// Loads the configuration from files, environment and flags, and validates it into [`config::Settings`].
 pub mod config {
-    pub use mesh_core::config::{
+    pub use mesh_config::{
         AdminConfig, AdminListen, AgentConfig, CommonConfig, ConfigError, ConfigErrors, Congestion,
         DuplicateNames, Extensions, HttpProxy, IngressAuth, IngressConfig, IngressKind, IngressTls,
         InvalidDenyEntry, InvalidFilter, InvalidHttpProxy, Loaded, LogConfig, LogFormat,
@@ -70,12 +70,12 @@ pub mod config {
 
     /// The join file: an identity, its authority and the addresses of proxies in one file.
     pub mod join {
-        pub use mesh_core::config::join::JoinFile;
+        pub use mesh_config::join::JoinFile;
     }
 
     /// The public structs of a node's configuration.
     pub mod model {
-        pub use mesh_core::config::model::{
+        pub use mesh_config::model::{
             AdminConfig, AdminListen, AgentConfig, CommonConfig, Congestion, DuplicateNames,
             IngressAuth, IngressConfig, IngressKind, IngressTls, LogConfig, LogFormat,
             MetricsConfig, NodeConfig, ProxyConfig, QuicConfig, ServiceConfig, TrustConfig,
@@ -84,7 +84,7 @@ pub mod config {
 
     /// Tokens that users present, and the files that contain them.
     pub mod secret {
-        pub use mesh_core::config::secret::{
+        pub use mesh_config::secret::{
             TOKEN_CHARS_MAX, TOKEN_CHARS_MIN, TOKENS_FILE_BYTES_MAX, TOKENS_MAX, TokenFault,
             TokenTable, TokenTableErrors,
         };
@@ -92,7 +92,7 @@ pub mod config {
 
     #[doc(hidden)]
     pub mod units {
-        pub use mesh_core::config::units::{
+        pub use mesh_config::units::{
             DURATION_MAX, UnitError, format_duration, format_size, parse_duration, parse_size,
         };
     }
@@ -100,19 +100,19 @@ pub mod config {
 
 /// Hooks for applications that embed a node.
 pub mod hooks {
-    pub use mesh_core::link::hooks::{Authorizer, Connected, DialInfo, Hooks, OnConnect, OnFrame};
+    pub use mesh_link::hooks::{Authorizer, Connected, DialInfo, Hooks, OnConnect, OnFrame};
 }
 
 /// The log of a running node. Its level can be changed for a limited time, and its last lines are kept in memory.
 pub mod log {
-    pub use mesh_core::observe::log::{Log, LogError};
+    pub use mesh_link::observe::log::{Log, LogError};
 }
 
 /// Metrics of both roles, and helpers that create series.
 pub mod metrics {
-    pub use mesh_core::observe::metrics::{MetricsError, NodeMetrics, Registry, encode};
+    pub use mesh_link::observe::metrics::{MetricsError, NodeMetrics, Registry, encode};
     #[doc(hidden)]
-    pub use mesh_core::observe::metrics::{OnEnd, StreamMeter, StreamTotals};
+    pub use mesh_link::observe::metrics::{OnEnd, StreamMeter, StreamTotals};
 }
 
 /// Sockets and name resolution, behind one trait.
@@ -167,17 +167,17 @@ pub mod proxy {
 
 /// The QUIC layer ([`mesh_quic`]), set up with a node's config, credentials and state directory.
 pub mod quic {
-    pub use mesh_core::link::quic::{
+    pub use mesh_link::quic::{
         ClientConfig, CloseReason, ConnectError, Connection, ConnectionError, Endpoint, Incoming,
         ReadError, RecvStream, SendDatagramError, SendStream, StreamError, TunnelRecv, TunnelSend,
         TunnelStream, WriteError, stream,
     };
     #[doc(hidden)]
-    pub use mesh_core::link::quic::{driver, frames, identity, stall};
+    pub use mesh_link::quic::{driver, frames, identity, stall};
 
     #[doc(hidden)]
     pub mod endpoint {
-        pub use mesh_core::link::quic::endpoint::{
+        pub use mesh_link::quic::endpoint::{
             BoundEndpoint, EndpointError, EndpointParts, Shard, agent_client_config,
             config_for_remote, dialling, listen, outgoing, peer_client_config, server_config,
             towards, tunnel_client_config, user_client_config,
@@ -186,12 +186,12 @@ pub mod quic {
 
     #[doc(hidden)]
     pub mod keys {
-        pub use mesh_core::link::quic::keys::{EndpointKeys, EndpointState, StateError, load};
+        pub use mesh_link::quic::keys::{EndpointKeys, EndpointState, StateError, load};
     }
 
     #[doc(hidden)]
     pub mod transport {
-        pub use mesh_core::link::quic::transport::{
+        pub use mesh_link::quic::transport::{
             STREAMS_BEFORE_HELLO, admit, connection_window_bytes, transport,
         };
     }
@@ -200,8 +200,8 @@ pub mod quic {
 /// The store of tunnel resources: one trait with etcd's semantics, and two engines.
 pub mod store {
     #[cfg(feature = "etcd")]
-    pub use mesh_core::store::EtcdStore;
-    pub use mesh_core::store::{
+    pub use mesh_store::EtcdStore;
+    pub use mesh_store::{
         Change, Clock, ENTRIES_MAX, Entry, EtcdUrl, Event, Freshness, InvalidStoreUrl,
         KEY_BYTES_MAX, Listing, Password, RedbLimits, RedbStore, Revision, Store, StoreError,
         StoreUrl, TTL_MAX, TlsFiles, Update, VALUE_BYTES_MAX, Watch, Watched, WatchedPrefix, open,
@@ -211,14 +211,14 @@ pub mod store {
 /// The trusted clusters: the authorities of their proxies, and the targets that they may reach in this cluster. The
 /// set can be replaced while connections are open.
 pub mod trust {
-    pub use mesh_core::link::trust::TrustChange;
+    pub use mesh_link::trust::TrustChange;
 }
 
 /// A user's client: maintains one connection to a proxy, and dials over it with the user's identity.
 pub mod user {
     #[deprecated(note = "use `MoveReason`")]
-    pub use mesh_core::user::Why;
-    pub use mesh_core::user::{
+    pub use mesh_user::Why;
+    pub use mesh_user::{
         AdminStream, ConnectError, ConnectErrorKind, ConnectFailure, DialError, Event, Failure,
         GaveUp, MoveReason, OnEvent, OnTransport, OtherIdentity, ReplaceReason, Request,
         StartError, TransportEvent, UserClient, UserConfig, UserDialer, UserParts,
@@ -226,11 +226,11 @@ pub mod user {
 
     /// Forwards local ports to targets of agents.
     pub mod forward {
-        pub use mesh_core::user::forward::{BindError, Forwarder, Listening};
+        pub use mesh_user::forward::{BindError, Forwarder, Listening};
     }
 
     /// Parses forwards, `[BIND:]PORT:AGENT/TARGET` or `unix:/PATH:AGENT/TARGET`, and addresses of proxies.
     pub mod spec {
-        pub use mesh_core::user::spec::{ForwardSpec, InvalidSpec, Local, proxy_address, remote};
+        pub use mesh_user::spec::{ForwardSpec, InvalidSpec, Local, proxy_address, remote};
     }
 }

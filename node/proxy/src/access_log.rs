@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use mesh_core::config::ListenRange;
+use mesh_config::ListenRange;
 use mesh_io::clock::whole_ms;
 use mesh_proto::actor::UserAttributes;
 use mesh_proto::name::{AgentRef, Cluster};

@@ -30,8 +30,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use mesh_core::api::admin_api::Problem;
-use mesh_core::config::{AcmeSettings, IngressSpec, ProxySpec};
+use mesh_config::api::admin_api::Problem;
+use mesh_config::{AcmeSettings, IngressSpec, ProxySpec};
 use mesh_io::changes::Watcher;
 use mesh_io::live::Live;
 use mesh_proto::actor::Actor;

@@ -5,8 +5,8 @@
 pub mod report;
 mod unwind;
 
-use mesh_core::api::admin_api::{Agents, AgentsQuery, Peer, Route, Status};
-use mesh_core::config::{Extensions, ProxyConfig};
+use mesh_config::api::admin_api::{Agents, AgentsQuery, Peer, Route, Status};
+use mesh_config::{Extensions, ProxyConfig};
 use mesh_proto::name::AgentName;
 
 use crate::Proxy;

@@ -32,13 +32,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, LoginUrl, Site};
-use mesh_core::link::flow::NodePorts;
+use mesh_config::{IngressProtocol, IngressSpec, ListenRange, LoginUrl, Site};
 use mesh_io::forward::{self, ForwardError};
 use mesh_io::live::Live;
 use mesh_io::net::Socket;
 use mesh_io::tasks::Tasks;
 use mesh_io::throttle::Throttle;
+use mesh_link::flow::NodePorts;
 use mesh_proto::actor::Actor;
 use mesh_proto::site::SiteTable;
 use parking_lot::Mutex;

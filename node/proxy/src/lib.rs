@@ -49,11 +49,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::TrustConfig;
-use mesh_core::link::connect::CLOSE_GRACE;
-use mesh_core::link::quic::keys::EndpointKeys;
-use mesh_core::link::trust::TrustChange;
+use mesh_config::TrustConfig;
 use mesh_io::tasks::{Tasks, sleep_until};
+use mesh_link::connect::CLOSE_GRACE;
+use mesh_link::quic::keys::EndpointKeys;
+use mesh_link::trust::TrustChange;
 use mesh_proto::close::CloseCode;
 use mesh_proto::drain::{Drain, Stop};
 use mesh_proto::name::{Cluster, InvalidName, NodeName};
@@ -79,6 +79,7 @@ use self::directory::members::Mesh;
 pub use self::directory::members::Start;
 use self::ingress::Ingresses;
 use self::listen::websocket::WebSocketServer;
+pub use self::peers::history::{PastPeer, ProxyHistory};
 pub use self::report::{AccessQuery, ExplainQuery, Observer, SitesReport, UsageReport, View};
 pub use self::report::{InvalidQuery, Reports};
 pub use self::report::{MeshOverview, PeerOverviews, Reader};
@@ -116,7 +117,7 @@ pub struct Proxy {
     drain_deadline: Option<Duration>,
     /// The drain and its start, from the notice on.
     drain: Option<(Drain, Instant)>,
-    endpoints: Vec<mesh_core::link::quic::Endpoint>,
+    endpoints: Vec<mesh_link::quic::Endpoint>,
     websocket: Arc<WebSocketServer>,
     connections: Tasks,
     background: Tasks,
@@ -240,7 +241,7 @@ impl Proxy {
 
     /// The tunnel resources in the store, as `mesh tunnel ls` shows them; `None` without a store.
     #[must_use]
-    pub fn tunnel_resources(&self) -> Option<mesh_core::api::admin_api::Tunnels> {
+    pub fn tunnel_resources(&self) -> Option<mesh_config::api::admin_api::Tunnels> {
         let resources = self.observer.tunnels.as_ref()?;
         Some(resources.report())
     }

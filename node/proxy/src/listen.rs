@@ -15,12 +15,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::WebSocketListen;
-use mesh_core::link::quic::Endpoint;
-use mesh_core::link::quic::driver::ServerConfigs;
-use mesh_core::link::quic::endpoint::{self, EndpointError, EndpointParts, Shard};
-use mesh_core::link::quic::keys::EndpointKeys;
-use mesh_core::observe::metrics::gauge_value;
+use mesh_config::WebSocketListen;
+use mesh_link::observe::metrics::gauge_value;
+use mesh_link::quic::Endpoint;
+use mesh_link::quic::driver::ServerConfigs;
+use mesh_link::quic::endpoint::{self, EndpointError, EndpointParts, Shard};
+use mesh_link::quic::keys::EndpointKeys;
 use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
 use tokio::runtime::Handle;
 

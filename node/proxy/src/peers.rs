@@ -47,8 +47,8 @@ mod updates;
 
 use std::sync::Arc;
 
-use mesh_core::link::connect::Transports;
-use mesh_core::link::quic::Connection;
+use mesh_link::connect::Transports;
+use mesh_link::quic::Connection;
 use mesh_proto::close::CloseCode;
 
 use self::hello::PeerError;

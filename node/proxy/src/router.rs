@@ -74,10 +74,10 @@ mod verdict;
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use mesh_core::link::dial::EarlyBytes;
-use mesh_core::link::hooks::DialInfo;
-use mesh_core::link::quic::stall::StallBudget;
 use mesh_io::slots::Slots;
+use mesh_link::dial::EarlyBytes;
+use mesh_link::hooks::DialInfo;
+use mesh_link::quic::stall::StallBudget;
 use mesh_proto::diagnosis::received;
 use mesh_proto::name::{AgentName, AgentRef, Cluster};
 use mesh_proto::refusal::Reason;

@@ -17,21 +17,21 @@ mod tasks;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_core::config::{ProxyBase, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
-use mesh_core::link::flow::NodePorts;
-use mesh_core::link::hooks::Hooks;
-use mesh_core::link::quic::endpoint::EndpointError;
-use mesh_core::link::quic::keys::EndpointKeys;
-use mesh_core::link::quic::state_dir::{StateDir, StateError};
-use mesh_core::link::targets::AttemptLimits;
-use mesh_core::observe::metrics::{MetricsError, NodeMetrics, shards};
-use mesh_core::store::{self, StoreError};
+use mesh_config::{ProxyBase, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
 use mesh_io::net::{BoxFuture, Network, SystemNetwork};
 use mesh_io::tasks::Tasks;
+use mesh_link::flow::NodePorts;
+use mesh_link::hooks::Hooks;
+use mesh_link::observe::metrics::{MetricsError, NodeMetrics, shards};
+use mesh_link::quic::endpoint::EndpointError;
+use mesh_link::quic::keys::EndpointKeys;
+use mesh_link::quic::state_dir::{StateDir, StateError};
+use mesh_link::targets::AttemptLimits;
 use mesh_proto::wire::{Profile, ProfileError};
 use mesh_quic::random::Random;
+use mesh_store::StoreError;
 use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -424,7 +424,7 @@ async fn resources(
     let (store, store_name) = match (&parts.hooks.store, &config.store) {
         (Some(store), _) => (store.clone(), None),
         (None, Some(url)) => {
-            let store = store::open(url, parts.clock.for_store()).await?;
+            let store = mesh_store::open(url, parts.clock.for_store()).await?;
             (store, Some(url.to_string()))
         }
         (None, None) => return Ok(None),

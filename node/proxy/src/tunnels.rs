@@ -27,10 +27,11 @@ mod maintain;
 mod pools;
 mod resources;
 
+pub use mesh_link::hooks::tunnels::INVALID;
+pub use mesh_link::hooks::tunnels::{TunnelRunner, TunnelState};
+
 pub use self::change::{ChangeError, Changed, TunnelSpec};
 pub(super) use self::maintain::TunnelContext;
 #[doc(hidden)]
 pub use self::pools::Tunnels;
 pub use self::resources::Resources;
-pub use mesh_core::link::hooks::tunnels::INVALID;
-pub use mesh_core::link::hooks::tunnels::{TunnelRunner, TunnelState};

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use mesh_core::api::admin_api::{Agents, ApiError};
-use mesh_core::user::UserDialer;
+use mesh_config::api::admin_api::{Agents, ApiError};
 use mesh_io::http::fetch;
 use mesh_proto::name::NodeName;
+use mesh_user::UserDialer;
 use serde::de::DeserializeOwned;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);

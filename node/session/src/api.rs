@@ -12,19 +12,19 @@ use futures_util::TryStreamExt as _;
 use http::Response;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
-use mesh_core::api::admin_api::ApiError;
-use mesh_core::api::workload::names::NameQuery;
-use mesh_core::api::workload::{
+use mesh_config::api::admin_api::ApiError;
+use mesh_config::api::workload::names::NameQuery;
+use mesh_config::api::workload::{
     ALPN, EVENTS_DURATION, FILE_BYTES_MAX, FILES_MAX, POD_FILES_MAX, SERVICE, Workload,
     WorkloadList, WorkloadName,
 };
-use mesh_core::link::quic::TunnelStream;
-use mesh_core::user::{DialError, Request, UserDialer};
 use mesh_io::http::fetch;
 use mesh_io::tasks::Tasks;
+use mesh_link::quic::TunnelStream;
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
+use mesh_user::{DialError, Request, UserDialer};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::timeout;

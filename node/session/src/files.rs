@@ -6,8 +6,8 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as
 use std::path::{Path, PathBuf};
 
 use certs::atomic::{self, Durability, FileAccess};
-use mesh_core::api::kube::SERVICE_ACCOUNT;
-use mesh_core::api::workload::is_file_path;
+use mesh_config::api::kube::SERVICE_ACCOUNT;
+use mesh_config::api::workload::is_file_path;
 use nix::unistd::{AccessFlags, Uid, access};
 
 use super::isolation::Mode;

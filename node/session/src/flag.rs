@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use certs::Credentials;
 use certs::atomic::{self, Durability, FileAccess};
-use mesh_core::config::input::read_bounded;
+use mesh_config::input::read_bounded;
 use mesh_proto::intercept::Flag;
 use mesh_quic::random::Random;
 

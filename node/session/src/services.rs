@@ -6,13 +6,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
-use mesh_core::api::workload::{Workload, WorkloadService, is_host_name};
-use mesh_core::user::Request;
-use mesh_core::user::forward::{ConnectionRelay, Forwarder};
-use mesh_core::user::spec::{ForwardSpec, Local};
+use mesh_config::api::workload::{Workload, WorkloadService, is_host_name};
 use mesh_io::net::Listener as _;
 use mesh_proto::name::ServiceName;
 use mesh_proto::target::Target;
+use mesh_user::Request;
+use mesh_user::forward::{ConnectionRelay, Forwarder};
+use mesh_user::spec::{ForwardSpec, Local};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 

@@ -8,13 +8,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mesh_core::api::workload::WorkloadService;
-use mesh_core::user::Request;
-use mesh_core::user::forward::Forwarder;
+use mesh_config::api::workload::WorkloadService;
 use mesh_io::net::flow::SystemFlowSocket;
 use mesh_io::net::{FlowSocket, UdpPath};
 use mesh_proto::flow::IDLE_TIMEOUT;
 use mesh_proto::target::Target;
+use mesh_user::Request;
+use mesh_user::forward::Forwarder;
 use nix::unistd::Uid;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

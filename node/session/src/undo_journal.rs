@@ -9,8 +9,8 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use mesh_core::api::workload::{FILE_BYTES_MAX, sha256};
-use mesh_core::config::input::read_bounded;
+use mesh_config::api::workload::{FILE_BYTES_MAX, sha256};
+use mesh_config::input::read_bounded;
 use mesh_quic::random::Random;
 use nix::unistd::{Uid, User};
 use serde::{Deserialize, Serialize};

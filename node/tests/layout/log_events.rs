@@ -10,13 +10,16 @@ use super::{Source, sources};
 const LIST: &str = "tests/layout/log_events.txt";
 
 /// The name of each crate that logs, and its directory in `node`.
-const CRATES: [(&str, &str); 9] = [
+const CRATES: &[(&str, &str)] = &[
     ("mesh_cli", "cli/src"),
     ("mesh_app", "app/src"),
     ("mesh_proxy", "proxy/src"),
     ("mesh_agent", "agent/src"),
     ("mesh_session", "session/src"),
-    ("mesh_core", "core/src"),
+    ("mesh_user", "user/src"),
+    ("mesh_store", "store/src"),
+    ("mesh_link", "link/src"),
+    ("mesh_config", "config/src"),
     ("mesh_io", "io/src"),
     ("mesh_quic", "quic/src"),
     ("mesh_os", "os/src"),

@@ -5,14 +5,17 @@ use std::path::Path;
 use super::sources;
 
 /// The roots of the crates, relative to `node`. `mesh-session` is built only for Linux.
-const CRATES: [&str; 11] = [
+const CRATES: &[&str] = &[
     "../certs/src",
     "../mesh-proto/src",
     "src",
     "agent/src",
     "app/src",
     "cli/src",
-    "core/src",
+    "config/src",
+    "link/src",
+    "store/src",
+    "user/src",
     "io/src",
     "library/src",
     "proxy/src",
@@ -25,8 +28,8 @@ const SYSTEM_MODULES: [&str; 6] = [
     "agent/src/develop/workload",
     "cli/src/user/session",
     "cli/src/user/tap",
-    "core/src/api/sftp",
-    "core/src/api/workload/paths",
+    "config/src/api/sftp",
+    "link/src/paths",
 ];
 
 /// The starts of paths and texts that only some systems have.

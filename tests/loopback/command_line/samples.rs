@@ -9,12 +9,12 @@ use certs::Credentials;
 use certs::ssh::SshKey;
 use certs::ticket::Ticket;
 use data_encoding::BASE64URL_NOPAD;
-use mesh_core::api::sso::web::digest_of;
-use mesh_core::config::snapshot::SavedSnapshot;
-use mesh_core::link::history::ProxyHistory;
+use mesh_config::api::sso::web::digest_of;
+use mesh_config::snapshot::SavedSnapshot;
 use mesh_harness::Result;
 use mesh_harness::binary;
 use mesh_harness::command_line::{checked, exits};
+use mesh_proxy::ProxyHistory;
 use rustls_pki_types::UnixTime;
 
 /// Copies a directory of samples. `to` replaces the `--dir` with which they were written.

@@ -7,7 +7,7 @@ mod relayed;
 use std::fs;
 
 use anyhow::ensure;
-use mesh_core::api::admin_api::FollowerState;
+use mesh_config::api::admin_api::FollowerState;
 use mesh_harness::Result;
 use mesh_harness::sim::{Service, run};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -1,8 +1,8 @@
 //! For random configs, the reports about access agree with what real requests get.
 
 use certs::Kind;
-use mesh_core::api::admin_api::{AccessLevel, AccessListQuery, SitesQuery};
-use mesh_core::config::{Credential, Entrance, ProxySpec, RoleSpec};
+use mesh_config::api::admin_api::{AccessLevel, AccessListQuery, SitesQuery};
+use mesh_config::{Credential, Entrance, ProxySpec, RoleSpec};
 use mesh_harness::Result;
 use mesh_harness::fleet::service;
 use mesh_harness::sim::{Fleet, HostId, Service, World, run, settings};

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Error};
 use certs::{Credentials, Kind, format_utc};
-use mesh_core::config::snapshot::SavedSnapshot;
-use mesh_core::config::{AuthFiles, Sources, resolve};
+use mesh_config::snapshot::SavedSnapshot;
+use mesh_config::{AuthFiles, Sources, resolve};
 use mesh_harness::Result;
 use mesh_harness::sim::{HostId, Service, World};
 use mesh_harness::week::files::{Files, Tree, read_tree, write, write_tree};

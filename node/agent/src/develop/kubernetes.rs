@@ -27,8 +27,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::workload::{WorkloadName, WorkloadService};
-use mesh_core::config::{AgentSpec, NameOrAny, WorkloadConfig};
+use mesh_config::api::workload::{WorkloadName, WorkloadService};
+use mesh_config::{AgentSpec, NameOrAny, WorkloadConfig};
 use mesh_io::clock::WallClock;
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::live::Live;

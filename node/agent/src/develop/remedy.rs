@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use mesh_core::config::{NameOrAny, WorkloadConfig};
+use mesh_config::{NameOrAny, WorkloadConfig};
 
 /// The manifests set it. It is not a config key, because an older image would reject that.
 const INSTALLER_VARIABLE: &str = "MESH_INSTALLED_BY";

@@ -27,14 +27,14 @@ use futures_util::future::{Either, maybe_done, select};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use hyper_util::rt::TokioTimer;
-use mesh_core::api::workload::paths::{PathResolver, run_blocking};
-use mesh_core::api::workload::{
+use mesh_config::api::workload::{
     EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList, WorkloadName, sha256,
 };
-use mesh_core::config::{WorkloadConfig, writable_volumes};
-use mesh_core::link::quic::TunnelStream;
-use mesh_core::link::{denied, final_end};
+use mesh_config::{WorkloadConfig, writable_volumes};
 use mesh_io::net::{Socket, pipe};
+use mesh_link::paths::{PathResolver, run_blocking};
+use mesh_link::quic::TunnelStream;
+use mesh_link::{denied, final_end};
 use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::{Credentials, Renewed};
-use mesh_core::config::AgentSpec;
-use mesh_core::link::renewal::{self, AttemptError};
-use mesh_core::user::{DialError, Event, GaveUp, Request, UserClient, UserConfig, UserParts};
+use mesh_config::AgentSpec;
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
+use mesh_link::renewal::{self, AttemptError};
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_quic::random::Random;
+use mesh_user::{DialError, Event, GaveUp, Request, UserClient, UserConfig, UserParts};
 
 /// A connection that can reach only the signer.
 pub struct SignerClient {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::{Credentials, Renewed};
-use mesh_core::api::expiry::Lifetime;
-use mesh_core::config::{CredentialFiles, RenewalSettings, ReplacedCertificates};
-use mesh_core::link::renewal::{self, AttemptError, RenewalHistory, Renewer, RenewingNode};
+use mesh_config::api::expiry::Lifetime;
+use mesh_config::{CredentialFiles, RenewalSettings, ReplacedCertificates};
 use mesh_io::changes::Watcher;
+use mesh_link::renewal::{self, AttemptError, RenewalHistory, Renewer, RenewingNode};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::problems::AgentProblem;
 

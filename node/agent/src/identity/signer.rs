@@ -16,13 +16,13 @@ use certs::{
 use data_encoding::BASE64;
 use http::Extensions;
 use http::StatusCode;
-use mesh_core::api::admin_api::{DenyRequest, Person, PersonQuery};
-use mesh_core::api::sso::{PERSON_PATH, web};
-use mesh_core::config::{Lifetimes, LifetimesFile, RenewalSettings};
-use mesh_core::link::denied;
-use mesh_core::link::quic::TunnelStream;
-use mesh_core::link::renewal::{self, RenewBody, RenewedBody};
+use mesh_config::api::admin_api::{DenyRequest, Person, PersonQuery};
+use mesh_config::api::sso::{PERSON_PATH, web};
+use mesh_config::{Lifetimes, LifetimesFile, RenewalSettings};
 use mesh_io::http::serve;
+use mesh_link::denied;
+use mesh_link::quic::TunnelStream;
+use mesh_link::renewal::{self, RenewBody, RenewedBody};
 use mesh_proto::principal::Principal;
 use tokio::io::AsyncReadExt as _;
 

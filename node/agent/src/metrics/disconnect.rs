@@ -1,6 +1,6 @@
 //! The reasons for which connections to proxies end.
 
-use mesh_core::link::quic::{CloseReason, ConnectionError};
+use mesh_link::quic::{CloseReason, ConnectionError};
 use mesh_proto::close::CloseCode;
 use mesh_proto::labels;
 

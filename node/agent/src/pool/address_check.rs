@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::AgentSpec;
-use mesh_core::link::connect::{AddressUse, Remote};
+use mesh_config::AgentSpec;
 use mesh_io::changes::Changes;
 use mesh_io::tasks::or_pending;
+use mesh_link::connect::{AddressUse, Remote};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::problems::AgentProblem;
 use mesh_proto::wire::{MemberState, Members};

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use mesh_core::api::admin_api::{KnownKind, Problem};
-use mesh_core::observe::problems::listed;
+use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
 

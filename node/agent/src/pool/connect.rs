@@ -5,15 +5,15 @@ mod addresses;
 use certs::{Credentials, ForeignAuthority};
 use futures_util::TryFutureExt as _;
 use futures_util::stream::FuturesUnordered;
-use mesh_core::api::expiry::Lifetime;
-use mesh_core::config::AgentSpec;
-use mesh_core::link::connect::{
+use mesh_config::AgentSpec;
+use mesh_config::api::expiry::Lifetime;
+use mesh_link::connect::{
     self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, Dialled, FrameStream,
     HandshakeCertificates, HandshakeError, REFUSED_BY_CLOCK, Remote, fingerprint,
 };
-use mesh_core::link::denied;
-use mesh_core::link::quic::endpoint::EndpointParts;
-use mesh_core::link::quic::{CloseReason, Connection, ConnectionError, frames, identity};
+use mesh_link::denied;
+use mesh_link::quic::endpoint::EndpointParts;
+use mesh_link::quic::{CloseReason, Connection, ConnectionError, frames, identity};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::pool::RoundTrips;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mesh_core::api::admin_api::{ConnectedProxy, ConnectedProxyFields};
-use mesh_core::config::AgentSpec;
-use mesh_core::link::connections::{ConnectionMap, TrackedConnection};
-use mesh_core::link::denied;
-use mesh_core::link::quic::Connection;
+use mesh_config::AgentSpec;
+use mesh_config::api::admin_api::{ConnectedProxy, ConnectedProxyFields};
+use mesh_link::connections::{ConnectionMap, TrackedConnection};
+use mesh_link::denied;
+use mesh_link::quic::Connection;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use parking_lot::{Mutex, MutexGuard};

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use mesh_core::config::{AgentSpec, DenyList};
-use mesh_core::link::connect::{RememberedAddresses, Transports};
-use mesh_core::link::drain::DrainGate;
-use mesh_core::link::hooks::Hooks;
-use mesh_core::link::quic::keys::EndpointKeys;
-use mesh_core::link::quic::stall::StallBudget;
-use mesh_core::observe::metrics::NodeMetrics;
+use mesh_config::{AgentSpec, DenyList};
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
+use mesh_link::connect::{RememberedAddresses, Transports};
+use mesh_link::drain::DrainGate;
+use mesh_link::hooks::Hooks;
+use mesh_link::observe::metrics::NodeMetrics;
+use mesh_link::quic::keys::EndpointKeys;
+use mesh_link::quic::stall::StallBudget;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_quic::random::Random;
 use tokio::runtime::Handle;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::dial::{DialFailure, EarlyBytes, PendingDial};
-use mesh_core::link::quic::TunnelStream;
 use mesh_io::clock::whole_ms;
+use mesh_link::dial::{DialFailure, EarlyBytes, PendingDial};
+use mesh_link::quic::TunnelStream;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;

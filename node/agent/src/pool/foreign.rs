@@ -4,10 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use certs::{ForeignAuthority, TrustedClusters as _};
-use mesh_core::link::quic::{Connection, RecvStream, SendStream};
-use mesh_core::link::trust::{Side, Trust};
 use mesh_io::net::BoxFuture;
 use mesh_io::tasks::Tasks;
+use mesh_link::quic::{Connection, RecvStream, SendStream};
+use mesh_link::trust::{Side, Trust};
 use mesh_proto::name::{Cluster, NodeName};
 
 use super::{IncomingStream, PoolOwner};

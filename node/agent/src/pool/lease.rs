@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::AgentBase;
-use mesh_core::link::quic::Connection;
+use mesh_config::AgentBase;
 use mesh_io::changes::{Changes, Watcher};
+use mesh_link::quic::Connection;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::pool::{
     Action, Counts, Failover, Ignored, JitterSource, Limits, Member, MemberState, Pool, Probe,

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use mesh_core::api::expiry::Lifetime;
-use mesh_core::link::quic::{RecvStream, SendStream};
+use mesh_config::api::expiry::Lifetime;
 use mesh_io::changes::Watcher;
 use mesh_io::tasks::Tasks;
+use mesh_link::quic::{RecvStream, SendStream};
 use mesh_proto::name::ServiceName;
 use mesh_proto::wire::{Members, Service};
 use tokio_util::sync::CancellationToken;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use mesh_core::link::connect::AddressUse;
+use mesh_link::connect::AddressUse;
 use mesh_proto::name::NodeName;
 use mesh_proto::pool::{Probe, RoundTrips};
 

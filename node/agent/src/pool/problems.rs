@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use mesh_core::api::admin_api::{KnownKind, Problem};
-use mesh_core::api::agent_problems::remedy;
+use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::agent_problems::remedy;
 use mesh_io::changes::{Changes, Watcher};
 use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
 use parking_lot::Mutex;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::connect::{
+use mesh_io::net::BoxFuture;
+use mesh_link::connect::{
     AddressUse, HandshakeCertificates, ReplaceReason, check_room, log_replacement,
 };
-use mesh_io::net::BoxFuture;
 use mesh_proto::name::NodeName;
 use mesh_proto::pool::Limits;
 use mesh_proto::transport_selection::PacketTransport;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use mesh_core::config::{AgentBase, AgentSpec, DenyList};
-use mesh_core::link::connect::CLOSE_GRACE;
+use mesh_config::{AgentBase, AgentSpec, DenyList};
 use mesh_io::tasks::Tasks;
+use mesh_link::connect::CLOSE_GRACE;
 use mesh_proto::close::CloseCode;
 use mesh_proto::pool::Counts;
 use tokio::time::Instant;

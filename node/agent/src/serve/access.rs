@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use mesh_core::link::revocation;
-use mesh_core::observe::metrics::{StreamMeter, StreamTotals};
 use mesh_io::clock::whole_ms;
+use mesh_link::observe::metrics::{StreamMeter, StreamTotals};
+use mesh_link::revocation;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Dial, Refused};

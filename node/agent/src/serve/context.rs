@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mesh_core::api::expiry::Lifetime;
-use mesh_core::config::AgentSpec;
-use mesh_core::link::targets::AttemptLimits;
+use mesh_config::AgentSpec;
+use mesh_config::api::expiry::Lifetime;
 use mesh_io::tasks::Tasks;
+use mesh_link::targets::AttemptLimits;
 use mesh_proto::name::ServiceName;
 use mesh_proto::wire::{Members, Protocol, SERVICES_MAX, Service};
 

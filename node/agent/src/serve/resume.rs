@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mesh_core::link::answer::refuse;
-use mesh_core::link::drain::Work;
-use mesh_core::link::instance;
-use mesh_core::link::quic::{RecvStream, TunnelRecv, TunnelSend, TunnelStream};
+use mesh_link::answer::refuse;
+use mesh_link::drain::Work;
+use mesh_link::instance;
+use mesh_link::quic::{RecvStream, TunnelRecv, TunnelSend, TunnelStream};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Dial, Refused, Resume, ResumeId, ResumeOffer};

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use mesh_core::link::flow::FlowAddresses;
-use mesh_core::link::{denied, revocation};
+use mesh_link::flow::FlowAddresses;
+use mesh_link::{denied, revocation};
 use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::Dial;
 

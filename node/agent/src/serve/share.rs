@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::uri::Authority;
-use mesh_core::link::targets::Targets;
 use mesh_io::http::rewrite::ListeningPort;
 use mesh_io::net::{Socket, loopback, observed};
+use mesh_link::targets::Targets;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::members::CertificateWait;

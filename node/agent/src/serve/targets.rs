@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{AgentSpec, ServiceConfig};
-use mesh_core::link::flow::TargetEnd;
-use mesh_core::link::targets::Targets;
+use mesh_config::{AgentSpec, ServiceConfig};
 use mesh_io::net::{BoxFuture, Socket};
+use mesh_link::flow::TargetEnd;
+use mesh_link::targets::Targets;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::{Dial, Refused};

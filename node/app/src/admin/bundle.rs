@@ -9,7 +9,7 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use mesh_core::api::admin_api::{AgentsQuery, ServicesQuery, StreamsQuery};
+use mesh_config::api::admin_api::{AgentsQuery, ServicesQuery, StreamsQuery};
 use mesh_io::clock::WallClock;
 use mesh_proxy::{Caller, View};
 use serde::Serialize;
@@ -42,7 +42,7 @@ fn archive(api: &Api) -> io::Result<Vec<u8>> {
     let mut archive = Archive::new(format!("{}-{}", status.role, status.name));
     archive.json("status.json", &status)?;
     archive.text("config.toml", &api.config_text.now())?;
-    let metrics = mesh_core::observe::metrics::encode(&api.registry);
+    let metrics = mesh_link::observe::metrics::encode(&api.registry);
     archive.text(
         "metrics.txt",
         &metrics.unwrap_or_else(|error| error.to_string()),

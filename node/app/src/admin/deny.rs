@@ -6,7 +6,7 @@ use axum::extract::Query;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api::{
     DenyMatches, DenyQuery, DenyRequest, DenyScope, Person, PersonQuery,
 };
 use mesh_proxy::Caller;

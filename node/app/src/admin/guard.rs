@@ -18,10 +18,10 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use futures_util::StreamExt as _;
-use mesh_core::config::IngressAuth;
-use mesh_core::link::revocation;
+use mesh_config::IngressAuth;
 use mesh_io::http::web;
 use mesh_io::live::Live;
+use mesh_link::revocation;
 use mesh_proxy::{Caller, LoginLog, RefusedLogin, Secret};
 
 /// The checks of a listener.
@@ -138,7 +138,7 @@ fn password(method: &Method, headers: &HeaderMap) -> Option<Vec<u8>> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use data_encoding::BASE64;
-    use mesh_core::config::TokenTable;
+    use mesh_config::TokenTable;
 
     use super::*;
 

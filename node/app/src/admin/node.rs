@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_core::api::admin_api::{DrainRequest, Status};
+use mesh_config::api::admin_api::{DrainRequest, Status};
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 

@@ -7,11 +7,11 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, RawQuery};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_core::api::admin_api::{StoredTunnel, TunnelChange, TunnelRequest, Tunnels};
-use mesh_core::store::StoreError;
+use mesh_config::api::admin_api::{StoredTunnel, TunnelChange, TunnelRequest, Tunnels};
 use mesh_proto::tunnel::Tunnel;
 use mesh_proxy::Caller;
 use mesh_proxy::tunnels::{ChangeError, Changed, Resources, TunnelSpec};
+use mesh_store::StoreError;
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request, not_found};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use mesh_core::config::testing::{Files, LOGIN, TLS, ingress};
-use mesh_core::config::{
+use mesh_config::testing::{Files, LOGIN, TLS, ingress};
+use mesh_config::{
     DenyEntry, Extensions, IngressSpec, Loaded, NodeConfig, ProxyConfig, Settings, TransportMode,
     WebSocketListen, load,
 };

@@ -12,13 +12,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, StatusCode, header};
 use http_body_util::Full;
-use mesh_core::api::admin_api::ApiError;
-use mesh_core::config::{AdminConfig, AdminListen, IngressAuth};
-use mesh_core::user::{GaveUp, UserClient, UserConfig};
+use mesh_config::api::admin_api::ApiError;
+use mesh_config::{AdminConfig, AdminListen, IngressAuth};
 use mesh_io::http::fetch::exchange;
 use mesh_io::live::Live;
 use mesh_io::net::{Network as _, SystemNetwork, connector};
 use mesh_proto::name::NodeName;
+use mesh_user::{GaveUp, UserClient, UserConfig};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
@@ -90,14 +90,14 @@ pub(crate) fn join_errors(errors: &[String]) -> Result<(), String> {
 
 /// Returns `path` with a query.
 pub(crate) fn with_query(path: &str, query: &impl Serialize) -> String {
-    // Cannot fail for the types in `mesh_core::api::admin_api`.
+    // Cannot fail for the types in `mesh_config::api::admin_api`.
     let query = serde_urlencoded::to_string(query).unwrap_or_default();
     format!("{path}?{query}")
 }
 
 /// Returns the body of a request.
 pub(crate) fn json(body: &impl Serialize) -> Option<Bytes> {
-    // Cannot fail for the types in `mesh_core::api::admin_api`.
+    // Cannot fail for the types in `mesh_config::api::admin_api`.
     serde_json::to_vec(body).ok().map(Bytes::from)
 }
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use mesh_core::config::TransportSettings;
-pub(crate) use mesh_core::user::Notice;
-use mesh_core::user::{Event, StartError, TransportEvent, UserClient, UserConfig, UserParts};
+use mesh_config::TransportSettings;
 use mesh_io::live::Live;
 use mesh_proto::resume::TIMEOUT_MAX;
 use mesh_proto::transport_selection::PacketTransport;
+pub(crate) use mesh_user::Notice;
+use mesh_user::{Event, StartError, TransportEvent, UserClient, UserConfig, UserParts};
 
 use crate::process::sources::variables;
 

@@ -16,9 +16,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use certs::Credentials;
-use mesh_core::user::{LoginEnd, UserConfig, UserDialer, spec};
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::Tasks;
+use mesh_user::{LoginEnd, UserConfig, UserDialer, spec};
 use tokio::runtime::Handle;
 
 pub(crate) use self::file::{IdentityFile, NEW_FILE, check_time, import, is_same_mesh};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mesh_agent::AgentContext;
 use mesh_app::Parts;
 use mesh_app::admin::Readiness;
-use mesh_core::config::{ConfigFiles, ReplacedCertificates, Resolved, Settings, Sources};
+use mesh_config::{ConfigFiles, ReplacedCertificates, Resolved, Settings, Sources};
 use mesh_io::clock::{CLOCK_INTERVAL, WallClock};
 use tokio::sync::watch;
 

@@ -15,16 +15,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mesh_app::{ReloadError, ReloadHandle};
-use mesh_core::config::{
-    self, AuthFiles, ConfigErrors, ConfigFiles, ConfigTexts, LastRead, ReloadTrigger,
+use mesh_config::{
+    AuthFiles, ConfigErrors, ConfigFiles, ConfigTexts, LastRead, ReloadTrigger,
     ReplacedCertificates, Resolved, Sources,
 };
-use mesh_core::link::renewal::RenewalHistory;
-use mesh_core::observe::problems::reload_delayed;
 use mesh_io::clock::WallClock;
 use mesh_io::disk;
 use mesh_io::tasks::Blocking;
 use mesh_io::tasks::sleep_until;
+use mesh_link::observe::problems::reload_delayed;
+use mesh_link::renewal::RenewalHistory;
 use mesh_os::signals::Reload;
 use mesh_proto::backoff::Backoff;
 use tokio::runtime::Handle;
@@ -144,7 +144,7 @@ pub(super) struct Update {
 pub(super) fn read(sources: &Sources, files: &ConfigFiles, replaced: ReplacedCertificates) -> Read {
     let at = unix_nanos();
     let (loaded, files) =
-        LastRead::default().repeat(|| config::load_from(sources, files, replaced));
+        LastRead::default().repeat(|| mesh_config::load_from(sources, files, replaced));
     Read { loaded, at, files }
 }
 
@@ -358,7 +358,7 @@ impl Reloader {
             let at = unix_nanos();
             let mut watched = Vec::from_iter(in_force.iter().map(|file| file.path().to_owned()));
             let ((loaded, auth_files), mut files) = last_read.repeat(|| {
-                let loaded = config::load_from(&sources, &files, replaced);
+                let loaded = mesh_config::load_from(&sources, &files, replaced);
                 let auth_files = AuthFiles::read(in_force, &loaded, &may_return);
                 (loaded, auth_files)
             });

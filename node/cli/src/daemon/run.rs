@@ -16,8 +16,8 @@ use std::thread;
 
 use clap::Args;
 use mesh_app::{Bound, Parts, Runtimes};
-use mesh_core::config::{self, ConfigFiles, ReplacedCertificates, Resolved, Settings, Sources};
-use mesh_core::observe::log::{Log, LogFile};
+use mesh_config::{ConfigFiles, ReplacedCertificates, Resolved, Settings, Sources};
+use mesh_link::observe::log::{Log, LogFile};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -77,14 +77,14 @@ fn serve(
     );
     let mut awaits_clock = None;
     if read.loaded.is_err()
-        && let Some(future) = config::load_future_agent(&sources)
+        && let Some(future) = mesh_config::load_future_agent(&sources)
     {
         (read.loaded, awaits_clock) = (Ok(future), Some(sources.clone()));
     }
     let mut loaded = match &read.loaded {
         Ok(loaded) => loaded.clone(),
         Err(errors) => {
-            if let Some(expired) = config::load_expired(&sources) {
+            if let Some(expired) = mesh_config::load_expired(&sources) {
                 let _ = block_on(async {
                     mesh_app::report_expiry(&expired, &Parts::current()).await;
                     Ok(())

@@ -55,8 +55,7 @@ impl Service {
     }
 
     pub(crate) fn state_dir(&self) -> PathBuf {
-        self.dir()
-            .join(mesh_core::config::setup_layout::STATE_SUBDIR)
+        self.dir().join(mesh_config::setup_layout::STATE_SUBDIR)
     }
 
     pub(crate) fn config(&self) -> PathBuf {

@@ -6,9 +6,8 @@ mod production;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use mesh_core::config::{
-    self, ConfigErrors, ConfigFiles, PartialCheck, ReloadPlan, ReplacedCertificates, Resolved,
-    Warning,
+use mesh_config::{
+    ConfigErrors, ConfigFiles, PartialCheck, ReloadPlan, ReplacedCertificates, Resolved, Warning,
 };
 use serde_json::json;
 
@@ -91,7 +90,7 @@ pub fn run(args: ConfigArgs) -> Result<(), CliError> {
             })?
         }
         Verb::Recover(args) => return recover::run(&args),
-        Verb::Schema => format!("{:#}\n", config::schema()),
+        Verb::Schema => format!("{:#}\n", mesh_config::schema()),
     };
     print(&text)
 }
@@ -116,7 +115,7 @@ fn check(args: &CheckArgs) -> Result<Resolved, CliError> {
     if !loaded
         .texts
         .keys()
-        .any(|file| config::is_same_place(file, place))
+        .any(|file| mesh_config::is_same_place(file, place))
     {
         return Err(CliError::Usage(format!(
             "--as {}: {} does not include this file, so it was not checked: name it or its directory in `include`; in a directory, its name must end in .toml",
@@ -129,7 +128,7 @@ fn check(args: &CheckArgs) -> Result<Resolved, CliError> {
 
 /// Loads the configuration and writes its warnings to standard error.
 fn loaded(source: &SourceArgs, files: &ConfigFiles) -> Result<Resolved, CliError> {
-    let loaded = config::load_from(&source.sources(), files, ReplacedCertificates::default())
+    let loaded = mesh_config::load_from(&source.sources(), files, ReplacedCertificates::default())
         .map_err(|errors| invalid(&errors))?;
     print_warnings(&loaded.warnings);
     Ok(loaded)
@@ -152,7 +151,8 @@ fn check_without_files(args: &CheckArgs) -> Result<String, CliError> {
     let PartialCheck {
         warnings,
         unchecked,
-    } = config::check_without_files(&args.source.sources()).map_err(|errors| invalid(&errors))?;
+    } = mesh_config::check_without_files(&args.source.sources())
+        .map_err(|errors| invalid(&errors))?;
     print_warnings(&warnings);
     if args.json {
         let warnings: Vec<&str> = warnings.iter().map(|warning| &*warning.text).collect();
@@ -180,7 +180,7 @@ fn summary(args: &CheckArgs, loaded: Resolved) -> String {
             .file
             .as_ref()
             .is_some_and(|file| matches!(file.try_exists(), Ok(false)));
-        let installed = config::load_from(
+        let installed = mesh_config::load_from(
             &sources,
             &ConfigFiles::Disk,
             ReplacedCertificates::default(),

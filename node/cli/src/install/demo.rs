@@ -11,8 +11,8 @@ use certs::{Access, Authority, Kind, NewFile, Request, Validity, write_new};
 use clap::Args;
 use http_body_util::Full;
 use mesh_agent::{Agent, AgentParts};
-use mesh_core::config::join::JoinFile;
-use mesh_core::config::{self, LogConfig, Settings, Sources};
+use mesh_config::join::JoinFile;
+use mesh_config::{LogConfig, Settings, Sources};
 use mesh_io::message::shell_word;
 use mesh_proxy::{Phase, Proxy, ProxyParts};
 use rand::RngCore as _;
@@ -302,7 +302,7 @@ fn load(identities: &Path, name: &str, config: &str) -> Result<Settings> {
     let path = identities.join(format!("{name}.toml"));
     let tls = format!(r#"tls = {{ ca = "ca.pem", cert = "{name}.pem", key = "{name}.key" }}"#);
     std::fs::write(&path, format!("{tls}\n{config}"))?;
-    let loaded = config::resolve(&Sources {
+    let loaded = mesh_config::resolve(&Sources {
         file: Some(path),
         ..Sources::default()
     })?;

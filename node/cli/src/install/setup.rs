@@ -37,7 +37,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use mesh_core::config::{self, ConfigFiles, ReloadPlan, ReplacedCertificates, Sources};
+use mesh_config::{ConfigFiles, ReloadPlan, ReplacedCertificates, Sources};
 
 use self::execute::execute;
 use self::host::Host;
@@ -192,7 +192,7 @@ fn sources(config: &Path) -> Sources {
     }
 }
 
-fn load(sources: &Sources, files: &ConfigFiles) -> Result<config::Resolved, CliError> {
-    config::load_from(sources, files, ReplacedCertificates::default())
+fn load(sources: &Sources, files: &ConfigFiles) -> Result<mesh_config::Resolved, CliError> {
+    mesh_config::load_from(sources, files, ReplacedCertificates::default())
         .map_err(|errors| usage(format!("the resulting configuration is invalid:\n{errors}")))
 }

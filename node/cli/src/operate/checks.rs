@@ -27,10 +27,10 @@ mod transport;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use mesh_core::config::{ConfigErrors, Loaded, NodeSpec, RoleBase, WebSocketListen};
-use mesh_core::link::connect::ClientRole;
+use mesh_config::{ConfigErrors, Loaded, NodeSpec, RoleBase, WebSocketListen};
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
+use mesh_link::connect::ClientRole;
 use mesh_proto::labels;
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use http_body_util::Full;
-use mesh_core::config::{self, Loaded, Sources, Warning};
+use mesh_config::{Loaded, Sources, Warning};
 use mesh_io::clock::WallClock;
 use mesh_io::http::fetch::exchange;
 use tokio::net::TcpStream;
@@ -53,7 +53,7 @@ pub(crate) fn findings(
         || !sources.set.is_empty()
         || sets_keys(&sources.env);
     let config = is_named.then(|| {
-        let mut resolved = config::resolve(sources)?;
+        let mut resolved = mesh_config::resolve(sources)?;
         resolved.warnings.retain(is_shown);
         Ok(resolved.into_loaded())
     });

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use http::{Method, StatusCode};
-use mesh_core::api::admin_api::DenyScope;
-use mesh_core::user::UserConfig;
+use mesh_config::api::admin_api::DenyScope;
 use mesh_proto::name::NodeName;
+use mesh_user::UserConfig;
 
 use crate::client::admin::{self, AdminArgs, AdminClient, ClientError};
 use crate::terminal::error::CliError;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use http::Method;
-use mesh_core::api::admin_api::{LogLevel, LogLevelRequest};
-use mesh_core::config::{log_filter, log_filter_warning};
+use mesh_config::api::admin_api::{LogLevel, LogLevelRequest};
+use mesh_config::{log_filter, log_filter_warning};
 
 use crate::client::admin::{self, AdminArgs, json};
 use crate::terminal::error::CliError;

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api::{
     AccessLevel, MeshSites, SiteAccess, SiteEntry, SiteList, SiteState, SiteTls, SiteTlsState,
     SitesQuery,
 };

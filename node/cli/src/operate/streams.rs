@@ -1,7 +1,7 @@
 //! `mesh streams`: lists the open dials, or adds up the traffic.
 
 use clap::Args;
-use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api::{
     Coverage, MeshStreams, MeshTraffic, StreamList, StreamOrder, StreamsQuery, TrafficGroup,
     TrafficQuery, TrafficTable,
 };
@@ -188,7 +188,7 @@ fn text(streams: &StreamList, has_proxies: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use mesh_core::api::admin_api::Streams;
+    use mesh_config::api::admin_api::Streams;
     use serde_json::json;
 
     use super::*;

@@ -1,8 +1,8 @@
 //! Starts the log of a program that runs until a signal ends it.
 
-use mesh_core::config::LogConfig;
-use mesh_core::observe::log::{self, Log, LogError};
+use mesh_config::LogConfig;
 use mesh_io::escape;
+use mesh_link::observe::log::{self, Log, LogError};
 
 use crate::terminal::error::CliError;
 use crate::terminal::output;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::Args;
-use mesh_core::config::{self, Role, Sources};
+use mesh_config::{Role, Sources};
 use mesh_proto::allow::AllowRule;
 
 use crate::terminal::error::{CliError, usage};
@@ -58,7 +58,9 @@ impl SourceArgs {
 
 /// Splits the values of `--allow` at commas.
 pub(crate) fn allow_rules(values: &[String]) -> Vec<String> {
-    let rules = values.iter().flat_map(|value| config::split_list(value));
+    let rules = values
+        .iter()
+        .flat_map(|value| mesh_config::split_list(value));
     rules.map(str::to_owned).collect()
 }
 
@@ -73,7 +75,7 @@ where
 
 /// Writes the warning about a rule of `--allow` to standard error, for a command that does not load its config.
 pub(crate) fn warn_of_allow_rule(rule: &AllowRule) {
-    if let Some(warning) = config::allow_rule_warning(rule) {
+    if let Some(warning) = mesh_config::allow_rule_warning(rule) {
         remark(&format!("warning: --allow: {warning}\n"));
     }
 }

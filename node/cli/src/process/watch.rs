@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use mesh_core::config::{included_files, is_included_name};
+use mesh_config::{included_files, is_included_name};
 use mesh_io::clock::WallClock;
 use mesh_io::disk;
 use mesh_io::tasks::Blocking;

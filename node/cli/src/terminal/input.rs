@@ -4,7 +4,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use certs::PEM_BYTES_MAX;
-use mesh_core::config::input::{Unreadable, read_text_or_pipe};
+use mesh_config::input::{Unreadable, read_text_or_pipe};
 
 use super::error::CliError;
 

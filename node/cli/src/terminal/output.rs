@@ -9,9 +9,9 @@ use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use mesh_core::observe::log::{LineQueue, LogFile, count_dropped_lines, journal};
 use mesh_io::clock::WallClock;
 use mesh_io::{escape, message};
+use mesh_link::observe::log::{LineQueue, LogFile, count_dropped_lines, journal};
 use mesh_proto::diagnosis::received;
 use parking_lot::Mutex;
 use tracing::Level;

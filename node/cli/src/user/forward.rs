@@ -12,15 +12,15 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use mesh_core::user::forward::Forwarder;
-use mesh_core::user::spec::{self, ForwardRange};
-use mesh_core::user::{StartError, UserClient, UserConfig};
 use mesh_io::net::SystemNetwork;
 use mesh_io::ports::{RESERVED_FILES_MAX, files_needed};
 use mesh_os::host::raise_file_limit;
 use mesh_os::shell::Shell;
 use mesh_proto::flow::{IDLE_TIMEOUT, IDLE_TIMEOUT_RANGE};
 use mesh_proto::resume::ORIGIN_TIMEOUT;
+use mesh_user::forward::Forwarder;
+use mesh_user::spec::{self, ForwardRange};
+use mesh_user::{StartError, UserClient, UserConfig};
 
 use self::output::Output;
 use self::socks::SocksArgs;

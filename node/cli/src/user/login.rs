@@ -29,11 +29,11 @@ use std::time::Duration;
 use certs::sso::AuthorityPin;
 use certs::{Credentials, format_utc};
 use clap::{ArgGroup, Args};
-use mesh_core::config::TransportSettings;
-use mesh_core::config::join::JoinFile;
-use mesh_core::user::{Event, UserClient, UserConfig};
+use mesh_config::TransportSettings;
+use mesh_config::join::JoinFile;
 use mesh_io::clock::WallClock;
 use mesh_proto::name::{Cluster, NodeName};
+use mesh_user::{Event, UserClient, UserConfig};
 use serde::Serialize;
 use tokio::sync::mpsc;
 

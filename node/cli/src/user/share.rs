@@ -13,7 +13,7 @@ use http::uri::Authority;
 use mesh_agent::Agent;
 use mesh_agent::AgentParts;
 use mesh_agent::share::{SERVICE, ShareEvent, ShareOptions, ShareTls};
-use mesh_core::config::{self, AgentSpec, Role, RoleSpec, Sources};
+use mesh_config::{AgentSpec, Role, RoleSpec, Sources};
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::sleep_until;
 use mesh_proto::name::NodeName;
@@ -76,8 +76,8 @@ pub(crate) struct ShareArgs {
 /// # Errors
 /// [`CliError::Usage`] for an invalid join file; [`CliError::Failed`] if its agent is already connected.
 pub(crate) fn run(args: &ShareArgs) -> Result<(), CliError> {
-    let loaded =
-        config::resolve(&sources(args)).map_err(|errors| CliError::Usage(errors.to_string()))?;
+    let loaded = mesh_config::resolve(&sources(args))
+        .map_err(|errors| CliError::Usage(errors.to_string()))?;
     let RoleSpec::Agent(config) = loaded.settings.0.into_role() else {
         return Err(CliError::Usage("--join: use the file of an agent".into()));
     };

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use clap::Args;
-use mesh_core::config::input::read_bounded;
+use mesh_config::input::read_bounded;
 use mesh_proto::name::{Cluster, NodeName};
 
 use super::ssh_options::{SshOptionArgs, SshOptions};

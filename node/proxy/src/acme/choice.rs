@@ -5,7 +5,7 @@
 //! does not repeat the failure of another.
 
 use instant_acme::{AuthorizationState, ChallengeStatus, ChallengeType};
-use mesh_core::config::{IngressProtocol, IngressSpec};
+use mesh_config::{IngressProtocol, IngressSpec};
 
 use super::failure::AcmeFailure;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{AgentSelector, AuthSpec, IngressSpec, Site};
+use mesh_config::{AgentSelector, AuthSpec, IngressSpec, Site};
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::{DialScope, Policy};
 use mesh_proto::name::{AgentName, Cluster, NodeName};

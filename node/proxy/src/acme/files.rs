@@ -6,8 +6,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use mesh_core::link::quic::state_dir;
 use mesh_io::disk::run_blocking;
+use mesh_link::quic::state_dir;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
-use mesh_core::config::AcmeSettings;
-use mesh_core::link::web::{WebClient, WebError};
+use mesh_config::AcmeSettings;
 use mesh_io::clock::WallClock;
 use mesh_io::net::BoxFuture;
+use mesh_link::web_client::{WebClient, WebError};
 use serde::de::DeserializeOwned;
 
 use super::AcmeContext;

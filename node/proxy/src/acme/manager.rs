@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::format_utc;
-use mesh_core::config::AcmeSettings;
+use mesh_config::AcmeSettings;
 use mesh_proto::wire::acme::AcmeSubject;
 use rand::rngs::StdRng;
 use tokio::task::JoinSet;

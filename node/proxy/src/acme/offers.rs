@@ -309,7 +309,7 @@ mod tests {
         let (acme, peer) = (Arc::new(Acme::new()), "p1".parse::<NodeName>().unwrap());
         acme.loaded.cancel();
         acme.wanted.replace(WantedCertificates {
-            settings: Some(mesh_core::config::AcmeSettings {
+            settings: Some(mesh_config::AcmeSettings {
                 directory: "ca".into(),
                 contact: None,
                 directory_ca: None,

@@ -7,7 +7,7 @@ use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType,
     Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
-use mesh_core::config::AcmeSettings;
+use mesh_config::AcmeSettings;
 use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair};
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mesh_core::link::quic::frames::FrameReader;
+use mesh_link::quic::frames::FrameReader;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::Answer;
 use mesh_proto::wire::acme::{

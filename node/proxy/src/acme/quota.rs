@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use certs::format_utc;
-use mesh_core::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{KnownKind, Problem};
 
 use super::schedule::{Demand, NameState};
 

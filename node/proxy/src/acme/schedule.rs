@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aws_lc_rs::digest;
 use instant_acme::CertificateIdentifier;
-use mesh_core::config::AcmeSettings;
+use mesh_config::AcmeSettings;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use mesh_core::config::QuicConfig;
-use mesh_core::link::quic::transport::STREAMS_BEFORE_HELLO;
-use mesh_core::link::quic::{RecvStream, SendStream};
+use mesh_config::QuicConfig;
+use mesh_link::quic::transport::STREAMS_BEFORE_HELLO;
+use mesh_link::quic::{RecvStream, SendStream};
 use mesh_proto::grant::{Permission, Policy};
 use mesh_proto::name::AgentName;
 use mesh_proto::principal::Principal;

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use mesh_core::link::quic::Connection;
-use mesh_core::link::quic::frames::FrameReader;
+use mesh_link::quic::Connection;
+use mesh_link::quic::frames::FrameReader;
 use mesh_proto::close::CloseCode;
 use mesh_proto::wire::{Answer, Open, Opened, WireError};
 

@@ -10,13 +10,13 @@ mod share;
 use std::sync::Arc;
 
 use certs::Identity;
-use mesh_core::link::connect::Fingerprint;
-use mesh_core::link::final_end;
-use mesh_core::link::hooks::Connected;
-use mesh_core::link::quic::frames::FrameReader;
-use mesh_core::link::quic::{Connection, RecvStream, SendStream};
 use mesh_io::changes::Watcher;
 use mesh_io::tasks::Tasks;
+use mesh_link::connect::Fingerprint;
+use mesh_link::final_end;
+use mesh_link::hooks::Connected;
+use mesh_link::quic::frames::FrameReader;
+use mesh_link::quic::{Connection, RecvStream, SendStream};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::wire::Member;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use mesh_core::link::quic::Connection;
-use mesh_core::link::trust::Side;
+use mesh_link::quic::Connection;
+use mesh_link::trust::Side;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::AgentName;
 use mesh_proto::wire::Profile;

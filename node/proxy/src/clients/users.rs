@@ -4,15 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use certs::format_utc;
-use mesh_core::api::kube;
-use mesh_core::link::connections::ConnectionMap;
-use mesh_core::link::quic::transport::StreamLimit;
-use mesh_core::link::quic::{
-    Connection, ConnectionError, RecvStream, SendStream, frames, identity,
-};
-use mesh_core::observe::metrics::{NodeMetrics, Packets};
+use mesh_config::api::kube;
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::Tasks;
+use mesh_link::connections::ConnectionMap;
+use mesh_link::observe::metrics::{NodeMetrics, Packets};
+use mesh_link::quic::transport::StreamLimit;
+use mesh_link::quic::{Connection, ConnectionError, RecvStream, SendStream, frames, identity};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;

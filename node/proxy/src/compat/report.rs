@@ -1,19 +1,18 @@
 //! The types of the admin API with the fields of the first release.
 //!
-//! A new field would break programs that build or match these structs, so they never change. [`mesh_core::api::admin_api`] has
+//! A new field would break programs that build or match these structs, so they never change. [`mesh_config::api::admin_api`] has
 //! all fields. Both can parse the responses of every version.
 
-use mesh_core::api::admin_api;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-pub use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api;
+pub use mesh_config::api::admin_api::{
     AgentEnd, AgentState, AgentsQuery, ApiError, DrainRequest, ExplainRequest, Explanation,
     KickRequest, Kicked, LogLevel, LogLevelRequest, PeerFailure, ProxyStatus, RefusedDials,
     ServiceReport, ServiceSummary, Services, ServicesQuery, Step, StepState, StoreReport,
     StoredTunnel, StreamOrder, StreamReport, Streams, StreamsQuery, Traffic, TunnelChange,
     TunnelReport, TunnelRequest, Tunnels,
 };
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// Declares structs with some fields of their namesakes in [`admin_api`], and the conversions from those. A field
 /// can name a function that converts its value.

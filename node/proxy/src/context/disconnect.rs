@@ -1,6 +1,6 @@
 //! The reasons for which connections of agents end.
 
-use mesh_core::link::quic::{CloseReason, ConnectionError};
+use mesh_link::quic::{CloseReason, ConnectionError};
 use mesh_proto::close::{CloseCode, EXITED};
 use mesh_proto::labels;
 

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use mesh_core::config::CommonSpec;
-use mesh_core::link::hooks::Hooks;
-use mesh_core::link::quic::endpoint::EndpointParts;
-use mesh_core::link::quic::keys::EndpointKeys;
-use mesh_core::link::targets::AttemptLimits;
-use mesh_core::observe::metrics::NodeMetrics;
+use mesh_config::CommonSpec;
 use mesh_io::clock::WallClock;
 use mesh_io::net::Network;
+use mesh_link::hooks::Hooks;
+use mesh_link::observe::metrics::NodeMetrics;
+use mesh_link::quic::endpoint::EndpointParts;
+use mesh_link::quic::keys::EndpointKeys;
+use mesh_link::targets::AttemptLimits;
 use mesh_quic::random::Random;
 
 use super::metrics::ProxyMetrics;

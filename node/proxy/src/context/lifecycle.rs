@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mesh_core::link::drain::DrainGate;
 use mesh_io::changes::Changes;
 use mesh_io::clock::whole_ms;
 use mesh_io::http::connection::ConnectionState;
+use mesh_link::drain::DrainGate;
 use mesh_proto::drain::Stop;
 use mesh_proto::wire::{Draining, ProxyFrame};
 use tokio::sync::watch;

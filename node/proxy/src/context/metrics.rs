@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{ListenRange, QuicConfig};
-use mesh_core::observe::metrics::{self, MetricsError, gauge_value};
+use mesh_config::{ListenRange, QuicConfig};
 use mesh_io::http::http2::malformed::Malformed;
+use mesh_link::observe::metrics::{self, MetricsError, gauge_value};
 use mesh_proto::labels;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use mesh_core::link::web;
 use mesh_io::clock::WallClock;
+use mesh_link::web_client;
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 
@@ -19,7 +19,7 @@ pub(crate) fn client_config(
     authorities: Option<&[CertificateDer<'static>]>,
     clock: &WallClock,
 ) -> Result<ClientConfig, String> {
-    web::tls_config(authorities, clock)
+    web_client::tls_config(authorities, clock)
         .map_err(|error| format!("upstream_ca has a certificate that cannot be used: {error}"))
 }
 

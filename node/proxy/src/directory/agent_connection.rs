@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mesh_core::api::expiry::Lifetime;
-use mesh_core::link::connections::{ConnectionMap, TrackedConnection};
-use mesh_core::link::quic::identity;
-use mesh_core::observe::metrics::{GaugeGuard, NodeMetrics};
+use mesh_config::api::expiry::Lifetime;
+use mesh_link::connections::{ConnectionMap, TrackedConnection};
+use mesh_link::observe::metrics::{GaugeGuard, NodeMetrics};
+use mesh_link::quic::identity;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName, ServiceName};
 use mesh_proto::target::{DialTarget, Target};
@@ -260,7 +260,7 @@ pub(crate) struct NewAgentConnection {
     pub(crate) is_share: bool,
     pub(crate) streams_max: Option<u32>,
     pub(crate) services: Vec<Service>,
-    pub(crate) quic: mesh_core::link::quic::Connection,
+    pub(crate) quic: mesh_link::quic::Connection,
 }
 
 /// All connections of agents to a proxy.

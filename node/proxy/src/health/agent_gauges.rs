@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::expiry::Lifetime;
-use mesh_core::observe::metrics::{gauge_value, set_series};
+use mesh_config::api::expiry::Lifetime;
 use mesh_io::clock::WallClock;
+use mesh_link::observe::metrics::{gauge_value, set_series};
 use mesh_proto::name::NodeName;
 
 use crate::context::lifecycle::{Lifecycle, Phase};

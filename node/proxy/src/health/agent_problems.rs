@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::observe::metrics::gauge_value;
+use mesh_link::observe::metrics::gauge_value;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
 use prometheus::IntGaugeVec;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mesh_core::observe::metrics::{self, gauge_value};
+use mesh_link::observe::metrics::{self, gauge_value};
 
 use super::sites::SiteHealth;
 use crate::context::metrics::HealthMetrics;

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{KnownKind, Problem};
-use mesh_core::observe::problems::listed;
+use mesh_config::api::admin_api::{KnownKind, Problem};
 use mesh_io::live::Live;
+use mesh_link::observe::problems::listed;
 use mesh_proto::distance::is_near;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::pool::rank;

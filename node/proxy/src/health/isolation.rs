@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::quic::Connection;
+use mesh_link::quic::Connection;
 use mesh_proto::name::AgentName;
 use mesh_proto::wire::MemberState;
 use tokio::sync::watch;

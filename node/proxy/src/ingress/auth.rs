@@ -2,8 +2,8 @@
 
 use http::header::{AUTHORIZATION, COOKIE, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method};
-use mesh_core::config::secret::Digest;
-use mesh_core::config::{AuthSpec, TokenTable};
+use mesh_config::secret::Digest;
+use mesh_config::{AuthSpec, TokenTable};
 use mesh_io::http::web;
 use mesh_proto::name::TokenName;
 use mesh_proto::principal::Principal;

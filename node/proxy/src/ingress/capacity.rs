@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
-use mesh_core::config::IngressProtocol;
+use mesh_config::IngressProtocol;
 use mesh_io::changes::Changes;
 use mesh_io::ports::file_limits;
 use mesh_io::slots::{Application, ApplicationId, Slot, SlotLimit, Slots};

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 
 use governor::Quota;
-use mesh_core::config::Site;
+use mesh_config::Site;
 use mesh_io::slots::ApplicationId;
 use parking_lot::Mutex;
 

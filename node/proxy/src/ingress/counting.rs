@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mesh_core::config::{IngressProtocol, PortSpec, UdpSpec};
+use mesh_config::{IngressProtocol, PortSpec, UdpSpec};
 use mesh_proto::refusal::Reason;
 
 use super::{Ingress, IngressSettings, RunningPort};

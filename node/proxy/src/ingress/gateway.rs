@@ -1,4 +1,4 @@
-//! The kinds `socks5` and `connect`: their authentication and dials. `mesh_core::gateway` has the protocols.
+//! The kinds `socks5` and `connect`: their authentication and dials. `mesh_link::gateway` has the protocols.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -6,15 +6,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mesh_core::config::{AgentSelector, AuthSpec, Backend, GatewayProtocol, IngressProtocol};
-use mesh_core::gateway::{self, Gateway, GatewayError, ProxyCredentials, TargetStream};
-use mesh_core::link::dial::EarlyBytes;
-use mesh_core::link::drain::Work;
+use mesh_config::{AgentSelector, AuthSpec, Backend, GatewayProtocol, IngressProtocol};
 use mesh_io::http::connection::ConnectionState;
 use mesh_io::http::refusal;
 use mesh_io::net::Socket;
 use mesh_io::slots::Slot;
 use mesh_io::throttle::Throttle;
+use mesh_link::dial::EarlyBytes;
+use mesh_link::drain::Work;
+use mesh_link::gateway::{self, Gateway, GatewayError, ProxyCredentials, TargetStream};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;

@@ -66,7 +66,7 @@ use std::sync::Arc;
 
 use http_body_util::Either;
 use hyper::service::service_fn;
-use mesh_core::config::IngressProtocol;
+use mesh_config::IngressProtocol;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::connection::{ConnectionState, HEAD_TIMEOUT, UserIo};

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
-use mesh_core::config::{IngressSpec, https_ingresses};
+use mesh_config::{IngressSpec, https_ingresses};
 
 use super::{Ingress, IngressSettings};
 

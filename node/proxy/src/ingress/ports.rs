@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
-use mesh_core::config::ListenRange;
+use mesh_config::ListenRange;
 use mesh_io::net::{FlowSocket, Listener, Socket};
 use tokio::sync::Semaphore;
 

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use mesh_core::config::ProxyVersion;
+use mesh_config::ProxyVersion;
 use mesh_io::net::Socket;
 use mesh_io::net::rewound::Rewound;
 use ppp::{v1, v2};

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
-use mesh_core::config::secret::Digest;
-use mesh_core::config::{AliasRule, AuthSpec, Backend, IngressProtocol, RefusedAddress, Site};
-use mesh_core::link::final_end;
+use mesh_config::secret::Digest;
+use mesh_config::{AliasRule, AuthSpec, Backend, IngressProtocol, RefusedAddress, Site};
 use mesh_io::tasks::or_pending;
+use mesh_link::final_end;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;

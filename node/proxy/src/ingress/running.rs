@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 
-use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, PortSpec, ProxySpec, Site};
+use mesh_config::{IngressProtocol, IngressSpec, ListenRange, PortSpec, ProxySpec, Site};
 use mesh_io::live::Live;
 use mesh_io::net::BoxFuture;
 use mesh_io::tasks::Tasks;

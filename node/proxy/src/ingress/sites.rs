@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
-use mesh_core::config::{AuthSpec, Backend, SiteScheme};
+use mesh_config::{AuthSpec, Backend, SiteScheme};
 use mesh_io::net::Socket;
 use mesh_io::net::rewound::Rewound;
 use mesh_io::tasks::when_woken;

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_core::api::kube;
-use mesh_core::config::{AuthSpec, Backend, IngressProtocol, Site};
-use mesh_core::link::dial::EarlyBytes;
+use mesh_config::api::kube;
+use mesh_config::{AuthSpec, Backend, IngressProtocol, Site};
 use mesh_io::net::Socket;
+use mesh_link::dial::EarlyBytes;
 use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;

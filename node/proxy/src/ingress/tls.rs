@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 
-use mesh_core::config::{AuthSpec, Authorities, IngressSpec, ProxySpec};
+use mesh_config::{AuthSpec, Authorities, IngressSpec, ProxySpec};
 use mesh_io::live::Live;
 use mesh_io::net::Socket;
 use mesh_proto::actor::Actor;

@@ -5,10 +5,10 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use certs::{Identity, Kind};
-use mesh_core::config::secret::Digest;
-use mesh_core::config::{AuthSpec, Authorities, CommonSpec, IngressSpec, Site};
-use mesh_core::link::quic::identity;
+use mesh_config::secret::Digest;
+use mesh_config::{AuthSpec, Authorities, CommonSpec, IngressSpec, Site};
 use mesh_io::clock::WallClock;
+use mesh_link::quic::identity;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::Cluster;
 use mesh_proto::site::SiteTable;

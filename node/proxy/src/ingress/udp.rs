@@ -5,11 +5,11 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{IngressProtocol, UdpSpec};
-use mesh_core::link::flow::{self, FlowEnd, FlowOrigin};
+use mesh_config::{IngressProtocol, UdpSpec};
 use mesh_io::net::UdpPath;
 use mesh_io::tasks::Tasks;
 use mesh_io::throttle::Throttle;
+use mesh_link::flow::{self, FlowEnd, FlowOrigin};
 use mesh_proto::flow::IDLE_TIMEOUT;
 use mesh_proto::refusal::Reason;
 use parking_lot::Mutex;

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mesh_core::config::ListenRange;
+use mesh_config::ListenRange;
 use mesh_io::net::BoxFuture;
 use mesh_io::slots::ApplicationId;
 use mesh_io::throttle::Throttle;

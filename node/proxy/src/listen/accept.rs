@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::{Identity, Kind};
-use mesh_core::link::final_end;
-use mesh_core::link::quic::driver::Connecting;
-use mesh_core::link::quic::frames::FrameReader;
-use mesh_core::link::quic::identity::{self, Purpose};
-use mesh_core::link::quic::{CloseReason, Connection, ConnectionError, RecvStream, SendStream};
-use mesh_core::observe::metrics::{GaugeGuard, NodeMetrics};
 use mesh_io::tasks::Tasks;
+use mesh_link::final_end;
+use mesh_link::observe::metrics::{GaugeGuard, NodeMetrics};
+use mesh_link::quic::driver::Connecting;
+use mesh_link::quic::frames::FrameReader;
+use mesh_link::quic::identity::{self, Purpose};
+use mesh_link::quic::{CloseReason, Connection, ConnectionError, RecvStream, SendStream};
 use mesh_proto::close::CloseCode;
 use mesh_proto::principal::Principal;
 use mesh_proto::transport_selection::PacketTransport;
@@ -64,7 +64,7 @@ enum CertificateHolder {
 
 impl QuicAcceptor {
     /// Accepts connections of one shard until its endpoint closes; then waits for their tasks.
-    pub(crate) async fn run(self: Arc<Self>, endpoint: mesh_core::link::quic::Endpoint) {
+    pub(crate) async fn run(self: Arc<Self>, endpoint: mesh_link::quic::Endpoint) {
         let mut tasks = Tasks::new("quic connection");
         loop {
             let incoming = tokio::select! {

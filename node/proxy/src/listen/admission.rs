@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use certs::{Enrolment, Identity, Kind};
 use governor::Quota;
-use mesh_core::config::{ProxySpec, QuicConfig};
+use mesh_config::{ProxySpec, QuicConfig};
 use mesh_proto::name::Cluster;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_core::config::{QuicConfig, WebSocketListen};
-use mesh_core::link::quic::driver::ServerConfigs;
-use mesh_core::link::quic::endpoint::EndpointError;
+use mesh_config::{QuicConfig, WebSocketListen};
 use mesh_io::live::Live;
 use mesh_io::net::Socket;
 use mesh_io::ports::file_limits;
 use mesh_io::tasks::Tasks;
+use mesh_link::quic::driver::ServerConfigs;
+use mesh_link::quic::endpoint::EndpointError;
 use mesh_proto::close::CloseCode;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_quic::websocket::{WebSocketEndpoint, server_config};

@@ -12,8 +12,8 @@
 
 use std::sync::Arc;
 
-use mesh_core::config::{DenyList, ProxySpec};
-use mesh_core::link::denied::AdoptedList;
+use mesh_config::{DenyList, ProxySpec};
+use mesh_link::denied::AdoptedList;
 use mesh_proto::name::NodeName;
 
 use super::Peers;

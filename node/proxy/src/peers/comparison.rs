@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{KnownKind, Problem};
-use mesh_core::config::{AccessSummary, DenyEntry, DenyList, ProxySpec};
-use mesh_core::observe::problems::listed;
+use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::{AccessSummary, DenyEntry, DenyList, ProxySpec};
 use mesh_io::changes::Changes;
 use mesh_io::message::truncated;
+use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
 use tokio::time::Instant;

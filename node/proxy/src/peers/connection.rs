@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mesh_core::link::connect::{FrameStream, HandshakeCertificates};
-use mesh_core::link::quic::frames::FrameReader;
-use mesh_core::link::quic::{RecvStream, SendStream, WriteError};
 use mesh_io::tasks::Tasks;
+use mesh_link::connect::{FrameStream, HandshakeCertificates};
+use mesh_link::quic::frames::FrameReader;
+use mesh_link::quic::{RecvStream, SendStream, WriteError};
 use mesh_proto::membership::PeerAdmission;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::peer_update::PeerUpdate;

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use mesh_core::link::connect::{
+use mesh_io::tasks::or_pending;
+use mesh_link::connect::{
     AddressUse, ClientRole, Connector, Dialled, HandshakeCertificates, Remote, ReplaceReason,
     TransportGuard, check_room, fingerprint, log_replacement, race_then_greet,
 };
-use mesh_core::link::final_end;
-use mesh_core::link::quic::keys::EndpointKeys;
-use mesh_core::link::quic::{Connection, Endpoint, identity};
-use mesh_io::tasks::or_pending;
+use mesh_link::final_end;
+use mesh_link::quic::keys::EndpointKeys;
+use mesh_link::quic::{Connection, Endpoint, identity};
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;
 use tokio::time::{Instant, timeout_at};

@@ -3,13 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::DenyList;
-use mesh_core::config::secret::Digest;
-use mesh_core::link::connect::{ConnectError, Fingerprint, FrameStream, HandshakeError};
-use mesh_core::link::quic::frames::{FrameError, FrameReader};
-use mesh_core::link::quic::{
-    CloseReason, Connection, ConnectionError, WriteError, identity, transport,
-};
+use mesh_config::DenyList;
+use mesh_config::secret::Digest;
+use mesh_link::connect::{ConnectError, Fingerprint, FrameStream, HandshakeError};
+use mesh_link::quic::frames::{FrameError, FrameReader};
+use mesh_link::quic::{CloseReason, Connection, ConnectionError, WriteError, identity, transport};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{

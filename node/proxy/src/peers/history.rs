@@ -1,18 +1,20 @@
 //! Keeps the [`ProxyHistory`] current and stores it.
 
+mod file;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::AccessSummary;
-use mesh_core::link::history::{PastPeer, ProxyHistory};
-use mesh_core::link::state_file::{StateFileWriter, write_json};
+use mesh_config::AccessSummary;
 use mesh_io::changes::Changes;
 use mesh_io::live::Live;
+use mesh_link::state_file::{StateFileWriter, write_json};
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
 
+pub use self::file::{PastPeer, ProxyHistory};
 use super::{LOG_TARGET, peer_addresses};
 use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mesh_core::config::snapshot::SnapshotReport;
-use mesh_core::config::{AccessSummary, DenyEntry, DenyList};
+use mesh_config::snapshot::SnapshotReport;
+use mesh_config::{AccessSummary, DenyEntry, DenyList};
 use mesh_proto::wire::peer_update::{PeerList, PeerUpdate};
 
 use super::Peers;

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::connect::{AddressUse, Remote};
-use mesh_core::link::quic::Endpoint;
-use mesh_core::link::quic::keys::EndpointKeys;
 use mesh_io::net::race::Race;
 use mesh_io::tasks::{Tasks, sleep_until};
 use mesh_io::throttle::Throttle;
+use mesh_link::connect::{AddressUse, Remote};
+use mesh_link::quic::Endpoint;
+use mesh_link::quic::keys::EndpointKeys;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{MemberState, Profile};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use mesh_core::api::admin_api::{Coverage, MissingProxy};
-use mesh_core::link::quic::frames::FrameReader;
+use mesh_config::api::admin_api::{Coverage, MissingProxy};
 use mesh_io::net::BoxFuture;
+use mesh_link::quic::frames::FrameReader;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::acme::PeerOpening;
 use mesh_proto::wire::read::PeerRead;

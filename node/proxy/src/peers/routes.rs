@@ -4,10 +4,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::connect::FrameStream;
-use mesh_core::link::quic::frames::{FrameError, FrameReader};
-use mesh_core::link::quic::{RecvStream, SendStream, WriteError};
 use mesh_io::tasks::sleep_until;
+use mesh_link::connect::FrameStream;
+use mesh_link::quic::frames::{FrameError, FrameReader};
+use mesh_link::quic::{RecvStream, SendStream, WriteError};
 use mesh_proto::name::AgentName;
 use mesh_proto::routes::Head;
 use mesh_proto::wire::{Answer, OpenRoutes, RoutesFrame, RoutesHead, RoutesReaderFrame, WireError};

@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::ProxySpec;
-use mesh_core::config::snapshot::{SavedSnapshot, SnapshotReport};
-use mesh_core::link::state_file::{StateFileWriter, write_json};
+use mesh_config::ProxySpec;
+use mesh_config::snapshot::{SavedSnapshot, SnapshotReport};
 use mesh_io::changes::Changes;
 use mesh_io::live::Live;
+use mesh_link::state_file::{StateFileWriter, write_json};
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
 

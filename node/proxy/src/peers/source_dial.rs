@@ -6,15 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::connect::AddressUse;
-use mesh_core::link::history::PastPeer;
 use mesh_io::tasks::Tasks;
+use mesh_link::connect::AddressUse;
 use mesh_proto::name::NodeName;
 use tokio::time::{Instant, sleep_until};
 
 use super::Peers;
 use super::dial::{DialEndpoints, list};
 use super::maintain::LOG_TARGET;
+use crate::peers::history::PastPeer;
 
 /// Attempts overlap, because a handshake repeats its packets ever more slowly. `quic.handshake_timeout` ends each one.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use mesh_core::link::quic::{RecvStream, SendStream, frames};
+use mesh_link::quic::{RecvStream, SendStream, frames};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::acme::{AcmeQuery, PeerOpening};
 use mesh_proto::wire::{Open, Opened};

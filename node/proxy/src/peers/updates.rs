@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use mesh_core::link::quic::SendStream;
 use mesh_io::changes::Watcher;
+use mesh_link::quic::SendStream;
 use mesh_proto::wire::peer_update::PeerUpdate;
 use mesh_proto::wire::{PeerFrame, Profile, TakenForDead};
 use tokio::sync::watch;

@@ -1,6 +1,6 @@
 //! The proxy's part of `mesh certs retry`.
 
-use mesh_core::api::admin_api::AcmeRetry;
+use mesh_config::api::admin_api::AcmeRetry;
 
 use super::Observer;
 use crate::context::lifecycle::Phase;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use certs::Kind;
-use mesh_core::api::admin_api::{DenyMatches, DenyRequest, DenyScope, Person, PersonQuery};
-use mesh_core::api::sso::PERSON_PATH;
-use mesh_core::config::{DenyEntry, InvalidDenyEntry};
-use mesh_core::link::denied::{self, AddEntryError, Repetition};
-use mesh_core::link::quic::identity;
+use mesh_config::api::admin_api::{DenyMatches, DenyRequest, DenyScope, Person, PersonQuery};
+use mesh_config::api::sso::PERSON_PATH;
+use mesh_config::{DenyEntry, InvalidDenyEntry};
+use mesh_link::denied::{self, AddEntryError, Repetition};
+use mesh_link::quic::identity;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MemberState;
 

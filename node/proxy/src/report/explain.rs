@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{DetailedExplanation, Explanation, StepState};
-use mesh_core::config::{AgentSelector, Backend, SiteScheme};
+use mesh_config::api::admin_api::{DetailedExplanation, Explanation, StepState};
+use mesh_config::{AgentSelector, Backend, SiteScheme};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::{AgentRef, ServiceName};
 use mesh_proto::principal::Principal;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{AccessDecision, AccessRequest, StepState};
-use mesh_core::config::AliasRule;
+use mesh_config::AliasRule;
+use mesh_config::api::admin_api::{AccessDecision, AccessRequest, StepState};
 use mesh_proto::actor::Actor;
 use mesh_proto::diagnosis::Remedy;
 use mesh_proto::grant::GrantReview;

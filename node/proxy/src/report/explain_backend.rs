@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use http::Uri;
-use mesh_core::api::admin_api::StepState;
-use mesh_core::config::{
+use mesh_config::api::admin_api::StepState;
+use mesh_config::{
     AgentChoice, AuthSpec, Authorities, Backend, IngressSpec, Preference, Site, SiteScheme,
     TargetIdentity,
 };

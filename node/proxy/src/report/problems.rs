@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{KnownKind, Problem};
-use mesh_core::api::expiry::Lifetime;
-use mesh_core::observe::problems::{expiring_certificates, listed, slow_readers};
+use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::expiry::Lifetime;
+use mesh_link::observe::problems::{expiring_certificates, listed, slow_readers};
 use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
 use mesh_proto::name::{AgentName, Group, NodeName};

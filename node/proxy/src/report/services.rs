@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api::{
     CheckedServices, Problem, ServiceSummary, ServicesQuery, StepState,
 };
-use mesh_core::api::sso;
-use mesh_core::observe::problems::failing_checks;
+use mesh_config::api::sso;
+use mesh_link::observe::problems::failing_checks;
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, AgentRef};
 use mesh_proto::target::Target;

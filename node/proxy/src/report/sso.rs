@@ -1,9 +1,9 @@
 //! Single sign-on: who can visit a site, and the peers that are too old.
 
-use mesh_core::api::admin_api::{KnownKind, Problem};
-use mesh_core::api::sso::PERSON_PREFIX;
-use mesh_core::config::Site;
-use mesh_core::observe::problems::listed;
+use mesh_config::Site;
+use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::sso::PERSON_PREFIX;
+use mesh_link::observe::problems::listed;
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::principal::Principal;
 

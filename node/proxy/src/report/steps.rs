@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{Step, StepFacts, StepState};
+use mesh_config::api::admin_api::{Step, StepFacts, StepState};
 use mesh_proto::diagnosis::Diagnosis;
 
 use crate::router::{JournalEntry, NextHop};

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api::{
     ListedStream, StreamList, StreamOrder, StreamReport, StreamsQuery,
 };
 use mesh_proto::grant::{AgentPattern, PrincipalPattern};

@@ -1,6 +1,6 @@
 //! `/api/v1/traffic`, and the traffic on the page.
 
-use mesh_core::api::admin_api::{TrafficGroup, TrafficQuery, TrafficTable};
+use mesh_config::api::admin_api::{TrafficGroup, TrafficQuery, TrafficTable};
 use serde::Serialize;
 
 use super::Observer;

@@ -1,7 +1,7 @@
 //! `/api/v1/user-ingresses`: where `mesh kube login` sends kubectl.
 
-use mesh_core::api::admin_api::UserIngress;
-use mesh_core::config::{AuthSpec, IngressProtocol};
+use mesh_config::api::admin_api::UserIngress;
+use mesh_config::{AuthSpec, IngressProtocol};
 
 use super::Observer;
 

@@ -1,6 +1,6 @@
 //! Finds the groups of a connected user, which only the user's certificate has.
 
-use mesh_core::link::quic::identity;
+use mesh_link::quic::identity;
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;

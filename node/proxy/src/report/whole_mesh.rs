@@ -12,7 +12,7 @@ mod traffic;
 use std::fmt;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api::{
     AccessListQuery, AgentsQuery, Coverage, ExplainRequest, SitesQuery, StreamsQuery, TrafficQuery,
 };
 use mesh_io::net::BoxFuture;

@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{AgentChoice, AgentSelector, Backend, Preference};
-use mesh_core::link::dial::EarlyBytes;
+use mesh_config::{AgentChoice, AgentSelector, Backend, Preference};
 use mesh_io::slots::{Application, ApplicationId};
+use mesh_link::dial::EarlyBytes;
 use mesh_proto::actor::Actor;
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::{AgentRef, NodeName};

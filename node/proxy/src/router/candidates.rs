@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use mesh_core::config::{AgentChoice, AgentSelector};
+use mesh_config::{AgentChoice, AgentSelector};
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::DialScope;
 use mesh_proto::name::{AgentName, AgentRef, NodeName};

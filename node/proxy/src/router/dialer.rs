@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::renewal;
+use mesh_link::renewal;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;

@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_core::link::flow::FlowEnd as _;
-use mesh_core::link::targets::{TargetError, Targets};
-use mesh_core::observe::metrics::StreamMeter;
+use mesh_link::flow::FlowEnd as _;
+use mesh_link::observe::metrics::StreamMeter;
+use mesh_link::targets::{TargetError, Targets};
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;

@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use mesh_core::config::AliasRule;
+use mesh_config::AliasRule;
 use mesh_io::slots::ApplicationId;
 use mesh_proto::wire::Dial;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use mesh_core::config::AgentChoice;
-use mesh_core::link::dial::DialFailure;
+use mesh_config::AgentChoice;
+use mesh_link::dial::DialFailure;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::silence::LOOK_INTERVAL;
 use mesh_proto::target::IpProtocol;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use mesh_core::link::quic::frames::FrameReader;
+use mesh_link::quic::frames::FrameReader;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::wire::{Answer, MemberState, Open, OpenFind};
 use parking_lot::Mutex;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use mesh_core::config::Backend;
-use mesh_core::link::flow::{self, FlowAddresses, FlowEnd, FlowError};
-use mesh_core::observe::metrics::StreamMeter;
+use mesh_config::Backend;
+use mesh_link::flow::{self, FlowAddresses, FlowEnd, FlowError};
+use mesh_link::observe::metrics::StreamMeter;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::DialTarget;
 use tokio::time::Instant;

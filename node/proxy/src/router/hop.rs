@@ -5,10 +5,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::connections::TrackedConnection;
-use mesh_core::link::dial::{DialFailure, EarlyBytes, PendingDial};
 use mesh_io::clock::whole_ms;
 use mesh_io::slots::{Application, ApplicationId, SlotLimit};
+use mesh_link::connections::TrackedConnection;
+use mesh_link::dial::{DialFailure, EarlyBytes, PendingDial};
 use mesh_proto::name::AgentName;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Dial;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::dial::{EarlyBytes, Resumption};
+use mesh_link::dial::{EarlyBytes, Resumption};
 use mesh_proto::name::{AgentName, AgentRef};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;

@@ -6,10 +6,10 @@ use std::ops::{Bound, Deref};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use mesh_core::link::drain::{DrainGate, Work};
-use mesh_core::link::quic::stall::StreamClient;
-use mesh_core::observe::metrics::{StreamMeter, StreamTotals};
 use mesh_io::slots::{Slot, SlotLimit};
+use mesh_link::drain::{DrainGate, Work};
+use mesh_link::observe::metrics::{StreamMeter, StreamTotals};
+use mesh_link::quic::stall::StreamClient;
 use mesh_proto::name::{AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::target::IpProtocol;

@@ -1,7 +1,7 @@
 //! Counts dials, and writes them to the access log.
 
-use mesh_core::observe::metrics::StreamTotals;
 use mesh_io::clock::whole_ms;
+use mesh_link::observe::metrics::StreamTotals;
 use mesh_proto::name::Cluster;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{AliasRule, ListenRange};
-use mesh_core::link::dial::Resumption;
+use mesh_config::{AliasRule, ListenRange};
+use mesh_link::dial::Resumption;
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::AgentRef;

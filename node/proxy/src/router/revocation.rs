@@ -3,9 +3,9 @@
 
 use std::net::SocketAddr;
 
-use mesh_core::config::{AgentSelector, AliasRule, Backend};
-use mesh_core::link::flow::FlowAddresses;
-use mesh_core::link::revocation;
+use mesh_config::{AgentSelector, AliasRule, Backend};
+use mesh_link::flow::FlowAddresses;
+use mesh_link::revocation;
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::Permission;
 use mesh_proto::principal::Principal;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use mesh_core::config::ListenRange;
+use mesh_config::ListenRange;
 use mesh_io::net::BoxFuture;
 use mesh_io::slots::{Application, ApplicationId, Slot, SlotLimit, Slots};
 use mesh_io::tasks::or_pending;

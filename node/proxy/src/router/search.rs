@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::dial::{DialFailure, EarlyBytes};
+use mesh_link::dial::{DialFailure, EarlyBytes};
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::principal::Principal;

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use mesh_core::api::admin_api::ApiError;
-use mesh_core::config::DEFAULT_SIGNER;
-use mesh_core::link::renewal;
+use mesh_config::DEFAULT_SIGNER;
+use mesh_config::api::admin_api::ApiError;
+use mesh_link::renewal;
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};

@@ -6,9 +6,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use mesh_core::link::quic::TunnelStream;
-use mesh_core::observe::metrics::StreamMeter;
 use mesh_io::net::{ResetOnDrop, Socket, delegate};
+use mesh_link::observe::metrics::StreamMeter;
+use mesh_link::quic::TunnelStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A connection to a target. It is reset if dropped before [`AsyncWrite::poll_shutdown`] has completed.
@@ -180,8 +180,8 @@ impl AsyncWrite for Stream {
 
 #[cfg(test)]
 mod tests {
-    use mesh_core::observe::metrics::NodeMetrics;
     use mesh_io::net::assert_writes_vectored;
+    use mesh_link::observe::metrics::NodeMetrics;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::dial::{EarlyBytes, Resumption};
-use mesh_core::link::instance;
+use mesh_link::dial::{EarlyBytes, Resumption};
+use mesh_link::instance;
 use mesh_proto::name::AgentName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Resume, ResumeId, ResumeRequest};

@@ -5,7 +5,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mesh_core::link::flow::{FlowEnd, FlowError};
+use mesh_link::flow::{FlowEnd, FlowError};
 use tokio::time::{Sleep, sleep};
 
 /// The time within which the refusal of a closed port arrives.

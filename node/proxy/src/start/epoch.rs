@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{KnownKind, Problem};
-use mesh_core::link::quic::state_dir::StateDir;
+use mesh_config::api::admin_api::{KnownKind, Problem};
 use mesh_io::disk::run_blocking;
 use mesh_io::live::Live;
+use mesh_link::quic::state_dir::StateDir;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::snapshot::{SavedSnapshot, SharedFiles, name_in_copy};
-use mesh_core::config::{AuthFiles, ConfigErrors, ProxySpec};
-use mesh_core::observe::problems::{Rejection, listed};
+use mesh_config::snapshot::{SavedSnapshot, SharedFiles, name_in_copy};
+use mesh_config::{AuthFiles, ConfigErrors, ProxySpec};
 use mesh_io::tasks::sleep_until;
+use mesh_link::observe::problems::{Rejection, listed};
 use mesh_proto::backoff::Backoff;
 use tokio::time::Instant;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_core::config::{AuthFiles, DenyList, ProxySpec, Reloaded};
-use mesh_core::link::quic::Endpoint;
-use mesh_core::link::quic::keys::EndpointKeys;
+use mesh_config::{AuthFiles, DenyList, ProxySpec, Reloaded};
+use mesh_link::quic::Endpoint;
+use mesh_link::quic::keys::EndpointKeys;
 use parking_lot::Mutex;
 
 use super::{StartError, advertised};

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use certs::{Credentials, Renewed};
-use mesh_core::config::RenewalSettings;
-use mesh_core::link::connect::{Fingerprint, fingerprint};
-use mesh_core::link::quic::Endpoint;
-use mesh_core::link::quic::keys::EndpointKeys;
-use mesh_core::link::renewal::{self, AttemptError, Renewer, RenewingNode};
+use mesh_config::RenewalSettings;
 use mesh_io::changes::Watcher;
+use mesh_link::connect::{Fingerprint, fingerprint};
+use mesh_link::quic::Endpoint;
+use mesh_link::quic::keys::EndpointKeys;
+use mesh_link::renewal::{self, AttemptError, Renewer, RenewingNode};
 use mesh_proto::name::NodeName;
 
 use crate::context::environment::Environment;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use mesh_agent::metrics::AgentMetrics;
 use mesh_agent::tunnel::PoolParts;
-use mesh_core::link::connect::Transports;
-use mesh_core::link::hooks::Hooks;
-use mesh_core::observe::metrics::MetricsError;
+use mesh_link::connect::Transports;
+use mesh_link::hooks::Hooks;
+use mesh_link::observe::metrics::MetricsError;
 use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mesh_core::store::{Entry, Revision, StoreError};
 use mesh_io::clock::whole_ms;
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::{Draft, InvalidTunnel, Tunnel};
+use mesh_store::{Entry, Revision, StoreError};
 
 use super::Resources;
 use crate::context::metrics::StoreOperation;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use mesh_core::observe::metrics::MetricsError;
+use mesh_link::observe::metrics::MetricsError;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Registry};

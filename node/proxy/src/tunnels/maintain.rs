@@ -6,7 +6,7 @@ use std::time::Duration;
 use certs::TrustedClusters as _;
 use mesh_agent::foreign::ForeignCluster;
 use mesh_agent::tunnel::{PoolHandle, PoolParts, TunnelPool};
-use mesh_core::config::{AgentBase, AgentSpec, CommonSpec};
+use mesh_config::{AgentBase, AgentSpec, CommonSpec};
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::Tunnel;

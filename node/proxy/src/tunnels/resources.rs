@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mesh_core::api::admin_api::{KnownKind, Problem, StoreReport, TunnelReport, Tunnels};
-use mesh_core::observe::metrics::MetricsError;
-use mesh_core::store::{Change, Freshness, Revision, Store, StoreError, Update, WatchedPrefix};
+use mesh_config::api::admin_api::{KnownKind, Problem, StoreReport, TunnelReport, Tunnels};
 use mesh_io::changes::Changes;
 use mesh_io::clock::WallClock;
+use mesh_link::observe::metrics::MetricsError;
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::{KEY_PREFIX, Tunnel};
+use mesh_store::{Change, Freshness, Revision, Store, StoreError, Update, WatchedPrefix};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::Registry;
 use rand::rngs::StdRng;
@@ -413,7 +413,7 @@ fn tunnel_report(tunnel: &Tunnel, state: &TunnelState, now_ms: u64) -> TunnelRep
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-    use mesh_core::store::{Clock, RedbStore};
+    use mesh_store::{Clock, RedbStore};
 
     use super::*;
 

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use futures_util::FutureExt as _;
 use http::{HeaderMap, HeaderValue, Method, Version};
 use hyper::rt::Executor as _;
-use mesh_core::api::workload::WorkloadService;
-use mesh_core::user::{DialError, Event, Request, UserDialer, UserStream};
+use mesh_config::api::workload::WorkloadService;
 use mesh_io::forward::ForwardError;
 use mesh_io::forward::resumable::RelayError;
 use mesh_io::net::{Socket, pipe};
@@ -19,6 +18,7 @@ use mesh_proto::intercept::{BAGGAGE_KEY, flags};
 use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
+use mesh_user::{DialError, Event, Request, UserDialer, UserStream};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 

@@ -4,8 +4,8 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::ApiError;
-use mesh_core::api::workload::{
+use mesh_config::api::admin_api::ApiError;
+use mesh_config::api::workload::{
     EARLIER_CONNECTIONS_HEADER, SERVICE, TAP_HEADER, UPGRADE, WARNING_HEADER, read_head,
 };
 use mesh_io::net::{Socket, pipe};

@@ -8,12 +8,12 @@ use futures_util::FutureExt as _;
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::rt::Executor as _;
-use mesh_core::api::kube;
-use mesh_core::api::workload::sha256;
-use mesh_core::user::{self, DialError, UserDialer};
+use mesh_config::api::kube;
+use mesh_config::api::workload::sha256;
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream};
 use mesh_io::net::{BoxFuture, Socket, pipe};
+use mesh_user::{DialError, UserDialer};
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
@@ -25,7 +25,7 @@ pub(super) struct KubeRelay {
     /// A hash, so that the duration of a comparison reveals nothing about the token.
     pub(super) token_sha256: String,
     pub(super) dialer: UserDialer,
-    pub(super) request: user::Request,
+    pub(super) request: mesh_user::Request,
     pub(super) executor: TrackedExecutor,
 }
 

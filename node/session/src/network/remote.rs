@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::rt::Executor as _;
-use mesh_core::api::workload::{PORT_UPGRADE, WorkloadName};
-use mesh_core::user::{DialError, UserStream};
+use mesh_config::api::workload::{PORT_UPGRADE, WorkloadName};
 use mesh_io::forward;
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::net::{self, Network as _, Socket, SystemNetwork, pipe};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
+use mesh_user::{DialError, UserStream};
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};

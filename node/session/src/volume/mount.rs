@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use mesh_core::api::sftp::UPGRADE;
+use mesh_config::api::sftp::UPGRADE;
 use mesh_proto::backoff::Backoff;
 use mesh_quic::random::Random;
 use tokio::process::Child;

@@ -12,7 +12,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mesh_core::api::sftp::{HANDLES_MAX, RawPacket, SftpError, UPGRADE, relative, stays_inside};
+use mesh_config::api::sftp::{HANDLES_MAX, RawPacket, SftpError, UPGRADE, relative, stays_inside};
 use mesh_io::net::Socket;
 use mesh_io::tasks::Tasks;
 use mesh_proto::backoff::Backoff;
@@ -308,7 +308,7 @@ fn is_safe_link(link: &str, response: &RawPacket) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use mesh_core::api::sftp::encode;
+    use mesh_config::api::sftp::encode;
     use russh_sftp::protocol::{File, Name, ReadLink};
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context as _, ensure};
-use mesh_core::config::snapshot::SavedSnapshot;
+use mesh_config::snapshot::SavedSnapshot;
 use mesh_harness::Result;
 use mesh_harness::sim::{Service, run};
 

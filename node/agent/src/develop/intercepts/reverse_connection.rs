@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::workload::read_head;
+use mesh_config::api::workload::read_head;
 use mesh_io::changes::Watcher;
 use mesh_io::net::Socket;
 use mesh_proto::intercept::{ANSWER_TIMEOUT, EndReason};
@@ -124,11 +124,10 @@ mod tests {
     use futures_util::FutureExt as _;
     use mesh_io::clock::WallClock;
     use mesh_io::net::pipe;
+    use mesh_proto::actor::UserAttributes;
     use mesh_proto::intercept::InterceptRule;
     use tokio::task::JoinSet;
     use tokio::time::{Instant, sleep, timeout};
-
-    use mesh_proto::actor::UserAttributes;
 
     use super::*;
     use crate::develop::intercepts::split::Session as _;

@@ -10,14 +10,14 @@ use std::sync::Arc;
 
 use http::header::UPGRADE;
 use http::{Method, Request, Response, StatusCode, Version};
-use mesh_core::api::kube;
-use mesh_core::link::denied;
-use mesh_core::link::quic::TunnelStream;
+use mesh_config::api::kube;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::hop_by_hop;
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream};
 use mesh_io::net::{BoxFuture, Socket, pipe};
 use mesh_io::slots::ApplicationId;
+use mesh_link::denied;
+use mesh_link::quic::TunnelStream;
 use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use mesh_core::config::WorkloadKind;
+use mesh_config::WorkloadKind;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -168,7 +168,7 @@ fuzz_target!(
 
 #[cfg(test)]
 mod tests {
-    use mesh_core::config::WorkloadKind::{CronJob, Deployment, Job};
+    use mesh_config::WorkloadKind::{CronJob, Deployment, Job};
 
     use super::*;
 

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use mesh_core::config::{KindName, NameOrAny, SessionsConfig, WorkloadConfig, WorkloadKind};
+use mesh_config::{KindName, NameOrAny, SessionsConfig, WorkloadConfig, WorkloadKind};
 use mesh_proto::name::NodeName;
 
 use super::fields::Owners;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mesh_core::config::WorkloadKind;
+use mesh_config::WorkloadKind;
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
 use serde::Deserialize;

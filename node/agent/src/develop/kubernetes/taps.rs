@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{NameOrAny, SessionsConfig, WorkloadConfig};
+use mesh_config::{NameOrAny, SessionsConfig, WorkloadConfig};
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::{NodeName, ServiceName};
 use parking_lot::Mutex;

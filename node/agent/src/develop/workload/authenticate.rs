@@ -4,11 +4,11 @@ use std::io;
 use std::sync::Arc;
 
 use certs::{Identity, IdentityError, Kind, TlsError};
-use mesh_core::api::workload::ALPN;
-use mesh_core::config::AgentSpec;
-use mesh_core::link::quic::identity;
+use mesh_config::AgentSpec;
+use mesh_config::api::workload::ALPN;
 use mesh_io::clock::WallClock;
 use mesh_io::net::Socket;
+use mesh_link::quic::identity;
 use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
 use rustls_pki_types::CertificateDer;

@@ -5,16 +5,14 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use certs::decode_text;
-use mesh_core::api::kube::SERVICE_ACCOUNT;
-use mesh_core::api::workload::paths::PathResolver;
-use mesh_core::api::workload::{
+use mesh_config::api::kube::SERVICE_ACCOUNT;
+use mesh_config::api::workload::{
     CURRENT_VALUES, VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService,
     WorkloadVolume, is_variable_name, is_variable_value,
 };
-use mesh_core::config::input::{describe, read_open};
-use mesh_core::config::{
-    AgentBase, PodVolumeAccess, SessionsConfig, WorkloadConfig, writable_volumes,
-};
+use mesh_config::input::{describe, read_open};
+use mesh_config::{AgentBase, PodVolumeAccess, SessionsConfig, WorkloadConfig, writable_volumes};
+use mesh_link::paths::PathResolver;
 use mesh_proto::actor::Actor;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::Protocol;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use axum::extract::{Path, Query, State};
 use http::StatusCode;
-use mesh_core::api::workload::names::{NameQuery, RecordKind, covers, is_localhost};
-use mesh_core::api::workload::{DNS_SETTINGS, HOST_ALIASES, Workload};
-use mesh_core::config::{AgentBase, SessionsConfig};
+use mesh_config::api::workload::names::{NameQuery, RecordKind, covers, is_localhost};
+use mesh_config::api::workload::{DNS_SETTINGS, HOST_ALIASES, Workload};
+use mesh_config::{AgentBase, SessionsConfig};
 use mesh_io::dns::{self, Transport};
 use mesh_io::net::Network;
 use mesh_proto::name::NodeName;

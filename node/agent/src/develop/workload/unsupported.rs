@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mesh_core::link::quic::TunnelStream;
+use mesh_link::quic::TunnelStream;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
 use tokio::sync::SemaphorePermit;

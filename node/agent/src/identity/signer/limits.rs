@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use mesh_core::link::renewal;
+use mesh_link::renewal;
 use mesh_proto::principal::Principal;
 use parking_lot::Mutex;
 use tokio::time::Instant;

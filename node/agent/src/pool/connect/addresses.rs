@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mesh_core::link::connect::{AddressUse, ConnectErrorKind, Remote};
+use mesh_link::connect::{AddressUse, ConnectErrorKind, Remote};
 use mesh_proto::pool::can_be_dialled;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mesh_core::link::quic::Connection;
 use mesh_io::changes::Watcher;
 use mesh_io::tasks::sleep_until;
+use mesh_link::quic::Connection;
 use mesh_proto::wire::measured::LinkQuality;
 use mesh_proto::wire::problems::AgentProblems;
 use mesh_proto::wire::{AgentFrame, Connections};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::link::quic::TunnelStream;
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::throttle::Throttle;
+use mesh_link::quic::TunnelStream;
 use mesh_proto::principal::Principal;
 use mesh_proto::resume::Violation;
 use mesh_proto::wire::{Dial, ResumeId};

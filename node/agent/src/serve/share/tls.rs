@@ -5,9 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use mesh_core::link::web;
 use mesh_io::clock::WallClock;
 use mesh_io::net::{Socket, delegate};
+use mesh_link::web_client;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Refused;
 use rustls::ClientConfig;
@@ -34,7 +34,7 @@ impl ShareTls {
         Ok(Self {
             name: server_name(host)?,
             loopback: Arc::new(certs::unauthenticated_client_config()?),
-            verified: Arc::new(web::tls_config(None, clock)?),
+            verified: Arc::new(web_client::tls_config(None, clock)?),
         })
     }
 

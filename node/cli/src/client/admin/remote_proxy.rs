@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
-use mesh_core::user::{AdminStream, DialError, Event, StartError, UserClient, UserConfig};
 use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
+use mesh_user::{AdminStream, DialError, Event, StartError, UserClient, UserConfig};
 use tokio::sync::OnceCell;
 
 use crate::client::connection::{self, Notice};

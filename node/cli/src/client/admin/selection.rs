@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use mesh_core::config::input::{Unreadable, read_text_or_pipe};
-use mesh_core::config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
-use mesh_core::config::setup_layout::{ADMIN_SOCKET, RUNTIME_ROOT};
-use mesh_core::user::UserConfig;
+use mesh_config::input::{Unreadable, read_text_or_pipe};
+use mesh_config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
+use mesh_config::setup_layout::{ADMIN_SOCKET, RUNTIME_ROOT};
 use mesh_io::net::{SystemNetwork, connector};
 use mesh_proto::name::Cluster;
+use mesh_user::UserConfig;
 
 use super::{AdminClient, CONNECT_DEADLINE, address};
 use crate::client::identity::{self, IdentityFile, Logins, UserIdentity};

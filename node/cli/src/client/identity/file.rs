@@ -4,11 +4,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use certs::{Credentials, CredentialsError, Kind, PEM_BYTES_MAX, format_utc};
-use mesh_core::config::CredentialFiles;
-use mesh_core::config::input::read_text;
-use mesh_core::config::join::JoinFile;
-use mesh_core::user::LoginEnd;
+use mesh_config::CredentialFiles;
+use mesh_config::input::read_text;
+use mesh_config::join::JoinFile;
 use mesh_io::clock::WallClock;
+use mesh_user::LoginEnd;
 
 use super::logins::Login;
 use crate::terminal::error::CliError;

@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use certs::{CredentialsError, FileError};
-use mesh_core::user::{LoginEnd, UserDialer};
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::{Tasks, or_pending};
+use mesh_user::{LoginEnd, UserDialer};
 
 use super::file::{IdentityFile, IdentityFileError};
 use super::logins::Login;

@@ -10,7 +10,7 @@
 //! | `current` | the cluster that commands use |
 //!
 //! Readers need no lock, because files are replaced atomically. Writers lock the directory, as
-//! [`mesh_core::link::renewal::save`] does.
+//! [`mesh_link::renewal::save`] does.
 
 use std::fs;
 use std::io;
@@ -20,9 +20,9 @@ use std::time::Duration;
 use certs::atomic::{self, Durability, FileAccess};
 use certs::ssh::SshKey;
 use certs::{Credentials, format_utc};
-use mesh_core::config::DEFAULT_SIGNER;
-use mesh_core::config::input::read_text;
-use mesh_core::config::join::JoinFile;
+use mesh_config::DEFAULT_SIGNER;
+use mesh_config::input::read_text;
+use mesh_config::join::JoinFile;
 use mesh_os::dirs::{USER_CONFIG_VARIABLE, user_config};
 use mesh_os::fs::Lock;
 use mesh_proto::name::{Cluster, NodeName};

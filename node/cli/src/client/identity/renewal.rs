@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use certs::{Credentials, format_utc};
-use mesh_core::api::expiry;
-use mesh_core::config::input::read_text;
-use mesh_core::config::{CredentialFiles, ReplacedCertificates};
-use mesh_core::link::renewal;
-use mesh_core::user::{Request, UserConfig, UserDialer};
+use mesh_config::api::expiry;
+use mesh_config::input::read_text;
+use mesh_config::{CredentialFiles, ReplacedCertificates};
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::Tasks;
 use mesh_io::throttle::Throttle;
+use mesh_link::renewal;
 use mesh_proto::name::NodeName;
 use mesh_proto::renewal::EARLY_RETRY;
+use mesh_user::{Request, UserConfig, UserDialer};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use mesh_app::{ReloadError, ReloadHandle};
-use mesh_core::config::{ReloadTrigger, Reloaded};
+use mesh_config::{ReloadTrigger, Reloaded};
 use mesh_io::message::list_first;
 use mesh_os::signals::HOW_TO_RELOAD;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mesh_app::ReloadHandle;
-use mesh_core::config::{DenyEntry, DenyList, LINES_FILE_BYTES_MAX, Resolved, input};
+use mesh_config::{DenyEntry, DenyList, LINES_FILE_BYTES_MAX, Resolved, input};
 use mesh_io::disk;
 use mesh_proto::name::Cluster;
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use mesh_core::config::{LOG_FILE_BYTES_DEFAULT, Sources};
-use mesh_core::observe::log::LogFile;
+use mesh_config::{LOG_FILE_BYTES_DEFAULT, Sources};
+use mesh_link::observe::log::LogFile;
 use mesh_os::service::Work;
 
 use super::serve;

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use clap::error::{ContextKind, ErrorKind};
-use mesh_core::config::schema;
+use mesh_config::schema;
 use mesh_proto::diagnosis::received::split_assignment;
 use serde_json::Value;
 
@@ -123,7 +123,10 @@ fn messages() -> Vec<String> {
             "app/src",
             "proxy/src",
             "io/src",
-            "core/src",
+            "config/src",
+            "link/src",
+            "store/src",
+            "user/src",
             "session/src",
             "agent/src",
             "../certs/src",

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use certs::{AUTHORITY_CERT_FILE, AUTHORITY_KEY_FILE, Authority};
-use mesh_core::config::setup_layout::{SIGNER_DIR, may_exist};
+use mesh_config::setup_layout::{SIGNER_DIR, may_exist};
 use mesh_os::Feature;
 
 use super::{authority_error, trust};

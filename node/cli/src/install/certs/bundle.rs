@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use certs::{Access, Issued, Kind, NewFile, format_utc, write_new};
 use clap::{Args, ValueEnum};
-use mesh_core::config::DEFAULT_SIGNER;
-use mesh_core::config::join::JoinFile;
+use mesh_config::DEFAULT_SIGNER;
+use mesh_config::join::JoinFile;
 use mesh_os::shell::Shell;
 
 use super::{LeafArgs, failed, node_name};

@@ -5,10 +5,10 @@ mod matches;
 
 use certs::{Kind, format_utc};
 use clap::Args;
-use mesh_core::api::admin_api::DenyMatches;
-use mesh_core::config::{DenyEntry, DenyList};
-use mesh_core::user::UserConfig;
+use mesh_config::api::admin_api::DenyMatches;
+use mesh_config::{DenyEntry, DenyList};
 use mesh_io::clock::WallClock;
+use mesh_user::UserConfig;
 
 pub(crate) use self::delivery::{Denial, how_to_retire};
 use crate::client::admin::{self, AdminArgs};

@@ -6,7 +6,7 @@ use certs::atomic::{self, Durability, FileAccess};
 use certs::{DAYS_MAX, LEAF_DAYS};
 use clap::Args;
 use clap::builder::RangedI64ValueParser;
-use mesh_core::config::Lifetimes;
+use mesh_config::Lifetimes;
 
 use super::{authority_dir, serve};
 use crate::terminal::error::{CliError, failed, usage};

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use certs::{Renewed, format_utc};
 use clap::Args;
-use mesh_core::config::{DEFAULT_SIGNER, ReplacedCertificates};
-use mesh_core::link::renewal;
-use mesh_core::user::{Event, LoginEnd, Request, UserConfig};
+use mesh_config::{DEFAULT_SIGNER, ReplacedCertificates};
 use mesh_io::clock::WallClock;
+use mesh_link::renewal;
 use mesh_proto::name::NodeName;
+use mesh_user::{Event, LoginEnd, Request, UserConfig};
 
 use crate::client::connection::{self, Notice};
 use crate::client::identity::{IdentityFile, Login, Logins, UserIdentity};

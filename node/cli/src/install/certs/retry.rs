@@ -2,7 +2,7 @@
 
 use clap::Args;
 use http::Method;
-use mesh_core::api::admin_api::{AcmeOrder, AcmeOrderState, AcmeRetry, AcmeRetryRequest};
+use mesh_config::api::admin_api::{AcmeOrder, AcmeOrderState, AcmeRetry, AcmeRetryRequest};
 
 use crate::client::admin::{self, AdminArgs, ClientError, json};
 use crate::terminal::error::{CliError, failed};

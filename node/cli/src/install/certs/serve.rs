@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use certs::{Authority, Credentials};
 use clap::Args;
-use mesh_core::config::{Lifetimes, Resolved, Role, Warning, WarningKind, is_same_place};
+use mesh_config::{Lifetimes, Resolved, Role, Warning, WarningKind, is_same_place};
 
 use super::authority_dir::{self, FoundAuthority};
 use super::{trust, validity};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use certs::{Enrolment, FileError, Inspection, Subject, Terms, format_utc};
 use clap::Args;
-use mesh_core::config::join::JoinFile;
+use mesh_config::join::JoinFile;
 use mesh_io::escape;
 use mesh_proto::name::{Cluster, UserGroup};
 use rustls_pki_types::CertificateDer;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use certs::ssh::SshKey;
 use clap::Args;
-use mesh_core::config::setup_layout::{SIGNER_DIR, may_exist};
+use mesh_config::setup_layout::{SIGNER_DIR, may_exist};
 use mesh_os::Feature;
 
 use super::authority_dir::DEFAULT_DIR;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use certs::{
     AUTHORITY_CERT_FILE, AUTHORITY_KEY_FILE, Authority, Credentials, Kind, Request, Validity,
 };
-use mesh_core::config::DEFAULT_SIGNER;
-use mesh_core::config::setup_layout::{SIGNER_DIR, SIGNER_SUBDIR, STATE_ROOT, STATE_SUBDIR};
+use mesh_config::DEFAULT_SIGNER;
+use mesh_config::setup_layout::{SIGNER_DIR, SIGNER_SUBDIR, STATE_ROOT, STATE_SUBDIR};
 use mesh_io::message::shell_word;
 
 use crate::install::setup::installed_credentials;

@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use certs::{Kind, Terms, Validity, format_utc};
 use clap::Args;
-use mesh_core::config::Lifetimes;
+use mesh_config::Lifetimes;
 
 use super::{now_secs, usage, validity};
 use crate::terminal::error::CliError;

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use certs::{AUTHORITY_CERT_FILE, Access, FileError, NewFile, write_new};
 use clap::Args;
-use mesh_core::config::join::JoinFile;
-use mesh_core::config::{Role, Sources, resolve};
+use mesh_config::join::JoinFile;
+use mesh_config::{Role, Sources, resolve};
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
 

@@ -1,7 +1,7 @@
 //! The short config of `mesh config init --production`, which has the safe settings of `mesh setup`.
 
-use mesh_core::config::Role;
-use mesh_core::config::setup_layout::{ADMIN_SOCKET, DENY_FILE, RUNTIME_ROOT, STATE_ROOT};
+use mesh_config::Role;
+use mesh_config::setup_layout::{ADMIN_SOCKET, DENY_FILE, RUNTIME_ROOT, STATE_ROOT};
 use mesh_proto::name::NodeName;
 
 /// The values of the config that differ between nodes.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use certs::Kind;
 use clap::Args;
-use mesh_core::config::ConfigFiles;
+use mesh_config::ConfigFiles;
 use mesh_os::service;
 use mesh_proto::name::NodeName;
 use mesh_proto::target::IpProtocol;

@@ -5,7 +5,7 @@ mod entries;
 mod record;
 
 use clap::Args;
-use mesh_core::config::{ConfigFiles, RoleSpec, Warning, WarningKind};
+use mesh_config::{ConfigFiles, RoleSpec, Warning, WarningKind};
 use mesh_os::Feature;
 use mesh_os::shell::Shell;
 use mesh_proto::target::{IpProtocol, Target};

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use certs::{AUTHORITY_CERT_FILE, AUTHORITY_DAYS, AUTHORITY_KEY_FILE, Authority, Kind, Validity};
 use clap::Args;
-use mesh_core::config::snapshot::SavedSnapshot;
-use mesh_core::config::{ConfigFiles, DenyList, Lifetimes};
+use mesh_config::snapshot::SavedSnapshot;
+use mesh_config::{ConfigFiles, DenyList, Lifetimes};
 use mesh_io::message::shell_word;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::target::IpProtocol;

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use mesh_core::api::admin_api::DenyScope;
-use mesh_core::config::RoleSpec;
-use mesh_core::link::history::ProxyHistory;
+use mesh_config::RoleSpec;
+use mesh_config::api::admin_api::DenyScope;
 use mesh_io::message::shell_word;
+use mesh_proxy::ProxyHistory;
 
 use super::host::Host;
 use super::main_config::SharingRole;

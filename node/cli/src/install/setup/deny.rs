@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::Args;
-use mesh_core::config::{DenyEntry, RoleSpec};
+use mesh_config::{DenyEntry, RoleSpec};
 use mesh_proto::name::{Cluster, NodeName};
 
 use super::allow::AgentConfig;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use mesh_core::config::{AdminListen, ConfigFiles, ProxySpec, Warning};
+use mesh_config::{AdminListen, ConfigFiles, ProxySpec, Warning};
 use tokio::time::{Instant, sleep};
 
 use super::copies::Copies;

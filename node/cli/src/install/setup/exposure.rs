@@ -5,10 +5,10 @@
 use std::borrow::Cow;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use mesh_core::config::{
+use mesh_config::{
     AgentSelector, Backend, Entrance, IngressSpec, ProxySpec, RoleSpec, Settings, Site, Via,
 };
-use mesh_core::observe::problems::listed;
+use mesh_link::observe::problems::listed;
 use mesh_proto::actor::UserAttributes;
 use mesh_proto::grant::Policy;
 use mesh_proto::name::Cluster;

@@ -1,9 +1,9 @@
 //! Refuses a change that followers cannot get, and waits until they have applied any other.
 
-use mesh_core::api::admin_api::{Follower, FollowerState, SharedConfig};
-use mesh_core::config::snapshot::SavedSnapshot;
-use mesh_core::config::{ConfigFiles, ProxySpec, Sources};
-use mesh_core::observe::problems::listed;
+use mesh_config::api::admin_api::{Follower, FollowerState, SharedConfig};
+use mesh_config::snapshot::SavedSnapshot;
+use mesh_config::{ConfigFiles, ProxySpec, Sources};
+use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use tokio::time::{Instant, sleep};
 

@@ -3,9 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use mesh_core::config::setup_layout::{
-    DENY_FILE, SIGNER_DIR, SIGNER_SUBDIR, STATE_ROOT, STATE_SUBDIR,
-};
+use mesh_config::setup_layout::{DENY_FILE, SIGNER_DIR, SIGNER_SUBDIR, STATE_ROOT, STATE_SUBDIR};
 use mesh_io::message::shell_word;
 pub(super) use mesh_os::service::files::Ownership;
 use mesh_os::service::init::Init;

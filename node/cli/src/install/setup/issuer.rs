@@ -1,8 +1,8 @@
 //! Issues join files with the CA key of this host.
 
 use certs::{AUTHORITY_KEY_FILE, Authority, Identity, Kind, Request, Validity};
-use mesh_core::config::Lifetimes;
-use mesh_core::config::join::JoinFile;
+use mesh_config::Lifetimes;
+use mesh_config::join::JoinFile;
 use mesh_proto::name::NodeName;
 
 use super::host::Host;

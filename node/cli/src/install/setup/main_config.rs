@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use mesh_core::config::is_same_place;
+use mesh_config::is_same_place;
 use mesh_proto::name::NodeName;
 use toml_edit::{Array, DocumentMut, Item, Value};
 

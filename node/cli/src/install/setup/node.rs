@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use mesh_core::config::{
-    self, Format, IngressSpec, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings, WarningKind,
+use mesh_config::{
+    Format, IngressSpec, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings, WarningKind,
 };
 use mesh_os::fs::Lock;
 use mesh_proto::name::{AgentRef, NodeName};
@@ -85,7 +85,7 @@ impl Proxy {
         let is_included = loaded
             .texts
             .keys()
-            .any(|included| config::is_same_place(included, &file));
+            .any(|included| mesh_config::is_same_place(included, &file));
         match loaded.settings.0.into_role() {
             RoleSpec::Proxy(spec) if is_included => Ok(Self {
                 config: plan.config.clone(),
@@ -237,7 +237,7 @@ pub(super) fn find_config(
 
 /// Returns the main configs of all nodes with the role.
 pub(super) fn configs(host: &Host, role: &str) -> Vec<PathBuf> {
-    let mut files = config::included_files(&host.config_dir).unwrap_or_default();
+    let mut files = mesh_config::included_files(&host.config_dir).unwrap_or_default();
     let line_of_setup = format!("role = \"{role}\"");
     files.retain(|file| {
         let text = read(file).unwrap_or_default();

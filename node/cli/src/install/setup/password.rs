@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use aws_lc_rs::digest::{SHA256, digest};
 use clap::Args;
 use data_encoding::HEXLOWER;
-use mesh_core::config::{ConfigFiles, Resolved, is_same_place};
+use mesh_config::{ConfigFiles, Resolved, is_same_place};
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
 use toml_edit::{DocumentMut, Item, Table};

@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use certs::{Credentials, FileKinds};
-use mesh_core::config::join::JoinFile;
-use mesh_core::config::{ConfigFiles, Resolved, Settings, Sources};
+use mesh_config::join::JoinFile;
+use mesh_config::{ConfigFiles, Resolved, Settings, Sources};
 use mesh_io::clock::WallClock;
 use mesh_io::message::shell_word;
 use mesh_os::fs::Lock;

@@ -6,11 +6,11 @@ use std::path::Path;
 
 use clap::{ArgGroup, Args};
 use http::Method;
-use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api::{
     FetchSharedConfig, Follower, FollowerState, KeepSharedConfig, SharedConfig,
 };
-use mesh_core::config::snapshot::SavedSnapshot;
-use mesh_core::config::{ConfigFiles, ProxySpec, ReloadPlan, Sources};
+use mesh_config::snapshot::SavedSnapshot;
+use mesh_config::{ConfigFiles, ProxySpec, ReloadPlan, Sources};
 use mesh_os::service::files;
 use mesh_proto::name::NodeName;
 

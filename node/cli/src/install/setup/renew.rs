@@ -151,8 +151,8 @@ fn renew(issuer: &Issuer, old: &Credentials, now: UnixTime) -> Result<Renewed, R
 #[cfg(test)]
 mod tests {
     use certs::{Authority, BACKDATED_SECS, Request};
-    use mesh_core::config::Lifetimes;
-    use mesh_core::config::join::JoinFile;
+    use mesh_config::Lifetimes;
+    use mesh_config::join::JoinFile;
 
     use super::*;
 

@@ -8,7 +8,7 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use mesh_core::config::ConfigFiles;
+use mesh_config::ConfigFiles;
 use mesh_os::fs::{ServiceRights, create_service_dir};
 use mesh_os::service::manager::{self, Definition, Started};
 use mesh_os::shell::{self, Shell};

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use clap::Args;
-use mesh_core::api::admin_api::SharedConfig;
-use mesh_core::config::snapshot::SavedSnapshot;
-use mesh_core::config::{ConfigFiles, ProxySpec, ReloadPlan, included_files, is_included_name};
-use mesh_core::link::history::ProxyHistory;
+use mesh_config::api::admin_api::SharedConfig;
+use mesh_config::snapshot::SavedSnapshot;
+use mesh_config::{ConfigFiles, ProxySpec, ReloadPlan, included_files, is_included_name};
 use mesh_io::message::has_pem_key;
 use mesh_proto::name::NodeName;
+use mesh_proxy::ProxyHistory;
 use tokio::time::Instant;
 use toml_edit::Array;
 

@@ -1,6 +1,6 @@
 //! The signer of this host, which has the CA key.
 
-use mesh_core::config::ConfigFiles;
+use mesh_config::ConfigFiles;
 use mesh_proto::name::NodeName;
 
 use super::host::Host;

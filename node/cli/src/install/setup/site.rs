@@ -5,8 +5,8 @@ mod scheme;
 mod sso;
 
 use clap::Args;
-use mesh_core::api::admin_api::ExplainRequest;
-use mesh_core::config::{AuthSpec, Site, WarningKind};
+use mesh_config::api::admin_api::ExplainRequest;
+use mesh_config::{AuthSpec, Site, WarningKind};
 use mesh_proto::name::NodeName;
 
 use self::scheme::SchemeArgs;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use mesh_core::config::{self, ConfigFiles, Place, ReplacedCertificates, Resolved, is_same_place};
+use mesh_config::{ConfigFiles, Place, ReplacedCertificates, Resolved, is_same_place};
 
 use super::plan::read;
 use super::{load, sources};
@@ -26,7 +26,7 @@ impl StandIns {
         for _ in 0..LOADS_MAX {
             let files = ConfigFiles::of_texts(found.texts().chain(removed.map(|file| (file, ""))));
             let loaded =
-                config::load_from(&sources(config), &files, ReplacedCertificates::default());
+                mesh_config::load_from(&sources(config), &files, ReplacedCertificates::default());
             let Err(errors) = loaded else {
                 return found;
             };

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use mesh_core::config::snapshot::{SavedSnapshot, SharedFiles};
-use mesh_core::config::{ProxySpec, Sources, is_included_name, is_same_place};
+use mesh_config::snapshot::{SavedSnapshot, SharedFiles};
+use mesh_config::{ProxySpec, Sources, is_included_name, is_same_place};
 use toml_edit::DocumentMut;
 
 use super::host::Ownership;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use http::Method;
-use mesh_core::api::admin_api::{
+use mesh_config::CommonSpec;
+use mesh_config::api::admin_api::{
     DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, KnownKind, Peer,
     SiteList, SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
 };
-use mesh_core::config::CommonSpec;
 use mesh_io::clock::WallClock;
 use mesh_io::message::shell_word;
 use mesh_proto::target::{IpProtocol, Target};

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use mesh_core::config::{CredentialFiles, Loaded};
+use mesh_config::{CredentialFiles, Loaded};
 use mesh_io::message::shell_word;
 use mesh_os::fs::{Expected, OtherAccess, USES_ACCESS_LISTS, other_access};
 

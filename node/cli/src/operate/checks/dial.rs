@@ -5,16 +5,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{CommonSpec, QuicConfig, TransportMode, TransportSettings};
-use mesh_core::link::connect::{
-    ClientRole, ConnectError, Connector, Dialled, FrameStream, HandshakeError, Remote, Transports,
-};
-use mesh_core::link::quic::endpoint::EndpointParts;
-use mesh_core::link::quic::keys::EndpointKeys;
-use mesh_core::link::quic::{CloseReason, Connection, ConnectionError, frames, identity};
-use mesh_core::observe::metrics::{MetricsError, NodeMetrics};
+use mesh_config::{CommonSpec, QuicConfig, TransportMode, TransportSettings};
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
+use mesh_link::connect::{
+    ClientRole, ConnectError, Connector, Dialled, FrameStream, HandshakeError, Remote, Transports,
+};
+use mesh_link::observe::metrics::{MetricsError, NodeMetrics};
+use mesh_link::quic::endpoint::EndpointParts;
+use mesh_link::quic::keys::EndpointKeys;
+use mesh_link::quic::{CloseReason, Connection, ConnectionError, frames, identity};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;

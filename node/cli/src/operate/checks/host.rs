@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use certs::format_utc;
 use futures_util::stream::{self, StreamExt as _};
-use mesh_core::api::expiry::Lifetime;
-use mesh_core::config::{AgentBase, CommonSpec, DefaultShards, NodeSpec, RoleBase};
+use mesh_config::api::expiry::Lifetime;
+use mesh_config::{AgentBase, CommonSpec, DefaultShards, NodeSpec, RoleBase};
 use mesh_io::clock::WallClock;
 use mesh_io::net::{self, Network as _, connector};
 use mesh_os::host::{self, ADVICE, file_limits};
@@ -52,7 +52,7 @@ pub(super) fn certificate(common: &CommonSpec, clock: &WallClock) -> Option<Find
 pub(super) fn renewal(spec: &NodeSpec<RoleBase>) -> Finding {
     let found = match &spec.renewal.signer {
         Some(signer) => {
-            let due = mesh_core::link::renewal::due(&spec.common().credentials);
+            let due = mesh_link::renewal::due(&spec.common().credentials);
             format!("due at {}, if the agent {signer} runs", format_utc(due))
         }
         None => "off: replace the certificate before it expires".to_owned(),
@@ -63,7 +63,7 @@ pub(super) fn renewal(spec: &NodeSpec<RoleBase>) -> Finding {
 /// Compares the limit of open files with the streams of one connection, because each stream may need a descriptor.
 pub(super) fn files(common: Option<&CommonSpec>, running: Option<OpenFiles>) -> Finding {
     let streams = common.map_or_else(
-        || mesh_core::config::QuicConfig::default().streams_max,
+        || mesh_config::QuicConfig::default().streams_max,
         |common| common.quic.streams_max,
     );
     let wanted = u64::from(streams) + FILES_BASE;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use mesh_core::config::{IngressProtocol, IngressSpec, ListenRange, NodeSpec, ProxyBase};
+use mesh_config::{IngressProtocol, IngressSpec, ListenRange, NodeSpec, ProxyBase};
 use mesh_proto::tunnel::DialAddress;
 use tokio::time::{Instant, timeout_at};
 

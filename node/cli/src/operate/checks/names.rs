@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use mesh_core::config::{HttpProxy, RoleBase, TransportMode, TransportSettings};
-use mesh_core::store::StoreUrl;
+use mesh_config::store_url::StoreUrl;
+use mesh_config::{HttpProxy, RoleBase, TransportMode, TransportSettings};
 use mesh_io::net::resolve_address;
 use mesh_proto::target::Target;
 use mesh_proto::tunnel::DialAddress;

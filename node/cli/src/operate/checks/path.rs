@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mesh_core::config::ProxyBase;
-use mesh_core::link::connect::{AddressUse, ClientRole, Remote};
+use mesh_config::ProxyBase;
 use mesh_io::net::{Network as _, resolve_address};
+use mesh_link::connect::{AddressUse, ClientRole, Remote};
 use mesh_os::host::ADVICE;
 use mesh_os::net::PROBES_MTU;
 use mesh_proto::name::NodeName;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
-use mesh_core::config::{AdminListen, ListenRange, NodeSpec, RoleBase, WebSocketListen};
+use mesh_config::{AdminListen, ListenRange, NodeSpec, RoleBase, WebSocketListen};
 use mesh_io::net::Network as _;
 use mesh_os::host::{self, ADVICE};
 use mesh_proto::IpProtocol;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use mesh_core::config::{NodeSpec, RoleBase, TransportMode};
-use mesh_core::link::connect::{AddressUse, ClientRole};
+use mesh_config::{NodeSpec, RoleBase, TransportMode};
+use mesh_link::connect::{AddressUse, ClientRole};
 use mesh_proto::transport_selection::PacketTransport;
 
 use super::CONCURRENCY;

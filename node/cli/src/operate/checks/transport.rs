@@ -1,7 +1,7 @@
 //! Checks over which transports a proxy answers.
 
-use mesh_core::config::TransportMode;
-use mesh_core::link::connect::Remote;
+use mesh_config::TransportMode;
+use mesh_link::connect::Remote;
 use mesh_proto::transport_selection::PacketTransport;
 
 use super::Finding;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use mesh_core::config::is_included_name;
+use mesh_config::is_included_name;
 use mesh_io::disk;
 use mesh_io::tasks::Tasks;
 use mesh_os::changes::{self, Event, EventKind, EventQueue, Scope, WatchId, Watches};

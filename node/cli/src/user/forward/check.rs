@@ -8,10 +8,10 @@ use http::Request;
 use http::header::{CONTENT_TYPE, HOST};
 use http::request::Builder;
 use http_body_util::Full;
-use mesh_core::api::admin_api::{AccessDecision, AccessRequest, Route, StepState};
-use mesh_core::user::UserDialer;
-use mesh_core::user::spec::ForwardRange;
+use mesh_config::api::admin_api::{AccessDecision, AccessRequest, Route, StepState};
 use mesh_io::http::fetch;
+use mesh_user::UserDialer;
+use mesh_user::spec::ForwardRange;
 use serde::de::DeserializeOwned;
 
 use super::output::Printer;

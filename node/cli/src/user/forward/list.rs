@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use mesh_core::config::input::{Unreadable, read_text_or_pipe};
-use mesh_core::user::spec::{ForwardRange, Local};
+use mesh_config::input::{Unreadable, read_text_or_pipe};
 use mesh_proto::target::{IpProtocol, TOTAL_PORTS_MAX};
+use mesh_user::spec::{ForwardRange, Local};
 
 use crate::terminal::error::CliError;
 

@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use mesh_core::user::spec::{ForwardRange, Local};
 use mesh_proto::target::IpProtocol;
+use mesh_user::spec::{ForwardRange, Local};
 
 /// Returns at most one warning for each forward. The command must not listen yet, or it would find its own ports.
 pub(super) fn warnings(forwards: &[ForwardRange]) -> Vec<String> {

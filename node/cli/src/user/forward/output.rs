@@ -6,13 +6,13 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
-use mesh_core::user::spec::{ForwardRange, Local};
-use mesh_core::user::{ConnectFailure, Event};
 use mesh_io::clock::whole_ms;
 use mesh_io::escape;
 use mesh_proto::diagnosis::received;
 use mesh_proto::target::{IpProtocol, TOTAL_PORTS_MAX};
 use mesh_proto::transport_selection::PacketTransport;
+use mesh_user::spec::{ForwardRange, Local};
+use mesh_user::{ConnectFailure, Event};
 use serde_json::{Value, json};
 
 use crate::client::connection::Notice;

@@ -1,11 +1,11 @@
 //! The option `--socks` of `mesh forward`.
 
 use clap::Args;
-use mesh_core::user::forward::Forwarder;
-use mesh_core::user::forward::socks::SocksSpec;
-use mesh_core::user::spec::Local;
 use mesh_io::net::SystemNetwork;
 use mesh_proto::name::Cluster;
+use mesh_user::forward::Forwarder;
+use mesh_user::forward::socks::SocksSpec;
+use mesh_user::spec::Local;
 use serde_json::json;
 
 use super::output::Printer;

@@ -8,9 +8,9 @@ pub(super) mod ssh_error;
 use std::pin::pin;
 use std::time::Duration;
 
-use mesh_core::user::{DialError, Event, Request, UserClient, UserConfig, UserDialer, UserStream};
 use mesh_io::forward;
 use mesh_proto::refusal::Reason;
+use mesh_user::{DialError, Event, Request, UserClient, UserConfig, UserDialer, UserStream};
 use tokio::sync::watch;
 
 use self::pipes::take_standard_io;

@@ -1,8 +1,8 @@
 //! `mesh kube credential`: the credential plugin, which kubectl runs once for each command.
 
-use mesh_core::link::renewal;
-use mesh_core::user::LoginEnd;
 use mesh_io::clock::WallClock;
+use mesh_link::renewal;
+use mesh_user::LoginEnd;
 use serde_json::{Value, json};
 
 use super::UserArgs;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use certs::atomic::{self, Durability, FileAccess};
-use mesh_core::config::input::read_bounded;
+use mesh_config::input::read_bounded;
 use serde_json::{Map, Value, json};
 use tempfile::TempPath;
 

@@ -11,16 +11,16 @@ use http::header::{
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper_util::rt::TokioIo;
-use mesh_core::api::sso::{
+use mesh_config::TransportSettings;
+use mesh_config::api::sso::{
     BODY_BYTES_MAX, FINISH_PATH, FinishRequest, Finished, Pending, START_PATH, StartRequest,
     TEST_PATH, TestRequest, Tested,
 };
-use mesh_core::config::TransportSettings;
-use mesh_core::link::web::{self, WebClient};
 use mesh_io::clock::WallClock;
 use mesh_io::http::fetch;
 use mesh_io::net::SystemNetwork;
 use mesh_io::net::websocket::{self, Role};
+use mesh_link::web_client::{self, WebClient};
 use mesh_proto::name::Cluster;
 use rustls_pki_types::ServerName;
 use serde::Serialize;
@@ -111,7 +111,7 @@ impl Signer {
         let stored_ca = stored.map(|(file, _)| file.ca);
         if stored_ca.is_none() && pin.is_none() {
             check_first_trust(address, &cluster)?;
-            let verified = site(web::tls_config(None, &clock).map_err(failed)?);
+            let verified = site(web_client::tls_config(None, &clock).map_err(failed)?);
             document = verified.document().await.map_err(|error| match error {
                 RequestError::Https(why) => CliError::Failed(format!("{why}; {PIN_REMEDY}")),
                 RequestError::Busy(_)

@@ -7,7 +7,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use certs::ssh::SshKey;
-use mesh_core::config::input::read_text;
+use mesh_config::input::read_text;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 

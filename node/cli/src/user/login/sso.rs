@@ -4,11 +4,11 @@ use std::path::Path;
 
 use certs::ssh::SshKey;
 use certs::{Credentials, Csr, Identity, KeyKind, Kind, format_utc};
-use mesh_core::api::sso::{BODY_BYTES_MAX, FinishRequest, Finished, Proof};
-use mesh_core::config::join::JoinFile;
-use mesh_core::user::LoginEnd;
+use mesh_config::api::sso::{BODY_BYTES_MAX, FinishRequest, Finished, Proof};
+use mesh_config::join::JoinFile;
 use mesh_io::clock::WallClock;
 use mesh_proto::name::Cluster;
+use mesh_user::LoginEnd;
 
 use super::address::LoginAddress;
 use super::browser::BrowserLogin;

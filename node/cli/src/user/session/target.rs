@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures_util::future::join_all;
-use mesh_core::api::admin_api::Services;
-use mesh_core::api::workload::WorkloadName;
-use mesh_core::user::UserClient;
+use mesh_config::api::admin_api::Services;
+use mesh_config::api::workload::WorkloadName;
 use mesh_io::tasks::Tasks;
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::NodeName;
@@ -18,6 +17,7 @@ use mesh_session::agents;
 use mesh_session::api::WorkloadApi;
 use mesh_session::control::SessionState;
 use mesh_session::isolation::home;
+use mesh_user::UserClient;
 use tokio::sync::Notify;
 
 use super::messages::Messages;

@@ -9,7 +9,7 @@ use std::thread;
 
 use anyhow::Context as _;
 use mesh_agent::tap::process::{self, SOCKET};
-use mesh_core::config::LogConfig;
+use mesh_config::LogConfig;
 use tokio_util::sync::CancellationToken;
 
 use crate::process::logging::{init_log, report_dropped};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use certs::format_utc;
-use mesh_core::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{KnownKind, Problem};
 
 use super::OrderManager;
 use crate::acme::schedule::Demand;

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use mesh_core::observe::metrics::GaugeGuard;
-use mesh_core::observe::problems::listed;
+use mesh_link::observe::metrics::GaugeGuard;
+use mesh_link::observe::problems::listed;
 
 use super::{AgentServer, ControlStream};
 use crate::directory::agent_connection::AgentConnection;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use mesh_core::link::quic::frames::FrameError;
-use mesh_core::link::quic::{CloseReason, ConnectionError, WriteError};
+use mesh_link::quic::frames::FrameError;
+use mesh_link::quic::{CloseReason, ConnectionError, WriteError};
 use mesh_proto::close::CloseCode;
 use mesh_proto::wire::WireError;
 

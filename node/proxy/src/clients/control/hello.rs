@@ -1,10 +1,10 @@
 //! Exchanges hellos with an agent, and registers its connection.
 
 use certs::Identity;
-use mesh_core::config::DuplicateNames;
-use mesh_core::link::quic::frames::FrameReader;
-use mesh_core::link::quic::{Connection, SendStream, transport};
-use mesh_core::link::trust::Side;
+use mesh_config::DuplicateNames;
+use mesh_link::quic::frames::FrameReader;
+use mesh_link::quic::{Connection, SendStream, transport};
+use mesh_link::trust::Side;
 use mesh_proto::name::AgentName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{

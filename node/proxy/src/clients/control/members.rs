@@ -1,7 +1,7 @@
 //! The lists of members that an agent receives.
 
-use mesh_core::link::connect::Fingerprint;
-use mesh_core::link::quic::Connection;
+use mesh_link::connect::Fingerprint;
+use mesh_link::quic::Connection;
 use mesh_proto::name::AgentName;
 use mesh_proto::wire::{Member, Members};
 

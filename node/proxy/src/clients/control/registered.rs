@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mesh_core::link::quic::frames::FrameError;
-use mesh_core::link::quic::{Connection, ReadError, SendStream};
 use mesh_io::tasks::Tasks;
+use mesh_link::quic::frames::FrameError;
+use mesh_link::quic::{Connection, ReadError, SendStream};
 use mesh_proto::wire::{AgentFrame, Leaving, ProxyFrame, Released};
 use rand::Rng as _;
 use tokio::time::Instant;

@@ -1,6 +1,6 @@
 //! The URLs that `mesh share` prints.
 
-use mesh_core::config::{IngressSpec, Site, SiteScheme};
+use mesh_config::{IngressSpec, Site, SiteScheme};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::members::CertificateWait;
 

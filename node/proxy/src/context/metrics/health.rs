@@ -1,6 +1,6 @@
 //! The gauges of the health of sites, and the same ones of ports.
 
-use mesh_core::observe::metrics::MetricsError;
+use mesh_link::observe::metrics::MetricsError;
 use prometheus::{IntGaugeVec, Registry};
 
 use super::catalog;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_core::observe::metrics::{MetricsError, gauge_value};
+use mesh_link::observe::metrics::{MetricsError, gauge_value};
 use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
 use mesh_proto::name::Group;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::{Site, SiteScheme};
-use mesh_core::observe::metrics::MetricsError;
+use mesh_config::{Site, SiteScheme};
 use mesh_io::live::Live;
+use mesh_link::observe::metrics::MetricsError;
 use mesh_proto::labels;
 use mesh_proto::refusal::Reason;
 use prometheus::{
@@ -162,7 +162,7 @@ impl ProxyMetrics {
 
 #[cfg(test)]
 mod tests {
-    use mesh_core::observe::metrics;
+    use mesh_link::observe::metrics;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::observe::metrics::{GaugeGuard, MetricsError};
+use mesh_link::observe::metrics::{GaugeGuard, MetricsError};
 use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, Registry};
 use tokio::time::Instant;
@@ -97,7 +97,7 @@ fn release(version: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use mesh_core::observe::metrics::values_by_label;
+    use mesh_link::observe::metrics::values_by_label;
 
     use super::*;
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::api::admin_api::DenyMatches;
-use mesh_core::config::DenyList;
-use mesh_core::link::denied::{AdoptedDenials, AdoptedList};
+use mesh_config::DenyList;
+use mesh_config::api::admin_api::DenyMatches;
 use mesh_io::live::Live;
+use mesh_link::denied::{AdoptedDenials, AdoptedList};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MEMBERS_MAX;
 use parking_lot::Mutex;

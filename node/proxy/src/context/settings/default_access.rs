@@ -1,7 +1,7 @@
 //! Reports that a reload has given principals a default right back: to dial everything, or to see all activity.
 
-use mesh_core::api::admin_api::{KnownKind, Problem};
-use mesh_core::config::ProxySpec;
+use mesh_config::ProxySpec;
+use mesh_config::api::admin_api::{KnownKind, Problem};
 use mesh_proto::grant::Policy;
 use parking_lot::Mutex;
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::{Enrolment, FileKinds};
-use mesh_core::link::quic::state_dir;
-use mesh_core::link::state_file::StateFileWriter;
 use mesh_io::disk::write_in_time;
+use mesh_link::quic::state_dir;
+use mesh_link::state_file::StateFileWriter;
 use mesh_proto::name::{AgentName, NodeName};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

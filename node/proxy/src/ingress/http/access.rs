@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use futures_util::future::AbortHandle;
 use http::Method;
-use mesh_core::link::quic::StreamError;
-use mesh_core::link::quic::stall::StreamClient;
-use mesh_core::link::revocation;
 use mesh_io::clock::whole_ms;
 use mesh_io::digits;
 use mesh_io::http::connection::ConnectionState;
 use mesh_io::http::{executor, request_target};
 use mesh_io::slots::Slot;
+use mesh_link::quic::StreamError;
+use mesh_link::quic::stall::StreamClient;
+use mesh_link::revocation;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;

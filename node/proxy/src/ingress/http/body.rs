@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
-use mesh_core::link::quic::StreamError;
 use mesh_io::http::body::{BodyError, ReceivedBody};
 use mesh_io::http::http2::ReplayBody;
+use mesh_link::quic::StreamError;
 
 use super::access::AccessLogEntry;
 use super::login::IdentityFields;

@@ -4,7 +4,7 @@
 //! responses either, because it may not know that the proxy protects it.
 
 use http::header::{CACHE_CONTROL, HeaderMap, HeaderName, HeaderValue};
-use mesh_core::config::HeaderEdits;
+use mesh_config::HeaderEdits;
 
 use super::headers;
 

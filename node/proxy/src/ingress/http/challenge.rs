@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response};
-use mesh_core::config::IngressProtocol;
+use mesh_config::IngressProtocol;
 use mesh_io::http::body::ReceivedBody;
 
 use super::access::AccessLogEntry;

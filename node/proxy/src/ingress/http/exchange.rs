@@ -10,11 +10,11 @@ use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderNa
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
-use mesh_core::api::kube;
-use mesh_core::link::drain::Work;
+use mesh_config::api::kube;
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::connection::ConnectionState;
 use mesh_io::http::hop_by_hop;
+use mesh_link::drain::Work;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use parking_lot::Mutex;

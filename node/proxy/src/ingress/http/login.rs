@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::header::{ACCEPT, AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
-use mesh_core::config::{HeaderEdits, LoginService};
+use mesh_config::{HeaderEdits, LoginService};
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::web;
 use mesh_io::http::{hop_by_hop, request_target};

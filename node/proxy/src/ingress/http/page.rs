@@ -7,7 +7,7 @@ use http::header::{
     ACCEPT, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderValue, Method, Request, Response};
-use mesh_core::config::{ErrorPage, Placeholder};
+use mesh_config::{ErrorPage, Placeholder};
 use mesh_io::escape;
 use mesh_io::http::hop_by_hop;
 use mesh_io::http::page::HTML;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mesh_core::config::{AliasRule, TargetIdentity, TargetTlsName};
+use mesh_config::{AliasRule, TargetIdentity, TargetTlsName};
 use mesh_io::http::web::is_loopback_name;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::AgentRef;

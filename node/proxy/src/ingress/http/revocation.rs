@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_core::config::AliasRule;
-use mesh_core::config::secret::Digest;
-use mesh_core::link::revocation;
+use mesh_config::AliasRule;
+use mesh_config::secret::Digest;
+use mesh_link::revocation;
 use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
 

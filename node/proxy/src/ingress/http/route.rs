@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Version};
-use mesh_core::config::{
+use mesh_config::{
     AgentSelector, AuthSpec, Backend, HeaderEdits, IngressProtocol, Site, TargetIdentity,
 };
 use mesh_io::http::body::ReceivedBody;

@@ -5,7 +5,7 @@ mod failure;
 use std::io;
 use std::sync::Arc;
 
-use mesh_core::config::{IngressProtocol, KeyPin, TargetTlsName};
+use mesh_config::{IngressProtocol, KeyPin, TargetTlsName};
 use mesh_proto::target::Target;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;

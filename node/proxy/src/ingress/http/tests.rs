@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use certs::{Authority, Credentials, Kind, Request, Validity};
 use mesh_agent::Agent;
-use mesh_core::config::{AgentConfig, IngressConfig, IngressKind, ProxyConfig};
-use mesh_core::link::hooks::{DialInfo, Hooks};
+use mesh_config::{AgentConfig, IngressConfig, IngressKind, ProxyConfig};
+use mesh_link::hooks::{DialInfo, Hooks};
 use mesh_proto::allow::AllowList;
 use mesh_proto::principal::Principal;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};

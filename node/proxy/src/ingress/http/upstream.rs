@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
 use http::{Request, Response, Version};
-use mesh_core::config::{AgentChoice, AgentSelector};
+use mesh_config::{AgentChoice, AgentSelector};
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::error::HttpError;
 use mesh_io::http::executor::TrackedExecutor;

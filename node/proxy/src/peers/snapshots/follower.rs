@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use certs::{Identity, Kind};
-use mesh_core::config::snapshot::{SavedSnapshot, SharedFiles, SnapshotReport};
-use mesh_core::config::{DenyEntry, DenyList};
+use mesh_config::snapshot::{SavedSnapshot, SharedFiles, SnapshotReport};
+use mesh_config::{DenyEntry, DenyList};
 use mesh_io::message::truncated;
 use mesh_proto::name::NodeName;
 

@@ -1,8 +1,8 @@
 //! What the admin API shows of a source or a follower.
 
-use mesh_core::api::admin_api::{KnownKind, Problem, SharedConfig};
-use mesh_core::config::snapshot::SavedSnapshot;
-use mesh_core::observe::problems::listed;
+use mesh_config::api::admin_api::{KnownKind, Problem, SharedConfig};
+use mesh_config::snapshot::SavedSnapshot;
+use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MemberState;
 

@@ -4,16 +4,16 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mesh_core::api::admin_api::{Follower, FollowerState};
-use mesh_core::config::DenyList;
-use mesh_core::config::snapshot::{SavedSnapshot, SharedFiles};
-use mesh_core::link::history::PastPeer;
+use mesh_config::DenyList;
+use mesh_config::api::admin_api::{Follower, FollowerState};
+use mesh_config::snapshot::{SavedSnapshot, SharedFiles};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MEMBERS_MAX;
 
 use super::{LOG_TARGET, Reports, Snapshots, State};
 use crate::context::lifecycle::Closure;
 use crate::peers::adopter::from_follower;
+use crate::peers::history::PastPeer;
 
 pub(super) const NO_SOURCE: &str =
     "this proxy is no source: run the command at the one with proxy.serve_config";

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mesh_core::config::snapshot::{SNAPSHOT_BYTES_MAX, SavedSnapshot};
-use mesh_core::link::quic::state_dir;
+use mesh_config::snapshot::{SNAPSHOT_BYTES_MAX, SavedSnapshot};
 use mesh_io::disk::write_in_time;
+use mesh_link::quic::state_dir;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::acme::PeerOpening;

@@ -1,7 +1,7 @@
 //! Turns each entrance of a proxy into rows.
 
-use mesh_core::api::admin_api::EntranceKind;
-use mesh_core::config::{Credential, Entrance, IngressProtocol, Site, Via};
+use mesh_config::api::admin_api::EntranceKind;
+use mesh_config::{Credential, Entrance, IngressProtocol, Site, Via};
 use mesh_proto::grant::{OfferedTargets, PrincipalPattern};
 use mesh_proto::principal::Principal;
 use mesh_proto::site::NameMatch;

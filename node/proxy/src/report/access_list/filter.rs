@@ -1,7 +1,7 @@
 //! Which rows a query selects.
 
-use mesh_core::api::admin_api::AccessListQuery;
-use mesh_core::api::sso::{JOB_PREFIX, PERSON_PREFIX};
+use mesh_config::api::admin_api::AccessListQuery;
+use mesh_config::api::sso::{JOB_PREFIX, PERSON_PREFIX};
 use mesh_proto::actor::{Actor, GROUP_PREFIX, UserAttributes};
 use mesh_proto::grant::{Permission, Policy, PrincipalPattern, glob_intersection};
 use mesh_proto::name::AgentRef;

@@ -1,7 +1,7 @@
 //! What the rows do not show. Equal notes of several proxies become one.
 
-use mesh_core::api::admin_api::{AccessNote, EntranceKind};
-use mesh_core::config::{Site, SsoEntry};
+use mesh_config::api::admin_api::{AccessNote, EntranceKind};
+use mesh_config::{Site, SsoEntry};
 use mesh_io::message::list_first;
 use mesh_proto::actor::GROUP_PREFIX;
 use mesh_proto::principal::Principal;

@@ -1,9 +1,9 @@
 //! The step `login`, at a site with `auth.sso`.
 
-use mesh_core::api::admin_api::StepState;
-use mesh_core::api::sso::{PATH, PERSON_PREFIX};
-use mesh_core::config::{SsoAuth, SsoEntry};
-use mesh_core::observe::problems::listed;
+use mesh_config::api::admin_api::StepState;
+use mesh_config::api::sso::{PATH, PERSON_PREFIX};
+use mesh_config::{SsoAuth, SsoEntry};
+use mesh_link::observe::problems::listed;
 use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
 

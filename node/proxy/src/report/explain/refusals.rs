@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use certs::{Identity, format_utc};
-use mesh_core::api::admin_api::StepState;
-use mesh_core::config::DenyEntry;
-use mesh_core::link::denied;
+use mesh_config::DenyEntry;
+use mesh_config::api::admin_api::StepState;
+use mesh_link::denied;
 use mesh_proto::principal::Principal;
 
 use crate::report::Observer;

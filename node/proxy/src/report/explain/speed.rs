@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use mesh_core::api::admin_api::StepState;
-use mesh_core::config::{Site, SiteScheme};
+use mesh_config::api::admin_api::StepState;
+use mesh_config::{Site, SiteScheme};
 use mesh_proto::wire::measured::{LinkQuality, OnwardPath};
 
 use crate::context::metrics::request_times::RequestTimes;

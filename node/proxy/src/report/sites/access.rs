@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use mesh_core::api::admin_api::{AccessLevel, Protection, SiteAccess};
-use mesh_core::config::{Closed, Credential, Entrance, Offer, Site, SsoEntry, Via};
+use mesh_config::api::admin_api::{AccessLevel, Protection, SiteAccess};
+use mesh_config::{Closed, Credential, Entrance, Offer, Site, SsoEntry, Via};
 use mesh_io::message::list_first;
 
 use super::list::{Catalog, NamedIngress};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use mesh_core::api::admin_api::{KnownKind, MeshProblem, Problem};
-use mesh_core::observe::problems::listed;
+use mesh_config::api::admin_api::{KnownKind, MeshProblem, Problem};
+use mesh_link::observe::problems::listed;
 use serde::{Deserialize, Serialize};
 
 use crate::health::sites::{SiteHealth, StandbyFault};

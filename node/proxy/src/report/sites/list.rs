@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api::{
     AccessLevel, SiteAccess, SiteEntry, SiteList, SiteState, SiteTls, SiteTlsState, SitesQuery,
 };
-use mesh_core::config::{
+use mesh_config::{
     IngressProtocol, IngressSpec, KnownClusters, ListenRange, PortSpec, Preference, ProxySpec,
     Site, SiteScheme,
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_core::api::admin_api::SiteState;
+use mesh_config::api::admin_api::SiteState;
 
 use super::{SITES_MAX, SiteReport, SitesReport};
 use crate::report::whole_mesh::add_name;

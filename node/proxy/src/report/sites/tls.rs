@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
-use mesh_core::api::admin_api::{Expiry, SiteTls, SiteTlsState};
-use mesh_core::config::{IngressSpec, Site, SiteScheme};
+use mesh_config::api::admin_api::{Expiry, SiteTls, SiteTlsState};
+use mesh_config::{IngressSpec, Site, SiteScheme};
 
 use super::list::{Catalog, NamedIngress};
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_core::api::admin_api::{KnownKind, MeshProblem, Problem};
-use mesh_core::api::agent_problems::{description, remedy};
-use mesh_core::observe::problems::listed;
+use mesh_config::api::admin_api::{KnownKind, MeshProblem, Problem};
+use mesh_config::api::agent_problems::{description, remedy};
+use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
 

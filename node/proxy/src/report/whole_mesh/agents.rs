@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_core::api::admin_api::{Agent, AgentState, Agents, AgentsFields, AgentsQuery, MeshAgents};
+use mesh_config::api::admin_api::{
+    Agent, AgentState, Agents, AgentsFields, AgentsQuery, MeshAgents,
+};
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, NodeName};
 

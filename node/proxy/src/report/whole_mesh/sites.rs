@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_core::api::admin_api::{MeshSite, MeshSites, SiteEntry, SiteList, SitesQuery};
+use mesh_config::api::admin_api::{MeshSite, MeshSites, SiteEntry, SiteList, SitesQuery};
 
 use super::{Query, Reader, add_name};
 use crate::report::Observer;

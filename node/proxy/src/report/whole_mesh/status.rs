@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api::{
     KnownKind, MeshProblem, MeshStatus, Problem, ProxySummary, Status,
 };
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use mesh_core::api::admin_api::{
+use mesh_config::api::admin_api::{
     MeshStreams, MeshTraffic, StreamList, StreamOrder, StreamsQuery, TrafficQuery, TrafficRow,
     TrafficTable,
 };

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use mesh_core::api::workload::names::{NameQuery, RecordKind};
-use mesh_core::user::{DialError, Request};
+use mesh_config::api::workload::names::{NameQuery, RecordKind};
 use mesh_io::dns;
 use mesh_proto::target::Target;
+use mesh_user::{DialError, Request};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;

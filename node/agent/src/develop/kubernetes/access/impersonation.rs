@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::develop::remedy::Remedy;
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Method, Request, StatusCode, Uri, Version};
 use http_body::Body;
-use mesh_core::api::kube::NAME_PREFIX;
-use mesh_core::config::AccessRule;
+use mesh_config::AccessRule;
+use mesh_config::api::kube::NAME_PREFIX;
 use mesh_io::http::hop_by_hop;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
+
+use crate::develop::remedy::Remedy;
 
 /// A user and its groups, without the prefix.
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-use mesh_core::config::testing::Files;
+use mesh_config::testing::Files;
 use serde_json::json;
 
 use super::*;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mesh_core::config::{KindName, WorkloadKind};
+use mesh_config::{KindName, WorkloadKind};
 use mesh_proto::name::NodeName;
 use serde_json::json;
 use tokio::time::Instant;

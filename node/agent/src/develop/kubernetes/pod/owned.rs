@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mesh_core::config::WorkloadKind;
+use mesh_config::WorkloadKind;
 
 use super::find::{Selection, check_name};
 use super::objects::Pod;

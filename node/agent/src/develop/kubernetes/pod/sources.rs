@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use certs::{Credentials, Enrolment, Identity, Kind};
 use futures_util::future::join_all;
-use mesh_core::config::NameOrAny;
+use mesh_config::NameOrAny;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 

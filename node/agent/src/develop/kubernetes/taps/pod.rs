@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_core::config::{SessionsConfig, WorkloadKind};
+use mesh_config::{SessionsConfig, WorkloadKind};
 use mesh_proto::actor::Actor;
 use mesh_proto::intercept::InterceptRule;
 use serde::Deserialize as _;

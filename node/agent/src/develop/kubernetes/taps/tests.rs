@@ -1,4 +1,4 @@
-use mesh_core::config::testing::Files;
+use mesh_config::testing::Files;
 use mesh_proto::actor::Actor;
 use mesh_proto::intercept::InterceptRule;
 use serde_json::{Value, json};

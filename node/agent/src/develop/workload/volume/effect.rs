@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use mesh_core::api::sftp::relative;
+use mesh_config::api::sftp::relative;
 use russh_sftp::extensions::{HARDLINK, HardlinkExtension};
 use russh_sftp::protocol::{OpenFlags, Packet};
 

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
-use mesh_core::api::sftp::{
+use mesh_config::VolumeConfig;
+use mesh_config::api::sftp::{
     HANDLES_MAX, RawPacket, SftpError, encode, exact_text, relative, stays_inside,
 };
-use mesh_core::config::VolumeConfig;
 use nix::fcntl::OFlag;
 use russh_sftp::extensions::{
     FSYNC, FsyncExtension, HARDLINK, HardlinkExtension, STATVFS, Statvfs,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use mesh_core::api::workload::VOLUMES_MAX;
-use mesh_core::config::{PodVolumeAccess, SessionsConfig, WorkloadConfig};
+use mesh_config::api::workload::VOLUMES_MAX;
+use mesh_config::{PodVolumeAccess, SessionsConfig, WorkloadConfig};
 
 use crate::develop::kubernetes::{PodContents, PodVolume};
 use crate::develop::remedy::Remedy;
@@ -72,7 +72,7 @@ impl VolumeOffer<'_> {
 
 #[cfg(test)]
 mod tests {
-    use mesh_core::config::VolumeConfig;
+    use mesh_config::VolumeConfig;
 
     use super::*;
     use crate::develop::kubernetes::MountPoints;

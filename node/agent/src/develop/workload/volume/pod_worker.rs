@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures_util::future::{Either, select, try_join};
 use http::StatusCode;
-use mesh_core::api::sftp::{HANDLES_MAX, HEARTBEAT, RawPacket};
+use mesh_config::api::sftp::{HANDLES_MAX, HEARTBEAT, RawPacket};
 use mesh_io::net::Socket;
 use mesh_io::tasks::Tasks;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -262,7 +262,7 @@ async fn exchange(
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use mesh_core::api::sftp::{SftpError, encode};
+    use mesh_config::api::sftp::{SftpError, encode};
     use mesh_io::net::pipe;
     use russh_sftp::protocol::{Close, Handle, Packet};
 

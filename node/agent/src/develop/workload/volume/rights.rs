@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use mesh_core::api::workload::WorkloadName;
-use mesh_core::config::{KindName, PodVolumeAccess, VolumeConfig};
+use mesh_config::api::workload::WorkloadName;
+use mesh_config::{KindName, PodVolumeAccess, VolumeConfig};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::{NodeName, ServiceName};
 use serde::Deserialize;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::Shared;
-use mesh_core::api::jws::Token;
-use mesh_core::config::{Authorities, HttpProxy};
-use mesh_core::link::web::{self, WebClient};
+use mesh_config::jws::Token;
+use mesh_config::{Authorities, HttpProxy};
 use mesh_io::disk;
 use mesh_io::net::BoxFuture;
+use mesh_link::web_client::{self, WebClient};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -122,7 +122,7 @@ pub(super) fn fetch(
         issuer.to_owned(),
     );
     let fetch = async move {
-        let load = move || web::provider_tls_config(ca.as_ref(), &clock);
+        let load = move || web_client::provider_tls_config(ca.as_ref(), &clock);
         let tls = disk::run_blocking(Path::new("the system's authorities"), load)
             .await
             .map_err(|error| format!("cannot read the system's authorities: {error}"))?

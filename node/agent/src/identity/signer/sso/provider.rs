@@ -6,12 +6,12 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, Response, StatusCode, request};
-use mesh_core::api::jws::{self, Claims, KeySet, text_of};
-use mesh_core::api::sso::is_temporary_error;
-use mesh_core::api::sso::secure_url;
-use mesh_core::config::{SsoKeys, truncated};
-use mesh_core::link::web::{WebClient, WebError};
+use mesh_config::api::sso::is_temporary_error;
+use mesh_config::api::sso::secure_url;
+use mesh_config::jws::{self, Claims, KeySet, text_of};
+use mesh_config::{SsoKeys, truncated};
 use mesh_io::message::shortened;
+use mesh_link::web_client::{WebClient, WebError};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 

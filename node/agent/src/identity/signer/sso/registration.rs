@@ -3,7 +3,7 @@
 //! Proxies see the codes of logins at sites. The route of a request therefore selects the client, and the provider and
 //! the check of the token's audience both reject a code of the other one.
 
-use mesh_core::config::{SecretFile, SsoKeys};
+use mesh_config::{SecretFile, SsoKeys};
 
 /// What the codes of a client yield.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

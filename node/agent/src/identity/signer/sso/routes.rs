@@ -9,11 +9,11 @@ use axum::{Json, Router};
 use certs::{AuthorityError, format_utc};
 use data_encoding::BASE64URL_NOPAD;
 use http::StatusCode;
-use mesh_core::api::jws::{Claims, text_of};
-use mesh_core::api::sso::{
+use mesh_config::api::sso::{
     self, BrowserStart, DeviceStart, FinishRequest, Finished, Proof, Redirect, StartRequest,
     TestRequest, TestVerdict,
 };
+use mesh_config::jws::{Claims, text_of};
 use mesh_proto::name::UserGroup;
 use serde::de::DeserializeOwned;
 
@@ -245,9 +245,9 @@ fuzz_target!(
             return;
         };
         let required = [("a.b".to_owned(), "x".to_owned())].into();
-        let keys = mesh_core::config::SsoKeys {
+        let keys = mesh_config::SsoKeys {
             domain: "a.test".parse().ok(),
-            group: vec![mesh_core::config::GroupRule {
+            group: vec![mesh_config::GroupRule {
                 name,
                 claims: required,
             }],

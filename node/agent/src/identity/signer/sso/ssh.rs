@@ -2,7 +2,7 @@
 
 use certs::Signed;
 use certs::ssh::{SshCertificate, SshPublicKey};
-use mesh_core::config::SsoKeys;
+use mesh_config::SsoKeys;
 use mesh_proto::name::UserGroup;
 
 use super::LoginError;

@@ -1,8 +1,8 @@
 //! The checks of a token's standard claims (OpenID Connect Core, section 3.1.3.7).
 
 use certs::format_utc;
-use mesh_core::api::jws::{Claims, text_of};
-use mesh_core::config::truncated;
+use mesh_config::jws::{Claims, text_of};
+use mesh_config::truncated;
 use serde_json::Value;
 
 /// How far the clocks of issuer and signer may differ, in seconds.

@@ -9,12 +9,12 @@ use axum::response::{IntoResponse as _, Response};
 use certs::format_utc;
 use certs::ticket::Ticket;
 use http::StatusCode;
-use mesh_core::api::sso::switch_prompt;
-use mesh_core::api::sso::web::{
+use mesh_config::api::sso::switch_prompt;
+use mesh_config::api::sso::web::{
     CALLBACK_PATH, IssuedTicket, TicketRequest, WebStart, WebStartRequest,
 };
-use mesh_core::link::renewal;
 use mesh_io::message::shortened;
+use mesh_link::renewal;
 use mesh_proto::name::UserGroup;
 use serde::de::DeserializeOwned;
 

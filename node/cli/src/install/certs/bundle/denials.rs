@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use mesh_core::config::DenyEntry;
-use mesh_core::config::input::read_text_or_pipe;
-use mesh_core::config::setup_layout::DENY_FILE;
+use mesh_config::DenyEntry;
+use mesh_config::input::read_text_or_pipe;
+use mesh_config::setup_layout::DENY_FILE;
 use mesh_proto::name::Cluster;
 
 use crate::install::certs::trust::state_dirs_near;

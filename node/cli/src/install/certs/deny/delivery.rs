@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures_util::future::maybe_done;
 use futures_util::{StreamExt as _, stream};
 use http::Method;
-use mesh_core::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope, SharedConfig};
-use mesh_core::link::denied::AddEntryError;
-use mesh_core::user::UserConfig;
+use mesh_config::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope, SharedConfig};
+use mesh_link::denied::AddEntryError;
+use mesh_user::UserConfig;
 use tokio::time::Instant;
 
 use crate::client::admin::{self, AdminClient, ClientError, json};

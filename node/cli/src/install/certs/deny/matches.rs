@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use certs::Kind;
-use mesh_core::api::admin_api::DenyMatches;
-use mesh_core::config::DenyEntry;
+use mesh_config::DenyEntry;
+use mesh_config::api::admin_api::DenyMatches;
 
 /// The most identities that are printed.
 const NAMES_MAX: usize = 10;

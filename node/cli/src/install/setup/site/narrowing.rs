@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mesh_core::config::{Place, Resolved, Warning, WarningKind};
+use mesh_config::{Place, Resolved, Warning, WarningKind};
 use mesh_io::message::shell_word;
 use mesh_proto::grant::TargetPattern;
 use serde::Deserialize;

@@ -1,8 +1,8 @@
 //! The people who may log in at a site. A run without these options keeps them, so that it never opens the site.
 
 use clap::Args;
-use mesh_core::config::SsoEntry;
-use mesh_core::observe::problems::listed;
+use mesh_config::SsoEntry;
+use mesh_link::observe::problems::listed;
 
 use crate::install::certs::serve::SSO_FILE;
 use crate::install::setup::host::Host;

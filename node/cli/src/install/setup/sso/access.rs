@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use mesh_core::api::sso::{PERSON_PREFIX, can_match_logins};
-use mesh_core::config::ProxySpec;
-use mesh_core::observe::problems::listed;
+use mesh_config::ProxySpec;
+use mesh_config::api::sso::{PERSON_PREFIX, can_match_logins};
+use mesh_link::observe::problems::listed;
 use mesh_proto::actor::UserAttributes;
 use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::principal::Principal;

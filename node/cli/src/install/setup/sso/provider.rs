@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use mesh_agent::CheckedProvider;
-use mesh_core::api::sso::RENAMES_PEOPLE;
-use mesh_core::config::{Resolved, SsoKeys};
-use mesh_core::link::web::{WebClient, provider_tls_config};
+use mesh_config::api::sso::RENAMES_PEOPLE;
+use mesh_config::{Resolved, SsoKeys};
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
+use mesh_link::web_client::{WebClient, provider_tls_config};
 
 use super::SsoArgs;
 use crate::install::setup::plan::Plan;

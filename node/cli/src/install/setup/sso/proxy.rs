@@ -1,8 +1,8 @@
 //! The proxy's part: the site that leads to the signer, and a grant for the first group.
 
-use mesh_core::api::sso::{PATH, SERVICE};
-use mesh_core::config::{DEFAULT_SIGNER, LoginUrl, Warning};
-use mesh_core::observe::problems::listed;
+use mesh_config::api::sso::{PATH, SERVICE};
+use mesh_config::{DEFAULT_SIGNER, LoginUrl, Warning};
+use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 
 use super::later_keys::LaterKeys;

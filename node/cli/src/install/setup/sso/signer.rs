@@ -1,8 +1,8 @@
 //! The signer's part: its config, the files that this names, and the check of the provider.
 
 use certs::sso::AuthorityPin;
-use mesh_core::config::setup_layout::may_exist;
-use mesh_core::config::{Role, Sources};
+use mesh_config::setup_layout::may_exist;
+use mesh_config::{Role, Sources};
 use mesh_proto::name::Cluster;
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! The key of the ssh CA. A run without `--ssh` keeps it, because people's shells depend on it.
 
 use certs::ssh::SshKey;
-use mesh_core::config::setup_layout::may_exist;
+use mesh_config::setup_layout::may_exist;
 use mesh_io::message::shell_word;
 use serde_json::Value;
 

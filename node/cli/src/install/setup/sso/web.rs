@@ -4,9 +4,9 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use clap::Args;
-use mesh_core::api::admin_api::Status;
-use mesh_core::api::sso::web::CALLBACK_PATH;
-use mesh_core::config::LoginUrl;
+use mesh_config::LoginUrl;
+use mesh_config::api::admin_api::Status;
+use mesh_config::api::sso::web::CALLBACK_PATH;
 
 use crate::install::certs::serve::SSO_FILE;
 use crate::install::setup::host::Host;

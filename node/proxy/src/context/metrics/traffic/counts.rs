@@ -3,7 +3,7 @@
 use std::ops::AddAssign;
 use std::time::Duration;
 
-use mesh_core::observe::metrics::StreamTotals;
+use mesh_link::observe::metrics::StreamTotals;
 use serde::Serialize;
 
 /// An amount of traffic. Bytes are sent to targets, and received from them.

@@ -2,8 +2,9 @@
 
 #![allow(clippy::unwrap_used)]
 
+use mesh_config::AliasRule;
+
 use super::*;
-use mesh_core::config::AliasRule;
 
 fn key(agent: &str) -> PoolKey {
     PoolKey {

@@ -1,7 +1,7 @@
 //! Finds the principal of a request, from its token or the certificate of its client.
 
 use http::{HeaderValue, Request};
-use mesh_core::config::{AuthSpec, Authorities, TokenTable};
+use mesh_config::{AuthSpec, Authorities, TokenTable};
 use mesh_io::http::body::ReceivedBody;
 use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;

@@ -1,7 +1,7 @@
 //! Keeps a request to one site from reaching the paths of another site of its name, which has other access rules.
 
 use http::Request;
-use mesh_core::config::{AuthSpec, Site};
+use mesh_config::{AuthSpec, Site};
 use mesh_io::http::body::ReceivedBody;
 use mesh_proto::site::NameMatch;
 

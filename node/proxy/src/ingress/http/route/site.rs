@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::header::LOCATION;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Request};
-use mesh_core::config::{AuthSpec, Site, SiteScheme};
+use mesh_config::{AuthSpec, Site, SiteScheme};
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::{request_target, web};
 use mesh_proto::principal::Principal;

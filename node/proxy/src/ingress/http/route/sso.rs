@@ -1,8 +1,8 @@
 //! Authenticates a request at a site with `auth.sso`, by its ticket or by a token.
 
 use http::{HeaderValue, Request};
-use mesh_core::api::sso::PATH;
-use mesh_core::config::{Site, SsoAuth};
+use mesh_config::api::sso::PATH;
+use mesh_config::{Site, SsoAuth};
 use mesh_io::http::body::ReceivedBody;
 use mesh_proto::actor::Actor;
 use mesh_proto::site::NameMatch;

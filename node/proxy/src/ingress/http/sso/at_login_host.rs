@@ -8,13 +8,13 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac;
 use data_encoding::BASE64URL_NOPAD;
 use http::{Request, StatusCode};
-use mesh_core::api::sso::is_temporary_error;
-use mesh_core::api::sso::web::{
+use mesh_config::api::sso::is_temporary_error;
+use mesh_config::api::sso::web::{
     self, CALLBACK_PATH, IssuedTicket, TicketRequest, WebStart, WebStartRequest, digest_of,
 };
-use mesh_core::config::{Backend, LoginUrl, Site, SsoAuth};
-use mesh_core::link::dial::EarlyBytes;
+use mesh_config::{Backend, LoginUrl, Site, SsoAuth};
 use mesh_io::message::truncated;
+use mesh_link::dial::EarlyBytes;
 use mesh_proto::name::UserGroup;
 use mesh_proto::refusal::Reason;
 use mesh_proto::site::SiteTable;

@@ -3,7 +3,7 @@
 use std::io;
 
 use certs::pinned::PinError;
-use mesh_core::config::{KeyPin, TargetTlsName};
+use mesh_config::{KeyPin, TargetTlsName};
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::refusal::Reason;
 use rustls::pki_types::ServerName;

@@ -176,7 +176,7 @@ async fn a_removed_ingress_announces_the_close_in_open_requests() {
     let mut stream = connect(&mesh).await;
     let remove = async {
         let mut request = arrivals.recv().await.unwrap();
-        let mut config = mesh_core::config::ProxySpec::clone(&mesh.proxy.settings().config());
+        let mut config = mesh_config::ProxySpec::clone(&mesh.proxy.settings().config());
         config.ingresses.clear();
         mesh.proxy.reload_handle().apply(config).unwrap();
         idle.ends().await;
@@ -219,7 +219,7 @@ async fn a_removed_ingress_refuses_requests_of_a_client_that_ignores_goaway() {
     stream.write_all(preface).await.unwrap();
     stream.write_all(&request(1)).await.unwrap();
     next_of(&mut stream, &[HEADERS]).await;
-    let mut config = mesh_core::config::ProxySpec::clone(&mesh.proxy.settings().config());
+    let mut config = mesh_config::ProxySpec::clone(&mesh.proxy.settings().config());
     config.ingresses.clear();
     mesh.proxy.reload_handle().apply(config).unwrap();
     next_of(&mut stream, &[GOAWAY]).await;

@@ -1,6 +1,6 @@
 //! Tokens, TLS with users and targets, and client certificates.
 
-use mesh_core::config::{IngressAuth, IngressTls, TokenTable};
+use mesh_config::{IngressAuth, IngressTls, TokenTable};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};

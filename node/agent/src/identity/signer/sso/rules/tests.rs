@@ -1,4 +1,4 @@
-use mesh_core::config::GroupRule;
+use mesh_config::GroupRule;
 use serde_json::json;
 
 use super::*;

@@ -1,0 +1,185 @@
+//! The macros that declare the keys of a section.
+
+use super::checker::Checker;
+use super::key::Key;
+
+/// The values of one table of a config, each of which is `None` after an error. Rules between keys
+/// check these, so that one invalid value does not hide other errors.
+pub(super) trait Section: 'static {
+    /// The descriptions of the keys, in the order of their declaration.
+    fn keys() -> Vec<Key>;
+
+    /// Reads all keys of the table at `table`, as in `ingress[0]`.
+    fn read(check: &mut Checker<'_>, table: &str) -> Self;
+}
+
+/// Declares a [`Section`]. Each key is a doc comment and `name: Type => setting`, and becomes a field
+/// with its value and a function that returns its [`Setting`](super::setting::Setting).
+///
+/// The first paragraph of the comment is a short noun phrase: errors and example files quote it.
+///
+/// In a section that is `stored in` a struct, a key with a default, `name: Type = default => setting`, also becomes a
+/// field of that struct, and needs no other code. The section's module converts and reloads the other keys.
+macro_rules! section {
+    ($section:ident, stored in $keys:ident {
+        $($(#[doc = $doc:literal])+ $key:ident: $type:ty $(= $default:expr)? => $setting:expr,)*
+    }) => {
+        $crate::declare::section! {
+            $section { $($(#[doc = $doc])+ $key: $type => $setting$(.or($default))?,)* }
+        }
+        $crate::declare::stored_keys! { $keys from $section { $($($key: $type = $default,)?)* } }
+    };
+    ($section:ident { $($(#[doc = $doc:literal])+ $key:ident: $type:ty => $setting:expr,)* }) => {
+        #[allow(dead_code, reason = "some sections are read key by key")]
+        pub(crate) struct $section {
+            $(pub(super) $key: Option<$type>,)*
+        }
+
+        impl $section {
+            $(pub(super) fn $key() -> $crate::setting::Setting<$type> {
+                $setting.declared(stringify!($key), concat!($($doc, "\n"),+))
+            })*
+        }
+
+        impl $crate::declare::Section for $section {
+            fn keys() -> Vec<$crate::key::Key> {
+                vec![$(Self::$key().key,)*]
+            }
+
+            fn read(check: &mut $crate::checker::Checker<'_>, table: &str) -> Self {
+                Self { $($key: Self::$key().read(check, table),)* }
+            }
+        }
+    };
+}
+
+/// Declares the struct with the keys of a section that have a default. A method builds the setting of a key only if
+/// its values differ.
+macro_rules! stored_keys {
+    ($keys:ident from $section:ident { $($key:ident: $type:ty = $default:expr,)* }) => {
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub struct $keys {
+            $(pub $key: $type,)*
+        }
+
+        impl Default for $keys {
+            fn default() -> Self {
+                Self { $($key: $default,)* }
+            }
+        }
+
+        #[allow(unused, reason = "no section needs all methods, and one may have no such key")]
+        impl $keys {
+            /// Returns the values of a section that was read as a whole, if they are valid.
+            pub(super) fn of(section: &$section) -> Option<Self> {
+                Some(Self { $($key: section.$key.clone()?,)* })
+            }
+
+            /// Reads only these keys of the table at `table`.
+            pub(super) fn read(check: &mut $crate::checker::Checker<'_>, table: &str) -> Option<Self> {
+                $(let $key = $section::$key().read_if_used(check, table);)*
+                Some(Self { $($key: $key?,)* })
+            }
+
+            /// Reports the keys in which `new` differs, and reverts those that need a restart.
+            pub(crate) fn reload(&self, new: &mut Self, table: &str, report: &mut $crate::Reloaded) {
+                $(if self.$key != new.$key && !report.record(table, &$section::$key().key) {
+                    new.$key.clone_from(&self.$key);
+                })*
+            }
+
+            /// Takes the values in which `after` differs from `before`.
+            pub(crate) fn follow(&mut self, before: &Self, after: &Self) {
+                $(if before.$key != after.$key {
+                    self.$key.clone_from(&after.$key);
+                })*
+            }
+
+            /// Returns the name and the text of each key that does not have its default.
+            pub(crate) fn texts(&self) -> Vec<(&'static str, String)> {
+                let (defaults, mut texts) = (Self::default(), Vec::new());
+                $(if self.$key != defaults.$key {
+                    texts.push($section::$key().text(&self.$key));
+                })*
+                texts
+            }
+        }
+    };
+}
+
+/// Declares a config struct together with the section that it is read from.
+///
+/// | group | entry | is a key | is a field |
+/// |---|---|---|---|
+/// | `required` | `name: Type => setting` | yes | yes |
+/// | `optional` | `name: Type = default => setting` | yes | yes |
+/// | `other_keys` | `name: Type => setting` | yes | no |
+/// | `other_fields` | `name: Type` | no | yes |
+///
+/// An entry of `optional` needs no other code. The section's module converts `other_keys` to
+/// `other_fields`, and reloads those. A released struct gets no new field, so its section is `stored in` a second
+/// struct, which has the entries of `other_keys` with a default.
+macro_rules! settings {
+    (
+        $(#[$attribute:meta])*
+        pub struct $config:ident from $section:ident $(, stored in $keys:ident)?;
+        $(required {
+            $($(#[doc = $req_doc:literal])+ $req:ident: $req_type:ty => $req_setting:expr,)*
+        })?
+        $(optional {
+            $($(#[doc = $opt_doc:literal])+ $opt:ident: $opt_type:ty = $default:expr => $opt_setting:expr,)*
+        })?
+        $(other_keys { $($other_keys:tt)* })?
+        $(other_fields { $($(#[$field_doc:meta])+ $field:ident: $field_type:ty,)* })?
+    ) => {
+        $(#[$attribute])*
+        pub struct $config {
+            $($($(#[doc = $req_doc])+ pub $req: $req_type,)*)?
+            $($($(#[doc = $opt_doc])+ pub $opt: $opt_type,)*)?
+            $($($(#[$field_doc])+ pub $field: $field_type,)*)?
+        }
+
+        $crate::declare::section! {
+            $section $(, stored in $keys)? {
+                $($($(#[doc = $req_doc])+ $req: $req_type => $req_setting,)*)?
+                $($($(#[doc = $opt_doc])+ $opt: $opt_type => $opt_setting.or($default),)*)?
+                $($($other_keys)*)?
+            }
+        }
+
+        impl $section {
+            /// Builds the config if all of its values are valid.
+            pub(super) fn build(self, $($($field: $field_type,)*)?) -> Option<$config> {
+                Some($config {
+                    $($($req: self.$req?,)*)?
+                    $($($opt: self.$opt?,)*)?
+                    $($($field,)*)?
+                })
+            }
+        }
+
+        #[allow(dead_code, reason = "some configs have no constructor, or are reloaded as a whole")]
+        impl $config {
+            fn with_defaults($($($req: $req_type,)*)? $($($field: $field_type,)*)?) -> Self {
+                Self {
+                    $($($req,)*)?
+                    $($($opt: $default,)*)?
+                    $($($field,)*)?
+                }
+            }
+
+            /// Reports the keys in which `new` differs, and reverts those that need a restart.
+            pub(super) fn reload_keys(
+                &self,
+                new: &mut Self,
+                table: &str,
+                report: &mut $crate::reload::Reloaded,
+            ) {
+                $($($section::$req().reload(&self.$req, &mut new.$req, table, report);)*)?
+                $($($section::$opt().reload(&self.$opt, &mut new.$opt, table, report);)*)?
+            }
+        }
+    };
+}
+
+pub(super) use {section, settings, stored_keys};

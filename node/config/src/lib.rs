@@ -1,0 +1,180 @@
+//! Loads the configuration from files, environment and flags, and validates it into [`Settings`].
+//!
+//! [`load()`] is the only entry point. [`Sources`] describes the layers.
+//!
+//! Errors of all layers are reported at once, each with its place, key, problem and remedy. The
+//! modules:
+//!
+//! | module | contents |
+//! |---|---|
+//! | `sections` | **the declaration of every key**, and the rules between keys |
+//! | [`model`] | the released structs |
+//! | `spec`, `settings` | all settings of a node as one value; its public form |
+//! | `deny_list`, `http_proxy` | the entries of `tls.deny`; the HTTP proxy of a node |
+//! | `cores` | the number of shards that suits the host |
+//! | `declare`, `setting`, `values`, `key` | the parts of a declaration |
+//! | `load`, `loaded` | loads the sources into settings; the result for programs |
+//! | `layers`, `files`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
+//! | `input`, `syntax`, `parse` | reads files, and checks syntax, keys and types |
+//! | `format`, `yaml` | the formats besides TOML |
+//! | `checker`, `errors`, `lookalikes`, `templates` | collects errors and warnings |
+//! | `schema` | the keys as JSON Schema |
+//! | `show`, `annotate` | the effective configuration, with the origin of each value |
+//! | `reload` | the keys that a reload has changed |
+//! | `plan`, `digests`, `rights` | the effects of a staged config; the digests that peers compare; the form of grants for both |
+//! | `access` | who can reach what: the list of entrances, and the summary that proxies compare |
+//! | `auth_files` | removals from files of tokens and authorities, which need no valid config |
+//! | [`snapshot`], `sharing` | what a source sends to its followers; how a load collects it or includes it |
+//! | [`join`] | the file that `mesh certs bundle` writes |
+//! | `lifetimes` | the file beside a CA with the lifetimes of its certificates |
+//! | [`setup_layout`] | where `mesh setup` keeps the CA and the join files |
+//! | [`secret`] | tables of tokens |
+//! | [`units`], `filter`, `role` | `"30s"` and `"4MiB"`, log filters, roles |
+//!
+//! To add a key, declare it with a default in its file of `sections`. Then `BLESS=1 cargo test config::`
+//! updates `docs/reference/config.md`, the examples that `mesh config init` writes, and the expected errors of the tests.
+//!
+//! This crate is a part of `node`, and only what `node` re-exports is stable.
+
+#![allow(
+    missing_docs,
+    reason = "most items are public only for other crates of the workspace"
+)]
+
+#[cfg(any(test, mesh_fuzz))]
+#[macro_use]
+#[path = "../../fuzz/target_macro.rs"]
+mod target_macro;
+
+mod access;
+mod annotate;
+pub mod api;
+mod auth_files;
+mod checker;
+pub mod compat;
+mod cores;
+mod declare;
+mod deny_list;
+mod digests;
+mod environment;
+mod errors;
+mod files;
+mod filter;
+mod format;
+mod http_proxy;
+mod include;
+pub mod input;
+pub mod join;
+pub mod jws;
+mod key;
+mod last_read;
+mod layers;
+mod lifetimes;
+mod load;
+mod loaded;
+mod lookalikes;
+pub mod model;
+mod origins;
+mod parse;
+mod plan;
+mod quic_limits;
+mod reload;
+mod rights;
+mod role;
+mod schema;
+pub mod secret;
+mod sections;
+mod setting;
+mod settings;
+pub mod setup_layout;
+mod sharing;
+mod show;
+pub mod snapshot;
+mod spec;
+pub mod store_url;
+pub mod syntax;
+mod templates;
+#[doc(hidden)]
+pub mod units;
+mod values;
+mod yaml;
+
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+pub use access::{AccessRules, AccessSummary, Closed, Coverage, Credential, Entrance, Offer, Via};
+pub use auth_files::AuthFiles;
+pub use checker::LINES_FILE_BYTES_MAX;
+pub use cores::DefaultShards;
+pub use deny_list::InvalidDenyEntry;
+pub use deny_list::{DenyEntry, DenyList};
+pub use errors::{ConfigError, ConfigErrors, Place, Warning, WarningKind, truncated};
+pub use files::{ConfigFiles, ConfigTexts, ReloadTrigger, is_same_place};
+pub use filter::log_filter_warning;
+pub use filter::log_filter_with_audit;
+pub use filter::{InvalidFilter, log_filter};
+pub use format::Format;
+pub use http_proxy::{HttpProxy, InvalidHttpProxy};
+pub use include::{files as included_files, is_included_name};
+pub use last_read::LastRead;
+pub use lifetimes::{Lifetimes, LifetimesFile};
+pub use load::Sources;
+pub use load::{
+    PartialCheck, Resolved, check_without_files, load_expired, load_from, load_future_agent,
+    resolve,
+};
+pub use loaded::{Loaded, load};
+pub use model::*;
+pub use origins::Origin;
+pub use parse::split_list;
+pub use plan::ReloadPlan;
+pub use reload::Reloaded;
+pub use role::Role;
+pub use schema::schema;
+pub use secret::TokenTable;
+pub use sections::RoleBase;
+pub use sections::acme::{AccountBinding, AcmeSettings};
+pub use sections::agent::{AgentBase, AgentKeys};
+pub use sections::agent_choice::{AgentChoice, Preference};
+pub use sections::auth::{AuthFile, AuthSpec};
+pub use sections::authorities::Authorities;
+pub use sections::backend::{AgentSelector, AliasRule, Backend, KnownClusters, ProxyVersion};
+pub use sections::clients::{ClientNetworks, RefusedAddress};
+pub use sections::common::CommonSpec;
+pub use sections::error_page::{ErrorPage, InvalidErrorPage, Placeholder};
+pub use sections::header_edits::HeaderEdits;
+pub use sections::health::HealthCheck;
+pub use sections::https_ingress::https_ingresses;
+pub(crate) use sections::ingress::ListenerKeys;
+pub use sections::ingress_gateway::GatewayProtocol;
+pub(crate) use sections::ingress_kind::KindKeys;
+pub use sections::ingress_port::{PortSpec, UdpSpec};
+pub use sections::ingress_spec::{IngressProtocol, IngressSpec};
+pub use sections::ingress_tls::IngressCertificate;
+pub use sections::kubernetes_access::AccessRule;
+pub use sections::listeners::ListenRange;
+pub use sections::log::LOG_FILE_BYTES_DEFAULT;
+pub use sections::login::LoginService;
+pub use sections::proxy::{ProxyBase, ProxyKeys};
+pub use sections::renewal::RenewalSettings;
+pub use sections::renewal::{CredentialFiles, DEFAULT_SIGNER, Enrolled, ReplacedCertificates};
+pub use sections::saved::{MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name};
+pub use sections::site::{KeyPin, Site, SiteScheme, TargetIdentity, TargetTlsName};
+pub use sections::site_auth::{LoginUrl, SsoAuth, SsoEntry};
+pub use sections::sso::{GroupRule, JobRule, RequiredClaims, SecretFile, SsoKeys};
+pub(crate) use sections::stored::NodeKeys;
+pub use sections::tls::expired_text;
+pub use sections::transport::{TransportMode, TransportSettings, WebSocketListen};
+pub use sections::volume::PodVolumeAccess;
+pub use sections::volume::VolumeConfig;
+pub use sections::workload::SessionsConfig;
+pub use sections::workload::{KindName, NameOrAny, WorkloadConfig, WorkloadKind, writable_volumes};
+pub use settings::{RoleStartError, Settings};
+pub use sharing::Sharing;
+pub use spec::{AgentSpec, NodeSpec, ProxySpec, RoleConfig, RoleSpec};
+pub use values::allow_rule_warning;
+
+#[allow(deprecated, reason = "the path is released")]
+pub use crate::compat::Extensions;

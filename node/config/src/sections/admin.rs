@@ -1,0 +1,130 @@
+//! `[metrics]` and `[admin]`: the listeners for operators.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use super::auth::{IngressAuth, load_tokens};
+use crate::checker::Checker;
+use crate::declare::{section, settings};
+use crate::errors::quoted;
+use crate::key::full_key;
+use crate::reload::Reloaded;
+use crate::setting::Setting;
+use crate::values::{is_loopback, listen_address, parse_listen_address, path, string, table};
+
+/// The longest path of a Unix socket.
+const UNIX_PATH_BYTES_MAX: usize = 107;
+
+settings! {
+    /// The metrics listener.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct MetricsConfig from MetricsSection, stored in MetricsKeys;
+
+    required {
+        /// The TCP address for `/metrics`, `/healthz` and `/readyz`.
+        listen: SocketAddr => listen_address().example(r#""0.0.0.0:7481""#).hint("or remove the section"),
+    }
+}
+
+settings! {
+    /// The admin listener.
+    #[derive(Debug, Clone)]
+    pub struct AdminConfig from AdminSection, stored in AdminKeys;
+
+    required {
+        /// The TCP address, or a Unix socket as in `"unix:/run/mesh/admin.sock"`.
+        ///
+        /// The socket is created with mode 0600.
+        listen: AdminListen => admin_address().example(r#""127.0.0.1:7480""#).hint("or remove the section"),
+    }
+    other_keys {
+        /// The authentication; required on an address that other hosts can reach.
+        ///
+        /// Removing it needs a restart. A Unix socket ignores it.
+        auth: IngressAuth => table()
+            .and_then(|_, _, auth: AdminAuthSection| auth.tokens_file)
+            .or(IngressAuth::Open)
+            .live(),
+    }
+    other_fields {
+        /// The authentication; it may be open on a loopback address or a Unix socket.
+        auth: IngressAuth,
+    }
+}
+
+section! {
+    AdminAuthSection {
+        /// A file with lines `name:token`.
+        ///
+        /// A request sends its token as `Authorization: Bearer` or `X-Mesh-Token`. A browser that only
+        /// reads sends it as the password.
+        tokens_file: IngressAuth => path()
+            .and_then(|check, key, path| load_tokens(check, key, &path).map(IngressAuth::Tokens))
+            .example(r#""tokens.txt""#)
+            .hint("or remove auth")
+            .live(),
+    }
+}
+
+/// The address of the admin listener.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AdminListen {
+    /// TCP.
+    Tcp(SocketAddr),
+    /// A Unix socket.
+    Unix(PathBuf),
+}
+
+impl AdminConfig {
+    pub(super) fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
+        self.reload_keys(new, table, report);
+        self.auth.reload(&mut new.auth, table, report);
+    }
+}
+
+/// Requires authentication on an address that other hosts can reach.
+pub(super) fn validate(
+    check: &mut Checker<'_>,
+    table: &str,
+    section: AdminSection,
+) -> Option<AdminConfig> {
+    if let Some(AdminListen::Tcp(address)) = section.listen
+        && !is_loopback(address)
+    {
+        let key = full_key(table, "listen");
+        if section.auth == Some(IngressAuth::Open) {
+            return check.reject(
+                &key,
+                format!("{address} can be reached from other hosts, and there is no admin.auth"),
+                "listen on a loopback address or a Unix socket, or add auth = { tokens_file = \"…\" }",
+            );
+        }
+        check.warn(&key, "tokens cross the network in the clear: listen on a loopback address or a Unix socket, or put a TLS proxy before it");
+    }
+    let auth = section.auth.clone()?;
+    if matches!(section.listen, Some(AdminListen::Unix(_))) && auth != IngressAuth::Open {
+        check.warn(&full_key(table, "auth"), "has no effect on a Unix socket, which only its owner can open: remove it, or listen on a TCP address");
+    }
+    section.build(auth)
+}
+
+fn admin_address() -> Setting<AdminListen> {
+    string("listen address or Unix socket", parse_admin_address).shown(|listen| match listen {
+        AdminListen::Tcp(address) => address.to_string(),
+        AdminListen::Unix(path) => format!("unix:{}", path.display()),
+    })
+}
+
+fn parse_admin_address(check: &mut Checker<'_>, key: &str, text: &str) -> Option<AdminListen> {
+    let Some(path) = text.strip_prefix("unix:") else {
+        return parse_listen_address(check, key, text).map(AdminListen::Tcp);
+    };
+    if !path.starts_with('/') || path.len() > UNIX_PATH_BYTES_MAX || path.contains('\0') {
+        return check.reject(
+            key,
+            format!("{} is not a path for a Unix socket", quoted(path)),
+            format!("write unix: and an absolute path of at most {UNIX_PATH_BYTES_MAX} bytes, as in \"unix:/run/mesh/admin.sock\""),
+        );
+    }
+    Some(AdminListen::Unix(path.into()))
+}

@@ -1,0 +1,144 @@
+//! `[[grant]]`
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use mesh_proto::grant::{AgentPattern, Grant, Permission, PrincipalPattern, TargetPattern};
+
+use super::sets;
+use crate::Origin;
+use crate::checker::Checker;
+use crate::declare::section;
+use crate::key::full_key;
+use crate::setting::Setting;
+use crate::values::{parsed, strings, word};
+
+section! {
+    GrantSection {
+        /// The principals that get the rights.
+        who: Vec<PrincipalPattern> => patterns(sets::principal("a principal pattern")).example(r#"["user:alice"]"#).live(),
+        /// The rights: any of `read`, `dial`, `tunnel` and `admin`.
+        ///
+        /// `dial` permits connections to targets. The other rights apply to the admin API, so only users can use them.
+        /// `read` shows the status, peers, tunnels, and all agents and streams. `tunnel` changes tunnels. `admin` includes
+        /// `read`, and also drains nodes and revokes certificates.
+        may: BTreeSet<Permission> => word(Permission::ALL.map(|right| (right.as_str(), right)))
+            .list()
+            .not_empty()
+            .map(BTreeSet::from_iter)
+            .shown(|rights| strings(rights))
+            .example(r#"["dial"]"#)
+            .live(),
+        /// The agents whose targets the principals may dial.
+        agents: Option<Vec<AgentPattern>> => patterns(sets::agent())
+            .optional()
+            .if_absent("every agent")
+            .example(r#"["db-*"]"#)
+            .hint("or leave it out for every agent")
+            .live(),
+        /// The targets that the principals may dial.
+        targets: Option<Vec<TargetPattern>> => patterns(parsed::<TargetPattern>("a target pattern", |error| error.rule))
+            .optional()
+            .if_absent("every target")
+            .example(r#"["service:web"]"#)
+            .hint("or leave it out for every target")
+            .live(),
+    }
+}
+
+impl GrantSection {
+    pub(super) fn validate(
+        self,
+        check: &mut Checker<'_>,
+        table: &str,
+        dial_needs_grant: bool,
+    ) -> Option<Grant> {
+        let may = self.may?;
+        for key in [full_key(table, "agents"), full_key(table, "targets")] {
+            if check.is_set(&key) && !may.contains(&Permission::Dial) {
+                let what = "restricts dials, and this grant does not give \"dial\"";
+                check.error(&key, what, "remove it, or add \"dial\" to may");
+            }
+        }
+        let who = self.who?;
+        // The kinds in `who` lose their default right to dial. Without them, removing a name would widen access.
+        if who.is_empty() && may.contains(&Permission::Dial) && !dial_needs_grant {
+            let remedy = "set proxy.dial_needs_grant = true, or name the kind that may no longer dial, \
+                as in who = [\"user:*\"] with agents = []; otherwise a kind that no grant names may dial everything";
+            return check.reject(
+                &full_key(table, "who"),
+                "is empty in a grant of \"dial\"",
+                remedy,
+            );
+        }
+        let user_rights: Vec<String> = may
+            .iter()
+            .filter(|right| **right != Permission::Dial)
+            .map(|right| format!("\"{right}\""))
+            .collect();
+        if !user_rights.is_empty()
+            && !who.is_empty()
+            && !who.iter().any(|pattern| pattern.kind() == "user")
+        {
+            let rights = user_rights.join(", ");
+            let warning = format!("only users can use {rights}, and this grant names no user");
+            check.warn(&full_key(table, "who"), &warning);
+        }
+        Some(Grant {
+            who,
+            may,
+            agents: self.agents?,
+            targets: self.targets?,
+        })
+    }
+}
+
+/// The places of the grants of a loaded config.
+#[derive(Debug, Clone, Default)]
+pub struct GrantOrigins(Arc<[(u64, Origin)]>);
+
+impl GrantOrigins {
+    pub(super) fn new(check: &Checker<'_>, grants: &[Grant]) -> Self {
+        let origins = grants.iter().enumerate().map(|(index, grant)| {
+            let table = format!("grant[{index}]");
+            let mut origin = check.origin(&table);
+            // Variables and flags that set single keys write no table.
+            if origin == Origin::Default {
+                origin = check.origin(&full_key(&table, "who"));
+            }
+            (fingerprint(grant), origin)
+        });
+        Self(origins.collect())
+    }
+
+    /// Returns the place of the grant at `position`, unless a program has put another grant there.
+    pub fn of(&self, position: usize, grant: &Grant) -> Option<&Origin> {
+        let (loaded, origin) = self.0.get(position)?;
+        (*loaded == fingerprint(grant)).then_some(origin)
+    }
+}
+
+fn fingerprint(grant: &Grant) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    grant.to_string().hash(&mut hasher);
+    hasher.finish()
+}
+
+/// An empty list is valid, because an error would keep the last removed entry in force.
+pub(super) fn patterns<T: Display + 'static>(entry: Setting<T>) -> Setting<Vec<T>> {
+    pattern_list(entry)
+        .and_then(|check, key, patterns| {
+            if patterns.is_empty() {
+                check.warn(key, "is empty, so it matches nothing");
+            }
+            Some(patterns)
+        })
+        .shown(|patterns| strings(patterns))
+}
+
+pub(super) fn pattern_list<T: 'static>(entry: Setting<T>) -> Setting<Vec<T>> {
+    let remedy = "use sets, patterns with a star, networks and port ranges, or several grants";
+    entry.list().at_most(256, remedy)
+}

@@ -1,0 +1,151 @@
+//! Chooses the node's credentials: those of `join` or `[tls]`, or the ones that it has saved.
+
+use std::path::Path;
+
+use certs::{Kind, PEM_BYTES_MAX};
+
+use super::agent::AgentSection;
+use super::kubernetes::KubernetesSection;
+use super::proxy::ProxySection;
+use super::renewal::{CredentialFiles, RenewalSettings};
+use super::saved::{MountedSecret, SavePlace};
+use super::tls::{self, LoadedCredentials, TlsSection};
+use super::{RootSection, join, saved};
+use crate::checker::Checker;
+use crate::role::Role;
+
+const SECRET_KEY: &str = "kubernetes.secret";
+
+/// Loads the role and the credentials, and sets the files for their renewals in `renewal`.
+pub(super) fn load(
+    check: &mut Checker<'_>,
+    renewal: &mut RenewalSettings,
+) -> (Option<Role>, Option<LoadedCredentials>) {
+    if check.is_set(saved::AGENT_KEY) {
+        renewal.state_dir = AgentSection::state_dir().read(check, "agent").flatten();
+    }
+    if let Some(content) = join::content(check) {
+        let loaded = load_content(check, content, renewal);
+        return (RootSection::role().read(check, ""), loaded);
+    }
+    let configured = RootSection::join().read(check, "").flatten();
+    let state_dir = renewal.state_dir.as_deref().filter(|_| match &configured {
+        Some(path) => is_removed(check, path),
+        None => !check.is_set("tls.cert"),
+    });
+    let enrolled = state_dir.and_then(|directory| saved::enrolled_file(check, directory));
+    let is_saved = enrolled.is_some();
+    if let Some(absent) = configured.as_ref().filter(|_| is_saved) {
+        check.watch(absent);
+    }
+    // A join file sets the role.
+    let joined = enrolled
+        .or(configured)
+        .map(|path| join::load(check, path, None, is_saved));
+    let role = RootSection::role().read(check, "");
+    let loaded = joined.unwrap_or_else(|| tls::load(check));
+    if is_saved {
+        renewal.files = loaded.as_ref().map(|loaded| loaded.files.clone());
+        return (role, loaded);
+    }
+    (
+        role,
+        loaded.and_then(|loaded| apply_state(check, loaded, renewal)),
+    )
+}
+
+/// Whether a join file is absent or blank. Tools that cannot delete a file, such as a mounted one, empty it instead.
+fn is_removed(check: &Checker<'_>, path: &Path) -> bool {
+    if check.files.staged_text(path).is_none() && saved::is_absent(path) {
+        return true;
+    }
+    let text = check.files.read_text(path, PEM_BYTES_MAX);
+    text.is_ok_and(|text| text.trim().is_empty())
+}
+
+/// Without a file to replace, only a state directory can keep renewals.
+fn load_content(
+    check: &mut Checker<'_>,
+    content: String,
+    renewal: &mut RenewalSettings,
+) -> Option<LoadedCredentials> {
+    let loaded = join::load(check, join::CONTENT_NAME.into(), Some(content), false)?;
+    if check.is_set(SECRET_KEY) {
+        let remedy = "mount the Secret, and set join to the path of its file";
+        return check.reject(SECRET_KEY, "is set, but join is not a path", remedy);
+    }
+    let loaded = apply_state(check, loaded, renewal)?;
+    if matches!(renewal.files, Some(CredentialFiles::Join(_))) {
+        renewal.files = renewal.fallback.take().map(CredentialFiles::State);
+        if renewal.files.is_none() && TlsSection::renew().read(check, "tls").flatten().is_some() {
+            let role = loaded.credentials.identity().kind;
+            let warning = format!(
+                "is not a path, so a restart loses renewed certificates: set {role}.state_dir to a persistent directory"
+            );
+            check.warn("join", &warning);
+        }
+    }
+    Some(loaded)
+}
+
+fn apply_state(
+    check: &mut Checker<'_>,
+    mut loaded: LoadedCredentials,
+    renewal: &mut RenewalSettings,
+) -> Option<LoadedCredentials> {
+    let is_enrolment = loaded.credentials.enrolment().is_some();
+    if is_enrolment && check.is_set("name") {
+        return check.reject(
+            "name",
+            "is set, but the signer chooses the name of an agent that enrols",
+            "remove the key",
+        );
+    }
+    if let Some(place) = save_place(check, &loaded, renewal.state_dir.as_deref()) {
+        (loaded, renewal.fallback) = saved::prefer_saved(check, loaded, place)?;
+    }
+    // An identity must never replace the enrolment file, which other machines may share.
+    let is_writable = !is_enrolment || matches!(loaded.files, CredentialFiles::State(_));
+    renewal.files = Some(loaded.files.clone()).filter(|_| is_writable);
+    Some(loaded)
+}
+
+fn save_place(
+    check: &mut Checker<'_>,
+    loaded: &LoadedCredentials,
+    agent_state: Option<&Path>,
+) -> Option<SavePlace> {
+    const PROXY_KEY: &str = "proxy.state_dir";
+    let (key, directory, secret) = if loaded.credentials.identity().kind == Kind::Proxy {
+        let directory = check
+            .is_set(PROXY_KEY)
+            .then(|| ProxySection::state_dir().read(check, "proxy"));
+        (PROXY_KEY, directory.flatten().flatten()?, None)
+    } else if check.is_set(SECRET_KEY) {
+        let credentials = &loaded.credentials;
+        if credentials.enrolment().is_some() || credentials.terms().enrolled_by.is_some() {
+            let what =
+                "is set, but all pods with this Secret would then share one enrolled identity";
+            return check.reject(SECRET_KEY, what, "remove the key");
+        }
+        if agent_state.is_some() {
+            let what = "is set together with agent.state_dir, but renewals have only one place";
+            return check.reject(SECRET_KEY, what, "remove one of the keys");
+        }
+        let cert = loaded.files.cert();
+        let secret = MountedSecret {
+            name: KubernetesSection::secret()
+                .read(check, "kubernetes")
+                .flatten()?,
+            configured: cert.file_name()?.to_string_lossy().into_owned(),
+        };
+        (SECRET_KEY, cert.with_file_name(""), Some(secret))
+    } else {
+        (saved::AGENT_KEY, agent_state?.to_owned(), None)
+    };
+    Some(SavePlace {
+        key,
+        directory,
+        secret,
+    })
+}

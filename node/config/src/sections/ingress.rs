@@ -1,0 +1,303 @@
+//! `[[ingress]]`: the keys that listeners of all kinds have.
+
+use std::net::{IpAddr, SocketAddr};
+
+use mesh_proto::target::HostName;
+
+use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuthSection};
+use super::clients::{ClientNetworks, allow_from, deny_from, warn_if_all_denied};
+use super::ingress_gateway::USE_CONNECT;
+use super::ingress_kind::{KindKeys, KindSection, KindSpec};
+use super::ingress_port::{permit_udp, read_port_count};
+use super::ingress_spec::{IngressProtocol, IngressSpec};
+use super::ingress_tls::{self, TlsEntry};
+use super::listeners::listen_range;
+use super::site::SITES_MAX;
+use crate::checker::Checker;
+use crate::declare::{Section, section};
+use crate::errors::quoted;
+use crate::key::{Key, full_key};
+use crate::values::{GIB, KIB, flag, integer, is_loopback, size, string, table};
+
+const NO_SOCKS_CERTIFICATES: &str =
+    "cannot work for kind \"socks5\": SOCKS clients present no certificate";
+
+section! {
+    ListenerSection, stored in ListenerKeys {
+        /// The address to listen on.
+        ///
+        /// In a file, the kinds `tcp` and `udp` also accept a range, as in `0.0.0.0:50000-50100`.
+        listen: SocketAddr => listen_range().example(r#""127.0.0.1:8123""#).live(),
+        /// The `Host` names or IP addresses that are served.
+        ///
+        /// Only for `http`. On a loopback address, the loopback names are served too. On another address,
+        /// an empty list serves every name.
+        hosts: Vec<String> = Vec::new() => string("host", parse_host)
+            .shown(String::clone)
+            .list()
+            .at_most(256, "leave hosts out to serve any name")
+            .kinds(&["http"])
+            .live(),
+        /// The most connections of users at one time; further ones wait in a queue.
+        ///
+        /// It applies to all ports of a range together. For `udp` it counts flows, and packets that would begin
+        /// further ones are dropped.
+        connections_max: u32 = 4096 => integer(1..=1_000_000).live_for_new_connections(),
+        /// Accept every client; required without `auth` on an address that other hosts can reach.
+        open: bool => flag().live(),
+        /// The certificate for TLS; without it, the ingress is plain.
+        ///
+        /// With TLS, `http` and `sites` also speak HTTP/2. Only `sites` accepts a list: the server name (SNI)
+        /// selects the certificate, and other names get the first one. Not for `udp`.
+        tls: Vec<TlsEntry> => table()
+            .and_then(ingress_tls::load)
+            .one_or_more(SITES_MAX, "use certificates with several names")
+            .or(Vec::new()),
+        /// The authentication of users: `tokens_file`, `client_ca`, `users` or `forward_auth`.
+        ///
+        /// Not for `udp`.
+        auth: Option<IngressAuthSection> => table().optional().live(),
+        /// The networks whose clients are admitted.
+        ///
+        /// It does not replace `auth` or `open`, and does not apply to nodes that use the port. An empty list admits no client.
+        allow_from: ClientNetworks => allow_from().live_for_new_connections(),
+        /// The networks whose clients are refused, even if they are in `allow_from`.
+        deny_from: ClientNetworks => deny_from().live_for_new_connections(),
+        /// The bandwidth in each direction, for all clients together.
+        ///
+        /// Not for `udp`.
+        bytes_per_second: Option<u64> = None =>
+            size::<u64>(64 * KIB..=100 * GIB).optional().example(r#""10MiB""#).live_for_new_connections(),
+    }
+}
+
+/// All keys of an ingress: those of its listener and those of its kind.
+pub(crate) struct IngressSection {
+    kind: Option<&'static KindSpec>,
+    listener: ListenerSection,
+}
+
+impl Section for IngressSection {
+    fn keys() -> Vec<Key> {
+        // `kind` comes first, and the keys of single kinds last.
+        let mut keys = KindSection::keys();
+        keys.splice(1..1, ListenerSection::keys());
+        keys
+    }
+
+    fn read(check: &mut Checker<'_>, table: &str) -> Self {
+        Self {
+            kind: KindSection::kind().read(check, table),
+            listener: ListenerSection::read(check, table),
+        }
+    }
+}
+
+impl IngressSection {
+    pub(super) fn validate(mut self, check: &mut Checker<'_>, table: &str) -> Option<IngressSpec> {
+        let auth = match self.listener.auth.take()? {
+            _ if self.kind.is_some_and(|kind| kind.name == "udp") => {
+                permit_udp(check, table, &self.listener)
+            }
+            Some(auth) => self.load_auth(check, table, auth),
+            None => self.permit_open(check, table),
+        };
+        let kind = self.kind?;
+        let tls_key = full_key(table, "tls");
+        if !kind.has_sites && check.written(&tls_key).is_some_and(|tls| tls.is_array()) {
+            let what = "is a list, which only kind \"sites\" accepts";
+            check.error(
+                &tls_key,
+                what,
+                "write one certificate, tls = { cert = \"…\", key = \"…\" }",
+            );
+        }
+        let port_count = read_port_count(check, table, kind);
+        let protocol = kind.read_keys(check, table);
+        if protocol == Some(IngressProtocol::Sites { redirect: true }) && !self.is_plain() {
+            check.error(
+                &full_key(table, "redirect"),
+                "cannot be used with tls",
+                "use it on the ingress for port 80",
+            );
+        }
+        let kind_keys = KindKeys::read(check, table);
+        let (certificates, acme) = ingress_tls::split(check, &tls_key, self.listener.tls.take()?)?;
+        let (auth, kind_keys) = (auth?, kind_keys?);
+        if kind_keys.public_url.is_some() && auth != AuthSpec::Users {
+            check.warn(
+                &full_key(table, "public_url"),
+                "has no effect without auth = { users = true }",
+            );
+        }
+        warn_if_all_denied(
+            check,
+            table,
+            self.listener.allow_from.as_ref()?,
+            self.listener.deny_from.as_ref()?,
+        );
+        Some(IngressSpec {
+            has_proxy_certificate: auth == AuthSpec::Users
+                && certificates.is_empty()
+                && acme.is_none(),
+            keys: ListenerKeys::of(&self.listener)?,
+            kind_keys,
+            listen: self.listener.listen?,
+            port_count: port_count?,
+            certificates,
+            acme,
+            auth,
+            allow_from: self.listener.allow_from?,
+            deny_from: self.listener.deny_from?,
+            protocol: protocol?,
+        })
+    }
+
+    /// Requires `open` for an ingress without `auth` that other hosts can reach.
+    fn permit_open(&self, check: &mut Checker<'_>, table: &str) -> Option<AuthSpec> {
+        let Some(listen) = self.exposed_address() else {
+            return Some(AuthSpec::Open);
+        };
+        if !self.listener.open? {
+            if self.kind.is_some_and(|kind| kind.has_sites) {
+                // Each site then needs `auth` or `open` of its own.
+                return Some(AuthSpec::Open);
+            }
+            let forms = match self.kind {
+                Some(kind) if !kind.carries_tokens => "auth = { client_ca = \"…\" } with tls",
+                Some(_) if self.is_socks5() => "auth = { tokens_file = \"…\" }",
+                Some(_) | None => AUTH_FORMS,
+            };
+            return check.reject(
+                &full_key(table, "listen"),
+                format!("{listen} can be reached from other hosts, and has no authentication"),
+                format!("add {forms}, or open = true to accept every client"),
+            );
+        }
+        if self.is_plain() && !self.listener.allow_from.as_ref()?.is_restricted() {
+            let missing = if self.is_socks5() {
+                "allow_from or auth"
+            } else {
+                "auth and tls"
+            };
+            check.warn(
+                &full_key(table, "open"),
+                &format!(
+                    "every client that reaches {listen} may use it, and in the clear: \
+                     add {missing} unless that is intended"
+                ),
+            );
+        }
+        Some(AuthSpec::Open)
+    }
+
+    fn load_auth(
+        &self,
+        check: &mut Checker<'_>,
+        table: &str,
+        auth: IngressAuthSection,
+    ) -> Option<AuthSpec> {
+        let key = |name: &str| format!("{table}.{name}");
+        match auth.into_method(check, table, self.listener.open?)? {
+            AuthMethod::Users if self.is_socks5() => {
+                check.reject(&key("auth.users"), NO_SOCKS_CERTIFICATES, USE_CONNECT)
+            }
+            AuthMethod::Users if self.kind?.has_sites && self.is_plain() => {
+                let what = "needs tls: the proxy's own certificate covers no site";
+                check.reject(
+                    &key("auth.users"),
+                    what,
+                    "add tls = { cert = \"…\", key = \"…\" }",
+                )
+            }
+            AuthMethod::Users => Some(AuthSpec::Users),
+            AuthMethod::Login(_) if self.kind?.is_gateway() => {
+                let what = format!(
+                    "cannot work for kind {:?}: its clients cannot follow a login",
+                    self.kind?.name
+                );
+                check.reject(&key("auth.forward_auth"), what, "use tokens_file")
+            }
+            AuthMethod::File(AuthFile::ClientCa(_)) if self.is_socks5() => {
+                check.reject(&key("auth.client_ca"), NO_SOCKS_CERTIFICATES, USE_CONNECT)
+            }
+            AuthMethod::Login(login) => {
+                let key = key("auth.forward_auth");
+                if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
+                    let what = format!("cannot work for kind {name:?}: it needs HTTP requests");
+                    return check.reject(&key, what, "use client_ca with tls, or open = true");
+                }
+                if let Some(listen) = self.exposed_address()
+                    && self.is_plain()
+                {
+                    check.warn(
+                        &key,
+                        &format!("logins cross the network to {listen} in the clear: add tls"),
+                    );
+                }
+                Some(AuthSpec::Login(login))
+            }
+            AuthMethod::File(file @ AuthFile::Tokens(_)) => {
+                let key = key("auth.tokens_file");
+                if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
+                    let what =
+                        format!("cannot work for kind {name:?}: a raw port carries no token");
+                    return check.reject(&key, what, "use client_ca with tls, or open = true");
+                }
+                let tokens = file.load(check, table)?;
+                if let Some(listen) = self.exposed_address()
+                    && self.is_plain()
+                {
+                    let remedy = if self.is_socks5() {
+                        USE_CONNECT
+                    } else {
+                        "add tls"
+                    };
+                    check.warn(
+                        &key,
+                        &format!("tokens cross the network to {listen} in the clear: {remedy}"),
+                    );
+                }
+                Some(tokens)
+            }
+            AuthMethod::File(file @ AuthFile::ClientCa(_)) => {
+                let key = key("auth.client_ca");
+                let auth = file.load(check, table);
+                if self.is_plain() {
+                    let what =
+                        "needs tls: a client presents its certificate during the TLS handshake";
+                    return check.reject(&key, what, "add tls = { cert = \"…\", key = \"…\" }");
+                }
+                auth
+            }
+        }
+    }
+
+    /// The address, if other hosts can reach it.
+    fn exposed_address(&self) -> Option<SocketAddr> {
+        self.listener.listen.filter(|listen| !is_loopback(*listen))
+    }
+
+    fn is_socks5(&self) -> bool {
+        self.kind.is_some_and(|kind| kind.name == "socks5")
+    }
+
+    fn is_plain(&self) -> bool {
+        self.listener.tls.as_ref().is_some_and(Vec::is_empty)
+    }
+}
+
+/// Returns a host name in lower case, or an IP address without brackets.
+fn parse_host(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+    let bare = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    if let Ok(address) = bare.unwrap_or(text).parse::<IpAddr>() {
+        Some(address.to_string())
+    } else if let Ok(name) = text.parse::<HostName>() {
+        Some(name.to_string())
+    } else {
+        let remedy = "write a DNS name or an IP address without a port, as in \"mesh.example.com\"";
+        check.reject(key, format!("{} is not a host name", quoted(text)), remedy)
+    }
+}

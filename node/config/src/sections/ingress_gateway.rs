@@ -1,0 +1,66 @@
+//! The ingresses `socks5` and `connect`, whose clients name the target.
+
+use super::backend::AgentSelector;
+use super::ingress_kind::KindSection;
+use super::ingress_spec::IngressProtocol;
+use crate::checker::Checker;
+use crate::key::full_key;
+use crate::reload::Reloaded;
+
+/// The remedy for a `socks5` ingress that needs encryption or certificates.
+pub(super) const USE_CONNECT: &str = "use kind = \"connect\" with tls";
+
+/// The protocol in which a client names its target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GatewayProtocol {
+    Socks5,
+    /// `CONNECT` and `GET http://…`.
+    Connect,
+}
+
+/// The keys of these kinds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GatewaySpec {
+    /// Without them, the client chooses an agent.
+    pub agents: Option<AgentSelector>,
+    pub sticky: bool,
+}
+
+impl GatewaySpec {
+    fn read(check: &mut Checker<'_>, table: &str) -> Option<Self> {
+        let agents = KindSection::agent().optional().read(check, table);
+        let sticky = KindSection::sticky().read(check, table);
+        Some(Self {
+            agents: agents?,
+            sticky: sticky?,
+        })
+    }
+
+    pub(super) fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
+        KindSection::agent().reload(&self.agents, &mut new.agents, table, report);
+        KindSection::sticky().reload(&self.sticky, &mut new.sticky, table, report);
+    }
+}
+
+impl IngressProtocol {
+    /// Returns the keys of the kinds `socks5` and `connect`.
+    pub fn gateway(&self) -> Option<&GatewaySpec> {
+        let (Self::Socks5(spec) | Self::Connect(spec)) = self else {
+            return None;
+        };
+        Some(spec)
+    }
+}
+
+pub(super) fn read_socks5(check: &mut Checker<'_>, table: &str) -> Option<IngressProtocol> {
+    let key = full_key(table, "tls");
+    if check.is_set(&key) {
+        let what = "cannot work for kind \"socks5\": SOCKS clients do not speak TLS";
+        check.error(&key, what, USE_CONNECT);
+    }
+    GatewaySpec::read(check, table).map(IngressProtocol::Socks5)
+}
+
+pub(super) fn read_connect(check: &mut Checker<'_>, table: &str) -> Option<IngressProtocol> {
+    GatewaySpec::read(check, table).map(IngressProtocol::Connect)
+}

@@ -1,0 +1,148 @@
+//! Checks for all declared keys that plans and embedding programs have them.
+
+#![allow(deprecated, reason = "the released views are tested")]
+
+mod cases;
+
+use self::cases::{Case, cases};
+use crate::key::Effect;
+use crate::testing::Files;
+use crate::{Extensions, IngressSpec, Loaded, ReloadPlan, RoleBase, SessionsConfig, Settings};
+
+/// It only permits the absence of `auth`, and changes no setting.
+const ONLY_CHECKED: &str = "ingress.open";
+
+/// The keys that a plan shows under the name of their effect.
+const SHOWN_AS: [(&str, &str); 8] = [
+    ("name", "identity"),
+    ("cluster", "identity"),
+    ("join", "tls.cert"),
+    ("include", "log.level"),
+    ("tls.key", "tls.cert"),
+    ("site.open", "site.auth"),
+    ("kubernetes.namespaces", "kubernetes.namespace"),
+    ("kubernetes.tap_image", "kubernetes.tap"),
+];
+
+/// What a view leaves out as a whole, because it would open access that the program cannot see: ingresses with newer
+/// keys, sites, sessions and health checks. The members of sets remain in the patterns that name them.
+const LEFT_OUT: [&str; 14] = [
+    "ingress",
+    "site",
+    "workload",
+    "kubernetes",
+    "sets",
+    "service.port",
+    "service.aliases",
+    "service.listen",
+    "service.check",
+    "service.check_host",
+    "service.check_status",
+    "agent.namespace",
+    "agent.state_dir",
+    "proxy.share_acme_keys",
+];
+
+/// Whether `key` is `outer`, or a key of that table.
+fn is_within(key: &str, outer: &str) -> bool {
+    key == outer || key.starts_with(&format!("{outer}."))
+}
+
+/// Returns an error unless the plan shows the key of `case`, in the stage that its declaration names.
+fn check_plan(case: &Case, old: Settings, new: Settings) -> Result<(), String> {
+    let plan = ReloadPlan::new(old, new);
+    let stage = match case.declared.effect {
+        Effect::AtOnce | Effect::NewConnections => "at_once",
+        Effect::Restart => "needs_restart",
+    };
+    let other_name = SHOWN_AS.iter().find(|(key, _)| *key == case.key);
+    let key = other_name.map_or(case.key.as_str(), |(_, name)| name);
+    let json = serde_json::to_value(&plan).unwrap();
+    let shows_key = json[stage]["changes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .any(|change| {
+            // As in `trust (of a.example.com)`.
+            let name = change["key"].as_str().unwrap().split(' ').next().unwrap();
+            match change["fields"].as_array() {
+                Some(fields) => fields
+                    .iter()
+                    .any(|field| is_within(key, &format!("{name}.{}", field.as_str().unwrap()))),
+                None => is_within(key, name) && (name != "site" || change["action"] != "changed"),
+            }
+        });
+    if shows_key == (case.key != ONLY_CHECKED) {
+        return Ok(());
+    }
+    Err(format!("expected it in {stage}, but got:\n{plan}"))
+}
+
+/// Returns an error if a node that was started from a view has a part of what the view leaves out.
+fn check_left_out(loaded: &Loaded, started: &Settings) -> Result<(), String> {
+    let mut shown = loaded.clone().into_settings().0.ingresses;
+    shown.retain(IngressSpec::is_plain);
+    let spec = &started.0;
+    let shares_keys = matches!(&spec.base, RoleBase::Proxy(proxy) if proxy.share_acme_keys);
+    if spec.ingresses != shown
+        || spec.sites.iter().count() > 0
+        || spec.sessions != SessionsConfig::default()
+        || !spec.checks.is_empty()
+        || spec.renewal.files.is_some()
+        || spec.renewal.state_dir.is_some()
+        || shares_keys
+    {
+        return Err("the node has other access than the view shows".into());
+    }
+    Ok(())
+}
+
+fn check_all(check: fn(&Case) -> Result<(), String>) {
+    let files = Files::new();
+    let mut failures = Vec::new();
+    for case in cases(&files) {
+        if let Err(error) = check(&case) {
+            failures.push(format!("{}: {error}", case.key));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn a_plan_shows_each_key_with_its_declared_effect() {
+    check_all(|case| {
+        check_plan(
+            case,
+            case.old.clone().into_settings(),
+            case.new.clone().into_settings(),
+        )
+    });
+}
+
+/// Returns an error unless both have the same settings, as far as a reload compares them.
+fn check_same(expected: Settings, found: Settings) -> Result<(), String> {
+    match ReloadPlan::new(expected, found).to_string().as_str() {
+        "a reload would change nothing\n" => Ok(()),
+        plan => Err(format!("the settings differ: {plan}")),
+    }
+}
+
+#[test]
+fn a_loaded_config_loses_only_the_keys_that_a_view_leaves_out() {
+    check_all(|case| {
+        for (before, after) in [(&case.old, &case.new), (&case.new, &case.old)] {
+            let (old, config) = (Settings::from(before.config.clone()), &after.config);
+            let started = Settings::from(config.clone());
+            let reloaded = Extensions::of(old.clone()).for_reload(old.credentials(), config);
+            let reloaded = reloaded.merge(config.clone());
+            check_left_out(after, &started)?;
+            check_left_out(after, &reloaded)?;
+            check_same(started, reloaded)?;
+        }
+        if LEFT_OUT.iter().any(|outer| is_within(&case.key, outer)) {
+            return Ok(());
+        }
+        let [old, new] = [&case.old, &case.new].map(|loaded| loaded.config.clone().into());
+        check_plan(case, old, new)
+    });
+}

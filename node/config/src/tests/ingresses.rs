@@ -1,0 +1,214 @@
+//! Reloads of the authentication of ingresses, and configs with thousands of ingresses and certificates.
+
+use std::sync::Arc;
+
+use super::sites::{Files, LOGIN, Running, TLS, TOKENS, ingress, site};
+use crate::{AuthSpec, IngressSpec, Reloaded};
+
+const CLIENT_CA: &str = "auth = { client_ca = 'ca.pem' }";
+const TCP: &str = "agent = 'a1'\ntarget = 'service:db'";
+
+fn specs(proxy: &Running) -> Vec<IngressSpec> {
+    proxy.config.ingresses.clone()
+}
+
+/// Returns where the content of an `auth` is stored.
+fn address(auth: &AuthSpec) -> *const () {
+    match auth {
+        AuthSpec::Tokens(tokens) => Arc::as_ptr(tokens).cast(),
+        AuthSpec::ClientCa(authorities) => authorities.certificates().as_ptr().cast(),
+        AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Users | AuthSpec::Sso(_) => {
+            panic!("no file")
+        }
+    }
+}
+
+#[test]
+fn auth_applies_while_other_keys_wait_for_a_restart() {
+    let files = Files::new();
+    for auth in [TOKENS, LOGIN, &format!("{TLS}\n{CLIENT_CA}")] {
+        for (kind, listen, waiting) in [
+            ("http", "127.0.0.1:1", "listen"),
+            ("sites", "0.0.0.0:1", "kind"),
+        ] {
+            let mut proxy = files.proxy(&[ingress("http", "0.0.0.0:1", "open = true")]);
+            let new = files.proxy(&[ingress(kind, listen, auth)]);
+            let written = specs(&new).remove(0);
+            let report = proxy.reload(new);
+            assert_eq!(report.changed, ["ingress[0].auth"], "{auth} {waiting}");
+            assert!(
+                report
+                    .needs_restart
+                    .contains(&format!("ingress[0].{waiting}"))
+            );
+            let applied = specs(&proxy).remove(0);
+            assert_eq!(applied.auth, written.auth);
+            assert!(applied.listen.ip().is_unspecified());
+        }
+    }
+}
+
+#[test]
+fn auth_is_removed_only_together_with_the_previous_listener() {
+    let files = Files::new();
+    for (new, is_removed) in [
+        (ingress("http", "127.0.0.1:1", ""), false),
+        (ingress("sites", "0.0.0.0:1", ""), false),
+        (
+            ingress("http", "0.0.0.0:1", &format!("open = true\n{TLS}")),
+            false,
+        ),
+        (
+            ingress("http", "0.0.0.0:1", "open = true\nconnections_max = 7"),
+            true,
+        ),
+    ] {
+        let mut proxy = files.proxy(&[ingress("http", "0.0.0.0:1", TOKENS)]);
+        let report = proxy.reload(files.proxy(std::slice::from_ref(&new)));
+        assert_eq!(specs(&proxy)[0].auth == AuthSpec::Open, is_removed, "{new}");
+        let waits = report.needs_restart.contains(&"ingress[0].auth".into());
+        assert_eq!(waits, !is_removed, "{new}");
+    }
+}
+
+#[test]
+fn a_listener_that_waits_for_a_restart_loses_tokens_and_gains_none() {
+    let [kept, removed, added] = ["k", "r", "a"].map(|letter| letter.repeat(16));
+    for (kind, listen) in [("http", "127.0.0.1:1"), ("sites", "0.0.0.0:1")] {
+        let files = Files::new();
+        files.write("tokens.txt", &format!("k:{kept}\nr:{removed}"));
+        let mut proxy = files.proxy(&[ingress("http", "0.0.0.0:1", TOKENS)]);
+        files.write("tokens.txt", &format!("k:{kept}\na:{added}"));
+        let report = proxy.reload(files.proxy(&[ingress(kind, listen, TOKENS)]));
+        assert!(report.needs_restart.contains(&"ingress[0].auth".into()));
+        let AuthSpec::Tokens(tokens) = specs(&proxy).remove(0).auth else {
+            panic!("no tokens")
+        };
+        let accepts = |token: &String| tokens.matches(token.as_bytes()).is_some();
+        assert_eq!([&kept, &removed, &added].map(accepts), [true, false, false]);
+    }
+}
+
+#[test]
+fn a_listener_that_waits_for_a_restart_loses_networks_and_gains_none() {
+    const NEXT: &str = "allow_from = ['10.1.0.0/16', '192.0.2.0/24']";
+    for (listen, keys, expected) in [
+        ("0.0.0.0:1", NEXT.to_owned(), [true, false, true]),
+        ("127.0.0.1:1", NEXT.to_owned(), [true, false, false]),
+        ("0.0.0.0:1", TLS.to_owned(), [true, true, false]),
+    ] {
+        let files = Files::new();
+        let mut proxy = files.proxy(&[ingress("sites", "0.0.0.0:1", "allow_from = '10.0.0.0/8'")]);
+        let report = proxy.reload(files.proxy(&[ingress("sites", listen, &keys)]));
+        let networks = specs(&proxy).remove(0).allow_from;
+        let admitted = ["10.1.0.1", "10.2.0.1", "192.0.2.1"]
+            .map(|client| networks.admits(client.parse().ok()));
+        assert_eq!(admitted, expected, "{listen} {keys}");
+        assert_eq!(
+            report
+                .needs_restart
+                .contains(&"ingress[0].allow_from".into()),
+            !expected[2]
+        );
+    }
+}
+
+#[test]
+fn ten_thousand_ingresses_share_their_files() {
+    let files = Files::new();
+    let tables: Vec<_> = (1..=10_000)
+        .map(|port| {
+            let (kind, keys) = match port % 2 {
+                0 => ("tcp", format!("{TCP}\n{TLS}\n{CLIENT_CA}")),
+                _ => ("http", format!("{TLS}\n{TOKENS}\nupstream_ca = 'ca.pem'")),
+            };
+            ingress(kind, &format!("127.0.0.1:{port}"), &keys)
+        })
+        .collect();
+    assert!(tables.concat().len() > 1 << 20);
+    let mut proxy = files.proxy(&tables);
+    let copy = proxy.clone();
+    assert_eq!(proxy.reload(copy), Reloaded::default());
+    let all = specs(&proxy);
+    assert!(all.iter().map(|it| it.listen.port()).eq(1..=10_000));
+    assert_eq!(address(&all[0].auth), address(&all[9998].auth));
+    let upstream_ca = |spec: &IngressSpec| {
+        spec.kind_keys
+            .upstream_ca
+            .as_ref()
+            .map(|it| it.certificates().as_ptr())
+    };
+    for (one, other) in all.iter().zip(&all[2..]) {
+        assert_eq!(address(&one.auth), address(&other.auth));
+        assert_eq!(upstream_ca(one), upstream_ca(other));
+        assert!(Arc::ptr_eq(&one.certificates[0], &other.certificates[0]));
+    }
+}
+
+#[test]
+fn sites_share_the_files_of_their_ingress() {
+    let files = Files::new();
+    for auth in [TOKENS, CLIENT_CA] {
+        let proxy = files.proxy(&[
+            ingress("sites", "127.0.0.1:1", &format!("{TLS}\n{auth}")),
+            site("a.test", auth),
+            site("b.test", auth),
+        ]);
+        let of_ingress = address(&specs(&proxy)[0].auth);
+        for site in proxy.config.sites.iter() {
+            assert_eq!(address(site.auth.as_ref().unwrap()), of_ingress);
+        }
+    }
+}
+
+#[test]
+fn certificates_and_sites_ingresses_have_limits() {
+    let files = Files::new();
+    let certificates = |count| {
+        let list = "{ cert = 'proxy.pem', key = 'proxy.key' },".repeat(count);
+        ingress("sites", "127.0.0.1:1", &format!("tls = [{list}]"))
+    };
+    assert_eq!(
+        specs(&files.proxy(&[certificates(4096)]))[0]
+            .certificates
+            .len(),
+        4096
+    );
+    for (text, expected) in [
+        (
+            certificates(4097),
+            "has 4097 entries, over the limit of 4096",
+        ),
+        (
+            ingress("sites", "127.0.0.1:0", "").repeat(257),
+            "has 257 entries that serve sites, over the limit of 256",
+        ),
+    ] {
+        let errors = files.load("proxy", &text, &[]).unwrap_err().to_string();
+        assert!(errors.contains(expected), "{errors}");
+    }
+}
+
+#[test]
+fn conflicts_name_the_first_listener_that_has_the_port() {
+    let files = Files::new();
+    let text = [
+        "127.0.0.1:1",
+        "127.0.0.2:1",
+        "[::1]:1",
+        "0.0.0.0:1",
+        "127.0.0.3:1",
+        "127.0.0.2:1",
+    ]
+    .map(|listen| ingress("http", listen, TOKENS))
+    .concat();
+    let errors = files.load("proxy", &text, &[]).unwrap_err();
+    assert_eq!(
+        errors.iter().map(|error| &error.what).collect::<Vec<_>>(),
+        [
+            "0.0.0.0:1 is taken by ingress[0].listen (127.0.0.1:1)",
+            "127.0.0.3:1 is taken by ingress[3].listen (0.0.0.0:1)",
+            "127.0.0.2:1 is taken by ingress[1].listen (127.0.0.2:1)",
+        ]
+    );
+}

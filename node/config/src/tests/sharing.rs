@@ -1,0 +1,217 @@
+//! What a snapshot has, and what it can set at a follower.
+
+use std::fs;
+use std::sync::Arc;
+
+use crate::snapshot::SharedFiles;
+use crate::testing::{Files, ingress};
+use crate::{AuthFiles, AuthSpec, ProxySpec, RoleSpec};
+
+const SOURCE: &str = "include = 'shared'\nproxy.serve_config = 'shared'\n";
+const FOLLOWER: &str = "proxy.follow = 'p1'\n";
+
+fn load(files: &Files, text: &str) -> Result<ProxySpec, String> {
+    files.write("denied", "");
+    let denied = files.0.path().join("denied");
+    let loaded = files.load(
+        "proxy",
+        &format!("proxy.state_dir = 'state'\n{text}"),
+        &[("tls.deny", denied.to_str().unwrap())],
+    );
+    match loaded
+        .map_err(|errors| errors.to_string())?
+        .settings
+        .0
+        .into_role()
+    {
+        RoleSpec::Proxy(spec) => Ok(*spec),
+        RoleSpec::Agent(_) => panic!("an agent"),
+    }
+}
+
+fn with_shared() -> Files {
+    let files = Files::new();
+    fs::create_dir(files.0.path().join("shared")).unwrap();
+    files.write("shared/web.tokens", "\u{feff}ann:0123456789abcdef\r\n");
+    files
+}
+
+fn follow(own: &str, copy: &Arc<SharedFiles>) -> Result<ProxySpec, String> {
+    // The files of the follower no longer exist when the snapshot arrives.
+    let follower = load(&Files::new(), &format!("{FOLLOWER}{own}")).unwrap();
+    follower
+        .with_copy(copy, 0)
+        .map_err(|errors| errors.to_string())
+}
+
+fn with_tokens(path: &str) -> String {
+    ingress(
+        "http",
+        "127.0.0.1:1",
+        &format!("auth.tokens_file = '{path}'"),
+    )
+}
+
+#[test]
+fn source_and_follower_name_what_cannot_travel() {
+    let files = with_shared();
+    let outside = files.0.path().join("tokens.txt");
+    for (text, key) in [
+        ("name = 'proxy'", "name"),
+        ("tls.renew = 'other'", "tls"),
+        ("proxy.allow = 'db:1'", "proxy.allow"),
+        ("proxy.share_acme_keys = true", "proxy.share_acme_keys"),
+        ("[admin]\nlisten = '127.0.0.1:2'", "admin"),
+        ("metrics = { listen = '127.0.0.1:2' }", "metrics"),
+        ("log.level = 'debug'", "log"),
+        (&with_tokens("../tokens.txt"), "ingress[0].auth.tokens_file"),
+        (
+            &with_tokens(outside.to_str().unwrap()),
+            "ingress[0].auth.tokens_file",
+        ),
+    ] {
+        files.write("shared/a.toml", text);
+        let sharing = load(&files, SOURCE).unwrap().sharing;
+        assert_eq!(
+            Vec::from_iter(sharing.obstacles.iter().map(|it| &it.key)),
+            [key]
+        );
+        let copy = sharing.files.unwrap();
+        assert_eq!(copy.texts.len(), 1);
+        let error = follow("", &copy).unwrap_err();
+        assert!(
+            error.starts_with("(source)") && error.contains(key),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn a_follower_names_the_keys_that_no_source_of_its_version_sends() {
+    for (text, expected) in [
+        ("include = '/etc'", "include: cannot be set"),
+        ("[[site]]\nlater = 1", "site[0].later: unknown key"),
+    ] {
+        let copy = SharedFiles {
+            configs: vec!["a.toml".into()],
+            texts: [("a.toml".into(), text.into())].into(),
+            ..SharedFiles::default()
+        };
+        let error = follow("", &copy.into()).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn only_the_files_that_shared_ones_name_travel() {
+    let files = with_shared();
+    files.write("shared/admin.tokens", "root:0123456789abcdef");
+    let source = format!(
+        "{SOURCE}admin = {{ listen = '127.0.0.1:2', auth.tokens_file = 'shared/admin.tokens' }}"
+    );
+    let absolute = files.0.path().join("shared/web.tokens");
+    for path in ["web.tokens", "./web.tokens", absolute.to_str().unwrap()] {
+        files.write("shared/a.toml", &with_tokens(path));
+        let source = load(&files, &source).unwrap();
+        let copy = source.sharing.files.unwrap();
+        assert_eq!(Vec::from_iter(copy.texts.keys()), ["a.toml", "web.tokens"]);
+        let own = ingress("http", "127.0.0.1:3", "auth.tokens_file = 'tokens.txt'");
+        assert_eq!(
+            follow(&own, &copy).unwrap().ingresses[1],
+            source.ingresses[0]
+        );
+    }
+}
+
+#[test]
+fn the_stricter_defaults_apply() {
+    let files = with_shared();
+    let keys =
+        |value| format!("proxy.dial_needs_grant = {value}\nproxy.read_needs_grant = {value}");
+    for (source, follower) in [(false, false), (false, true), (true, false)] {
+        files.write("shared/a.toml", &keys(source));
+        let spec = follow(
+            &keys(follower),
+            &load(&files, SOURCE).unwrap().sharing.files.unwrap(),
+        )
+        .unwrap();
+        assert_eq!(
+            [spec.dial_needs_grant, spec.read_needs_grant],
+            [source || follower; 2]
+        );
+    }
+}
+
+#[test]
+fn a_removed_client_ca_travels_without_a_valid_config() {
+    let files = with_shared();
+    let [kept, removed, added] =
+        [(); 3].map(|()| fs::read_to_string(Files::new().0.path().join("ca.pem")).unwrap());
+    for name in ["proxy.pem", "proxy.key"] {
+        fs::copy(
+            files.0.path().join(name),
+            files.0.path().join("shared").join(name),
+        )
+        .unwrap();
+    }
+    let keys = format!("{}\nauth.client_ca = 'clients.pem'", crate::testing::TLS);
+    files.write("shared/a.toml", &ingress("http", "127.0.0.1:1", &keys));
+    files.write("shared/clients.pem", &format!("{removed}{kept}"));
+    let mut source = load(&files, &format!("{SOURCE}proxy.share_acme_keys = true")).unwrap();
+    for (text, count) in [(format!("{kept}{added}"), 1), (String::new(), 0)] {
+        files.write("shared/clients.pem", &text);
+        source.limit_auth(&AuthFiles::read(
+            source.auth_files(),
+            &files.load("proxy", "typo", &[]),
+            &[],
+        ));
+        let auth = follow("", source.sharing.files.as_ref().unwrap())
+            .unwrap()
+            .ingresses
+            .remove(0)
+            .auth;
+        assert!(matches!(&auth, AuthSpec::ClientCa(list) if list.certificates().len() == count));
+        assert_eq!(auth, source.ingresses[0].auth);
+    }
+}
+
+#[test]
+fn keys_that_cannot_work_are_errors() {
+    let files = with_shared();
+    for (text, expected) in [
+        (
+            "proxy.serve_config = 'shared'",
+            "is not a directory of included files",
+        ),
+        (
+            "include = 'shared'\nproxy.serve_config = '.'",
+            "keep the main config outside",
+        ),
+        ("proxy.follow = 'proxy'", "names this proxy itself"),
+        (&format!("{SOURCE}{FOLLOWER}"), "proxy.serve_config is too"),
+    ] {
+        let error = load(&files, text).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    let error = files.load("proxy", FOLLOWER, &[]).unwrap_err().to_string();
+    assert!(
+        error.contains("needs proxy.state_dir") && error.contains("needs tls.deny"),
+        "{error}"
+    );
+}
+
+#[test]
+fn an_account_binding_travels_in_each_form_of_base64() {
+    let files = with_shared();
+    let tls = "tls = { acme = 'letsencrypt', eab_kid = 'k1', eab_key_file = 'eab.key' }";
+    files.write("shared/a.toml", &ingress("sites", "127.0.0.1:1", tls));
+    for text in ["-_8", "-_8=\n", "+/8=\r\n", "-_9"] {
+        files.write("shared/eab.key", text);
+        let copy = load(&files, SOURCE).unwrap().sharing.files.unwrap();
+        let ingress = follow("proxy.share_acme_keys = true", &copy)
+            .unwrap()
+            .ingresses
+            .remove(0);
+        assert_eq!(ingress.acme.unwrap().binding.unwrap().key, [0xfb, 0xff]);
+    }
+}

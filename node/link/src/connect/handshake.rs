@@ -1,0 +1,301 @@
+//! The QUIC handshake with one address: over UDP, over WebSocket, or as a race of both.
+//!
+//! Only the handshakes race. The proxy receives one hello, on the connection that has won.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use mesh_proto::close::CloseCode;
+use mesh_proto::transport_selection::PacketTransport::{Udp, WebSocket};
+use mesh_proto::transport_selection::UdpState;
+use mesh_quic::websocket::{WebSocketEndpoint, client_config};
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::websocket::{self, OpenWebSocket, Resumption};
+use super::{
+    AddressUse, ClientRole, ConnectError, Connector, HandshakeError, WebSocketError, close,
+};
+use crate::observe::metrics::gauge_value;
+use crate::quic::endpoint::{self, EndpointError};
+use crate::quic::{ClientConfig, CloseReason, Connection, Endpoint, identity};
+
+/// The shortest and the longest time that the UDP handshake still gets once the proxy has answered over TCP.
+const SECOND_CHANCE: (Duration, Duration) =
+    (Duration::from_millis(500), Duration::from_millis(1500));
+
+/// How long a WebSocket is tried after a rejection over UDP, which may come from a firewall. It is short because the
+/// rejection usually comes from the proxy, whose TCP port may be filtered.
+const AFTER_REJECTION: Duration = Duration::from_secs(3);
+
+/// The first wait after a refused TCP connection. It doubles, as the waits between QUIC's first packets do.
+const AFTER_REFUSAL: Duration = Duration::from_secs(1);
+
+/// The interval of both while streams wait for a connection.
+const URGENT_INTERVAL: Duration = Duration::from_millis(500);
+
+type Handshake = Result<Dialled, HandshakeError>;
+
+/// A connection whose handshake is complete on this side. The proxy may not have verified this side's certificate yet.
+/// If the first stream fails, the cause is therefore in [`Connection::close_reason`].
+#[derive(Debug, Clone)]
+pub struct Dialled {
+    pub endpoint: Endpoint,
+    pub connection: Connection,
+    /// The connection uses WebSocket although UDP was tried first.
+    pub(super) has_udp_failed: bool,
+}
+
+impl Connector<'_> {
+    /// Connects over the transports that the config and the address allow, until the deadline.
+    pub async fn connect(&self, until: Instant) -> Handshake {
+        let mut websocket_error = None;
+        let handshake = async {
+            match [Udp, WebSocket].map(|transport| self.transports.allows(&self.remote, transport))
+            {
+                [true, true] => Box::pin(self.race(&mut websocket_error)).await,
+                [true, false] => {
+                    if let Some(bytes) = self.trial_bytes() {
+                        Box::pin(self.run_trial(bytes, until)).await?;
+                    }
+                    self.over_udp().await
+                }
+                [false, true] => self.over_websocket().await,
+                [false, false] => Err(WebSocketError::Disabled.into()),
+            }
+        };
+        let result = timeout_at(until, handshake).await;
+        match (
+            result.unwrap_or_else(|_| Err(self.timed_out().into())),
+            websocket_error,
+        ) {
+            (Err(udp), Some(websocket)) if !udp.is_answer() && websocket.is_answer() => {
+                Err(websocket)
+            }
+            (result, _) => result,
+        }
+    }
+
+    /// Peers make no trial, because they dial from their listener, so that all their connections are one flow.
+    fn trial_bytes(&self) -> Option<u64> {
+        let applies =
+            self.remote.usage == AddressUse::ReturnToUdp && !matches!(self.role, ClientRole::Peer);
+        self.transports.trial_bytes().filter(|_| applies)
+    }
+
+    /// Names the transports that [`Self::connect`] tries, and the protocols that a firewall must allow for them.
+    pub fn tried(&self) -> (&'static str, &'static str) {
+        match [Udp, WebSocket].map(|transport| self.transports.allows(&self.remote, transport)) {
+            [true, true] => ("UDP or WebSocket", "UDP or TCP"),
+            [true, false] => ("UDP", "UDP"),
+            [false, _] => ("WebSocket", "TCP"),
+        }
+    }
+
+    /// Returns the first connection, or the error of UDP. The other error is stored as soon as it occurs, because the
+    /// deadline may drop this future.
+    async fn race(&self, websocket_error: &mut Option<HandshakeError>) -> Handshake {
+        let plan = self
+            .transports
+            .plan(self.proxy, self.config.handshake_timeout);
+        let mut udp = pin!(self.over_udp());
+        let mut websocket = pin!(async {
+            let result = if plan.first == Udp {
+                self.fall_back().await
+            } else {
+                self.over_websocket().await
+            };
+            result.map_err(|error| WebSocketFailure {
+                is_rejection: websocket_error.insert(error).is_rejection(),
+            })
+        });
+        let both = async {
+            if plan.first == Udp {
+                if let Ok(result) = timeout(plan.head_start, &mut udp).await {
+                    return First::Udp(result);
+                }
+            } else if let Ok(result) = timeout(plan.head_start, &mut websocket).await {
+                return First::WebSocket(result);
+            }
+            tokio::select! {
+                biased;
+                result = &mut udp => First::Udp(result),
+                result = &mut websocket => First::WebSocket(result),
+            }
+        };
+        match both.await {
+            First::Udp(Ok(dialled)) if self.transports.is_udp_cut() => {
+                // The proxy may have started after the last attempt over TCP.
+                let Ok(Ok(other)) = timeout(plan.head_start, Box::pin(self.over_websocket())).await
+                else {
+                    return Ok(dialled);
+                };
+                close(&dialled.endpoint, CloseCode::Done, "").await;
+                Ok(other)
+            }
+            First::Udp(Ok(dialled)) | First::WebSocket(Ok(dialled)) => Ok(dialled),
+            First::WebSocket(Err(failure)) if failure.is_rejection => {
+                // Behind a load balancer, UDP may still reach another proxy.
+                self.proxy_runs.notify_waiters();
+                timeout(SECOND_CHANCE.1, udp)
+                    .await
+                    .unwrap_or_else(|_| Err(self.timed_out().into()))
+            }
+            First::WebSocket(Err(_)) => udp.await,
+            First::Udp(Err(error)) if !error.is_answer() => websocket.await.or(Err(error)),
+            First::Udp(Err(error)) if self.transports.udp_state() == UdpState::Working => {
+                Err(error)
+            }
+            First::Udp(Err(error)) => timeout(AFTER_REJECTION, websocket)
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .ok_or(error),
+        }
+    }
+
+    /// Connects over WebSocket, unless UDP succeeds now that the proxy is known to run. The proxy may have started after
+    /// the first UDP packets, which QUIC repeats only after seconds.
+    async fn fall_back(&self) -> Handshake {
+        let started = Instant::now();
+        let opened = self.open_websocket().await?;
+        if !self.transports.is_udp_blocked() {
+            let wait = started
+                .elapsed()
+                .clamp(SECOND_CHANCE.0, SECOND_CHANCE.1)
+                .min(self.config.handshake_timeout / 4);
+            self.proxy_runs.notify_waiters();
+            tokio::time::sleep(wait).await;
+        }
+        let dialled = self.on_websocket(opened).await?;
+        Ok(Dialled {
+            has_udp_failed: true,
+            ..dialled
+        })
+    }
+
+    /// Connects over UDP. The caller must limit the time.
+    pub async fn over_udp(&self) -> Handshake {
+        let no_address = || EndpointError::Socket(io::ErrorKind::AddrNotAvailable.into());
+        let remote = self.remote.udp().ok_or_else(no_address)?;
+        let config = self.client_config()?;
+        // An IPv4 socket cannot dial IPv6.
+        let can_dial = |local: SocketAddr| local.is_ipv6() || remote.is_ipv4();
+        if let Some(listener) = self
+            .listener
+            .filter(|listener| listener.local_addr().is_ok_and(can_dial))
+        {
+            return self.shake_hands(listener, config, remote).await;
+        }
+        let bound = endpoint::outgoing(&self.parts(), remote)?;
+        self.transports
+            .metrics
+            .udp_rcvbuf_bytes
+            .set(gauge_value(bound.receive_buffer_bytes));
+        let result = self.shake_hands(&bound.endpoint, config, remote).await;
+        send_alert(&bound.endpoint, result).await
+    }
+
+    /// Connects over WebSocket. The caller must limit the time.
+    pub async fn over_websocket(&self) -> Handshake {
+        self.on_websocket(self.open_websocket().await?).await
+    }
+
+    async fn open_websocket(&self) -> Result<OpenWebSocket, WebSocketError> {
+        let mut wait = AFTER_REFUSAL;
+        loop {
+            match Box::pin(websocket::open(self.transports, &self.remote, None)).await {
+                // The proxy may be restarting, and the attempt would wait for UDP until its deadline.
+                Err(WebSocketError::Io(error))
+                    if error.kind() == io::ErrorKind::ConnectionRefused
+                        && self.transports.allows(&self.remote, Udp)
+                        && self.transports.is_udp_blocked() => {}
+                result => return result,
+            }
+            tokio::time::sleep(wait).await;
+            wait = if self.transports.is_urgent() {
+                URGENT_INTERVAL
+            } else {
+                wait * 2
+            };
+        }
+    }
+
+    async fn on_websocket(&self, opened: OpenWebSocket) -> Handshake {
+        let OpenWebSocket {
+            websocket,
+            address,
+            token,
+        } = opened;
+        let (runtime, random) = (self.parts.network.quic_runtime(), self.parts.random);
+        let carrier = WebSocketEndpoint::new(websocket, address, None, runtime, random)
+            .map_err(WebSocketError::Io)?;
+        let config = client_config(self.client_config()?, &(&self.config).into());
+        let result = self.shake_hands(&carrier.endpoint, config, address).await;
+        let dialled = send_alert(&carrier.endpoint, result).await?;
+        if let Some(token) = token {
+            let resumption = Arc::new(Resumption {
+                transports: self.transports.clone(),
+                remote: self.remote.clone(),
+                proxy: identity::identity(&dialled.connection)
+                    .map_err(ConnectError::protocol)?
+                    .name,
+                token,
+                timeout: self.config.handshake_timeout / 2,
+                replaced: Mutex::default(),
+            });
+            let silence = self.config.idle_timeout / 2;
+            carrier.redial_with(&dialled.connection, silence, move || {
+                Box::pin(resumption.clone().redial())
+            });
+        }
+        Ok(dialled)
+    }
+
+    async fn shake_hands(
+        &self,
+        endpoint: &Endpoint,
+        config: ClientConfig,
+        remote: SocketAddr,
+    ) -> Handshake {
+        let connecting = endpoint
+            .connect_with(config, remote, &self.server_name())
+            .map_err(ConnectError::protocol)?;
+        let ticks = stream::repeat(URGENT_INTERVAL).then(tokio::time::sleep);
+        let urgent = ticks.filter(|()| std::future::ready(self.transports.is_urgent()));
+        let triggers = stream::select(stream::once(self.proxy_runs.notified()), urgent);
+        Ok(Dialled {
+            connection: connecting
+                .established_with_probes(triggers)
+                .await
+                .map_err(HandshakeError::Closed)?,
+            endpoint: endpoint.clone(),
+            has_udp_failed: false,
+        })
+    }
+}
+
+/// The handshake that ended first.
+enum First {
+    Udp(Handshake),
+    WebSocket(Result<Dialled, WebSocketFailure>),
+}
+
+struct WebSocketFailure {
+    /// See [`HandshakeError::is_rejection`].
+    is_rejection: bool,
+}
+
+/// If this side has aborted the handshake, waits until the proxy is notified, because the process may exit next.
+async fn send_alert(endpoint: &Endpoint, result: Handshake) -> Handshake {
+    if let Err(HandshakeError::Closed(error)) = &result
+        && matches!(CloseReason::of(error), CloseReason::Aborted(_))
+    {
+        close(endpoint, CloseCode::Done, "").await;
+    }
+    result
+}

@@ -1,0 +1,132 @@
+//! One address at which a proxy is dialled.
+
+use std::fmt;
+use std::net::SocketAddr;
+
+use mesh_io::net::race::Address;
+use mesh_proto::tunnel::{DialAddress, DialUrl};
+
+/// Where an address comes from, or what it is dialled for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AddressUse {
+    /// An operator wrote it. It may be a URL, and may lead to a load balancer.
+    Configured,
+    /// The same, as a new process would dial it: without the results of earlier lookups.
+    Tested,
+    /// An agent has connected there before. It is dialled like a configured address.
+    Remembered,
+    /// A proxy advertises it. It is never read as a URL, so that another node cannot cause a plain HTTP request.
+    Advertised,
+    /// It is dialled over UDP only.
+    OnlyUdp,
+    /// The same, to leave a WebSocket. A trial may come first.
+    ReturnToUdp,
+}
+
+/// An address of a proxy, with the text that it was resolved from.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Remote {
+    /// `None` if the HTTP proxy resolves the name.
+    pub address: Option<SocketAddr>,
+    /// `host:port`.
+    pub authority: String,
+    pub(super) url: Option<DialUrl>,
+    pub(super) usage: AddressUse,
+}
+
+impl Remote {
+    /// Returns the address for UDP, unless only a WebSocket can reach the proxy.
+    pub fn udp(&self) -> Option<SocketAddr> {
+        self.address.filter(|_| self.url.is_none())
+    }
+
+    /// Returns this address for a dial that does not fall back on a WebSocket.
+    pub fn only_udp(&self) -> Self {
+        Self {
+            usage: AddressUse::OnlyUdp,
+            ..self.clone()
+        }
+    }
+
+    /// Whether a dial of `other` has the same destination.
+    pub fn has_address_of(&self, other: &Self) -> bool {
+        self.address == other.address
+            && self.url == other.url
+            && (self.address.is_some() || self.authority == other.authority)
+    }
+
+    /// Whether the address is configured, or is dialled like a configured one.
+    pub fn is_configured(&self) -> bool {
+        matches!(self.usage, AddressUse::Configured | AddressUse::Tested) || self.is_remembered()
+    }
+
+    pub fn is_remembered(&self) -> bool {
+        self.usage == AddressUse::Remembered
+    }
+
+    /// Whether this was resolved from `address`, which is `host:port` or a URL.
+    pub fn comes_from(&self, address: &str) -> bool {
+        match &self.url {
+            None => self.authority == address,
+            Some(url) => address
+                .parse::<DialAddress>()
+                .is_ok_and(|it| it.authority() == self.authority && it.url() == Some(url)),
+        }
+    }
+
+    pub fn port(&self) -> u16 {
+        let port = self.authority.rsplit(':').next();
+        port.and_then(|port| port.parse().ok()).unwrap_or(0)
+    }
+
+    /// Returns the host as it was written; an IPv6 address has brackets.
+    pub(super) fn host(&self) -> &str {
+        self.authority
+            .rsplit_once(':')
+            .map_or(&self.authority, |(host, _)| host)
+    }
+
+    pub(super) fn is_tls(&self) -> bool {
+        self.url.as_ref().is_none_or(DialUrl::is_tls)
+    }
+
+    /// Returns the value of `Host`. Some load balancers do not match a name with its default port.
+    pub(super) fn host_header(&self) -> &str {
+        let default = if self.is_tls() { 443 } else { 80 };
+        if self.port() == default {
+            self.host()
+        } else {
+            &self.authority
+        }
+    }
+}
+
+impl From<SocketAddr> for Remote {
+    fn from(address: SocketAddr) -> Self {
+        Self {
+            address: Some(address),
+            authority: address.to_string(),
+            url: None,
+            usage: AddressUse::Configured,
+        }
+    }
+}
+
+impl Address for Remote {
+    fn is_ipv4(&self) -> bool {
+        self.address.is_some_and(|address| address.is_ipv4())
+    }
+}
+
+impl fmt::Display for Remote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.url, self.address) {
+            (Some(url), _) => {
+                let scheme = if url.is_tls() { "https" } else { "http" };
+                write!(f, "{scheme}://{}{}", self.host_header(), url.prefix())
+            }
+            (None, Some(address)) => address.fmt(f),
+            (None, None) => f.write_str(&self.authority),
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The first bytes of a local connection, which are sent before the answer to a dial arrives to save a round trip.
+
+use std::future::{pending, poll_fn};
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mesh_io::net::Socket;
+use mesh_proto::wire::EARLY_BYTES_MAX;
+use tokio::io::AsyncReadExt as _;
+
+use crate::quic::{StreamError, TunnelSend};
+
+/// Reads from a local socket during a dial, and buffers the bytes for further attempts. The default has no socket.
+///
+/// All methods are cancel safe: bytes that were read stay in the buffer, and bytes that were sent are counted.
+#[derive(Debug, Default)]
+pub struct EarlyBytes<'a> {
+    /// `None` after the socket has ended or failed. The forwarder's first read reports that again.
+    socket: Option<&'a mut dyn Socket>,
+    buffer: Vec<u8>,
+    /// The length of the header at the start of `buffer`.
+    header_bytes: usize,
+    /// The number of buffered bytes that the current attempt has sent.
+    sent: usize,
+    /// The most bytes that the current attempt sends.
+    sealed_at: Option<u16>,
+    is_deferred: bool,
+    cancels_on_error: bool,
+}
+
+impl<'a> EarlyBytes<'a> {
+    pub fn of(socket: &'a mut dyn Socket) -> Self {
+        Self {
+            socket: Some(socket),
+            ..Self::default()
+        }
+    }
+
+    /// Puts a header before the bytes of the socket. It is not client data, so that it may be sent repeatedly.
+    pub fn with_header(mut self, header: Vec<u8>) -> Self {
+        self.header_bytes += header.len();
+        self.buffer.splice(..0, header);
+        self
+    }
+
+    /// Returns whether there are no bytes, and none can follow.
+    pub fn is_absent(&self) -> bool {
+        self.socket.is_none() && self.buffer.is_empty()
+    }
+
+    pub fn header(&self) -> &[u8] {
+        &self.buffer[..self.header_bytes]
+    }
+
+    /// Makes the dial fail if the socket fails. Otherwise, the target receives the bytes and then the failure.
+    pub fn cancel_on_error(mut self) -> Self {
+        self.cancels_on_error = true;
+        self
+    }
+
+    /// Sets whether the bytes wait for the answer, so that the dial can be repeated if the connection is dead.
+    pub fn defer(&mut self, is_deferred: bool) {
+        self.is_deferred = is_deferred;
+    }
+
+    /// Returns whether the last attempt sent client data, which a target may have received. Earlier attempts do not count,
+    /// because a dial is only repeated if no target has received anything.
+    pub fn were_sent(&self) -> bool {
+        self.sent > self.header_bytes
+    }
+
+    /// Fills the buffer. Completes only with an error that cancels the dial.
+    pub async fn fill(&mut self) -> io::Error {
+        loop {
+            if let Err(error) = self.read().await {
+                return error;
+            }
+        }
+    }
+
+    /// Returns the bytes that the last attempt has sent, and those that were read later.
+    pub fn into_parts(self) -> (Bytes, Bytes) {
+        let mut sent = Bytes::from(self.buffer);
+        let later = sent.split_off(self.sent);
+        (sent, later)
+    }
+
+    pub fn begin_attempt(&mut self) {
+        (self.sent, self.sealed_at) = (0, None);
+    }
+
+    /// Fixes the bytes of this attempt and returns their number, which the offer of a resumable stream contains. Without
+    /// any, it first waits at most `wait` for some, because later ones lose a round trip.
+    pub(super) async fn seal(&mut self, wait: Duration) -> io::Result<u16> {
+        let can_send = self.socket.is_some() && !self.is_deferred;
+        if can_send && self.buffer.is_empty() && !wait.is_zero() {
+            let read = tokio::time::timeout(wait, self.read()).await;
+            read.unwrap_or(Ok(()))?;
+        }
+        let bytes = u16::try_from(self.buffer.len()).unwrap_or(u16::MAX);
+        Ok(*self.sealed_at.insert(bytes))
+    }
+
+    /// Lets this attempt send all bytes, because the stream is a plain one.
+    pub(super) fn unseal(&mut self) {
+        self.sealed_at = None;
+    }
+
+    /// Like [`Self::fill`], and sends the bytes unless they are deferred.
+    pub(super) async fn forward(&mut self, send: &mut TunnelSend) -> io::Error {
+        loop {
+            if !self.is_deferred
+                && let Err(error) = self.flush(send).await
+            {
+                tracing::debug!(target: "node::proxy::router::ask", %error, "the remote node stopped reading the early bytes");
+                // The other direction delivers the reason: a refusal, or the same error.
+                return pending().await;
+            }
+            if let Err(error) = self.read().await {
+                return error;
+            }
+        }
+    }
+
+    /// Sends the buffered bytes that this attempt has not sent yet.
+    pub(super) async fn flush(&mut self, send: &mut TunnelSend) -> Result<(), StreamError> {
+        let end = self.sealed_at.map_or(self.buffer.len(), usize::from);
+        let mut rest = Bytes::copy_from_slice(&self.buffer[self.sent..end]);
+        while !rest.is_empty() {
+            poll_fn(|cx| send.poll_write_chunk(cx, &mut rest)).await?;
+            self.sent = end - rest.len();
+        }
+        Ok(())
+    }
+
+    /// Reads once. Never completes after the end of the socket, or if the buffer is full.
+    async fn read(&mut self) -> io::Result<()> {
+        let room = EARLY_BYTES_MAX.saturating_sub(self.buffer.len());
+        let Some(socket) = self.socket.as_mut().filter(|_| room > 0) else {
+            return pending().await;
+        };
+        let mut chunk = [0; 2048];
+        let room = chunk.len().min(room);
+        match socket.read(&mut chunk[..room]).await {
+            Err(error) if self.cancels_on_error => return Err(error),
+            Ok(0) | Err(_) => self.socket = None,
+            Ok(read) => self.buffer.extend_from_slice(&chunk[..read]),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,57 @@
+//! What all roles need for connections and streams.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `quic.rs` | sets up `mesh-quic` with a node's config, credentials and state directory |
+//! | `connect.rs`, `connections.rs` | opens a connection to a proxy; tracks open ones |
+//! | `dial.rs`, `answer.rs` | requests a dial on one connection; answers one |
+//! | `drain.rs` | counts the work of a node, and holds new work during a drain |
+//! | `flow.rs` | relays the packets of UDP flows |
+//! | `targets.rs` | checks a target against an allow list, and connects to it |
+//! | `trust.rs`, `denied.rs` | trusted clusters, and denied identities and certificates, which can change while connections are open |
+//! | `revocation.rs` | reports a stream that ends because it is no longer allowed |
+//! | `final_end.rs` | ends connections at the `--until` of a certificate |
+//! | `renewal.rs` | renews the node's certificate |
+//! | `web.rs` | requests to ACME authorities and identity providers |
+//! | `instance.rs` | the id of an agent's process, and whether a former one has ended |
+//! | `history.rs` | the peers and the host names that a proxy has had |
+//! | `state_file.rs` | saves a value after each change |
+//! | `hooks.rs` | callbacks of an embedding application |
+//!
+//! This crate is a part of `node`, and only what `node` re-exports is stable.
+
+#![allow(
+    missing_docs,
+    reason = "most items are public only for other crates of the workspace"
+)]
+
+#[cfg(any(test, mesh_fuzz))]
+#[macro_use]
+#[path = "../../fuzz/target_macro.rs"]
+mod target_macro;
+
+pub mod answer;
+pub mod connect;
+pub mod connections;
+pub mod denied;
+pub mod dial;
+pub mod drain;
+pub mod final_end;
+pub mod flow;
+pub mod gateway;
+pub mod hooks;
+pub mod instance;
+pub mod observe;
+#[cfg_attr(not(unix), path = "paths/unsupported.rs")]
+pub mod paths;
+pub mod quic;
+pub mod renewal;
+pub mod revocation;
+pub mod state_file;
+pub mod store;
+pub mod targets;
+pub mod trust;
+pub mod web_client;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,311 @@
+//! Renews the certificate of a running node.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use certs::{Credentials, Renewed, format_utc};
+use mesh_config::api::expiry::{self, Lifetime};
+use mesh_config::{
+    CredentialFiles, RenewalSettings, ReplacedCertificates, StateFile, expired_text,
+};
+use mesh_io::changes::Watcher;
+use mesh_io::clock::{CLOCK_INTERVAL, WallClock};
+use mesh_io::throttle::Throttle;
+use mesh_proto::name::NodeName;
+use mesh_proto::renewal::Schedule;
+use tokio::time::Instant;
+
+use super::client::AttemptError;
+use super::{RenewalHistory, save, schedule, should_discard};
+use crate::observe::metrics::NodeMetrics;
+
+/// The target that operators name in `log.level`.
+const LOG_TARGET: &str = "node::renewal::task";
+
+/// The wait before the node tries again to save a certificate.
+const SAVE_RETRY: Duration = Duration::from_secs(60);
+
+/// How often the same failure is logged.
+const WARNING_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+
+/// The parts of a renewal that depend on the role.
+pub trait RenewingNode: Send + Sync {
+    fn credentials(&self) -> Arc<Credentials>;
+
+    fn settings(&self) -> RenewalSettings;
+
+    /// Subscribes to changes of the config.
+    fn changes(&self) -> Watcher;
+
+    /// Reaches the signer, and requests a successor of `current`.
+    fn request(
+        &self,
+        signer: &NodeName,
+        current: &Arc<Credentials>,
+    ) -> impl Future<Output = Result<Renewed, AttemptError>> + Send;
+
+    /// Uses these credentials from now on.
+    fn install(&self, credentials: Arc<Credentials>) -> Result<(), String>;
+
+    /// Stores a renewed certificate, as [`save`] does.
+    fn save(
+        &self,
+        files: &CredentialFiles,
+        renewed: &Renewed,
+        replaced: &ReplacedCertificates,
+    ) -> impl Future<Output = io::Result<bool>> + Send {
+        save(files, renewed, replaced)
+    }
+
+    /// Receives the validity of the certificate in the files when they lack the renewed one, and `None` when that ends.
+    fn set_outdated_files(&self, _lifetime: Option<Lifetime>) {}
+
+    /// Repeatedly receives the error of the last attempt for the current certificate, while further ones will follow.
+    fn set_failure(&self, _error: Option<&AttemptError>) {}
+}
+
+/// The task that renews a node's certificate.
+pub struct Renewer<N> {
+    pub node: N,
+    pub history: RenewalHistory,
+    pub clock: WallClock,
+    pub metrics: NodeMetrics,
+}
+
+/// The state of the task for one certificate.
+struct CertificateState {
+    credentials: Arc<Credentials>,
+    schedule: Schedule,
+    is_renewable: bool,
+    /// The end of its validity or of its grace.
+    usable_until: i64,
+    warnings: Throttle<&'static str>,
+    /// Set while the files lack this certificate, with the time of the last attempt to write them.
+    unsaved: Option<(Box<Renewed>, Instant)>,
+    failure: Option<AttemptError>,
+}
+
+impl CertificateState {
+    fn new(credentials: Arc<Credentials>) -> Self {
+        Self {
+            schedule: schedule(&credentials),
+            is_renewable: credentials.is_renewable() && credentials.enrolment().is_none(),
+            usable_until: credentials.renewable_until(),
+            credentials,
+            warnings: Throttle::every(WARNING_INTERVAL),
+            unsaved: None,
+            failure: None,
+        }
+    }
+}
+
+/// What became of a certificate that the signer has issued.
+enum Attempt {
+    Installed(Box<Renewed>),
+    /// See [`should_discard`].
+    Discarded,
+    /// A reload has brought another one meanwhile.
+    Outdated,
+}
+
+impl<N: RenewingNode> Renewer<N> {
+    /// Never completes. The steps are boxed, because they are rare.
+    pub async fn run(self) {
+        let mut changes = self.node.changes();
+        let mut state = CertificateState::new(self.node.credentials());
+        let enrolled = self.node.settings().enrolled;
+        let unsaved = enrolled.and_then(|enrolled| enrolled.unsaved.clone());
+        state.unsaved = unsaved.map(|renewed| (Box::new(renewed), Instant::now()));
+        let mut saved = Lifetime::of(&state.credentials);
+        let mut outdated_files = None;
+        loop {
+            let (current, settings) = (self.node.credentials(), self.node.settings());
+            if current.chain() != state.credentials.chain() {
+                state = CertificateState::new(current);
+            }
+            if state.unsaved.is_none() {
+                saved = Lifetime::of(&state.credentials);
+            }
+            let outdated = state.unsaved.is_some().then_some(saved);
+            if std::mem::replace(&mut outdated_files, outdated) != outdated {
+                self.report_outdated_files(outdated);
+            }
+            let now = self.clock.unix_time();
+            let is_expired = now > state.usable_until;
+            if is_expired && state.warnings.should_report("expired") {
+                let (what, remedy) = expired_text(&state.credentials, settings.files.as_ref(), &[]);
+                tracing::warn!(target: LOG_TARGET, "{what}: {remedy}");
+            }
+            let signer = settings
+                .signer
+                .filter(|_| !is_expired && state.is_renewable);
+            let next = state.schedule.next_attempt(now);
+            self.metrics.set_next_renewal(signer.as_ref().map(|_| next));
+            self.node
+                .set_failure(signer.as_ref().and(state.failure.as_ref()));
+            if let Some(signer) = signer.filter(|_| next <= now) {
+                state.failure = None;
+                match Box::pin(self.attempt(&signer)).await {
+                    Ok(Attempt::Installed(renewed)) => {
+                        state = Box::pin(self.succeeded(renewed)).await;
+                    }
+                    Ok(Attempt::Discarded) => {
+                        state.schedule.handle_discarded(self.clock.unix_time());
+                    }
+                    Ok(Attempt::Outdated) => {}
+                    Err(error) => {
+                        self.failed(&mut state, &signer, &error);
+                        state.failure = Some(error);
+                    }
+                }
+                continue;
+            }
+            if let Some(files) = &settings.files
+                && let Some((renewed, _)) = state
+                    .unsaved
+                    .take_if(|(_, tried)| tried.elapsed() >= SAVE_RETRY)
+            {
+                match Box::pin(self.save(files, &renewed)).await {
+                    Ok(Some(path)) => tracing::info!(
+                        target: LOG_TARGET,
+                        "saved the renewed certificate to {}",
+                        path.display()
+                    ),
+                    Ok(None) => {}
+                    Err(_) => state.unsaved = Some((renewed, Instant::now())),
+                }
+            }
+            // Waking at the exact second preserves the jitter.
+            let remaining = u64::try_from(next - now).ok().filter(|secs| *secs > 0);
+            let wait = remaining
+                .map_or(CLOCK_INTERVAL, Duration::from_secs)
+                .min(CLOCK_INTERVAL);
+            let _ = tokio::time::timeout(wait, changes.changed()).await;
+        }
+    }
+
+    /// The next start needs the certificate in the files, so its expiry must remain visible.
+    fn report_outdated_files(&self, lifetime: Option<Lifetime>) {
+        match lifetime {
+            Some(lifetime) => self.metrics.set_cert_expiry("saved", lifetime.not_after),
+            None => self.metrics.forget_certificate("saved"),
+        }
+        self.node.set_outdated_files(lifetime);
+    }
+
+    /// Requests a certificate and installs it.
+    async fn attempt(&self, signer: &NodeName) -> Result<Attempt, AttemptError> {
+        let before = self.node.credentials();
+        let renewed = self.node.request(signer, &before).await?;
+        let mut replaced = self.history.lock();
+        let current = self.node.credentials();
+        if current.chain() != before.chain() {
+            return Ok(Attempt::Outdated);
+        }
+        if should_discard(&current, &renewed.credentials, self.clock.unix_time()) {
+            tracing::debug!(target: LOG_TARGET, "keeping the certificate, because its renewal would end sooner");
+            return Ok(Attempt::Discarded);
+        }
+        let new = renewed
+            .credentials
+            .with_authorities_of(&current)
+            .map_err(AttemptError::invalid)?;
+        self.node
+            .install(Arc::new(new))
+            .map_err(AttemptError::Invalid)?;
+        replaced.insert(&current, &renewed.credentials);
+        Ok(Attempt::Installed(Box::new(renewed)))
+    }
+
+    async fn succeeded(&self, renewed: Box<Renewed>) -> CertificateState {
+        let mut state = CertificateState::new(Arc::new(renewed.credentials.clone()));
+        state.schedule.handle_renewed(self.clock.unix_time());
+        if let Some(files) = self.node.settings().files
+            && let Err(error) = self.save(&files, &renewed).await
+        {
+            // The errors of a Secret have their own remedies.
+            let remedy = match (&files, self.node.settings().fallback) {
+                (
+                    CredentialFiles::State(StateFile {
+                        secret: Some(_), ..
+                    }),
+                    _,
+                )
+                | (
+                    _,
+                    Some(StateFile {
+                        secret: Some(_), ..
+                    }),
+                ) => "",
+                _ => {
+                    "; move the file to a directory that the node may write (with systemd, /var/lib/mesh/NAME), or set a state directory, or kubernetes.secret"
+                }
+            };
+            tracing::warn!(
+                target: LOG_TARGET,
+                "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}{remedy}",
+                files.cert().display()
+            );
+            state.unsaved = Some((renewed, Instant::now()));
+        }
+        self.count(if state.unsaved.is_some() {
+            "not_saved"
+        } else {
+            "ok"
+        });
+        tracing::info!(target: LOG_TARGET, until = %format_utc(state.credentials.not_after()), "renewed the certificate");
+        state
+    }
+
+    fn failed(&self, state: &mut CertificateState, signer: &NodeName, error: &AttemptError) {
+        let now = self.clock.unix_time();
+        if now > state.credentials.not_after() {
+            // An expired agent is disconnected, so the wait must not grow.
+            state.schedule = schedule(&state.credentials);
+        }
+        state.schedule.handle_failure(now);
+        self.count(error.result());
+        let (start, end) = (
+            state.credentials.not_before(),
+            state.credentials.not_after(),
+        );
+        let is_urgent = expiry::own_warning(start, end, now).is_some();
+        if (is_urgent || !error.is_expected()) && state.warnings.should_report(error.result()) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                %signer, %error, expires = %format_utc(end),
+                "cannot renew the certificate; check the signer (`mesh certs serve`), or replace the certificate by hand"
+            );
+        } else {
+            tracing::debug!(target: LOG_TARGET, %signer, %error, "cannot renew the certificate");
+        }
+    }
+
+    /// Writes `files`, or else the file for saved identities. Returns the written file.
+    async fn save(
+        &self,
+        files: &CredentialFiles,
+        renewed: &Renewed,
+    ) -> io::Result<Option<PathBuf>> {
+        let (replaced, fallback) = (self.history.lock().clone(), self.node.settings().fallback);
+        let write = async |files: &CredentialFiles| {
+            let is_written = self.node.save(files, renewed, &replaced).await?;
+            io::Result::Ok(is_written.then(|| files.cert().to_owned()))
+        };
+        match (write(files).await, fallback) {
+            (Err(first), Some(file)) => write(&CredentialFiles::State(file))
+                .await
+                .map_err(|error| io::Error::other(format!("{first}, and then {error}"))),
+            (result, _) => result,
+        }
+    }
+
+    fn count(&self, result: &str) {
+        self.metrics
+            .cert_renewals
+            .with_label_values(&[result])
+            .inc();
+    }
+}

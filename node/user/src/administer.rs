@@ -1,0 +1,89 @@
+//! A stream to the proxy's admin API.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Weak;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use mesh_link::connect::FrameStream;
+use mesh_link::dial::DialFailure;
+use mesh_link::quic::{RecvStream, SendStream, frames};
+use mesh_proto::name::NodeName;
+use mesh_proto::wire::{Answer, Open, OpenAdmin};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::ClientContext;
+use super::dial::{self, DialError};
+
+/// How long a proxy may take to open the stream.
+const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+
+/// A stream to a proxy's admin API. It keeps its connection open.
+#[derive(Debug)]
+pub struct AdminStream {
+    send: SendStream,
+    recv: RecvStream,
+    _in_use: TaskTrackerToken,
+}
+
+pub(super) async fn administer(
+    context: &ClientContext,
+) -> Result<(NodeName, AdminStream), DialError> {
+    let wait_max = context.config.wait_max;
+    let (connection, _in_use) =
+        tokio::time::timeout(wait_max, dial::acquire_for_request(context, &Weak::new()))
+            .await
+            .map_err(|_| DialError::NoProxy { waited: wait_max })??;
+    let proxy = connection.proxy.clone();
+    let request = async {
+        let open =
+            frames::encode(&Open::Admin(OpenAdmin::default())).map_err(DialFailure::Encode)?;
+        match FrameStream::request(&connection.quic, &open).await? {
+            (stream, Answer::Opened(_)) => Ok(stream),
+            (_, Answer::Refused(refused)) => Err(DialFailure::Refused(refused)),
+        }
+    };
+    let FrameStream { send, recv, .. } = tokio::time::timeout(ANSWER_DEADLINE, request)
+        .await
+        .unwrap_or(Err(DialFailure::Timeout))
+        .map_err(|failure| DialError::of(failure, proxy.clone(), ANSWER_DEADLINE))?;
+    connection.mark_answered();
+    Ok((
+        proxy,
+        AdminStream {
+            send,
+            recv,
+            _in_use,
+        },
+    ))
+}
+
+impl AsyncRead for AdminStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        AsyncRead::poll_read(Pin::new(&mut self.recv), cx, buffer)
+    }
+}
+
+impl AsyncWrite for AdminStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        AsyncWrite::poll_write(Pin::new(&mut self.send), cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        AsyncWrite::poll_flush(Pin::new(&mut self.send), cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        AsyncWrite::poll_shutdown(Pin::new(&mut self.send), cx)
+    }
+}
