@@ -15,7 +15,7 @@ fn tables() -> impl Iterator<Item = &'static Table> {
         mesh_quic::meter::METRIC_TABLES,
         mesh_link::observe::metrics::METRIC_TABLES,
         mesh_proxy::METRIC_TABLES,
-        mesh_agent::metrics::METRIC_TABLES,
+        mesh_pool::metrics::METRIC_TABLES,
     ];
     catalogs.into_iter().flatten()
 }

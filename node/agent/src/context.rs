@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use mesh_config::{AgentSpec, AuthFiles, DenyList, Reloaded};
+use mesh_develop::DevelopContext;
 use mesh_link::observe::problems::{LastReload, Rejection};
 use mesh_link::renewal::RenewalHistory;
+use mesh_pool::{PoolContext, PoolParts};
 use mesh_proto::wire::problems::AgentProblem;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::develop::DevelopContext;
 use crate::identity::IdentityContext;
 use crate::identity::signer::sso;
-use crate::pool::{PoolContext, PoolParts};
 use crate::serve::ServeContext;
 use crate::serve::share::ShareOptions;
 

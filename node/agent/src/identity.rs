@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 use mesh_config::AgentSpec;
 use mesh_config::api::expiry::Lifetime;
+use mesh_develop::kubernetes::KubernetesState;
 use mesh_io::live::Live;
 use mesh_link::denied::{AddEntryError, DenyAdditions, Repetition};
+use mesh_pool::PoolContext;
 use mesh_proto::name::ServiceName;
 
 use self::signer::Signer;
-use crate::develop::kubernetes::KubernetesState;
-use crate::pool::PoolContext;
 
 /// The state that the renewal and the signer share.
 #[derive(Debug)]

@@ -8,14 +8,6 @@
     missing_docs,
     reason = "most items are public only for other crates of the workspace"
 )]
-#![cfg_attr(
-    not(target_os = "linux"),
-    allow(
-        dead_code,
-        unused_imports,
-        reason = "only the tap and the workload API use some items"
-    )
-)]
 
 #[cfg(any(test, mesh_fuzz))]
 #[macro_use]
@@ -24,22 +16,14 @@ mod target_macro;
 
 mod compat;
 mod context;
-mod develop;
 mod identity;
-#[doc(hidden)]
-pub mod metrics;
-mod pool;
 mod report;
-mod request_error;
 mod serve;
 mod start;
 
 pub use self::context::AgentContext;
-pub use self::develop::{tap, workload};
 pub use self::identity::applicant;
 pub use self::identity::signer::sso::{CheckedProvider, check_provider as check_sso_provider};
-pub use self::pool::dialer::{self, DialRefused, Dialer, DialerError};
-pub use self::pool::{foreign, tunnel};
 pub use self::report::Observer;
 pub use self::serve::embedded::{Caller, ListenError, Listener, ServiceStream};
 pub use self::serve::share;

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
+use mesh_develop::{kubernetes, workload};
 use mesh_io::forward;
 use mesh_io::net::Socket;
 use mesh_link::answer::{answer, refuse};
@@ -38,6 +39,7 @@ use mesh_link::quic::frames::{FrameError, FrameReader};
 use mesh_link::quic::stall::StreamClient;
 use mesh_link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
 use mesh_link::renewal;
+use mesh_pool::connections::ProxyConnectionHandle;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::measured::DialReport;
@@ -52,10 +54,8 @@ pub(crate) use self::context::ServeContext;
 use self::resume::NewStream;
 use self::revocation::{flow_revoked, stream_revoked};
 use self::targets::{Reached, TargetConnection, connect_flow, connect_target, is_exposed};
-use crate::develop::{kubernetes, workload};
 use crate::identity::signer::sso::{self, SsoConnection};
 use crate::identity::signer::{self, Signer};
-use crate::pool::connections::ProxyConnectionHandle;
 
 const LOG_TARGET: &str = "node::agent::session";
 

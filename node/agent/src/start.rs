@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_config::{AgentSpec, Role, RoleSpec, RoleStartError, Settings};
+use mesh_develop::{kubernetes, workload};
 use mesh_io::clock::WallClock;
 use mesh_io::net::{Network, SystemNetwork};
 use mesh_io::tasks::Tasks;
@@ -13,6 +14,10 @@ use mesh_link::instance;
 use mesh_link::observe::metrics::{MetricsError, NodeMetrics, shards};
 use mesh_link::quic::keys::EndpointKeys;
 use mesh_link::quic::stall::StallBudget;
+use mesh_pool::PoolParts;
+use mesh_pool::dialer::Dialer;
+use mesh_pool::leave::Leave;
+use mesh_pool::metrics::AgentMetrics;
 use mesh_proto::drain::Drain;
 use mesh_proto::name::InvalidName;
 use mesh_quic::random::Random;
@@ -22,12 +27,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::context::AgentContext;
-use crate::develop::{kubernetes, workload};
 use crate::identity::{renewal, signer};
-use crate::metrics::AgentMetrics;
-use crate::pool::dialer::Dialer;
-use crate::pool::leave::Leave;
-use crate::pool::{self, PoolParts};
 use crate::report::Observer;
 use crate::serve::embedded::{ListenError, Listener};
 use crate::serve::health;
@@ -167,7 +167,7 @@ impl Agent {
         let renewals = context.renewals.clone();
         background.spawn_on(renewal::run(context.identity.clone(), renewals), &first);
         background.spawn_on(health::run(context.serve.health.clone()), &first);
-        let address_check = pool::address_check::run(context.pool.clone(), context.config());
+        let address_check = mesh_pool::address_check::run(context.pool.clone(), context.config());
         background.spawn_on(address_check, &first);
         background.spawn_on(signer::sso::check_client(context.identity.clone()), &first);
         background.spawn_on(kubernetes::run(context.develop.kubernetes.clone()), &first);
@@ -183,7 +183,7 @@ impl Agent {
             &first,
         );
         let mut pool_task = Tasks::new("connection pool");
-        let maintain = pool::run(context.pool.clone(), context.serve.clone(), parts.shards);
+        let maintain = mesh_pool::run(context.pool.clone(), context.serve.clone(), parts.shards);
         pool_task.spawn_on(maintain, &first);
         tracing::info!(
             target: LOG_TARGET,

@@ -27,18 +27,18 @@ pub mod admin_api {
 /// The agent: dials out to proxies, and connects to the targets that they request.
 pub mod agent {
     pub use mesh_agent::{
-        Agent, AgentParts, Caller, DialRefused, Dialer, DialerError, ListenError, Listener,
-        ServiceStream, StartError,
+        Agent, AgentParts, Caller, ListenError, Listener, ServiceStream, StartError,
     };
+    pub use mesh_pool::dialer::{DialRefused, Dialer, DialerError};
 
     /// Dials from this agent to targets of other agents, through one of its proxies.
     pub mod dialer {
-        pub use mesh_agent::dialer::{DialRefused, Dialer, DialerError};
+        pub use mesh_pool::dialer::{DialRefused, Dialer, DialerError};
     }
 
     #[doc(hidden)]
     pub mod metrics {
-        pub use mesh_agent::metrics::{AgentMetrics, ConnectResult};
+        pub use mesh_pool::metrics::{AgentMetrics, ConnectResult};
     }
 }
 

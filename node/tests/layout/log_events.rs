@@ -16,6 +16,8 @@ const CRATES: &[(&str, &str)] = &[
     ("mesh_proxy", "proxy/src"),
     ("mesh_agent", "agent/src"),
     ("mesh_session", "session/src"),
+    ("mesh_develop", "develop/src"),
+    ("mesh_pool", "pool/src"),
     ("mesh_user", "user/src"),
     ("mesh_store", "store/src"),
     ("mesh_link", "link/src"),

@@ -16,6 +16,8 @@ const CRATES: &[&str] = &[
     "link/src",
     "store/src",
     "user/src",
+    "develop/src",
+    "pool/src",
     "io/src",
     "library/src",
     "proxy/src",
@@ -24,8 +26,8 @@ const CRATES: &[&str] = &[
 
 /// The modules whose declaration has a condition.
 const SYSTEM_MODULES: [&str; 6] = [
-    "agent/src/develop/tap",
-    "agent/src/develop/workload",
+    "develop/src/tap",
+    "develop/src/workload",
     "cli/src/user/session",
     "cli/src/user/tap",
     "config/src/api/sftp",

@@ -7,15 +7,15 @@ use std::time::Duration;
 use certs::{Credentials, Renewed};
 use mesh_config::api::expiry::Lifetime;
 use mesh_config::{CredentialFiles, RenewalSettings, ReplacedCertificates};
+use mesh_develop::kubernetes;
 use mesh_io::changes::Watcher;
 use mesh_link::renewal::{self, AttemptError, RenewalHistory, Renewer, RenewingNode};
+use mesh_pool::dialer::Dialer;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::problems::AgentProblem;
 
 use super::IdentityContext;
 use super::applicant::SignerClient;
-use crate::develop::kubernetes;
-use crate::pool::dialer::Dialer;
 
 /// How long an attempt waits for a connection, because a certificate may be due at the start.
 const CONNECTION_WAIT: Duration = Duration::from_secs(30);

@@ -19,6 +19,7 @@ use http::StatusCode;
 use mesh_config::api::admin_api::{DenyRequest, Person, PersonQuery};
 use mesh_config::api::sso::{PERSON_PATH, web};
 use mesh_config::{Lifetimes, LifetimesFile, RenewalSettings};
+use mesh_develop::request_error::RequestError;
 use mesh_io::http::serve;
 use mesh_link::denied;
 use mesh_link::quic::TunnelStream;
@@ -29,7 +30,6 @@ use tokio::io::AsyncReadExt as _;
 use self::limits::{Group, RateLimits};
 use self::sso::SsoService;
 use super::IdentityContext;
-use crate::request_error::RequestError;
 
 /// The line that ends a certificate in PEM.
 const PEM_END: &str = "-----END CERTIFICATE-----\n";

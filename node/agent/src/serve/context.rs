@@ -5,8 +5,11 @@ use std::sync::Arc;
 
 use mesh_config::AgentSpec;
 use mesh_config::api::expiry::Lifetime;
+use mesh_develop::DevelopContext;
+use mesh_develop::kubernetes::DiscoveredService;
 use mesh_io::tasks::Tasks;
 use mesh_link::targets::AttemptLimits;
+use mesh_pool::{IncomingStream, OwnerChanges, PoolContext, PoolOwner};
 use mesh_proto::name::ServiceName;
 use mesh_proto::wire::{Members, Protocol, SERVICES_MAX, Service};
 
@@ -14,11 +17,8 @@ use super::embedded::EmbeddedServices;
 use super::health::HealthChecks;
 use super::resume::ResumableStreams;
 use super::share::{ShareOptions, ShareState};
-use crate::develop::DevelopContext;
-use crate::develop::kubernetes::DiscoveredService;
 use crate::identity::IdentityContext;
 use crate::identity::signer::sso;
-use crate::pool::{IncomingStream, OwnerChanges, PoolContext, PoolOwner};
 
 #[derive(Debug)]
 pub(crate) struct ServeContext {

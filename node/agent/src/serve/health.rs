@@ -12,12 +12,15 @@ use http::{Request, header};
 use http_body_util::Full;
 use mesh_config::api::admin_api::Problem;
 use mesh_config::{AgentSpec, HealthCheck, ServiceConfig};
+use mesh_develop::remedy::{Installer, Remedy};
 use mesh_io::http::fetch;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
 use mesh_io::tasks::sleep_until;
 use mesh_link::observe::problems::failing_checks;
 use mesh_link::targets::{AttemptLimits, Targets};
+use mesh_pool::PoolContext;
+use mesh_pool::metrics::AgentMetrics;
 use mesh_proto::name::ServiceName;
 use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
@@ -27,9 +30,6 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use self::schedule::Schedule;
-use crate::develop::remedy::{Installer, Remedy};
-use crate::metrics::AgentMetrics;
-use crate::pool::PoolContext;
 
 const LOG_TARGET: &str = "node::agent::health";
 

@@ -14,6 +14,7 @@ use mesh_link::answer::refuse;
 use mesh_link::drain::Work;
 use mesh_link::instance;
 use mesh_link::quic::{RecvStream, TunnelRecv, TunnelSend, TunnelStream};
+use mesh_pool::connections::ProxyConnectionHandle;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Dial, Refused, Resume, ResumeId, ResumeOffer};
@@ -24,7 +25,6 @@ pub(super) use self::table::ResumableStreams;
 use self::table::{NewPath, StreamEntry};
 use super::targets::{Reached, TargetConnection, check_connected, timed_out};
 use super::{DEADLINE_MAX, ServeContext, ServedDial, access, authorize};
-use crate::pool::connections::ProxyConnectionHandle;
 
 const LOG_TARGET: &str = "node::agent::session";
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join, select_all};
+use mesh_develop::intercepts::split::CONNECT_TIMEOUT;
 use mesh_io::forward;
 use mesh_io::net::{Listener, Socket};
 use mesh_io::tasks::{Tasks, sleep_until};
@@ -20,7 +21,6 @@ use tokio_util::task::TaskTracker;
 
 use super::revocation::local_client_revoked;
 use super::{ServeContext, split};
-use crate::develop::intercepts::split::CONNECT_TIMEOUT;
 
 const LOG_TARGET: &str = "node::agent::workload::service_listener";
 

@@ -5,6 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, Response};
+use mesh_develop::intercepts::split::{
+    CONNECT_TIMEOUT, InterceptWatch, Session as _, UnsplitSocket, exchange,
+};
+use mesh_develop::intercepts::{ConnectError, Intercept};
 use mesh_io::changes::Watcher;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream};
@@ -18,10 +22,6 @@ use tokio::time::Instant;
 
 use super::ServeContext;
 use super::targets::{TargetConnection, connect_target};
-use crate::develop::intercepts::split::{
-    CONNECT_TIMEOUT, InterceptWatch, Session as _, UnsplitSocket, exchange,
-};
-use crate::develop::intercepts::{ConnectError, Intercept};
 
 /// Connects to `target`, or to the sessions that intercept or expose it. `deadline` counts from `started`.
 pub(super) async fn connect(

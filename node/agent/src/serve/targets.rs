@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_config::{AgentSpec, ServiceConfig};
+use mesh_develop::kubernetes::port_choices;
+use mesh_develop::remedy::{Installer, Remedy};
 use mesh_io::net::{BoxFuture, Socket};
 use mesh_link::flow::TargetEnd;
 use mesh_link::targets::Targets;
@@ -14,8 +16,6 @@ use mesh_proto::wire::{Dial, Refused};
 use tokio::time::{Instant, timeout_at};
 
 use super::ServeContext;
-use crate::develop::kubernetes::port_choices;
-use crate::develop::remedy::{Installer, Remedy};
 
 /// A connection to a target, or to the relay in front of it.
 pub(super) struct TargetConnection {

@@ -31,7 +31,7 @@ pub(crate) fn run(args: &TapArgs) -> Result<(), CliError> {
         TapVerb::Run => return process::run(),
         TapVerb::Connect => process::connect(),
         TapVerb::Wait => wait(),
-        TapVerb::Files => mesh_agent::workload::serve_pod_volume(),
+        TapVerb::Files => mesh_develop::workload::serve_pod_volume(),
     };
     result.map_err(|error| CliError::Failed(format!("{error:#}")))
 }

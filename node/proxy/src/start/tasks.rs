@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use mesh_agent::metrics::AgentMetrics;
-use mesh_agent::tunnel::PoolParts;
 use mesh_link::connect::Transports;
 use mesh_link::hooks::Hooks;
 use mesh_link::observe::metrics::MetricsError;
+use mesh_pool::metrics::AgentMetrics;
+use mesh_pool::tunnel::PoolParts;
 use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use mesh_agent::foreign::StreamHandler;
 use mesh_io::net::BoxFuture;
 use mesh_link::quic::{RecvStream, SendStream};
+use mesh_pool::foreign::StreamHandler;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::TrustedClusters as _;
-use mesh_agent::foreign::ForeignCluster;
-use mesh_agent::tunnel::{PoolHandle, PoolParts, TunnelPool};
 use mesh_config::{AgentBase, AgentSpec, CommonSpec};
 use mesh_io::tasks::Tasks;
+use mesh_pool::foreign::ForeignCluster;
+use mesh_pool::tunnel::{PoolHandle, PoolParts, TunnelPool};
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::Tunnel;
 use parking_lot::{Mutex, MutexGuard};

@@ -45,6 +45,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use mesh_config::SsoKeys;
 use mesh_config::api::sso::{self, ClusterDocument};
+use mesh_develop::request_error::RequestError;
 use mesh_io::clock::WallClock;
 use mesh_io::net::websocket::{self, Role};
 use mesh_link::quic::TunnelStream;
@@ -69,7 +70,6 @@ pub use self::provider::{CheckedProvider, check as check_provider};
 use self::registration::ClientKind;
 pub(super) use self::rules::name_of_address;
 use crate::identity::IdentityContext;
-use crate::request_error::RequestError;
 
 const LOG_TARGET: &str = "node::agent::sso";
 

@@ -16,6 +16,7 @@ use mesh_link::observe::metrics::{GaugeGuard, StreamTotals};
 use mesh_link::quic::stall::{KeptBytes, StreamClient};
 use mesh_link::quic::{StreamError, TunnelStream, frames};
 use mesh_link::revocation;
+use mesh_pool::connections::ProxyConnectionHandle;
 use mesh_proto::name::NodeName;
 use mesh_proto::resume::{Limits, ResumableStream};
 use mesh_proto::target::IpProtocol;
@@ -24,7 +25,6 @@ use tokio::time::Instant;
 
 use super::table::{NewPath, StreamEntry};
 use super::{LOG_TARGET, NewStream};
-use crate::pool::connections::ProxyConnectionHandle;
 use crate::serve::ServeContext;
 use crate::serve::access::AccessEntry;
 use crate::serve::revocation::stream_revoked;

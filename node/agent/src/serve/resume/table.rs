@@ -7,6 +7,7 @@ use std::time::Duration;
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::throttle::Throttle;
 use mesh_link::quic::TunnelStream;
+use mesh_pool::connections::ProxyConnectionHandle;
 use mesh_proto::principal::Principal;
 use mesh_proto::resume::Violation;
 use mesh_proto::wire::{Dial, ResumeId};
@@ -16,7 +17,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::LOG_TARGET;
-use crate::pool::connections::ProxyConnectionHandle;
 use crate::serve::ServedDial;
 use crate::serve::targets::Reached;
 

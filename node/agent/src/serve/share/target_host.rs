@@ -10,6 +10,7 @@ use std::sync::Arc;
 use http::header::{CONTENT_LOCATION, HOST, LOCATION};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
+use mesh_develop::intercepts::split::CONNECT_TIMEOUT;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::rewrite::{self, ListeningPort, UrlParts, WebOrigin};
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream};
@@ -19,7 +20,6 @@ use mesh_proto::target::Target;
 use tokio::time::Instant;
 
 use super::SERVICE;
-use crate::develop::intercepts::split::CONNECT_TIMEOUT;
 use crate::serve::ServeContext;
 use crate::serve::targets::{TargetConnection, connect_target};
 

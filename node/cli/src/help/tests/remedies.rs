@@ -129,6 +129,8 @@ fn messages() -> Vec<String> {
             "user/src",
             "session/src",
             "agent/src",
+            "develop/src",
+            "pool/src",
             "../certs/src",
             "../mesh-proto/src",
         ]

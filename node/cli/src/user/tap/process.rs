@@ -8,8 +8,8 @@ use std::sync::mpsc;
 use std::thread;
 
 use anyhow::Context as _;
-use mesh_agent::tap::process::{self, SOCKET};
 use mesh_config::LogConfig;
+use mesh_develop::tap::process::{self, SOCKET};
 use tokio_util::sync::CancellationToken;
 
 use crate::process::logging::{init_log, report_dropped};

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use http::header::FORWARDED;
 use http::{HeaderMap, StatusCode};
+use mesh_develop::request_error::RequestError;
 use mesh_proto::principal::Principal;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::registration::ClientKind;
-use crate::request_error::RequestError;
 
 /// A login makes three connections, and an office can have one address.
 const CLIENT_PER_SECOND_MAX: u32 = 30;

@@ -11,6 +11,7 @@ use http::StatusCode;
 use mesh_config::api::sso::{self, Pending};
 use mesh_config::jws::{Claims, Token, text_of};
 use mesh_config::{JobRule, SsoKeys};
+use mesh_develop::request_error::RequestError;
 use mesh_link::denied;
 use mesh_proto::name::{NodeName, UserGroup};
 use rustls_pki_types::CertificateDer;
@@ -21,7 +22,6 @@ use super::provider::{Provider, TOKEN_ENDPOINT};
 use super::registration::{ClientKind, Registration};
 use super::{LoginError, SsoService, rules, token};
 use crate::identity::IdentityContext;
-use crate::request_error::RequestError;
 
 const JOB_LIFETIME: Duration = Duration::from_secs(3600);
 

@@ -13,6 +13,7 @@ use mesh_config::api::sso::switch_prompt;
 use mesh_config::api::sso::web::{
     CALLBACK_PATH, IssuedTicket, TicketRequest, WebStart, WebStartRequest,
 };
+use mesh_develop::request_error::RequestError;
 use mesh_io::message::shortened;
 use mesh_link::renewal;
 use mesh_proto::name::UserGroup;
@@ -24,7 +25,6 @@ use super::provider::AUTHORIZATION_ENDPOINT;
 use super::registration::ClientKind;
 use super::{LoginError, rules};
 use crate::identity::signer;
-use crate::request_error::RequestError;
 
 /// The time limit for all requests to the provider. It leaves time for an answer within [`renewal::EXCHANGE_TIMEOUT`].
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(8);

@@ -1,0 +1,31 @@
+//! The workload API on a system without it. The config refuses workloads there, so no dial reaches it.
+
+use std::sync::Arc;
+
+use mesh_link::quic::TunnelStream;
+use mesh_proto::principal::Principal;
+use mesh_proto::target::Target;
+use tokio::sync::SemaphorePermit;
+use tokio_util::sync::CancellationToken;
+
+use crate::DevelopContext;
+
+#[derive(Debug, Default)]
+pub struct VolumeMounts {}
+
+pub fn is_target(_: &DevelopContext, _: &Target) -> bool {
+    false
+}
+
+pub async fn serve(
+    _: Arc<DevelopContext>,
+    _: Principal,
+    _: TunnelStream,
+    _: SemaphorePermit<'_>,
+    _: CancellationToken,
+) {
+}
+
+pub async fn supervise_volumes(_: Arc<DevelopContext>) {}
+
+pub async fn supervise_intercepts(_: Arc<DevelopContext>) {}

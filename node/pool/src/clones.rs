@@ -1,0 +1,41 @@
+//! What proxies report about other processes with this agent's identity.
+
+use std::net::SocketAddr;
+
+use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_link::observe::problems::listed;
+use mesh_proto::name::NodeName;
+use parking_lot::Mutex;
+
+/// The target that operators name in `log.level`.
+const LOG_TARGET: &str = "node::agent::session";
+
+const REMEDY: &str = "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one";
+
+/// The last report of one proxy: this process's address, and the known ones of the others. Empty without clones.
+#[derive(Debug, Default)]
+pub struct CloneReport(Mutex<Vec<SocketAddr>>);
+
+impl CloneReport {
+    /// Stores a report, and logs it if it has changed.
+    pub(super) fn set(&self, proxy: &NodeName, addresses: &[SocketAddr]) {
+        if std::mem::replace(&mut *self.0.lock(), addresses.to_vec()) == addresses {
+            return;
+        }
+        if let Some((own, others)) = addresses.split_first() {
+            tracing::warn!(target: LOG_TARGET, %proxy, %own, others = listed(others), remedy = REMEDY, "another process has this agent's identity, and may get its traffic");
+        } else {
+            tracing::info!(target: LOG_TARGET, %proxy, "no other process has this agent's identity any more");
+        }
+    }
+
+    pub fn problem(&self) -> Option<Problem> {
+        let addresses = self.0.lock();
+        let (own, others) = addresses.split_first()?;
+        let others = listed(others).unwrap_or_else(|| "an unknown address".into());
+        let what = format!(
+            "another process has this agent's identity, and may get its traffic: it connects from {others}, and this one from {own}"
+        );
+        Some(Problem::new(KnownKind::AgentsCloned, what, REMEDY.into()))
+    }
+}

@@ -1,0 +1,141 @@
+//! The state that the tasks of a pool share.
+
+use std::sync::Arc;
+
+use mesh_config::{AgentSpec, DenyList};
+use mesh_io::clock::WallClock;
+use mesh_io::live::Live;
+use mesh_io::net::Network;
+use mesh_link::connect::{RememberedAddresses, Transports};
+use mesh_link::drain::DrainGate;
+use mesh_link::hooks::Hooks;
+use mesh_link::observe::metrics::NodeMetrics;
+use mesh_link::quic::keys::EndpointKeys;
+use mesh_link::quic::stall::StallBudget;
+use mesh_proto::name::{Cluster, NodeName};
+use mesh_quic::random::Random;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::address_check::AddressEvidence;
+use super::connections::ProxyConnections;
+use super::foreign::ForeignCluster;
+use super::lease::PoolState;
+use super::leave::Leave;
+use super::problems::ReportedProblems;
+use crate::metrics::AgentMetrics;
+
+/// The dependencies of a pool. All tunnels of a proxy have the same.
+#[derive(Debug, Clone)]
+pub struct PoolParts {
+    pub network: Arc<dyn Network>,
+    pub random: Random,
+    pub clock: WallClock,
+    pub hooks: Hooks,
+    /// Identifies this process to the proxies, so that they can group its connections.
+    pub instance: [u8; 16],
+    pub keys: EndpointKeys,
+    pub node_metrics: NodeMetrics,
+    /// Those of tunnels are not registered, because several pools write them.
+    pub metrics: AgentMetrics,
+    pub budget: Arc<StallBudget>,
+    pub shards: Vec<Handle>,
+}
+
+/// The state of the pool of an agent or a tunnel.
+#[derive(Debug)]
+pub struct PoolContext {
+    /// It can be replaced while the pool runs, so do not keep a copy.
+    pub config: Arc<Live<AgentSpec>>,
+    pub name: NodeName,
+    /// The cluster of the proxies.
+    pub cluster: Cluster,
+    /// Set if this is the pool of a tunnel.
+    pub(super) foreign: Option<Arc<ForeignCluster>>,
+    pub state: Arc<PoolState>,
+    pub connections: ProxyConnections,
+    pub transports: Arc<Transports>,
+    /// Empty for a tunnel, whose addresses an operator can change at any time.
+    pub remembered: Arc<RememberedAddresses>,
+    pub network: Arc<dyn Network>,
+    pub random: Random,
+    pub clock: WallClock,
+    pub hooks: Hooks,
+    /// Distinguishes this process from others with the same identity.
+    pub instance: [u8; 16],
+    pub(super) keys: EndpointKeys,
+    pub node_metrics: NodeMetrics,
+    pub metrics: AgentMetrics,
+    pub budget: Arc<StallBudget>,
+    /// Set when the agent starts to leave.
+    pub leaving: watch::Sender<Option<Leave>>,
+    pub gate: DrainGate,
+    pub problems: ReportedProblems,
+    pub(super) address_evidence: AddressEvidence,
+    /// Cancelled at the deadline, to cut the remaining connections and streams.
+    pub cut: CancellationToken,
+}
+
+impl PoolContext {
+    pub fn new(
+        parts: PoolParts,
+        config: AgentSpec,
+        foreign: Option<Arc<ForeignCluster>>,
+        cut: CancellationToken,
+    ) -> Arc<Self> {
+        let cluster = match &foreign {
+            Some(foreign) => foreign.cluster.clone(),
+            None => config.common.cluster.clone(),
+        };
+        let live = Arc::new(Live::new(config));
+        let config = live.now();
+        Arc::new(Self {
+            state: Arc::new(PoolState::new(&config, &cluster, parts.random.generator())),
+            connections: ProxyConnections::new(),
+            name: config.common.name.clone(),
+            transports: Transports::new(
+                live.clone(),
+                parts.network.clone(),
+                parts.random.clone(),
+                parts.node_metrics.clone(),
+            ),
+            remembered: Arc::default(),
+            config: live,
+            cluster,
+            foreign,
+            network: parts.network,
+            random: parts.random,
+            clock: parts.clock,
+            hooks: parts.hooks,
+            instance: parts.instance,
+            keys: parts.keys,
+            node_metrics: parts.node_metrics,
+            metrics: parts.metrics,
+            budget: parts.budget,
+            leaving: watch::Sender::new(None),
+            gate: DrainGate::default(),
+            problems: ReportedProblems::default(),
+            address_evidence: AddressEvidence::default(),
+            cut,
+        })
+    }
+
+    /// Returns the current config.
+    pub fn config(&self) -> Arc<AgentSpec> {
+        self.config.now()
+    }
+
+    /// Replaces the deny list, and disconnects the proxies in it.
+    pub fn set_deny_list(&self, deny: &Arc<DenyList>) {
+        self.config.edit(|config| config.deny = deny.clone());
+    }
+
+    /// Completes when the agent leaves, and accepts no more dials.
+    pub async fn refuses_dials(&self) {
+        let mut leaving = self.leaving.subscribe();
+        let refuses = leaving.wait_for(|leave| leave.is_some_and(|leave| !leave.accepts_dials));
+        // The context owns the sender.
+        let _ = refuses.await;
+    }
+}

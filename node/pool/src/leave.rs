@@ -1,0 +1,77 @@
+//! The two steps in which an agent leaves its proxies: first it still accepts dials, and then it refuses them.
+
+use std::time::Duration;
+
+use mesh_io::clock::whole_ms;
+use mesh_proto::wire::Leaving;
+use tokio::time::Instant;
+
+/// The notification that a leaving agent sends to its proxies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Leave {
+    /// When the remaining streams are cut; `None` if they may continue without a limit.
+    pub until: Option<Instant>,
+    /// The agent still accepts dials. Proxies only dial it if no other process of its name is connected.
+    pub accepts_dials: bool,
+}
+
+impl Leave {
+    /// Leaves a connection that another one has replaced. Its streams continue.
+    pub(super) const REPLACED: Self = Self {
+        until: None,
+        accepts_dials: false,
+    };
+
+    /// Leaves without accepting further dials.
+    pub fn at_once(until: Instant) -> Self {
+        Self {
+            until: Some(until),
+            accepts_dials: false,
+        }
+    }
+
+    /// Returns whether a proxy that received `sent` must be notified again.
+    pub(super) fn changes(self, sent: Option<Self>) -> bool {
+        sent.is_none_or(|sent| sent.accepts_dials && !self.accepts_dials)
+    }
+
+    pub(super) fn frame(self, now: Instant) -> Leaving {
+        let left = self
+            .until
+            .map_or(Duration::MAX, |until| until.saturating_duration_since(now));
+        let deadline_ms = whole_ms(left);
+        if self.accepts_dials {
+            return Leaving::accepting_dials(deadline_ms);
+        }
+        Leaving {
+            deadline_ms,
+            ext: Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proxies_are_notified_once_of_each_step() {
+        let until = Instant::now();
+        let accepting = Leave {
+            until: Some(until),
+            accepts_dials: true,
+        };
+        let at_once = Leave::at_once(until);
+        for (sent, next, is_notified) in [
+            (None, accepting, true),
+            (None, at_once, true),
+            (Some(accepting), accepting, false),
+            (Some(accepting), at_once, true),
+            (Some(at_once), at_once, false),
+            // A connection that is being released is not used again.
+            (Some(at_once), accepting, false),
+        ] {
+            assert_eq!(next.changes(sent), is_notified, "{next:?} after {sent:?}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Drives the pool of connections: executes the actions of [`mesh_proto::pool`], and reports their results to it.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `context.rs`, `lease.rs` | what the pool's tasks share; the state machine and its leases |
+//! | `owner.rs` | the trait through which the pool reaches its agent or tunnel |
+//! | `connect.rs`, `probe.rs` | one attempt to connect; measures the distance to a proxy |
+//! | `proxy_connection.rs`, `replacement.rs` | one connection, and its control stream; its replacement, for UDP or a new certificate |
+//! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
+//! | `leave.rs`, `failures.rs` | how an agent leaves its proxies; limits the log of repeated failures |
+//! | `clones.rs` | other processes with the agent's identity |
+//! | `problems.rs`, `address_check.rs` | the problems that proxies receive; checks that the config leads to a proxy |
+//! | `foreign.rs`, `tunnel.rs` | the same pool in a proxy, for connections to another cluster |
+//!
+//! This crate is a part of `node`, and only what `node` re-exports is stable.
+
+#![allow(
+    missing_docs,
+    reason = "most items are public only for other crates of the workspace"
+)]
+
+pub mod address_check;
+mod clones;
+mod connect;
+pub mod connections;
+mod context;
+pub mod dialer;
+mod failures;
+pub mod foreign;
+mod lease;
+pub mod leave;
+pub mod metrics;
+mod owner;
+mod probe;
+mod problems;
+mod proxy_connection;
+mod replacement;
+pub mod tunnel;
+
+use std::sync::Arc;
+
+use mesh_io::tasks::{Tasks, sleep_until};
+use mesh_link::connect::{AddressUse, ConnectErrorKind, Remote, close};
+use mesh_link::hooks::Connected;
+use mesh_proto::close::CloseCode;
+use mesh_proto::name::NodeName;
+use mesh_proto::pool::{Action, DialDestination, Verdict};
+use tokio::runtime::Handle;
+use tracing::Instrument as _;
+
+use self::connect::{NewProxyConnection, connect};
+pub use self::context::PoolContext;
+pub use self::context::PoolParts;
+use self::failures::FailureKind;
+use self::lease::Lease;
+pub use self::owner::{IncomingStream, OwnerChanges, PoolOwner};
+use crate::metrics::ConnectResult;
+
+/// Follows the timeout at an address that a proxy has advertised.
+const PRIVATE_PROXY_ADVICE: &str = "; if agents reach this proxy only through a load balancer, \
+    give it quic.peer_advertise in place of quic.advertise, and a quic.listen on 0.0.0.0";
+
+const LOG_TARGET: &str = "node::agent::pool";
+
+/// Maintains the connections, distributed over the shards, until the agent has left.
+pub async fn run(context: Arc<PoolContext>, owner: Arc<dyn PoolOwner>, shards: Vec<Handle>) {
+    let pool = &context.state;
+    let mut tasks = Tasks::new("connection to a proxy");
+    let mut leaving = context.leaving.subscribe();
+    let mut config_changes = context.config.changes();
+    let mut shards = shards.iter().cycle();
+    while leaving.borrow_and_update().is_none() && !context.cut.is_cancelled() {
+        let (actions, due_probe, wake_at) = pool.poll(context.config().rebalance);
+        pool.update_metrics(&context.metrics);
+        if let Some(due) = due_probe {
+            tasks.spawn(probe::run(context.clone(), due));
+        }
+        for action in actions {
+            match action {
+                Action::Dial { lease, whom } => {
+                    let task =
+                        connect_and_serve(context.clone(), owner.clone(), pool.lease(lease), whom);
+                    match shards.next() {
+                        Some(shard) => tasks.spawn_on(task, shard),
+                        None => tasks.spawn(task),
+                    }
+                }
+                Action::LetGo { lease, why } => pool.release(lease, why),
+            }
+        }
+        tokio::select! {
+            biased;
+            () = context.cut.cancelled() => break,
+            _ = leaving.changed() => {}
+            () = pool.needs_poll() => {}
+            () = config_changes.changed() => {}
+            () = tasks.reap() => {}
+            () = sleep_until(wake_at) => {}
+        }
+    }
+    // The connections watch for the leave and the cut themselves.
+    tasks.join_all().await;
+    pool.update_metrics(&context.metrics);
+}
+
+async fn connect_and_serve(
+    context: Arc<PoolContext>,
+    owner: Arc<dyn PoolOwner>,
+    mut lease: Lease,
+    destination: DialDestination,
+) {
+    let (address, proxy, addresses) = match destination {
+        DialDestination::Configured { address } => (address.clone(), None, vec![address]),
+        DialDestination::Directed { proxy, addresses } => {
+            (proxy.to_string(), Some(proxy), addresses)
+        }
+    };
+    let usage = if proxy.is_some() {
+        AddressUse::Advertised
+    } else {
+        AddressUse::Configured
+    };
+    let fallback = lease.take_fallback();
+    let mut addresses: Vec<_> = addresses
+        .into_iter()
+        .map(|address| (address, usage))
+        .chain(fallback.map(|it| (it, AddressUse::Configured)))
+        .collect();
+    if proxy.is_none() {
+        let is_connected = context.state.counts().connected > 0;
+        let remembered = context.remembered.for_dial(
+            &context.config().proxies,
+            is_connected,
+            context.transports.is_urgent(),
+        );
+        addresses.extend(
+            remembered
+                .into_iter()
+                .map(|it| (it, AddressUse::Remembered)),
+        );
+    }
+    let mut leaving = context.leaving.subscribe();
+    let mut release = lease.release.clone();
+    let expected = |remote: &Remote| proxy.as_ref().filter(|_| !remote.is_configured());
+    let accepts = |proxy: &NodeName| lease.accepts(proxy);
+    let attempt = tokio::select! {
+        biased;
+        // A leaving agent opens no connections.
+        _ = leaving.wait_for(Option::is_some) => return,
+        () = context.cut.cancelled() => return,
+        _ = release.wait_for(Option::is_some) => return,
+        attempt = connect(&context, &*owner, &addresses, &expected, &accepts) => attempt,
+    };
+    context.state.set_urgent(context.transports.is_urgent());
+    if attempt.as_ref().is_ok_and(|new| new.remote.is_configured()) {
+        lease.fallback_answered();
+    }
+    match attempt {
+        Ok(connected) => match lease.connected(&connected.hello) {
+            Verdict::Keep => {
+                announce(&context, &connected);
+                let span =
+                    tracing::info_span!(target: LOG_TARGET, "conn", proxy = %connected.hello.name);
+                proxy_connection::run(&context, &owner, connected, lease, &address, addresses)
+                    .instrument(span)
+                    .await;
+            }
+            Verdict::Duplicate => {
+                context.metrics.connect(ConnectResult::Duplicate);
+                tracing::debug!(target: LOG_TARGET, address, proxy = %connected.hello.name, "reached a proxy that is connected already");
+                close(
+                    &connected.dialled.endpoint,
+                    CloseCode::Superseded,
+                    "connected already",
+                )
+                .await;
+            }
+        },
+        Err(_) if owner.has_given_up() => {}
+        Err(failed) if failed.unwanted_at.is_some() => {
+            context.metrics.connect(ConnectResult::Duplicate);
+            tracing::debug!(target: LOG_TARGET, address, "{}", failed.message);
+        }
+        Err(failed) => {
+            if proxy.is_none() {
+                context.remembered.failed(failed.kind);
+            }
+            context.metrics.connect(failed.kind.into());
+            let (pool, cluster, error) = (&context.state, &context.cluster, failed.message);
+            if pool.record_failure(&address, FailureKind::Connect, failed.cause, &error) {
+                let is_advertised = proxy.is_some() && failed.kind == ConnectErrorKind::Timeout;
+                let error = if is_advertised {
+                    error + PRIVATE_PROXY_ADVICE
+                } else {
+                    error
+                };
+                tracing::warn!(target: LOG_TARGET, %cluster, address, "cannot connect to a proxy; retrying: {error}");
+            } else {
+                tracing::debug!(target: LOG_TARGET, %cluster, address, "cannot connect to a proxy: {error}");
+            }
+        }
+    }
+}
+
+/// Counts and logs a new connection, and calls the hook.
+fn announce(context: &PoolContext, connected: &NewProxyConnection) {
+    let hello = &connected.hello;
+    let connection = &connected.dialled.connection;
+    let remote = connection.remote_address();
+    context.metrics.connect(ConnectResult::Ok);
+    tracing::info!(
+        target: LOG_TARGET,
+        cluster = %hello.cluster, proxy = %hello.name, group = %hello.group, generation = %hello.generation,
+        epoch = hello.epoch, %remote, version = hello.version, transport = connection.transport().as_str(),
+        "connected to a proxy"
+    );
+    context.hooks.connected(&Connected {
+        agent: context.name.clone(),
+        proxy: hello.name.clone(),
+        remote,
+    });
+}

@@ -1,0 +1,71 @@
+//! The problems that the agent reports to its proxies.
+
+use std::collections::BTreeMap;
+
+use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::agent_problems::remedy;
+use mesh_io::changes::{Changes, Watcher};
+use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
+use parking_lot::Mutex;
+
+#[derive(Debug, Default)]
+pub struct ReportedProblems {
+    /// The texts are for the agent's own status, and never leave its host.
+    current: Mutex<BTreeMap<AgentProblem, Option<String>>>,
+    changes: Changes,
+}
+
+impl ReportedProblems {
+    /// Begins or ends a problem without adding it to the agent's own status.
+    pub fn set(&self, kind: AgentProblem, exists: bool) {
+        self.update(kind, exists, None);
+    }
+
+    /// Begins a problem that the agent's own status shows as `what`. `None` ends it.
+    pub fn set_described(&self, kind: AgentProblem, what: Option<String>) {
+        self.update(kind, what.is_some(), what);
+    }
+
+    fn update(&self, kind: AgentProblem, exists: bool, what: Option<String>) {
+        let before = match exists {
+            true => self.current.lock().insert(kind, what),
+            false => self.current.lock().remove(&kind),
+        };
+        if before.is_some() != exists {
+            self.changes.notify();
+        }
+    }
+
+    /// Those for the agent's own status.
+    pub fn described(&self) -> Vec<Problem> {
+        let problem = |(kind, what): (&AgentProblem, &Option<String>)| {
+            Some(Problem::new(
+                own_kind(*kind),
+                what.clone()?,
+                remedy(*kind).into(),
+            ))
+        };
+        self.current.lock().iter().filter_map(problem).collect()
+    }
+
+    pub(super) fn kinds(&self) -> AgentProblems {
+        self.current.lock().keys().copied().collect()
+    }
+
+    /// Watches [`Self::kinds`].
+    pub(super) fn changes(&self) -> Watcher {
+        self.changes.watch()
+    }
+}
+
+/// Returns the kind under which the agent's own status shows a problem.
+const fn own_kind(problem: AgentProblem) -> KnownKind {
+    match problem {
+        AgentProblem::Config => KnownKind::Config,
+        AgentProblem::DenyList => KnownKind::DenyList,
+        AgentProblem::ProxyAddresses => KnownKind::ProxyAddresses,
+        AgentProblem::RenewalFailed | AgentProblem::SignerUnreachable => KnownKind::RenewalFailed,
+        AgentProblem::RenewalUnsaved => KnownKind::RenewalUnsaved,
+        AgentProblem::RestartPending => KnownKind::RestartPending,
+    }
+}

@@ -1,0 +1,90 @@
+//! Reports to a proxy of the agent's own cluster: the number of connections, the quality of this one, and problems.
+
+use std::time::Duration;
+
+use mesh_io::changes::Watcher;
+use mesh_io::tasks::sleep_until;
+use mesh_link::quic::Connection;
+use mesh_proto::wire::measured::LinkQuality;
+use mesh_proto::wire::problems::AgentProblems;
+use mesh_proto::wire::{AgentFrame, Connections};
+use tokio::time::Instant;
+
+use crate::PoolContext;
+
+/// How long changes of the agent's connections are collected before they are reported to a proxy.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
+
+/// The time from traffic to the report of the quality. An idle agent sends none.
+const QUALITY_DELAY: Duration = Duration::from_secs(3);
+
+pub(super) struct ConnectionReporter {
+    steps: Watcher,
+    problems: Watcher,
+    last_sent: Option<(u32, u32, bool, AgentProblems)>,
+    counts_due_at: Option<Instant>,
+    quality_due_at: Option<Instant>,
+}
+
+impl ConnectionReporter {
+    pub(super) fn new(context: &PoolContext) -> Self {
+        Self {
+            steps: context.state.steps(),
+            problems: context.problems.changes(),
+            last_sent: None,
+            counts_due_at: Some(Instant::now() + REPORT_DELAY),
+            quality_due_at: None,
+        }
+    }
+
+    /// Returns the next report, some time after its content has changed or streams have sent data. Cancel-safe.
+    pub(super) async fn next(&mut self, context: &PoolContext, quic: &Connection) -> AgentFrame {
+        let pool = &context.state;
+        loop {
+            let due_at = self
+                .counts_due_at
+                .into_iter()
+                .chain(self.quality_due_at)
+                .min();
+            tokio::select! {
+                biased;
+                () = sleep_until(due_at) => {}
+                () = self.steps.changed(), if self.counts_due_at.is_none() => {
+                    self.counts_due_at = Some(Instant::now() + REPORT_DELAY);
+                    continue;
+                }
+                () = self.problems.changed(), if self.counts_due_at.is_none() => {
+                    self.counts_due_at = Some(Instant::now() + REPORT_DELAY);
+                    continue;
+                }
+                () = quic.sent_traffic(), if self.quality_due_at.is_none() => {
+                    self.quality_due_at = Some(Instant::now() + QUALITY_DELAY);
+                    continue;
+                }
+            }
+            let was_due = self.quality_due_at.take_if(|at| Some(*at) == due_at);
+            let quality = was_due.map(|_| quic.quality()).unwrap_or_default();
+            self.counts_due_at = None;
+            self.steps.mark_unchanged();
+            self.problems.mark_unchanged();
+            let counts = pool.counts();
+            let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+            let counts = (
+                number(counts.desired),
+                number(counts.connected),
+                pool.failover().is_some(),
+                context.problems.kinds(),
+            );
+            if self.last_sent.replace(counts) != Some(counts) || quality != LinkQuality::default() {
+                let (desired, connected, has_failed_over, problems) = counts;
+                let frame = Connections {
+                    desired,
+                    connected,
+                    ext: Vec::new(),
+                };
+                let frame = frame.with_quality(quality).with_failover(has_failed_over);
+                return AgentFrame::Connections(frame.with_problems(problems));
+            }
+        }
+    }
+}
