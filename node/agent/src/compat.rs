@@ -4,9 +4,17 @@
 
 use mesh_config::{AgentConfig, Extensions};
 
+use crate::report::AgentReporter;
 use crate::start::{Agent, AgentParts, StartError};
 
 impl Agent {
+    /// The former name of [`Self::reporter`].
+    #[deprecated(note = "use `reporter`")]
+    #[doc(hidden)]
+    pub fn observer(&self) -> AgentReporter {
+        self.reporter()
+    }
+
     /// Starts an agent on the caller's runtime. It connects in the background and retries without a limit; see
     /// [`Agent::connected`].
     ///

@@ -24,7 +24,7 @@ mod start;
 pub use self::context::AgentContext;
 pub use self::identity::applicant;
 pub use self::identity::signer::sso::{CheckedProvider, check_provider as check_sso_provider};
-pub use self::report::Observer;
+pub use self::report::AgentReporter;
 pub use self::serve::embedded::{Caller, ListenError, Listener, ServiceStream};
 pub use self::serve::share;
 pub use self::start::{Agent, AgentParts, StartError};

@@ -17,11 +17,11 @@ use crate::serve::health;
 
 /// The admin API's handle to a running agent.
 #[derive(Debug, Clone)]
-pub struct Observer {
+pub struct AgentReporter {
     context: Arc<AgentContext>,
 }
 
-impl Observer {
+impl AgentReporter {
     pub(super) fn new(context: Arc<AgentContext>) -> Self {
         Self { context }
     }

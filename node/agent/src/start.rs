@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use crate::context::AgentContext;
 use crate::identity::{renewal, signer};
-use crate::report::Observer;
+use crate::report::AgentReporter;
 use crate::serve::embedded::{ListenError, Listener};
 use crate::serve::health;
 use crate::serve::service_listener::ServiceListeners;
@@ -214,8 +214,8 @@ impl Agent {
 
     /// Returns the source of the agent's status for the admin API.
     #[doc(hidden)]
-    pub fn observer(&self) -> Observer {
-        Observer::new(self.context.clone())
+    pub fn reporter(&self) -> AgentReporter {
+        AgentReporter::new(self.context.clone())
     }
 
     /// Sets the deadline of the next drain, instead of the config's.

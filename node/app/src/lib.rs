@@ -182,7 +182,7 @@ pub async fn start(settings: Settings, parts: Parts) -> Result<Bound, BuildError
                 is_isolated: proxy.isolation(),
                 closure: proxy.closures(),
             };
-            let node = admin::Node::Proxy(proxy.observer());
+            let node = admin::Node::Proxy(proxy.reporter());
             (Role::Proxy(Box::new(proxy)), readiness, node)
         }
         RoleSpec::Agent(spec) => {
@@ -196,7 +196,7 @@ pub async fn start(settings: Settings, parts: Parts) -> Result<Bound, BuildError
             };
             let agent = Agent::from_spec(*spec, parts, None)?;
             let readiness = Readiness::Agent(agent.connected());
-            let node = admin::Node::Agent(agent.observer());
+            let node = admin::Node::Agent(agent.reporter());
             (Role::Agent(Box::new(agent)), readiness, node)
         }
     };

@@ -10,10 +10,17 @@ use mesh_config::{Extensions, ProxyConfig};
 use mesh_proto::name::AgentName;
 
 use crate::Proxy;
-use crate::report::InvalidQuery;
+use crate::report::{InvalidQuery, ProxyReporter};
 use crate::start::{ProxyParts, StartError};
 
 impl Proxy {
+    /// The former name of [`Self::reporter`].
+    #[deprecated(note = "use `reporter`")]
+    #[doc(hidden)]
+    pub fn observer(&self) -> ProxyReporter {
+        self.reporter()
+    }
+
     /// Starts a proxy on the runtime of the caller. All listeners are bound when this returns.
     ///
     /// # Errors

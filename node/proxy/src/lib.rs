@@ -75,12 +75,12 @@ pub use self::context::metrics::{HandshakeRefusal, Path, ProxyMetrics};
 pub use self::context::settings::ProxySettings;
 use self::directory::AgentDirectory;
 pub use self::directory::agent_connection::AgentConnection;
-use self::directory::members::Mesh;
+use self::directory::members::SharedMembership;
 pub use self::directory::members::Start;
 use self::ingress::Ingresses;
 use self::listen::websocket::WebSocketServer;
 pub use self::peers::history::{PastPeer, ProxyHistory};
-pub use self::report::{AccessQuery, ExplainQuery, Observer, SitesReport, UsageReport, View};
+pub use self::report::{AccessQuery, ExplainQuery, ProxyReporter, SitesReport, UsageReport, View};
 pub use self::report::{InvalidQuery, Reports};
 pub use self::report::{MeshOverview, PeerOverviews, Reader};
 use self::router::Router;
@@ -106,10 +106,10 @@ pub struct Proxy {
     lifecycle: Arc<Lifecycle>,
     directory: Arc<AgentDirectory>,
     agents_file: Option<directory::absent::file::AgentsFile>,
-    mesh: Arc<Mesh>,
+    membership: Arc<SharedMembership>,
     router: Arc<Router>,
     users: Arc<UserServer>,
-    observer: Observer,
+    reporter: ProxyReporter,
     quic_addr: SocketAddr,
     keys: EndpointKeys,
     ingresses: Arc<Mutex<Ingresses>>,
@@ -192,7 +192,7 @@ impl Proxy {
     /// This start of the proxy: its epoch, and whether a later start has superseded it.
     #[doc(hidden)]
     pub fn starts(&self) -> watch::Receiver<Start> {
-        self.mesh.starts()
+        self.membership.starts()
     }
 
     /// Returns a dialer for the targets of `agent`, in the syntax that users write.
@@ -242,20 +242,20 @@ impl Proxy {
     /// The tunnel resources in the store, as `mesh tunnel ls` shows them; `None` without a store.
     #[must_use]
     pub fn tunnel_resources(&self) -> Option<mesh_config::api::admin_api::Tunnels> {
-        let resources = self.observer.tunnels.as_ref()?;
+        let resources = self.reporter.tunnels.as_ref()?;
         Some(resources.report())
     }
 
     /// The reports of `mesh status`, `peers`, `routes` and `agents`.
     #[must_use]
     pub fn reports(&self) -> Reports<'_> {
-        Reports(&self.observer)
+        Reports(&self.reporter)
     }
 
     /// The reports of the admin API.
     #[doc(hidden)]
-    pub fn observer(&self) -> Observer {
-        self.observer.clone()
+    pub fn reporter(&self) -> ProxyReporter {
+        self.reporter.clone()
     }
 
     /// Serves these routes to users on admin streams, if [`Self::from_spec`] has announced them. Each request has its
@@ -287,13 +287,19 @@ impl Proxy {
             tracing::info!(target: LOG_TARGET, ?notice, ?deadline, "draining");
             let until = self.env.clock.unix_seconds() + deadline.as_secs();
             self.env.node_metrics.set_draining(until);
-            self.lifecycle.begin_notice(!self.mesh.has_substitute());
-            self.mesh.set_notice(!notice.is_zero());
+            self.lifecycle
+                .begin_notice(!self.membership.has_substitute());
+            self.membership.set_notice(!notice.is_zero());
             (Drain::proxy(notice, deadline), Instant::now())
         });
         let close_idle = || self.lifecycle.drain_rounds.notify();
         let gate = &self.lifecycle.gate;
-        let stop = gate.run(drain, *since, || self.mesh.has_substitute(), close_idle);
+        let stop = gate.run(
+            drain,
+            *since,
+            || self.membership.has_substitute(),
+            close_idle,
+        );
         (stop.await, *since)
     }
 
@@ -303,7 +309,7 @@ impl Proxy {
         self.drain_deadline = None;
         self.env.node_metrics.set_not_draining();
         self.lifecycle.cancel_notice();
-        self.mesh.set_notice(false);
+        self.membership.set_notice(false);
         tracing::info!(target: LOG_TARGET, "cancelled the drain");
     }
 
@@ -317,7 +323,7 @@ impl Proxy {
             .unwrap_or(self.settings.config().common.drain_deadline);
         let until = since + deadline;
         self.lifecycle.begin_drain(until, stop);
-        self.mesh.drain();
+        self.membership.drain();
         // From here on, reloads start no ingress.
         let mut ingress_tasks =
             std::mem::replace(&mut self.ingresses.lock().tasks, Tasks::new("ingress"));
@@ -350,7 +356,7 @@ impl Proxy {
                 "the drain deadline has passed: streams that were still open are cut; raise proxy.drain_deadline if they should have longer"
             );
         }
-        self.mesh.leave();
+        self.membership.leave();
         // Gossip sends its last packets meanwhile.
         let grace = tokio::time::sleep(LEAVE_GRACE);
         if let Some(file) = &self.agents_file {
@@ -366,7 +372,7 @@ impl Proxy {
             let _ = tokio::time::timeout(CLOSE_GRACE, endpoint.wait_idle()).await;
         }
         self.background.shutdown(Duration::ZERO).await;
-        if let Some(resources) = &self.observer.tunnels {
+        if let Some(resources) = &self.reporter.tunnels {
             resources.close().await;
         }
         tracing::info!(target: LOG_TARGET, streams_cut, "drained");
@@ -383,10 +389,10 @@ impl Proxy {
     /// Completes when all agents have left this draining proxy, or when no other proxy serves to which they could
     /// move.
     async fn agents_have_left(&self) {
-        let mut changes = self.mesh.changes();
+        let mut changes = self.membership.changes();
         let left = self.directory.connections.at_most(0);
         tokio::pin!(left);
-        while self.mesh.has_substitute() {
+        while self.membership.has_substitute() {
             tokio::select! {
                 biased;
                 () = &mut left => return,

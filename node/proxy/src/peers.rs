@@ -63,7 +63,7 @@ use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
-use crate::directory::members::Mesh;
+use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
 use crate::router::Router;
 
@@ -76,7 +76,7 @@ pub(super) struct Peers {
     pub(super) settings: Arc<ProxySettings>,
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) directory: Arc<AgentDirectory>,
-    pub(super) mesh: Arc<Mesh>,
+    pub(super) membership: Arc<SharedMembership>,
     pub(super) links: Arc<PeerLinks>,
     pub(super) history: Arc<History>,
     pub(super) snapshots: Arc<Snapshots>,

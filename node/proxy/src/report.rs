@@ -52,7 +52,7 @@ use crate::context::member_state::{is_active, state_name};
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 use crate::directory::agent_connection::AgentConnection;
-use crate::directory::members::Mesh;
+use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::{PeerLink, PeerLinks};
 use crate::health::sites::SiteHealth;
 use crate::peers::comparison::Comparison;
@@ -79,12 +79,12 @@ pub enum InvalidQuery {
 
 /// Creates reports about a running proxy.
 #[derive(Debug, Clone)]
-pub struct Observer {
+pub struct ProxyReporter {
     pub(super) env: Arc<Environment>,
     pub(super) settings: Arc<ProxySettings>,
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) directory: Arc<AgentDirectory>,
-    pub(super) mesh: Arc<Mesh>,
+    pub(super) membership: Arc<SharedMembership>,
     pub(super) links: Arc<PeerLinks>,
     pub(super) peer_reader: Arc<PeerReader>,
     pub(super) users: Arc<UserConnections>,
@@ -108,7 +108,7 @@ pub struct Observer {
     pub(super) ports: Arc<Live<Vec<SiteHealth>>>,
 }
 
-impl Observer {
+impl ProxyReporter {
     /// The proxy's name.
     pub fn name(&self) -> NodeName {
         self.settings.name.clone()
@@ -123,7 +123,7 @@ impl Observer {
             .iter()
             .filter(|connection| !connection.is_replaced());
         let agents: BTreeSet<_> = in_use.map(|connection| &connection.agent).collect();
-        let members = self.mesh.members();
+        let members = self.membership.members();
         let phase = self.lifecycle.phase();
         let missing = self.missing_agents();
         let (ingresses, tunnels) = (self.ingress_addrs.now(), self.tunnels.as_deref());
@@ -146,7 +146,7 @@ impl Observer {
             proxy: Some(ProxyStatus {
                 group: config.group.to_string(),
                 generation: config.generation.0,
-                epoch: self.mesh.start().epoch,
+                epoch: self.membership.start().epoch,
                 agents: agents.len(),
                 sessions: connections.len(),
                 agents_expected: self.directory.absent.expected().len(),
@@ -181,7 +181,7 @@ impl Observer {
 
     /// All other proxies, ordered by name.
     pub fn peers(&self) -> Vec<Peer> {
-        self.mesh
+        self.membership
             .members()
             .into_iter()
             .map(|known| {
@@ -204,7 +204,7 @@ impl Observer {
                     generation: profile.generation.0,
                     epoch: profile.epoch,
                     state: state_name(known.state).into(),
-                    state_seconds: self.mesh.age(known.since).as_secs_f64(),
+                    state_seconds: self.membership.age(known.since).as_secs_f64(),
                     addresses: peer_addresses(&profile).to_vec(),
                 }
                 .build()

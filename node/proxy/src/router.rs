@@ -97,7 +97,7 @@ use self::notice::NoticeLimits;
 use self::open_streams::Streams;
 use self::refusals::Refusals;
 pub(crate) use self::request::FailedDial;
-pub(super) use self::request::{DialEntry, DialScope, Refusal};
+pub(super) use self::request::{DialEntry, Refusal, SearchScope};
 pub use self::request::{DialError, DialRequest};
 pub(super) use self::revocation::Readmission;
 use self::search::Search;
@@ -114,7 +114,7 @@ use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::Path;
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
-use crate::directory::members::Mesh;
+use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
 
 /// The versions of everything that decides whether a dial is allowed and which path it takes.
@@ -133,7 +133,7 @@ pub(super) struct Router {
     settings: Arc<ProxySettings>,
     lifecycle: Arc<Lifecycle>,
     directory: Arc<AgentDirectory>,
-    mesh: Arc<Mesh>,
+    membership: Arc<SharedMembership>,
     pub(super) links: Arc<PeerLinks>,
     lookups: PeerLookups,
     notices: NoticeLimits,
@@ -157,7 +157,7 @@ impl Router {
         settings: Arc<ProxySettings>,
         lifecycle: Arc<Lifecycle>,
         directory: Arc<AgentDirectory>,
-        mesh: Arc<Mesh>,
+        membership: Arc<SharedMembership>,
         links: Arc<PeerLinks>,
     ) -> Self {
         let quic = &settings.config().common.quic;
@@ -186,7 +186,7 @@ impl Router {
             settings,
             lifecycle,
             directory,
-            mesh,
+            membership,
             links,
         }
     }
@@ -229,7 +229,7 @@ impl Router {
     pub(super) async fn dial(
         &self,
         request: &DialRequest,
-        scope: DialScope,
+        scope: SearchScope,
         early: Option<EarlyBytes<'_>>,
     ) -> Result<Stream, FailedDial> {
         self.dial_with(request, scope, &mut early.unwrap_or_default())
@@ -240,7 +240,7 @@ impl Router {
     async fn dial_with(
         &self,
         request: &DialRequest,
-        scope: DialScope,
+        scope: SearchScope,
         early: &mut EarlyBytes<'_>,
     ) -> Result<Stream, FailedDial> {
         let started = Instant::now();
@@ -287,9 +287,13 @@ impl Router {
     }
 
     /// Decides whether this proxy makes a dial, and returns its destination.
-    async fn admit(&self, request: &DialRequest, scope: DialScope) -> Result<Destination, Refusal> {
+    async fn admit(
+        &self,
+        request: &DialRequest,
+        scope: SearchScope,
+    ) -> Result<Destination, Refusal> {
         // Dials that peers forward are still served, for agents that are connected only to this proxy.
-        if scope == DialScope::Mesh && self.lifecycle.phase() == Phase::Draining {
+        if scope == SearchScope::Mesh && self.lifecycle.phase() == Phase::Draining {
             let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
             return Err(Refusal::new(Reason::Draining, message));
         }
@@ -308,7 +312,7 @@ impl Router {
     async fn route(
         &self,
         request: &DialRequest,
-        scope: DialScope,
+        scope: SearchScope,
         early: &mut EarlyBytes<'_>,
     ) -> (Path, Result<Stream, Refusal>) {
         let destination = match self.admit(request, scope).await {
@@ -343,18 +347,18 @@ impl Router {
         &self,
         name: &AgentName,
         request: &DialRequest,
-        scope: DialScope,
+        scope: SearchScope,
         early: &mut EarlyBytes<'_>,
     ) -> (Path, Result<Stream, Refusal>) {
         let mut search = Search::new(self, name, request, scope, early);
-        if scope == DialScope::Mesh && !request.extensions.is_probe && self.is_joining() {
+        if scope == SearchScope::Mesh && !request.extensions.is_probe && self.is_joining() {
             let is_known = || self.directory.is_connected(name);
             Box::pin(self.wait_for_join(request.deadline, is_known)).await;
         }
         loop {
             match scope {
-                DialScope::Here => search.all(self.hops(name, scope)).await,
-                DialScope::Mesh => self.search_mesh(&mut search, name, request).await,
+                SearchScope::Here => search.all(self.hops(name, scope)).await,
+                SearchScope::Mesh => self.search_mesh(&mut search, name, request).await,
             }
             if !search.next_round().await {
                 return search.end();
@@ -363,10 +367,10 @@ impl Router {
     }
 
     /// Returns the known hops towards an agent, in the order in which to try them.
-    fn hops(&self, name: &AgentName, scope: DialScope) -> Vec<NextHop> {
+    fn hops(&self, name: &AgentName, scope: SearchScope) -> Vec<NextHop> {
         let connections = &self.directory.connections;
         let mut hops = Vec::from_iter(connections.live(name).into_iter().map(NextHop::Agent));
-        if scope == DialScope::Mesh {
+        if scope == SearchScope::Mesh {
             hops.extend(self.claimants(name).into_iter().map(NextHop::Peer));
         }
         hops.extend(
@@ -385,7 +389,7 @@ impl Router {
         name: &AgentName,
         request: &DialRequest,
     ) {
-        search.all(self.hops(name, DialScope::Mesh)).await;
+        search.all(self.hops(name, SearchScope::Mesh)).await;
         // A peer does not claim an agent that has just connected or is about to leave.
         while search.is_missing() {
             let (started, peers) = (Instant::now(), self.links.all().len());

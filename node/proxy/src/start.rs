@@ -48,7 +48,7 @@ use crate::directory::AgentDirectory;
 use crate::directory::absent::AbsentAgents;
 use crate::directory::absent::file::AgentsFile;
 use crate::directory::agent_connection::AgentConnections;
-use crate::directory::members::Mesh;
+use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
 use crate::health::isolation::IsolationMonitor;
 use crate::ingress::visitors::Visitors;
@@ -59,7 +59,7 @@ use crate::listen::{listen, server_config};
 use crate::peers::history::History;
 use crate::peers::reads::PeerReader;
 use crate::peers::snapshots::{self, Snapshots};
-use crate::report::Observer;
+use crate::report::ProxyReporter;
 use crate::router::Router;
 use crate::tunnels::{Resources, Tunnels};
 
@@ -205,7 +205,7 @@ impl Proxy {
             .as_ref()
             .map(|dir| AgentsFile::open(dir, settings.name.clone(), directory.clone()));
         let seed = u64::from_be_bytes(env.random.bytes());
-        let mesh = Arc::new(Mesh::new(profile(&config, epoch), seed)?);
+        let membership = Arc::new(SharedMembership::new(profile(&config, epoch), seed)?);
         let connected_peers = env.metrics.mesh.connected_peers.clone();
         let links = Arc::new(PeerLinks::new(settings.name.clone(), connected_peers));
         let history = Arc::new(History::open(config.state_dir.as_deref()));
@@ -222,7 +222,7 @@ impl Proxy {
             settings.clone(),
             lifecycle.clone(),
             directory.clone(),
-            mesh.clone(),
+            membership.clone(),
             links.clone(),
         ));
 
@@ -232,7 +232,7 @@ impl Proxy {
             &directory,
         )?;
         let (quic_addr, endpoints) = listen(&env, &settings, &keys, &server, &parts.shards)?;
-        mesh.update_own(|own| {
+        membership.update_own(|own| {
             own.addresses = advertised(&config.common.quic.advertise, quic_addr);
         })?;
         let first = parts
@@ -293,7 +293,7 @@ impl Proxy {
 
         let isolation = IsolationMonitor {
             settings: settings.clone(),
-            mesh: mesh.clone(),
+            membership: membership.clone(),
             links: links.clone(),
             history: history.clone(),
             connections: directory.connections.clone(),
@@ -311,12 +311,12 @@ impl Proxy {
                 is_isolated: isolation.is_isolated.subscribe(),
                 connections: Arc::clone(&users),
             }),
-            observer: Observer {
+            reporter: ProxyReporter {
                 env: env.clone(),
                 settings: settings.clone(),
                 lifecycle: lifecycle.clone(),
                 directory: directory.clone(),
-                mesh: mesh.clone(),
+                membership: membership.clone(),
                 links: links.clone(),
                 router: router.clone(),
                 state_problem: state_problem.clone(),
@@ -324,7 +324,7 @@ impl Proxy {
                 peer_reader: Arc::new(PeerReader::new(
                     env.clone(),
                     settings.clone(),
-                    mesh.clone(),
+                    membership.clone(),
                     links.clone(),
                     history.clone(),
                 )),
@@ -343,7 +343,7 @@ impl Proxy {
             settings,
             lifecycle,
             directory,
-            mesh,
+            membership,
             router,
             quic_addr,
             keys,

@@ -68,7 +68,7 @@ fn problem(world: &World, proxy: NodeId, kind: &str) -> Result<Option<String>> {
 
 fn has_failed_over(world: &World, agent: NodeId) -> Result<bool> {
     let agent = world.bound(agent)?.agent().context("not an agent")?;
-    let problems = agent.observer().problems();
+    let problems = agent.reporter().problems();
     Ok(problems.iter().any(|it| it.kind_name() == "failed_over"))
 }
 

@@ -128,7 +128,7 @@ fn both_ends_opt_in() -> Result {
         ensure!(!fs::read_to_string(hosts.saved(1)?)?.contains("bob"));
         hosts.reconfigure(2, "follow = 'proxy-2'").await?;
         hosts.reports(2, &["proxy-2 offers no config", "proxy.serve_config"])?;
-        let source = hosts.world.proxy(hosts.proxies[0])?.observer();
+        let source = hosts.world.proxy(hosts.proxies[0])?.reporter();
         for peer in ["proxy-2", "proxy-3"] {
             ensure!(
                 source

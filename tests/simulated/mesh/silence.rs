@@ -181,9 +181,9 @@ fn a_displaced_process_and_its_proxy_report_both_addresses() -> Result {
             world.run_for(40 * SECOND).await;
             let addresses = twins.map(|it| format!("{}:", world.net().ip(it)));
             let reports = |world: &World| -> Result<Vec<String>> {
-                let mut problems = world.proxy(proxies[0])?.observer().problems();
+                let mut problems = world.proxy(proxies[0])?.reporter().problems();
                 let agent = world.bound(twins[0])?.agent();
-                problems.extend(agent.into_iter().flat_map(|it| it.observer().problems()));
+                problems.extend(agent.into_iter().flat_map(|it| it.reporter().problems()));
                 problems.retain(|it| it.kind_name() == "agents_cloned");
                 Ok(problems.into_iter().map(|it| it.what).collect())
             };

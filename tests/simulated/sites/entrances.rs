@@ -207,7 +207,7 @@ async fn compare(world: &mut World, number: u64) -> Result {
         caller: &Caller::Operator("a test".to_owned()),
         view: &View::Everything,
     };
-    let proxy = world.proxy(fleet.proxies[0])?.observer();
+    let proxy = world.proxy(fleet.proxies[0])?.reporter();
     let list = proxy.site_list(&SitesQuery::default()).await;
     assert_eq!((list.sites.len(), list.ports.len()), (SITES, 1));
     for site in list.sites.iter().chain(&list.ports) {

@@ -29,7 +29,7 @@ async fn used(
 }
 
 fn problems(world: &World, site: &Balanced) -> Result<Vec<String>> {
-    let problems = world.proxy(site.fleet.proxies[0])?.observer().problems();
+    let problems = world.proxy(site.fleet.proxies[0])?.reporter().problems();
     let kinds = problems.iter().map(|it| it.kind_name().to_owned());
     Ok(kinds.filter(|kind| kind.starts_with("standby")).collect())
 }

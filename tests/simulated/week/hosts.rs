@@ -16,7 +16,7 @@ use mesh_harness::week::files::{Files, Tree, read_tree, write, write_tree};
 use mesh_harness::week::{
     Change, Denial, Driver, FIRST, INGRESS, PROXIES, Password, name, site_name,
 };
-use mesh_proxy::{Caller, Observer, Reader, View};
+use mesh_proxy::{Caller, ProxyReporter, Reader, View};
 use node::app::{self, Bound, Parts, Runtimes};
 use node::random::Random;
 use node::user::{Request, UserClient, UserConfig, UserParts};
@@ -129,9 +129,9 @@ impl<'a> Hosts<'a> {
         write(&files.config(proxy), config)
     }
 
-    pub(super) fn observer(&self, proxy: usize) -> Result<Observer> {
+    pub(super) fn reporter(&self, proxy: usize) -> Result<ProxyReporter> {
         let running = self.hosts[proxy].node.as_ref().and_then(Bound::proxy);
-        Ok(running.context("the proxy is not running")?.observer())
+        Ok(running.context("the proxy is not running")?.reporter())
     }
 
     fn sources(&self, proxy: usize) -> Sources {
@@ -282,14 +282,14 @@ impl Driver for Hosts<'_> {
             }
         };
         // The answer would wait for the reload, which happens only in `wait`.
-        match timeout(PATIENCE, self.observer(proxy)?.deny(&entry, "the operator")).await {
+        match timeout(PATIENCE, self.reporter(proxy)?.deny(&entry, "the operator")).await {
             Ok(Err(error)) if !self.hosts[proxy].is_full => Err(error.into()),
             Ok(_) | Err(_) => Ok(()),
         }
     }
 
     async fn recover(&mut self, from: Option<usize>) -> Result {
-        let source = self.observer(FIRST)?;
+        let source = self.reporter(FIRST)?;
         if let Some(follower) = from {
             source
                 .fetch_shared_config(&name(follower))
@@ -428,7 +428,7 @@ impl Driver for Hosts<'_> {
     async fn status(&self, proxy: usize) -> Result<Value> {
         let (caller, view) = (&Caller::Operator(String::new()), &View::Everything);
         Ok(serde_json::to_value(
-            self.observer(proxy)?
+            self.reporter(proxy)?
                 .mesh_status(Reader { caller, view })
                 .await,
         )?)

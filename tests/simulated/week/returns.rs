@@ -116,7 +116,7 @@ fn a_source_dials_a_follower_until_it_is_forgotten() -> Result {
             hosts.name_new_address(FIRST)?;
             hosts.start(FIRST).await?;
             hosts.wait(30 * SECOND).await?;
-            ensure!(hosts.observer(FIRST)?.forget_peer(&"proxy-2".parse()?));
+            ensure!(hosts.reporter(FIRST)?.forget_peer(&"proxy-2".parse()?));
             // The attempts that have begun must end first.
             hosts.wait(60 * SECOND).await?;
             hosts.start(1).await?;

@@ -11,7 +11,7 @@ use mesh_config::api::admin_api::{
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::grant::Permission;
 use mesh_proto::name::{AgentName, AgentRef, NodeName};
-use mesh_proxy::{AccessQuery, Caller, ExplainQuery, Observer, View};
+use mesh_proxy::{AccessQuery, Caller, ExplainQuery, ProxyReporter, View};
 use utoipa_axum::routes;
 
 use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
@@ -173,7 +173,7 @@ async fn explain(
 
 /// Parses the request for a test dial, and checks that the caller may make it.
 pub(super) async fn authorize_dial(
-    proxy: &Observer,
+    proxy: &ProxyReporter,
     caller: &Caller,
     view: &View,
     request: &ExplainRequest,
@@ -215,7 +215,7 @@ async fn access(
 
 /// Parses the request for a decision, and checks that the caller may see it.
 pub(super) async fn authorize_access(
-    proxy: &Observer,
+    proxy: &ProxyReporter,
     caller: &Caller,
     request: &AccessRequest,
 ) -> ApiResult<AccessQuery> {
@@ -230,7 +230,7 @@ pub(super) async fn authorize_access(
 /// Makes a remote caller the default principal. Another one, or other groups, need the right `admin`, because the answer
 /// reveals their deny entries, and a test dial uses their grants.
 async fn authorize_principal(
-    proxy: &Observer,
+    proxy: &ProxyReporter,
     caller: &Caller,
     checked: &mut Option<Actor>,
 ) -> ApiResult<()> {

@@ -32,7 +32,7 @@ pub(crate) struct ApiState {
 }
 
 impl ApiState {
-    pub(super) fn proxy(&self) -> ApiResult<&mesh_proxy::Observer> {
+    pub(super) fn proxy(&self) -> ApiResult<&mesh_proxy::ProxyReporter> {
         match &self.node {
             Node::Proxy(proxy) => Ok(proxy),
             Node::Agent(_) => Err(not_found(
@@ -46,9 +46,9 @@ impl ApiState {
 #[derive(Debug, Clone)]
 pub(crate) enum Node {
     /// A proxy.
-    Proxy(mesh_proxy::Observer),
+    Proxy(mesh_proxy::ProxyReporter),
     /// An agent.
-    Agent(mesh_agent::Observer),
+    Agent(mesh_agent::AgentReporter),
 }
 
 impl Node {

@@ -11,7 +11,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Open;
 
-use crate::router::{DialScope, Router};
+use crate::router::{Router, SearchScope};
 
 /// The streams that an agent with a grant to dial can have open to this proxy, including the control stream,
 /// unless `quic.streams_max` is lower. QUIC reserves 116 bytes for each, used or not: 30 KiB per connection.
@@ -48,7 +48,7 @@ pub(crate) async fn serve(
         // The certificate decides the principal; the one in the frame is ignored.
         (Some(agent), Open::Dial(dial)) => {
             inbound
-                .dial(dial, Principal::Agent(agent).into(), DialScope::Mesh)
+                .dial(dial, Principal::Agent(agent).into(), SearchScope::Mesh)
                 .await;
         }
         (Some(_), _) => {

@@ -31,7 +31,7 @@ use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 use crate::directory::agent_connection::AgentConnection;
-use crate::directory::members::Mesh;
+use crate::directory::members::SharedMembership;
 use crate::directory::route_tables::RouteGuard;
 use crate::router::Router;
 
@@ -66,7 +66,7 @@ pub(crate) struct AgentServer {
     pub(crate) settings: Arc<ProxySettings>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) directory: Arc<AgentDirectory>,
-    pub(crate) mesh: Arc<Mesh>,
+    pub(crate) membership: Arc<SharedMembership>,
     pub(crate) router: Arc<Router>,
     pub(crate) acme: Arc<Acme>,
 }

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use super::{administer, trusted};
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::settings::ProxySettings;
-use crate::router::{DialScope, InboundStream, Router};
+use crate::router::{InboundStream, Router, SearchScope};
 
 const LOG_TARGET: &str = "node::proxy::users";
 
@@ -168,7 +168,7 @@ impl UserServer {
                 let end = user.not_after.filter(|_| kube::is_target(&dial.target));
                 tokio::select! {
                     biased;
-                    () = inbound.dial(dial, user.actor.clone(), DialScope::Mesh) => {}
+                    () = inbound.dial(dial, user.actor.clone(), SearchScope::Mesh) => {}
                     why = self.settings.kube_access_expired(end) => {
                         tracing::warn!(target: LOG_TARGET, user = %user.name, why, "ended a stream of a user");
                     }

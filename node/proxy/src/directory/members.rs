@@ -68,7 +68,7 @@ impl Start {
 /// The membership, shared between tasks. Its lock is held for one step of the state machine, never across an
 /// await.
 #[derive(Debug)]
-pub(crate) struct Mesh {
+pub(crate) struct SharedMembership {
     core: Mutex<Membership>,
     created: Instant,
     /// Wakes the driver after a step.
@@ -83,7 +83,7 @@ pub(crate) struct Mesh {
     met: Mutex<Option<Instant>>,
 }
 
-impl Mesh {
+impl SharedMembership {
     /// Creates a membership that contains only this proxy.
     pub(crate) fn new(own: Profile, seed: u64) -> Result<Self, ProfileError> {
         let core = Membership::new(own, seed, Settings::default())?;
@@ -313,7 +313,7 @@ fn member(profile: &Profile, state: MemberState) -> Member {
 /// Sends the packets of the membership, and applies its events to routes and metrics.
 #[derive(Debug)]
 pub(crate) struct GossipDriver {
-    pub(crate) mesh: Arc<Mesh>,
+    pub(crate) membership: Arc<SharedMembership>,
     pub(crate) links: Arc<PeerLinks>,
     pub(crate) directory: Arc<AgentDirectory>,
     pub(crate) settings: Arc<ProxySettings>,
@@ -323,7 +323,7 @@ pub(crate) struct GossipDriver {
 
 /// Drives the membership until the proxy ends.
 pub(crate) async fn run(driver: GossipDriver) {
-    let mesh = &driver.mesh;
+    let membership = &driver.membership;
     // Members that left or are down, and when their routes are removed.
     let mut orphaned: Vec<(NodeName, Instant)> = Vec::new();
     let mut config = driver.settings.changes();
@@ -331,12 +331,12 @@ pub(crate) async fn run(driver: GossipDriver) {
     loop {
         let wake = step(&driver, &mut orphaned);
         let forget_at = orphaned.iter().map(|(_, at)| *at).min();
-        let wake = wake.map(|time| mesh.created + time.elapsed());
+        let wake = wake.map(|time| membership.created + time.elapsed());
         let asleep = mesh_io::tasks::sleep_until([wake, forget_at].into_iter().flatten().min());
         tokio::select! {
             biased;
             () = driver.cut.cancelled() => break,
-            () = mesh.driver.notified() => {}
+            () = membership.driver.notified() => {}
             () = asleep => {}
             () = config.changed() => measure(&driver),
         }
@@ -346,17 +346,20 @@ pub(crate) async fn run(driver: GossipDriver) {
 /// Updates the metrics of the mesh.
 fn measure(driver: &GossipDriver) {
     let seeds = !driver.settings.config().peers.is_empty();
-    let mesh = &driver.mesh;
-    driver.metrics.mesh.set(&mesh.own(), &mesh.members(), seeds);
+    let membership = &driver.membership;
+    driver
+        .metrics
+        .mesh
+        .set(&membership.own(), &membership.members(), seeds);
 }
 
 /// Handles all pending output. Returns when to call this again.
 fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Option<Time> {
-    let mesh = &driver.mesh;
+    let membership = &driver.membership;
     let mut changed = false;
     loop {
         // Without the lock, because handling an output may call the membership again.
-        let output = mesh.quiet_step(Membership::poll);
+        let output = membership.quiet_step(Membership::poll);
         match output {
             None => break,
             Some(Output::Send { to, datagram }) => driver.links.send_datagram(&to, datagram),
@@ -367,24 +370,24 @@ fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Optio
     }
     let now = Instant::now();
     orphaned.retain(|(name, at)| {
-        let is_back = mesh.state(name).is_some_and(is_active);
+        let is_back = membership.state(name).is_some_and(is_active);
         if !is_back && *at <= now {
             driver.directory.forget_routes(name);
         }
         !is_back && *at > now
     });
     if changed {
-        mesh.changed();
+        membership.changed();
         measure(driver);
     }
-    mesh.lock().next_wake()
+    membership.lock().next_wake()
 }
 
 fn handle(driver: &GossipDriver, event: Event, orphaned: &mut Vec<(NodeName, Instant)>) -> bool {
-    let mesh = &driver.mesh;
+    let membership = &driver.membership;
     match event {
         Event::Changed(name) => {
-            let state = mesh.state(&name);
+            let state = membership.state(&name);
             tracing::info!(target: LOG_TARGET, peer = %name, state = state.map_or("unknown", state_name), "a proxy of the mesh has changed");
             if !state.is_some_and(is_active) && orphaned.iter().all(|(known, _)| *known != name) {
                 orphaned.push((name, Instant::now() + ROUTES_GRACE));
@@ -403,7 +406,7 @@ fn handle(driver: &GossipDriver, event: Event, orphaned: &mut Vec<(NodeName, Ins
         Event::Superseded { epoch } => {
             tracing::error!(
                 target: LOG_TARGET,
-                own_epoch = mesh.start().epoch,
+                own_epoch = membership.start().epoch,
                 epoch,
                 "peers report a later start of {}: this proxy takes no part in the mesh while that one runs; \
                  if it is another proxy, give each its own name, certificate and proxy.state_dir",

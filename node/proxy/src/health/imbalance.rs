@@ -20,7 +20,7 @@ use crate::context::member_state::highest_generations;
 use crate::context::settings::ProxySettings;
 use crate::context::spread::spread_ms;
 use crate::directory::AgentDirectory;
-use crate::directory::members::Mesh;
+use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
 
 /// The interval between checks, while there are several proxies.
@@ -42,7 +42,7 @@ type Shares = BTreeMap<NodeName, usize>;
 #[derive(Debug)]
 pub(crate) struct ImbalanceMonitor {
     pub(crate) settings: Arc<ProxySettings>,
-    pub(crate) mesh: Arc<Mesh>,
+    pub(crate) membership: Arc<SharedMembership>,
     pub(crate) directory: Arc<AgentDirectory>,
     pub(crate) links: Arc<PeerLinks>,
     /// The share of this proxy divided by the mean of all proxies.
@@ -53,12 +53,12 @@ pub(crate) struct ImbalanceMonitor {
 impl ImbalanceMonitor {
     /// Never completes.
     pub(crate) async fn run(self) {
-        let mut changes = self.mesh.changes();
+        let mut changes = self.membership.changes();
         // The proxies with their epochs, and since when their shares have been uneven.
         let mut uneven: Option<(BTreeMap<NodeName, u64>, Instant)> = None;
         let mut near = BTreeSet::new();
         loop {
-            let mut proxies = desired_proxies(&self.mesh.view());
+            let mut proxies = desired_proxies(&self.membership.view());
             let is_alone = proxies.len() < 2;
             self.set_ratio(self.shares(&proxies).as_ref());
             near = self.near_peers(&near);

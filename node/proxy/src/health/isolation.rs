@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::context::settings::ProxySettings;
 use crate::directory::agent_connection::AgentConnections;
-use crate::directory::members::Mesh;
+use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
 use crate::peers::history::History;
 
@@ -38,7 +38,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct IsolationMonitor {
     pub(crate) settings: Arc<ProxySettings>,
-    pub(crate) mesh: Arc<Mesh>,
+    pub(crate) membership: Arc<SharedMembership>,
     pub(crate) links: Arc<PeerLinks>,
     pub(crate) history: Arc<History>,
     pub(crate) connections: Arc<AgentConnections>,
@@ -48,7 +48,7 @@ pub(crate) struct IsolationMonitor {
 impl IsolationMonitor {
     /// Keeps `is_isolated` current. Never completes.
     pub(crate) async fn run(self) {
-        let (mut members, mut links) = (self.mesh.changes(), self.links.changes());
+        let (mut members, mut links) = (self.membership.changes(), self.links.changes());
         let (mut config, mut agent_count) = (self.settings.changes(), self.connections.count());
         let mut former_peers = self.history.changes.watch();
         let mut serves_agents = false;
@@ -87,7 +87,12 @@ impl IsolationMonitor {
     /// Returns whether the proxy is isolated, and whether that can change without an event. `serves_agents`: an agent
     /// other than the signer has connected since the start.
     async fn check(&self, serves_agents: bool) -> (bool, bool) {
-        let mut peers: Vec<_> = self.mesh.members().iter().map(|peer| peer.state).collect();
+        let mut peers: Vec<_> = self
+            .membership
+            .members()
+            .iter()
+            .map(|peer| peer.state)
+            .collect();
         peers.retain(|state| *state != MemberState::Left);
         let config = self.settings.config();
         // A proxy with targets of its own needs no other node, unless it shares agents with peers.

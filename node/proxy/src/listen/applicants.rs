@@ -22,7 +22,7 @@ use crate::clients::check;
 use crate::context::metrics::HandshakeRefusal;
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
-use crate::router::DialScope;
+use crate::router::SearchScope;
 
 const LOG_TARGET: &str = "node::proxy::applicants";
 
@@ -164,7 +164,9 @@ impl QuicAcceptor {
                 tracing::info!(target: "audit", who = %principal, action = %"enrol", why, "refused");
                 return inbound.refuse(Reason::NotAllowed, &why).await;
             }
-            inbound.dial(dial, principal.into(), DialScope::Mesh).await;
+            inbound
+                .dial(dial, principal.into(), SearchScope::Mesh)
+                .await;
         } else {
             inbound
                 .refuse(Reason::NotAllowed, &applicant.restriction())

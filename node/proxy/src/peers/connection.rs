@@ -55,7 +55,7 @@ impl Peers {
             sent_digests,
             reported,
         } = hellos;
-        if let Some(later) = self.mesh.start().waits_for() {
+        if let Some(later) = self.membership.start().waits_for() {
             return self.query_later_start(later, control).await;
         }
         let (name, epoch) = (peer.name.clone(), peer.epoch);
@@ -65,7 +65,9 @@ impl Peers {
         let dead = watch::Sender::new(None);
         // Subscribed before the first change, because a new receiver counts the current value as seen.
         let dead_changes = dead.subscribe();
-        if let Err(error) = self.check_admission(name.clone(), self.mesh.connected(peer), &dead) {
+        if let Err(error) =
+            self.check_admission(name.clone(), self.membership.connected(peer), &dead)
+        {
             if let PeerError::Older { epoch, .. } = &error {
                 self.report_later_start(&name, &mut control.send, *epoch)
                     .await;
@@ -105,7 +107,7 @@ impl Peers {
         let error = receiving.await;
         guard.link.connection.count_packets(&self.env.node_metrics);
         if guard.remove() {
-            self.mesh.closed(&name);
+            self.membership.closed(&name);
         }
         tracing::info!(target: LOG_TARGET, peer = %name, epoch, %error, "disconnected from a peer");
         // Their streams end with the connection.
@@ -135,8 +137,10 @@ impl Peers {
 
     /// Reports a later start of the peer's name to the peer, and waits until the peer has read the report.
     async fn report_later_start(&self, name: &NodeName, send: &mut SendStream, epoch: u64) {
-        let report =
-            PeerFrame::TakenForDead(TakenForDead::later_start(epoch, self.mesh.state(name)));
+        let report = PeerFrame::TakenForDead(TakenForDead::later_start(
+            epoch,
+            self.membership.state(name),
+        ));
         let sending = async {
             send.write_all(&self.env.hooks.encode(&report).unwrap_or_default())
                 .await?;
@@ -178,7 +182,7 @@ impl Peers {
     ) -> PeerError {
         let link = &guard.link;
         let connection = &link.connection;
-        let mut starts = self.mesh.starts();
+        let mut starts = self.membership.starts();
         let mut links = self.links.changes();
         let mut superfluous_since: Option<Instant> = None;
         let mut is_silent = false;
@@ -258,14 +262,14 @@ impl Peers {
         if profile.name != link.name || profile.epoch != link.epoch {
             return Err(PeerError::Protocol("it sent the profile of another proxy"));
         }
-        let admission = self.mesh.profile_changed(profile);
+        let admission = self.membership.profile_changed(profile);
         self.check_admission(link.name.clone(), admission, dead)
     }
 
     fn gossip(&self, link: &PeerLink, datagram: &Bytes) {
         // Gossip arrives often enough to keep the packet counters current.
         link.connection.count_packets(&self.env.node_metrics);
-        if let Err(error) = self.mesh.receive(&link.name, datagram) {
+        if let Err(error) = self.membership.receive(&link.name, datagram) {
             self.env.metrics.gossip_refused.inc();
             tracing::debug!(target: LOG_TARGET, peer = %link.name, %error, "rejected a gossip packet");
         }

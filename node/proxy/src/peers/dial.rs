@@ -248,7 +248,7 @@ impl Peers {
         reason: Option<ReplaceReason>,
     ) -> Result<DialledPeer, String> {
         check_room(self.links.of(name).len())?;
-        let mut members = self.mesh.members().into_iter();
+        let mut members = self.membership.members().into_iter();
         let member = members.find(|known| known.profile.name == *name);
         let member = member.ok_or("it is not a member of the mesh")?;
         let mut addresses = peer_addresses(&member.profile).to_vec();

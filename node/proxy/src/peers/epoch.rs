@@ -18,8 +18,8 @@ impl Peers {
     /// A peer marked this proxy dead, or reports a later start of its name: this proxy renews itself,
     /// replaces the later start, or takes no part in the mesh while that one runs.
     pub(super) fn taken_for_dead(&self, taken: &TakenForDead) {
-        let mesh = &self.mesh;
-        let own = mesh.own();
+        let membership = &self.membership;
+        let own = membership.own();
         let started = self.start_time();
         let later = LaterStart {
             epoch: taken.epoch,
@@ -33,14 +33,14 @@ impl Peers {
             }
             Ordering::Equal => None,
             Ordering::Greater => later.replaced_by(Receiver {
-                is_accepted: mesh.is_accepted(),
+                is_accepted: membership.is_accepted(),
                 started,
                 now: self.env.clock.unix_seconds(),
             }),
         };
         match above {
             Some(epoch) => self.resume(epoch),
-            None => mesh.taken_for_dead(taken.epoch, taken.revision),
+            None => membership.taken_for_dead(taken.epoch, taken.revision),
         }
     }
 
@@ -48,7 +48,7 @@ impl Peers {
     /// ago, unless this proxy was connected to it recently.
     pub(super) fn unknown_to_peer(&self, later: u64) {
         if self
-            .mesh
+            .membership
             .met_ago()
             .is_none_or(|ago| ago > DUPLICATE_TIMEOUT)
         {
@@ -66,13 +66,13 @@ impl Peers {
     fn resume(&self, epoch: u64) {
         tracing::warn!(
             target: LOG_TARGET,
-            own_epoch = self.mesh.start().epoch,
+            own_epoch = self.membership.start().epoch,
             epoch,
             "another start of this proxy had this epoch or a higher one: continuing above it; if it was an earlier start, check the clock of this host"
         );
         for kind in RouteKind::ALL {
             self.directory.routes(kind).begin_epoch(epoch);
         }
-        self.mesh.resume(epoch);
+        self.membership.resume(epoch);
     }
 }

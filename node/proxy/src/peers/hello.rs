@@ -201,7 +201,7 @@ impl Peers {
 
     /// Sends the first hello on a connection that this proxy has dialled.
     pub(super) async fn greet(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
-        let (sent_profile, sent_digests) = (self.mesh.own(), self.own_digests());
+        let (sent_profile, sent_digests) = (self.membership.own(), self.own_digests());
         let mut bytes = self
             .env
             .hooks
@@ -245,7 +245,7 @@ impl Peers {
             return Err(PeerError::CheckOnly);
         }
         let (peer, reported) = self.read_hello(connection, &mut control).await?;
-        let (sent_profile, sent_digests) = (self.mesh.own(), self.own_digests());
+        let (sent_profile, sent_digests) = (self.membership.own(), self.own_digests());
         let mut bytes = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
         bytes.extend(
             self.env
@@ -308,11 +308,11 @@ impl Peers {
             });
         }
         if profile.name == self.settings.name {
-            return Err(if profile.epoch == self.mesh.start().epoch {
+            return Err(if profile.epoch == self.membership.start().epoch {
                 PeerError::Itself
             } else {
                 // The later start continues. The earlier one learns of it here.
-                self.mesh.meet_namesake(profile.epoch);
+                self.membership.meet_namesake(profile.epoch);
                 PeerError::SameName(profile.name)
             });
         }

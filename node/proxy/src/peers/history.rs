@@ -18,7 +18,7 @@ pub use self::file::{PastPeer, ProxyHistory};
 use super::{LOG_TARGET, peer_addresses};
 use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
-use crate::directory::members::Mesh;
+use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
 
 /// The wait before a write, in which a starting proxy meets most of its peers.
@@ -69,14 +69,14 @@ impl History {
     pub(crate) async fn record(
         self: Arc<Self>,
         settings: Arc<ProxySettings>,
-        mesh: Arc<Mesh>,
+        membership: Arc<SharedMembership>,
         links: Arc<PeerLinks>,
     ) {
         let (mut config, mut members, mut connections) =
-            (settings.changes(), mesh.changes(), links.changes());
+            (settings.changes(), membership.changes(), links.changes());
         self.record_entrances(&settings);
         loop {
-            self.record_peers(&settings, &mesh, &links);
+            self.record_peers(&settings, &membership, &links);
             tokio::select! {
                 biased;
                 () = config.changed() => self.record_entrances(&settings),
@@ -102,9 +102,14 @@ impl History {
         }
     }
 
-    fn record_peers(&self, settings: &ProxySettings, mesh: &Mesh, links: &PeerLinks) {
+    fn record_peers(
+        &self,
+        settings: &ProxySettings,
+        membership: &SharedMembership,
+        links: &PeerLinks,
+    ) {
         let before = self.peers();
-        let members = mesh
+        let members = membership
             .members()
             .into_iter()
             .filter(|it| is_active(it.state))

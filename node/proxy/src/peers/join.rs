@@ -8,7 +8,7 @@ use super::comparison::Comparison;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
-use crate::directory::members::{Mesh, Start};
+use crate::directory::members::{SharedMembership, Start};
 use crate::directory::route_tables::RouteTable;
 
 const LOG_TARGET: &str = "node::proxy::join";
@@ -22,7 +22,7 @@ const SETTLE: Duration = Duration::from_secs(1);
 pub(crate) struct JoinMonitor {
     pub(crate) settings: Arc<ProxySettings>,
     pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) mesh: Arc<Mesh>,
+    pub(crate) membership: Arc<SharedMembership>,
     pub(crate) routes: Arc<RouteTable>,
     pub(crate) deny_lists: Arc<Comparison>,
 }
@@ -30,7 +30,7 @@ pub(crate) struct JoinMonitor {
 impl JoinMonitor {
     /// Sets the proxy ready when it has joined, and not ready while it is superseded.
     pub(crate) async fn run(self) {
-        let mut starts = self.mesh.starts();
+        let mut starts = self.membership.starts();
         loop {
             if !self.lifecycle.is_joined() {
                 tokio::select! {
@@ -84,7 +84,7 @@ impl JoinMonitor {
 
     /// Completes when the agents of all live peers have been known for [`SETTLE`].
     async fn all_known(&self) {
-        let mut members = self.mesh.changes();
+        let mut members = self.membership.changes();
         let mut copies = self.routes.copied.watch();
         let mut deny_lists = self.deny_lists.compared.watch();
         loop {
@@ -112,7 +112,7 @@ impl JoinMonitor {
     fn missing(&self) -> Option<Vec<String>> {
         let mut known = false;
         let mut missing = Vec::new();
-        for member in self.mesh.members() {
+        for member in self.membership.members() {
             let name = &member.profile.name;
             let has_routes = self.routes.copy_head(name).is_some();
             known |= has_routes || is_active(member.state);

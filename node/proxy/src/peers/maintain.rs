@@ -67,12 +67,12 @@ impl Peers {
             &self.lifecycle.cut,
             self.clone().poll_while_superseded(source.clone()),
         );
-        let mut changes = self.mesh.changes();
+        let mut changes = self.membership.changes();
         // Each member has a task while the mesh knows it.
         let mut maintained = BTreeSet::new();
         loop {
             changes.mark_unchanged();
-            let members = self.mesh.members();
+            let members = self.membership.members();
             maintained.retain(|name| members.iter().any(|known| known.profile.name == *name));
             for known in members {
                 let name = known.profile.name.clone();
@@ -125,7 +125,7 @@ impl Peers {
 
     /// Waits while this proxy is superseded. Returns `false` when the proxy ends.
     pub(super) async fn wait_until_active(&self) -> bool {
-        let mut starts = self.mesh.starts();
+        let mut starts = self.membership.starts();
         let active = starts.wait_for(|start| !start.is_superseded());
         matches!(
             self.lifecycle.cut.run_until_cancelled(active).await,
@@ -136,11 +136,11 @@ impl Peers {
     /// While this proxy is superseded, connects to one peer after the other. Each reports whether the later start is
     /// still running.
     async fn poll_while_superseded(self: Arc<Self>, source: Arc<DialEndpoints>) {
-        let mut starts = self.mesh.starts();
+        let mut starts = self.membership.starts();
         let mut interval = Backoff::new(POLL_INTERVAL_FIRST, SEED_INTERVAL);
         let mut turn = 0_usize;
         loop {
-            if self.mesh.start().waits_for().is_none() {
+            if self.membership.start().waits_for().is_none() {
                 interval.reset();
                 let superseded = starts.wait_for(|start| start.waits_for().is_some());
                 if superseded.await.is_err() {
@@ -150,7 +150,7 @@ impl Peers {
             tokio::time::sleep(interval.next_delay()).await;
             let configured = self.settings.config().peers.clone().into_iter();
             let mut addresses: Vec<_> = configured.map(|it| (it, AddressUse::Configured)).collect();
-            for known in self.mesh.members() {
+            for known in self.membership.members() {
                 if is_active(known.state) {
                     addresses.extend(advertised(&known.profile));
                 }
@@ -176,7 +176,7 @@ impl Peers {
     /// Maintains the connection to a member, at its current addresses, while the mesh knows it.
     async fn maintain_member(self: Arc<Self>, source: Arc<DialEndpoints>, name: NodeName) {
         let mut attempts = RetryState::new(&self, name.to_string());
-        let (mut links, mut members) = (self.links.changes(), self.mesh.changes());
+        let (mut links, mut members) = (self.links.changes(), self.membership.changes());
         let defers = self.settings.name > name;
         // Not reset by other changes, because frequent changes in the mesh would postpone the dial forever.
         let mut due: Option<Instant> = None;
@@ -188,7 +188,7 @@ impl Peers {
                 attempts.succeeded();
             }
             let known = self
-                .mesh
+                .membership
                 .members()
                 .into_iter()
                 .find(|known| known.profile.name == name);
@@ -298,8 +298,8 @@ impl Peers {
     /// Whether a proxy advertises this address. It then leads to that proxy only, and not to a load balancer.
     fn is_advertised(&self, address: &str, remote: &Remote) -> bool {
         let remote = remote.to_string();
-        let members = self.mesh.members();
-        let own = self.mesh.own();
+        let members = self.membership.members();
+        let own = self.membership.own();
         let profiles = members.iter().map(|known| &*known.profile);
         profiles.chain([&own]).any(|profile| {
             let mut addresses = profile.addresses.iter().chain(&profile.peer_addresses);

@@ -22,7 +22,7 @@ use super::history::History;
 use crate::context::environment::Environment;
 use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
-use crate::directory::members::Mesh;
+use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::{PeerLink, PeerLinks};
 use crate::router::InboundStream;
 
@@ -176,7 +176,7 @@ type Merge<'a> = &'a mut (dyn FnMut(&str, &[u8]) -> Result<(), ReadError> + Send
 pub(crate) struct PeerReader {
     env: Arc<Environment>,
     settings: Arc<ProxySettings>,
-    mesh: Arc<Mesh>,
+    membership: Arc<SharedMembership>,
     links: Arc<PeerLinks>,
     history: Arc<History>,
     rounds: Semaphore,
@@ -187,14 +187,14 @@ impl PeerReader {
     pub(crate) fn new(
         env: Arc<Environment>,
         settings: Arc<ProxySettings>,
-        mesh: Arc<Mesh>,
+        membership: Arc<SharedMembership>,
         links: Arc<PeerLinks>,
         history: Arc<History>,
     ) -> Self {
         Self {
             env,
             settings,
-            mesh,
+            membership,
             links,
             history,
             rounds: Semaphore::new(ROUNDS_MAX),
@@ -257,7 +257,7 @@ impl PeerReader {
             answered: vec![self.settings.name.to_string()],
             missing: Vec::new(),
         };
-        let members = self.mesh.members();
+        let members = self.membership.members();
         for known in &members {
             let name = &known.profile.name;
             if known.state != MemberState::Left && links.iter().all(|link| link.name != *name) {
@@ -275,7 +275,7 @@ impl PeerReader {
             profile.addresses.contains(address) || profile.peer_addresses.contains(address)
         };
         // Proxies often share one list, and one behind a NAT may not reach its own address.
-        let own = self.mesh.own();
+        let own = self.membership.own();
         let others = config.peers.iter().filter(|it| !advertises(&own, it));
         let lacks_members = members.len() < others.clone().count();
         let mut former = self.history.peers();

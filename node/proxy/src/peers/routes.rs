@@ -60,7 +60,7 @@ impl Peers {
         loop {
             changes.mark_unchanged();
             let head = self.directory.agent_routes.own().head();
-            self.mesh.set_head(RoutesHead {
+            self.membership.set_head(RoutesHead {
                 epoch: head.epoch,
                 sequence: head.sequence,
                 count: u32::try_from(head.count).unwrap_or(u32::MAX),
@@ -159,7 +159,7 @@ impl Peers {
                 biased;
                 frame = stream.next::<RoutesFrame>() => frame?,
                 () = announcements.changed(), if behind_since.is_none() && routing.kind == RouteKind::Agents => {
-                    let head = self.mesh.head(&link.name);
+                    let head = self.membership.head(&link.name);
                     if head.is_some_and(|head| routing.is_behind(&link.name, head)) {
                         behind_since = Some(Instant::now());
                     }
@@ -167,7 +167,7 @@ impl Peers {
                 }
                 () = sleep_until(give_up) => {
                     behind_since = None;
-                    match self.mesh.head(&link.name) {
+                    match self.membership.head(&link.name) {
                         Some(head) if routing.is_behind(&link.name, head) => {
                             return Err(RoutesError::Behind);
                         }

@@ -92,7 +92,7 @@ impl Peers {
             self.dial_remembered(endpoints, peer, tasks);
         }
 
-        let own = self.mesh.own();
+        let own = self.membership.own();
         let mut others = self.settings.config().peers.clone();
         others.retain(|address| {
             !super::peer_addresses(&own).contains(address)
@@ -103,7 +103,7 @@ impl Peers {
             self.start_attempt(endpoints, vec![address], None, tasks);
         }
 
-        let members = self.mesh.members();
+        let members = self.membership.members();
         let mut former = known;
         former.retain(|peer| {
             peer.name != *source

@@ -11,7 +11,7 @@ use mesh_proto::wire::{Open, Opened};
 use super::{Peers, snapshots};
 use crate::directory::peer_links::PeerLink;
 use crate::directory::route_tables::RouteKind;
-use crate::router::{DialScope, InboundStream};
+use crate::router::{InboundStream, SearchScope};
 
 impl Peers {
     /// Serves one stream of a peer.
@@ -48,7 +48,7 @@ impl Peers {
                 // The peer has verified the principal's certificate or token. This proxy trusts the proxies of its
                 // cluster for the identity and its groups, but checks the permission itself.
                 let actor = dial.actor();
-                inbound.dial(dial, actor, DialScope::Here).await;
+                inbound.dial(dial, actor, SearchScope::Here).await;
             }
             Open::Routes(routes) => {
                 if let Some(halves) = inbound.opened().await {

@@ -122,7 +122,7 @@ impl Peers {
             wants_round_trips: false,
             config_version: None,
             denials_version: None,
-            members: self.mesh.changes(),
+            members: self.membership.changes(),
             config: self.settings.changes(),
             denials: self.settings.adoption.denials.changes(),
             access: self.history.summary.changes(),
@@ -131,7 +131,7 @@ impl Peers {
         let (mut agents, mut updates) = AgentReporters::new(&self.directory, &link);
         loop {
             own.members.mark_unchanged();
-            let profile = self.mesh.own();
+            let profile = self.membership.own();
             if profile.epoch != epoch {
                 // This proxy has a new epoch, and ends the connection.
                 break;
@@ -170,7 +170,7 @@ impl Peers {
         }
         let (epoch, revision) = (*dead.borrow_and_update())?;
         Some(PeerFrame::TakenForDead(if epoch > link.epoch {
-            TakenForDead::later_start(epoch, self.mesh.state(&link.name))
+            TakenForDead::later_start(epoch, self.membership.state(&link.name))
         } else {
             TakenForDead {
                 epoch,

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use self::filter::ANYONE;
 pub(super) use self::filter::AccessFilter;
-use super::Observer;
+use super::ProxyReporter;
 use super::sites::list::Catalog;
 use super::sso::as_visitor;
 
@@ -86,7 +86,7 @@ struct Truncated;
 
 /// Collects the rows of one version of the config.
 struct Listing<'a> {
-    proxy: &'a Observer,
+    proxy: &'a ProxyReporter,
     config: &'a ProxySpec,
     policy: &'a Policy,
     /// The rights without a grant, in the form of one.
@@ -102,7 +102,7 @@ struct Listing<'a> {
     tokens: HashMap<usize, Vec<Principal>>,
 }
 
-impl Observer {
+impl ProxyReporter {
     pub(super) async fn access_part(&self, filter: &AccessFilter) -> AccessPart {
         let config = self.settings.config();
         let catalog = Catalog::new(self, &config);

@@ -2,10 +2,10 @@
 
 use mesh_config::api::admin_api::AcmeRetry;
 
-use super::Observer;
+use super::ProxyReporter;
 use crate::context::lifecycle::Phase;
 
-impl Observer {
+impl ProxyReporter {
     /// Requests the orders, and returns a future for their results. The orders do not depend on that future.
     ///
     /// # Errors

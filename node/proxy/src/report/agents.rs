@@ -9,7 +9,7 @@ use mesh_config::api::admin_api::{
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, NodeName};
 
-use super::{InvalidQuery, Observer, View, parse};
+use super::{InvalidQuery, ProxyReporter, View, parse};
 use crate::context::disconnect::DisconnectReason;
 use crate::directory::absent::{Disconnect, DisconnectCause};
 use crate::health::agent_problems;
@@ -35,7 +35,7 @@ struct Found {
     more: bool,
 }
 
-impl Observer {
+impl ProxyReporter {
     /// The agents of the cluster that this proxy knows, connected or not, ordered by name.
     pub fn agents(&self, view: &View, query: &AgentsQuery) -> Result<Agents, InvalidQuery> {
         let filter = Filter {

@@ -12,17 +12,17 @@ use mesh_proto::name::NodeName;
 use mesh_proto::wire::MemberState;
 
 use super::whole_mesh::{Query, Reader};
-use super::{Observer, View};
+use super::{ProxyReporter, View};
 use crate::clients::administer::Caller;
 use crate::context::member_state::is_active;
 use crate::router::DialEntry;
 
-impl Observer {
+impl ProxyReporter {
     /// The nodes that need a new entry. A proxy that is down for this one may still serve clients. One whose name
     /// is denied is left out, because its host may be stolen and must get neither an entry nor a file.
     pub fn deny_scope(&self) -> DenyScope {
         let signer = self.settings.config().renewal.signer.clone();
-        let members = self.mesh.members().into_iter();
+        let members = self.membership.members().into_iter();
         let members = members.filter(|member| {
             member.state != MemberState::Left && !self.settings.denies_proxy(&member.profile.name)
         });
@@ -83,7 +83,7 @@ impl Observer {
 
     /// Stops expecting the return of a proxy. Returns `false` if it is unknown, or still runs.
     pub fn forget_peer(&self, name: &NodeName) -> bool {
-        !self.mesh.state(name).is_some_and(is_active) && self.history.forget(name)
+        !self.membership.state(name).is_some_and(is_active) && self.history.forget(name)
     }
 
     /// Adds an entry to `tls.deny` on behalf of `who`.

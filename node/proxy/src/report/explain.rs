@@ -25,7 +25,7 @@ pub(crate) use self::query::BadRequest;
 pub use self::query::ExplainQuery;
 use self::query::Subject;
 use self::suggestions::similar;
-use super::Observer;
+use super::ProxyReporter;
 use super::explain_backend::ServedSite;
 use super::steps::Steps;
 use crate::clients::administer::Caller;
@@ -50,7 +50,7 @@ struct Probe<'a> {
     requester: Arc<str>,
 }
 
-impl Observer {
+impl ProxyReporter {
     /// Makes a test dial and reports its steps. Closes the stream as soon as it is connected.
     pub async fn explain(&self, query: ExplainQuery, caller: &Caller) -> DetailedExplanation {
         let mut steps = Steps::default();

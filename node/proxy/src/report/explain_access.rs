@@ -12,7 +12,7 @@ use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::DialTarget;
 
-use super::Observer;
+use super::ProxyReporter;
 use super::explain::BadRequest;
 use super::steps::Steps;
 use crate::router::{AllowedBy, Destination, DialRequest};
@@ -47,7 +47,7 @@ impl TryFrom<&AccessRequest> for AccessQuery {
     }
 }
 
-impl Observer {
+impl ProxyReporter {
     /// Decides on a dial as the router does, without making it.
     pub fn explain_access(&self, query: AccessQuery) -> AccessDecision {
         let actor = query.actor.unwrap_or_else(|| self.default_actor());

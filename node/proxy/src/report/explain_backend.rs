@@ -13,7 +13,7 @@ use mesh_proto::actor::Actor;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 
-use super::Observer;
+use super::ProxyReporter;
 use super::steps::Steps;
 use crate::router::{Condition, DialRequest};
 
@@ -61,7 +61,7 @@ pub(super) struct ServedSite {
     pub(super) dialer: Actor,
 }
 
-impl Observer {
+impl ProxyReporter {
     /// Returns `None` unless the site of a URL redirects, and otherwise the principal of the ingress that serves it.
     pub(super) fn explain_redirect(
         &self,

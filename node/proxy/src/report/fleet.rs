@@ -6,7 +6,7 @@ use mesh_config::api::admin_api::{AgentState, FleetAgent, FleetAgentFields};
 use mesh_proto::name::{AgentName, NodeName};
 use tokio::time::Instant;
 
-use super::Observer;
+use super::ProxyReporter;
 use super::agents::{NAMES_PER_PAGE, why};
 use crate::health::agent_problems;
 
@@ -55,9 +55,9 @@ impl Fleet {
     }
 }
 
-impl Observer {
+impl ProxyReporter {
     /// The agents of the cluster that this proxy knows. Requested every other second while the page is open, and
-    /// therefore shorter than [`Observer::agents`]: it contains only what shows which agents have a problem.
+    /// therefore shorter than [`ProxyReporter::agents`]: it contains only what shows which agents have a problem.
     pub fn fleet(&self) -> Fleet {
         let config = self.settings.config();
         let own = &config.common.name;

@@ -3,11 +3,11 @@
 use mesh_config::api::admin_api::{Agents, AgentsQuery, Peer, Route, Status};
 use mesh_proto::name::AgentName;
 
-use super::{InvalidQuery, Observer, View};
+use super::{InvalidQuery, ProxyReporter, View};
 
 /// The reports of a running proxy, with all fields of the admin API. Each call returns the current state.
 #[derive(Debug, Clone, Copy)]
-pub struct Reports<'a>(pub(crate) &'a Observer);
+pub struct Reports<'a>(pub(crate) &'a ProxyReporter);
 
 impl Reports<'_> {
     /// The state of the proxy and its problems, as `mesh status` shows them.

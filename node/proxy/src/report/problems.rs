@@ -11,7 +11,7 @@ use mesh_proto::membership::KnownMember;
 use mesh_proto::name::{AgentName, Group, NodeName};
 use mesh_proto::wire::MemberState;
 
-use super::Observer;
+use super::ProxyReporter;
 use super::agents::EXPIRED_REMEDY;
 use super::sites::faults::{self, SiteFaults};
 use crate::context::lifecycle::Phase;
@@ -34,10 +34,10 @@ struct Rollout<'a> {
     drains: bool,
 }
 
-impl Observer {
+impl ProxyReporter {
     /// All problems, the worst first.
     pub fn problems(&self) -> Vec<Problem> {
-        self.problems_among(&self.mesh.members(), &self.missing_agents())
+        self.problems_among(&self.membership.members(), &self.missing_agents())
     }
 
     /// The expected agents that are connected to no proxy. Empty while this proxy joins, because it does not know
@@ -57,7 +57,7 @@ impl Observer {
     ) -> Vec<Problem> {
         let now = self.env.clock.unix_time();
         let mut problems = Vec::new();
-        let is_superseded = self.mesh.start().is_superseded();
+        let is_superseded = self.membership.start().is_superseded();
         problems.extend(self.superseded());
         problems.extend(self.snapshots.problems());
         problems.extend(self.settings.default_access.problems());
@@ -66,13 +66,13 @@ impl Observer {
         problems.extend(self.comparison.deny_problem());
         problems.extend(self.comparison.access_problem(|peer| {
             self.lifecycle.phase().is_leaving()
-                || self.mesh.state(peer) == Some(MemberState::Draining)
+                || self.membership.state(peer) == Some(MemberState::Draining)
         }));
         problems.extend(Option::clone(&self.state_problem.now()));
         // Peers do not stay connected to a superseded proxy.
         if !is_superseded {
             problems.extend(self.peer_problems(members));
-            problems.extend(self.snapshots.lost_followers(&self.mesh));
+            problems.extend(self.snapshots.lost_followers(&self.membership));
             problems.extend(self.sso_problem());
         }
         problems.extend(missing_agents_problem(missing));
@@ -173,7 +173,7 @@ impl Observer {
     }
 
     fn superseded(&self) -> Option<Problem> {
-        let start = self.mesh.start();
+        let start = self.membership.start();
         let later = start.superseded_by?;
         Some(Problem::new(
             KnownKind::Superseded,

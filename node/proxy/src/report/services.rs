@@ -12,7 +12,7 @@ use mesh_proto::name::{AgentName, AgentRef};
 use mesh_proto::target::Target;
 
 use super::steps::Steps;
-use super::{InvalidQuery, Observer, View, parse};
+use super::{InvalidQuery, ProxyReporter, View, parse};
 use crate::router::{Condition, Destination};
 
 /// The maximum number of agent names in one list. An agent counts once for each of its services.
@@ -23,7 +23,7 @@ const CHECK_REMEDY: &str = "find the error with `mesh status` at the agent, or i
 /// The names of agents, by the name and protocol of a service.
 type Offers = BTreeMap<(String, String), BTreeSet<String>>;
 
-impl Observer {
+impl ProxyReporter {
     /// The services of the agents that are connected here, ordered by name.
     pub fn services(
         &self,

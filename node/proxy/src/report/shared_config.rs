@@ -2,9 +2,9 @@
 
 use mesh_config::api::admin_api::SharedConfig;
 
-use super::Observer;
+use super::ProxyReporter;
 
-impl Observer {
+impl ProxyReporter {
     pub fn shared_config(&self) -> SharedConfig {
         self.snapshots.describe()
     }

@@ -12,7 +12,7 @@ use mesh_config::api::admin_api::{SiteAccess, SiteState};
 use serde::{Deserialize, Serialize};
 
 use self::list::Catalog;
-use super::Observer;
+use super::ProxyReporter;
 use crate::acme::CertificateState;
 use crate::health::sites::{SiteAgents, SiteHealth, Standby};
 
@@ -68,7 +68,7 @@ fn health_state(site: &SiteHealth) -> SiteState {
     }
 }
 
-impl Observer {
+impl ProxyReporter {
     /// The sites of the latest sample.
     pub fn sites(&self) -> SitesReport {
         let config = self.settings.config();

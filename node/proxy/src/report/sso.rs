@@ -7,7 +7,7 @@ use mesh_link::observe::problems::listed;
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::principal::Principal;
 
-use super::Observer;
+use super::ProxyReporter;
 
 /// Returns `actor` as a site sees them after a login. Jobs and users with join files cannot log in there.
 pub(super) fn as_visitor(actor: &Actor) -> Option<Actor> {
@@ -18,7 +18,7 @@ pub(super) fn as_visitor(actor: &Actor) -> Option<Actor> {
     })
 }
 
-impl Observer {
+impl ProxyReporter {
     /// The connected peers that reject the certificates of single sign-on, ordered by name.
     pub fn peers_without_sso(&self) -> Vec<String> {
         let links = self.links.all().into_iter();

@@ -8,7 +8,7 @@ use mesh_config::api::admin_api::{
 use mesh_proto::grant::{AgentPattern, PrincipalPattern};
 use mesh_proto::wire::ResumeAnswer;
 
-use super::{InvalidQuery, Observer, View, parse};
+use super::{InvalidQuery, ProxyReporter, View, parse};
 use crate::context::metrics::traffic::StreamSelection;
 use crate::router::open_streams::{OpenStream, StreamPath};
 
@@ -18,7 +18,7 @@ const STREAMS_DEFAULT: usize = 100;
 /// The maximum number of streams in one answer.
 const STREAMS_MAX: usize = 10_000;
 
-impl Observer {
+impl ProxyReporter {
     /// The open streams that match the request, in the requested order.
     pub fn streams(&self, view: &View, query: &StreamsQuery) -> Result<StreamList, InvalidQuery> {
         self.select_streams(view, query, StreamSelection::All)

@@ -3,7 +3,7 @@
 use mesh_config::api::admin_api::{TrafficGroup, TrafficQuery, TrafficTable};
 use serde::Serialize;
 
-use super::Observer;
+use super::ProxyReporter;
 use crate::context::metrics::traffic::{StreamSelection, TrafficSample};
 
 const ROWS_DEFAULT: usize = 100;
@@ -22,7 +22,7 @@ pub struct UsageReport {
     users: TrafficTable,
 }
 
-impl Observer {
+impl ProxyReporter {
     pub fn traffic_table(&self, query: &TrafficQuery) -> TrafficTable {
         let ledger = &self.env.metrics.traffic;
         ledger.table(query.by, limit(query), StreamSelection::All)

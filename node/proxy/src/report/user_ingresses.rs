@@ -3,9 +3,9 @@
 use mesh_config::api::admin_api::UserIngress;
 use mesh_config::{AuthSpec, IngressProtocol};
 
-use super::Observer;
+use super::ProxyReporter;
 
-impl Observer {
+impl ProxyReporter {
     /// The `http` ingresses with `auth.users`.
     pub fn user_ingresses(&self) -> Vec<UserIngress> {
         let (config, addresses) = (self.settings.config(), self.ingress_addrs.now());

@@ -7,7 +7,7 @@ use mesh_proto::principal::Principal;
 use serde::{Deserialize, Serialize};
 
 use super::whole_mesh::{Query, Reader};
-use super::{Observer, View};
+use super::{ProxyReporter, View};
 use crate::clients::administer::Caller;
 
 /// The certificate of a user's connection. The newest one is the greatest.
@@ -19,7 +19,7 @@ pub(super) struct ConnectedUser {
     actor: String,
 }
 
-impl Observer {
+impl ProxyReporter {
     /// Gives a user without groups those of the newest certificate with which that user is connected to any proxy.
     /// `caller` must have the right `read`.
     pub async fn add_connected_groups(&self, caller: &Caller, actor: &mut Actor) {

@@ -8,7 +8,7 @@ use mesh_proto::grant::{DialScope, Permission};
 use mesh_proto::name::{AgentName, AgentRef, NodeName};
 use mesh_proto::principal::Principal;
 
-use super::Observer;
+use super::ProxyReporter;
 use crate::router::open_streams::StreamPath;
 
 /// The part of the proxy's state that a caller may see.
@@ -28,7 +28,7 @@ impl View {
     }
 }
 
-impl Observer {
+impl ProxyReporter {
     /// Returns the view of a principal. Only users query a proxy themselves; operators do so for the other kinds.
     pub(super) fn view_of(&self, actor: Actor) -> View {
         if matches!(actor.principal, Principal::User(_)) && !self.may(&actor, Permission::Read) {

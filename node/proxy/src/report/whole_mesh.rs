@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::overview::{MeshOverview, PeerOverviews};
-use super::{Observer, View};
+use super::{ProxyReporter, View};
 use crate::clients::administer::Caller;
 use crate::context::metrics::traffic::StreamSelection;
 use crate::peers::reads::{ReadError, ReportSource, TRANSFER_DEADLINE};
@@ -120,7 +120,7 @@ pub struct Reader<'a> {
     pub view: &'a View,
 }
 
-impl Observer {
+impl ProxyReporter {
     /// Passes the name and the answer of each peer to `merge`.
     pub(super) async fn gather<T: DeserializeOwned>(
         &self,
@@ -197,7 +197,7 @@ impl Observer {
     }
 }
 
-impl ReportSource for Observer {
+impl ReportSource for ProxyReporter {
     fn report<'a>(
         &'a self,
         read: &'a PeerRead,

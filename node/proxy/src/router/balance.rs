@@ -22,7 +22,7 @@ use super::candidates::{Candidates, Condition};
 use super::flow::DialledFlow;
 use super::stream::Stream;
 use super::usage::LoadGuard;
-use super::{DialEntry, DialRequest, DialScope, FailedDial, Refusal, Router};
+use super::{DialEntry, DialRequest, FailedDial, Refusal, Router, SearchScope};
 use crate::context::lifecycle::Phase;
 use crate::context::metrics::Path;
 
@@ -125,7 +125,7 @@ impl Router {
             attempt.request.load.clone_from(&attempt.load);
             // Bytes that went to a silent agent could not be sent to another one.
             early.defer(attempt.request.has_alternatives);
-            let dial = self.dial_with(&attempt.request, DialScope::Mesh, &mut early);
+            let dial = self.dial_with(&attempt.request, SearchScope::Mesh, &mut early);
             match dial.await {
                 Ok(stream) => {
                     let trace = attempt.request.trace;
@@ -158,7 +158,7 @@ impl Router {
             let mut attempt = attempts.next()?;
             attempt.request.load.clone_from(&attempt.load);
             match self
-                .dial_flow(&attempt.request, DialScope::Mesh, first)
+                .dial_flow(&attempt.request, SearchScope::Mesh, first)
                 .await
             {
                 Ok(flow) => {

@@ -11,7 +11,7 @@ use mesh_proto::silence::LOOK_INTERVAL;
 use mesh_proto::target::Target;
 
 use super::stream::Stream;
-use super::{DialError, DialRequest, DialScope, FailedDial, Router};
+use super::{DialError, DialRequest, FailedDial, Router, SearchScope};
 
 /// Dials the targets of one agent through a proxy in this process.
 #[derive(Debug, Clone)]
@@ -84,7 +84,7 @@ impl Dialer {
             let why = "only the proxy itself may dial the signer as ingress:embedded; dial on behalf of a user or an agent";
             return Err(request.error(Reason::NotAllowed, why).into_public());
         }
-        let dialled = self.router.dial(&request, DialScope::Mesh, None).await;
+        let dialled = self.router.dial(&request, SearchScope::Mesh, None).await;
         dialled.map_err(FailedDial::into_public)
     }
 }
@@ -93,7 +93,7 @@ impl Router {
     /// Polls, because each event of the directory would wake the waiters of all agents.
     pub(crate) async fn wait_for(&self, agent: &AgentRef) {
         let has_hop = |name| {
-            let hops = self.hops(&name, DialScope::Mesh);
+            let hops = self.hops(&name, SearchScope::Mesh);
             hops.iter().any(|hop| !hop.is_silent(&name))
         };
         while !self

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::candidates::Condition;
 use super::hop::NextHop;
-use super::{DialRequest, DialScope, FailedDial, Router, StreamRoute};
+use super::{DialRequest, FailedDial, Router, SearchScope, StreamRoute};
 
 /// The longest wait for the answers on other hops, after which newer ones are asked too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ impl Router {
         &self,
         route: &StreamRoute,
         request: &DialRequest,
-        scope: DialScope,
+        scope: SearchScope,
         others: Option<AgentChoice<'_>>,
     ) -> Option<FailedDial> {
         let Some((hop, agent)) = &route.hop else {
@@ -64,7 +64,7 @@ impl Router {
         &self,
         agent: &AgentName,
         request: &DialRequest,
-        scope: DialScope,
+        scope: SearchScope,
         others: Option<AgentChoice<'_>>,
     ) -> Option<AgentName> {
         let mut agents = vec![agent.clone()];
@@ -121,7 +121,7 @@ impl Router {
         &self,
         agent: &AgentName,
         request: &DialRequest,
-        scope: DialScope,
+        scope: SearchScope,
     ) -> Vec<NextHop> {
         let mut hops = self.hops(agent, scope);
         hops.retain(|hop| !hop.is_silent(agent));

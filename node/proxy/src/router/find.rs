@@ -86,7 +86,7 @@ impl Router {
                 let link = self.links.best(name)?;
                 let round_trip = link.connection.rtt() + link.round_trips.of(agent);
                 let distance = round_trip.as_nanos() / DISTANCE_STEP.as_nanos();
-                let leaves = self.mesh.state(name) == Some(MemberState::Draining);
+                let leaves = self.membership.state(name) == Some(MemberState::Draining);
                 let in_turn = (index + turn) % holders.len().max(1);
                 Some(((link.is_silent_for(agent), leaves, distance, in_turn), link))
             })

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::stream::Stream;
 use super::{
-    Destination, DialRequest, DialScope, FailedDial, FlowVerdict, LoadGuard, Router, StreamRoute,
+    Destination, DialRequest, FailedDial, FlowVerdict, LoadGuard, Router, SearchScope, StreamRoute,
     on_verdict,
 };
 use crate::context::metrics::Path;
@@ -38,7 +38,7 @@ impl DialledFlow {
         let route = std::mem::take(&mut self.route);
         self.end = flow::until(self.end, async move {
             router
-                .superseded(&route, &request, DialScope::Mesh, Some(backend.choice()))
+                .superseded(&route, &request, SearchScope::Mesh, Some(backend.choice()))
                 .await;
         });
         self
@@ -67,7 +67,7 @@ impl Router {
     pub(crate) async fn dial_flow(
         &self,
         request: &DialRequest,
-        scope: DialScope,
+        scope: SearchScope,
         first: Option<&[u8]>,
     ) -> Result<DialledFlow, FailedDial> {
         if self.resolve(&request.agent) == Some(Destination::Here) {

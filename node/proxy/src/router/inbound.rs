@@ -24,7 +24,7 @@ use mesh_proto::wire::{
 
 use super::extensions::{DialExtensions, Neighbour};
 use super::stream::Stream;
-use super::{DialEntry, DialRequest, DialScope, FailedDial, Router};
+use super::{DialEntry, DialRequest, FailedDial, Router, SearchScope};
 use crate::context::lifecycle::Phase;
 
 const LOG_TARGET: &str = "node::proxy::inbound";
@@ -40,7 +40,7 @@ pub(crate) struct InboundStream<'a> {
     who: String,
     /// What the dial requests, if the request is one.
     pub(crate) kind: DialKind,
-    /// The sender is a proxy of another cluster, which can choose [`DialScope::Here`] as a peer does.
+    /// The sender is a proxy of another cluster, which can choose [`SearchScope::Here`] as a peer does.
     pub(crate) is_from_other_cluster: bool,
 }
 
@@ -145,7 +145,7 @@ impl InboundStream<'_> {
                     dial.agent,
                     dial.target,
                     principal,
-                    DialScope::Mesh,
+                    SearchScope::Mesh,
                 )
                 .await;
         }
@@ -157,11 +157,11 @@ impl InboundStream<'_> {
         refused: Resume,
         dial: Dial,
         principal: Principal,
-        scope: DialScope,
+        scope: SearchScope,
     ) {
         let (router, message) = (self.router, "a notice opens no path");
         let reveals_result =
-            scope == DialScope::Here && !matches!(principal, Principal::Cluster(_));
+            scope == SearchScope::Here && !matches!(principal, Principal::Cluster(_));
         let notice = router.notify_refusal(refused, dial.agent, dial.target, principal, scope);
         if reveals_result {
             let reason = notice.await;
@@ -185,7 +185,7 @@ impl InboundStream<'_> {
     }
 
     /// Dials the target, and forwards bytes until one side ends the stream.
-    pub(crate) async fn dial(self, dial: Dial, actor: Actor, scope: DialScope) {
+    pub(crate) async fn dial(self, dial: Dial, actor: Actor, scope: SearchScope) {
         if let DialKind::Resume(resume) = &self.kind
             && let Some(attempt) = dial.refused_attempt()
         {
@@ -208,10 +208,10 @@ impl InboundStream<'_> {
             Duration::from_millis(dial.deadline_ms).min(router.settings.config().dial_deadline);
         let is_cluster = matches!(actor.principal, Principal::Cluster(_));
         let sender = match scope {
-            DialScope::Here if !is_from_other_cluster => Neighbour::Peer,
-            DialScope::Here => Neighbour::Cluster,
-            DialScope::Mesh if is_cluster => Neighbour::Cluster,
-            DialScope::Mesh => Neighbour::Client,
+            SearchScope::Here if !is_from_other_cluster => Neighbour::Peer,
+            SearchScope::Here => Neighbour::Cluster,
+            SearchScope::Mesh if is_cluster => Neighbour::Cluster,
+            SearchScope::Mesh => Neighbour::Client,
         };
         let extensions = DialExtensions::read(&dial, sender);
         let resumption = kind.resume_request(&dial).map(Resumption::new);
@@ -315,7 +315,7 @@ impl Router {
     async fn serve_flow(
         &self,
         request: &DialRequest,
-        scope: DialScope,
+        scope: SearchScope,
         mut send: TunnelSend,
         mut recv: RecvStream,
     ) {
@@ -334,7 +334,7 @@ impl Router {
         };
         // Between proxies, packets take the stream.
         let opened =
-            if scope == DialScope::Mesh && !matches!(request.principal, Principal::Cluster(_)) {
+            if scope == SearchScope::Mesh && !matches!(request.principal, Principal::Cluster(_)) {
                 flow::opened(&mut send)
             } else {
                 Opened::default()

@@ -14,7 +14,7 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::Resume;
 use tokio::sync::Semaphore;
 
-use super::{Destination, DialRequest, DialScope, Router};
+use super::{Destination, DialRequest, Router, SearchScope};
 use crate::context::lifecycle::Phase;
 
 /// The most notices that wait or are on their way. Further ones are dropped, and their streams end at their timeout.
@@ -53,7 +53,7 @@ impl Router {
         agent: AgentRef,
         target: Target,
         principal: Principal,
-        scope: DialScope,
+        scope: SearchScope,
     ) -> Reason {
         let name = match (self.resolve(&agent), &principal) {
             // Nothing passes from one cluster to a third one.
@@ -63,7 +63,7 @@ impl Router {
         let (Some(name), Ok(_pending)) = (name, self.notices.pending.try_acquire()) else {
             return Reason::NoAgent;
         };
-        let is_first_proxy = scope == DialScope::Mesh && matches!(principal, Principal::User(_));
+        let is_first_proxy = scope == SearchScope::Mesh && matches!(principal, Principal::User(_));
         let trace = self.traces.continue_trace(None);
         let mut request = DialRequest::new(agent, target, principal, DEADLINE, trace);
         request.resumption = Some(Arc::new(Resumption::notice(refused)));
@@ -87,7 +87,7 @@ impl Router {
         &self,
         name: &AgentName,
         request: &DialRequest,
-        scope: DialScope,
+        scope: SearchScope,
     ) -> Reason {
         let _sending = self.notices.sending.acquire().await;
         let mut early = EarlyBytes::default();

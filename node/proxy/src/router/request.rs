@@ -19,7 +19,7 @@ use super::{Journal, LoadGuard};
 
 /// Through which connections a dial may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DialScope {
+pub(crate) enum SearchScope {
     /// Connections of agents here, and peers.
     Mesh,
     /// Connections of agents here only, because a peer has forwarded the dial.

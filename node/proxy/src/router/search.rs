@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::hop::NextHop;
 use super::stream::Stream;
-use super::{DialEntry, DialRequest, DialScope, Refusal, Router};
+use super::{DialEntry, DialRequest, Refusal, Router, SearchScope};
 use crate::context::metrics::Path;
 use crate::directory::absent::DisconnectCause;
 use crate::directory::peer_links::PeerLink;
@@ -33,7 +33,7 @@ pub(super) struct Search<'a, 'e> {
     router: &'a Router,
     agent: &'a AgentName,
     request: &'a DialRequest,
-    scope: DialScope,
+    scope: SearchScope,
     pub(super) until: Instant,
     early: &'a mut EarlyBytes<'e>,
     /// Peers that were tried. Each is tried once in a round.
@@ -56,7 +56,7 @@ impl<'a, 'e> Search<'a, 'e> {
         router: &'a Router,
         agent: &'a AgentName,
         request: &'a DialRequest,
-        scope: DialScope,
+        scope: SearchScope,
         early: &'a mut EarlyBytes<'e>,
     ) -> Self {
         // Only the last cluster knows the processes. Peers choose for themselves, because their routes lack a process
@@ -98,8 +98,8 @@ impl<'a, 'e> Search<'a, 'e> {
             return false;
         }
         let until = match self.scope {
-            DialScope::Mesh => self.until,
-            DialScope::Here => {
+            SearchScope::Mesh => self.until,
+            SearchScope::Here => {
                 router.directory.changes.notify_silent(agent);
                 // The peer that has forwarded the dial may know other hops.
                 self.until - request.deadline / 2
@@ -113,9 +113,9 @@ impl<'a, 'e> Search<'a, 'e> {
             if !router.usable_hops(agent, request, self.scope).is_empty() {
                 break;
             }
-            if self.scope == DialScope::Here
+            if self.scope == SearchScope::Here
                 && !router
-                    .usable_hops(agent, request, DialScope::Mesh)
+                    .usable_hops(agent, request, SearchScope::Mesh)
                     .is_empty()
             {
                 return false;
@@ -132,7 +132,7 @@ impl<'a, 'e> Search<'a, 'e> {
             .agent
             .node()
             .and_then(|name| directory.absent.last_disconnect(&name));
-        self.scope == DialScope::Mesh
+        self.scope == SearchScope::Mesh
             && !directory.is_connected(self.agent)
             && last.is_some_and(|last| {
                 last.cause == DisconnectCause::WithPeer && last.is_within(MOVE_TIME_MAX)
@@ -322,7 +322,12 @@ impl<'a, 'e> Search<'a, 'e> {
     }
 }
 
-fn missing(router: &Router, agent: &AgentName, request: &DialRequest, scope: DialScope) -> Refusal {
+fn missing(
+    router: &Router,
+    agent: &AgentName,
+    request: &DialRequest,
+    scope: SearchScope,
+) -> Refusal {
     let what = if agent.is_cluster() {
         "cluster"
     } else {
@@ -335,9 +340,9 @@ fn missing(router: &Router, agent: &AgentName, request: &DialRequest, scope: Dia
     let own = &router.settings.name;
     let peers = router.links.all().len();
     let place = match (scope, peers) {
-        (DialScope::Here, _) | (DialScope::Mesh, 0) => format!("the proxy {own}"),
-        (DialScope::Mesh, 1) => format!("the proxy {own} or its one peer"),
-        (DialScope::Mesh, peers) => format!("the proxy {own} or one of its {peers} peers"),
+        (SearchScope::Here, _) | (SearchScope::Mesh, 0) => format!("the proxy {own}"),
+        (SearchScope::Mesh, 1) => format!("the proxy {own} or its one peer"),
+        (SearchScope::Mesh, peers) => format!("the proxy {own} or one of its {peers} peers"),
     };
     if agent.is_cluster() {
         let diagnosis = Diagnosis::new(

@@ -11,7 +11,7 @@ use mesh_proto::target::{IpProtocol, Target};
 use serde::Serialize;
 
 use super::stream::Stream;
-use super::{Destination, DialEntry, DialRequest, DialScope, FailedDial, Router};
+use super::{Destination, DialEntry, DialRequest, FailedDial, Router, SearchScope};
 
 /// Why a request to the signer has failed.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +73,7 @@ impl Router {
             self.traces.begin(),
         );
         request.entry = entry;
-        self.dial(&request, DialScope::Mesh, None).await
+        self.dial(&request, SearchScope::Mesh, None).await
     }
 
     /// Whether an identity of this cluster dials `service:renew` of the agent in `tls.renew`. A login by single sign-on

@@ -11,7 +11,7 @@ use mesh_proto::wire::{Resume, ResumeId, ResumeRequest};
 use tokio::time::Instant;
 
 use super::hop::NextHop;
-use super::{DialRequest, DialScope, Refusal, Router};
+use super::{DialRequest, Refusal, Router, SearchScope};
 
 /// The longest wait for the answer. The origin repeats its request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,7 +24,10 @@ impl Router {
         request: &DialRequest,
     ) -> Option<Refusal> {
         let resume = request.resume().filter(|_| !agent.is_cluster())?;
-        if !self.usable_hops(agent, request, DialScope::Mesh).is_empty() {
+        if !self
+            .usable_hops(agent, request, SearchScope::Mesh)
+            .is_empty()
+        {
             return None;
         }
         let mut connections = self.directory.connections.live(agent).into_iter();

@@ -14,7 +14,7 @@ use crate::context::environment::Environment;
 use crate::context::lifecycle::{Closure, Lifecycle, Phase};
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
-use crate::directory::members::Mesh;
+use crate::directory::members::SharedMembership;
 use crate::ingress::Ingresses;
 use crate::listen::websocket::WebSocketServer;
 use crate::peers::snapshots::Snapshots;
@@ -29,7 +29,7 @@ pub struct ProxyReload {
     pub settings: Arc<ProxySettings>,
     lifecycle: Arc<Lifecycle>,
     directory: Arc<AgentDirectory>,
-    mesh: Arc<Mesh>,
+    membership: Arc<SharedMembership>,
     router: Arc<Router>,
     quic_addr: SocketAddr,
     keys: EndpointKeys,
@@ -43,11 +43,11 @@ impl Proxy {
     pub fn reload_handle(&self) -> ProxyReload {
         ProxyReload {
             env: self.env.clone(),
-            snapshots: self.observer.snapshots.clone(),
+            snapshots: self.reporter.snapshots.clone(),
             settings: self.settings.clone(),
             lifecycle: self.lifecycle.clone(),
             directory: self.directory.clone(),
-            mesh: self.mesh.clone(),
+            membership: self.membership.clone(),
             router: self.router.clone(),
             quic_addr: self.quic_addr,
             keys: self.keys.clone(),
@@ -130,7 +130,7 @@ impl ProxyReload {
         if (&quic.advertise, &quic.peer_advertise)
             != (&old_quic.advertise, &old_quic.peer_advertise)
         {
-            self.mesh.update_own(|own| {
+            self.membership.update_own(|own| {
                 own.addresses = advertised(&quic.advertise, self.quic_addr);
                 own.peer_addresses = quic.peer_advertise.iter().cloned().collect();
             })?;
@@ -154,7 +154,7 @@ impl ProxyReload {
             ingresses.replace(prepared, &self.settings.config());
         });
         if notifies_agents {
-            self.mesh.notify_agents();
+            self.membership.notify_agents();
         }
         Ok(reloaded)
     }

@@ -50,9 +50,9 @@ impl Proxy {
                 settings: self.settings.clone(),
                 lifecycle: self.lifecycle.clone(),
                 directory: self.directory.clone(),
-                mesh: self.mesh.clone(),
+                membership: self.membership.clone(),
                 router: self.router.clone(),
-                acme: self.observer.acme.clone(),
+                acme: self.reporter.acme.clone(),
             },
             peers: Arc::new(Peers {
                 transports: Transports::new(
@@ -65,14 +65,14 @@ impl Proxy {
                 settings: self.settings.clone(),
                 lifecycle: self.lifecycle.clone(),
                 directory: self.directory.clone(),
-                mesh: self.mesh.clone(),
+                membership: self.membership.clone(),
                 router: self.router.clone(),
-                acme: self.observer.acme.clone(),
+                acme: self.reporter.acme.clone(),
                 links: links.clone(),
                 users: self.users.clone(),
-                history: self.observer.history.clone(),
-                snapshots: self.observer.snapshots.clone(),
-                reads: ReadServer::new(Box::new(self.observer.clone())),
+                history: self.reporter.history.clone(),
+                snapshots: self.reporter.snapshots.clone(),
+                reads: ReadServer::new(Box::new(self.reporter.clone())),
             }),
         });
         for (shard, endpoint) in shards.iter().zip(&self.endpoints) {
@@ -90,7 +90,7 @@ impl Proxy {
             lifecycle: self.lifecycle.clone(),
             directory: self.directory.clone(),
             links,
-            acme: self.observer.acme.clone(),
+            acme: self.reporter.acme.clone(),
         })));
         self.background.spawn_until(&self.lifecycle.cut, orders);
     }
@@ -106,13 +106,13 @@ impl Proxy {
             cut,
             directory.count_missing(self.lifecycle.clone(), metrics),
         );
-        let comparison = self.observer.comparison.clone();
-        let history = &self.observer.history;
+        let comparison = self.reporter.comparison.clone();
+        let history = &self.reporter.history;
         tasks.spawn_until(
             cut,
             history
                 .clone()
-                .record(settings.clone(), self.mesh.clone(), links.clone()),
+                .record(settings.clone(), self.membership.clone(), links.clone()),
         );
         if let Some(state_dir) = settings.config().state_dir.clone() {
             tasks.spawn_until(cut, history.clone().store(state_dir));
@@ -128,10 +128,10 @@ impl Proxy {
             directory: self.directory.clone(),
             router: self.router.clone(),
             env: self.env.clone(),
-            sites: self.observer.sites.clone(),
-            ports: self.observer.ports.clone(),
+            sites: self.reporter.sites.clone(),
+            ports: self.reporter.ports.clone(),
             running_ports: self.ingresses.lock().ports.clone(),
-            acme: self.observer.acme.clone(),
+            acme: self.reporter.acme.clone(),
         };
         tasks.spawn_until(cut, sites.run());
         tasks.spawn_until(cut, self.router.streams.clone().sample());
@@ -139,18 +139,18 @@ impl Proxy {
         tasks.spawn_until(cut, isolation.run());
         let imbalance = ImbalanceMonitor {
             settings: self.settings.clone(),
-            mesh: self.mesh.clone(),
+            membership: self.membership.clone(),
             directory: self.directory.clone(),
             links,
             ratio: self.env.metrics.balance.clone(),
-            problem: self.observer.imbalance.clone(),
+            problem: self.reporter.imbalance.clone(),
         };
         tasks.spawn_until(cut, imbalance.run());
     }
 
     /// Publishes or follows the shared config. A reload can begin either.
     pub(super) fn spawn_snapshots(&mut self, links: Arc<PeerLinks>) {
-        let (reload, snapshots) = (self.reload_handle(), &self.observer.snapshots);
+        let (reload, snapshots) = (self.reload_handle(), &self.reporter.snapshots);
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         tasks.spawn_until(cut, snapshots.clone().run());
         tasks.spawn_until(cut, reload.follow(links));
@@ -174,7 +174,7 @@ impl Proxy {
             self.env.clock.clone(),
         );
         tasks.spawn_until(cut, gauges);
-        tasks.spawn_until(cut, self.observer.clone().learn_offline_agents());
+        tasks.spawn_until(cut, self.reporter.clone().learn_offline_agents());
         if let Some(file) = self.agents_file.clone() {
             tasks.spawn_until(cut, file.maintain());
         }
@@ -203,7 +203,7 @@ impl Proxy {
             },
         });
         self.tunnel_tasks.spawn(self.tunnels.clone().run(context));
-        if let Some(resources) = &self.observer.tunnels {
+        if let Some(resources) = &self.reporter.tunnels {
             let runner = env.hooks.tunnels.clone();
             resources.set_runner(runner.unwrap_or_else(|| self.tunnels.clone()));
             let watch = resources.clone().watch(env.random.generator());
@@ -220,7 +220,7 @@ impl Proxy {
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         tasks.spawn(peers.clone().run(endpoint.clone()));
         tasks.spawn(members::run(GossipDriver {
-            mesh: self.mesh.clone(),
+            membership: self.membership.clone(),
             directory: self.directory.clone(),
             settings: self.settings.clone(),
             links: peers.links.clone(),
@@ -231,9 +231,9 @@ impl Proxy {
         let join = JoinMonitor {
             settings: self.settings.clone(),
             lifecycle: self.lifecycle.clone(),
-            mesh: self.mesh.clone(),
+            membership: self.membership.clone(),
             routes: self.directory.agent_routes.clone(),
-            deny_lists: self.observer.comparison.clone(),
+            deny_lists: self.reporter.comparison.clone(),
         };
         tasks.spawn_until(cut, join.run());
     }

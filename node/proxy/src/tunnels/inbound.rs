@@ -10,7 +10,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Open;
 
-use crate::router::{DialScope, Router};
+use crate::router::{Router, SearchScope};
 
 /// Answers the proxies of one cluster.
 #[derive(Debug)]
@@ -45,9 +45,9 @@ impl StreamHandler for TunnelStreamHandler {
             // authorizes its own users, and can claim no groups.
             let principal = Principal::Cluster(cluster);
             let scope = if dial.hops_left == 0 {
-                DialScope::Here
+                SearchScope::Here
             } else {
-                DialScope::Mesh
+                SearchScope::Mesh
             };
             inbound.is_from_other_cluster = true;
             inbound.dial(dial, principal.into(), scope).await;

@@ -197,7 +197,7 @@ impl<'w> Hosts<'w> {
         Ok(self
             .world
             .proxy(self.proxies[index])?
-            .observer()
+            .reporter()
             .shared_config())
     }
 
@@ -211,7 +211,7 @@ impl<'w> Hosts<'w> {
     }
 
     pub(super) fn keep(&self, index: usize, digest: &str) -> Result {
-        let proxy = self.world.proxy(self.proxies[index])?.observer();
+        let proxy = self.world.proxy(self.proxies[index])?.reporter();
         proxy
             .keep_shared_config(digest, "test")
             .map_err(anyhow::Error::msg)

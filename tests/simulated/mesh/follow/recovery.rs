@@ -61,7 +61,7 @@ fn a_restored_source_admits_no_one_until_it_has_the_newer_files() -> Result {
 
             hosts.restart(1).await?;
             hosts.world.run_for(2 * SECOND).await;
-            let source = hosts.world.proxy(hosts.proxies[0])?.observer();
+            let source = hosts.world.proxy(hosts.proxies[0])?.reporter();
             source
                 .fetch_shared_config("proxy-2")
                 .await
@@ -287,7 +287,7 @@ fn a_source_recovers_only_from_the_newest_copy() -> Result {
             }
             hosts.world.run_for(60 * SECOND).await;
             hosts.reports(0, &["proxy-2, proxy-3", "--from proxy-2"])?;
-            let source = hosts.world.proxy(hosts.proxies[0])?.observer();
+            let source = hosts.world.proxy(hosts.proxies[0])?.reporter();
             ensure!(
                 source
                     .fetch_shared_config("proxy-3")

@@ -94,12 +94,12 @@ impl AgentServer {
             self.check_unique(agent, &hello, &mut send).await?;
         }
         let config = self.settings.config();
-        let sent_members = self.mesh.view();
+        let sent_members = self.membership.view();
         let mut answer = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
         answer.extend(self.env.hooks.encode(&ProxyFrame::Hello(ProxyHello {
             name: config.common.name.clone(),
             cluster: config.common.cluster.clone(),
-            epoch: self.mesh.start().epoch,
+            epoch: self.membership.start().epoch,
             group: config.group.clone(),
             generation: config.generation,
             agent_connection_count: config.agent_connection_count,

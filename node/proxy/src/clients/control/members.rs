@@ -16,7 +16,7 @@ impl AgentServer {
         control: &mut ControlStream,
         is_refresh: bool,
     ) -> Members {
-        let all = self.mesh.view();
+        let all = self.membership.view();
         let updates = if is_refresh {
             all.clone()
         } else {

@@ -37,7 +37,7 @@ impl AgentServer {
         let mut drain_begun = self.lifecycle.drain_begun.watch();
         let mut is_drain_sent = false;
         let mut is_silent = false;
-        let mut changes = self.mesh.changes();
+        let mut changes = self.membership.changes();
         let mut config_changes = self.settings.changes();
         let mut drain_rounds = self.lifecycle.drain_rounds.watch();
         // A random fraction, so that agents that connected together are not all notified together.

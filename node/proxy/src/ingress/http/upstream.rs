@@ -47,7 +47,7 @@ use crate::ingress::shards;
 use crate::ingress::shards::{PerShard, Shards};
 use crate::router::stream::Stream;
 use crate::router::{
-    DialEntry, DialRequest, DialScope, FailedDial, Router, StreamRoute, StreamWaits,
+    DialEntry, DialRequest, FailedDial, Router, SearchScope, StreamRoute, StreamWaits,
 };
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::upstream";
@@ -310,7 +310,7 @@ impl Upstream {
             let long_from = Instant::now() + SHORT_REQUEST_MAX;
             let superseded = || {
                 self.router
-                    .superseded(route, delivery.dial, DialScope::Mesh, delivery.others)
+                    .superseded(route, delivery.dial, SearchScope::Mesh, delivery.others)
             };
             let mut has_waited = false;
             let error = loop {

@@ -8,7 +8,7 @@ use mesh_proto::wire::MemberState;
 
 use super::{Reports, Snapshots, State, recency};
 use crate::context::lifecycle::Closure;
-use crate::directory::members::Mesh;
+use crate::directory::members::SharedMembership;
 use crate::peers::comparison::TOLERANCE;
 
 /// A problem and its remedy.
@@ -81,9 +81,9 @@ impl Snapshots {
 
     /// Reports the followers that have been stopped for longer than a restart takes, or that gossip does not know. They may
     /// serve clients behind a partition.
-    pub(crate) fn lost_followers(&self, mesh: &Mesh) -> Option<Problem> {
-        let mut members = mesh.members();
-        members.retain(|it| it.state != MemberState::Left || mesh.age(it.since) < TOLERANCE);
+    pub(crate) fn lost_followers(&self, membership: &SharedMembership) -> Option<Problem> {
+        let mut members = membership.members();
+        members.retain(|it| it.state != MemberState::Left || membership.age(it.since) < TOLERANCE);
         let state = self.state.lock();
         if state.offer.is_none() || state.is_starting {
             return None;

@@ -15,8 +15,8 @@ use super::speed::explain_link;
 use super::suggestions::{COMPARED_MAX, similar};
 use crate::context::member_state::{is_active, state_name};
 use crate::report::steps::{Progress, Steps, explain_hops};
-use crate::report::{Observer, View};
-use crate::router::{Destination, DialRequest, DialScope, FailedDial, Journal};
+use crate::report::{ProxyReporter, View};
+use crate::router::{Destination, DialRequest, FailedDial, Journal, SearchScope};
 
 /// How long a target may take to close a connection that carried no data.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -24,7 +24,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// UDP has no handshake, and a packet of another protocol could disturb the target.
 const UDP_REMEDY: &str = "test it with its own client, through `mesh forward`";
 
-impl Observer {
+impl ProxyReporter {
     /// Dials the target and reports the path. Succeeds if the target, or the agent if no target was named, was
     /// reached.
     pub(super) async fn explain_dial(
@@ -47,11 +47,12 @@ impl Observer {
         let dialled = match request.protocol {
             IpProtocol::Tcp => self
                 .router
-                .dial(request, DialScope::Mesh, None)
+                .dial(request, SearchScope::Mesh, None)
                 .await
                 .map(Some),
             IpProtocol::Udp => {
-                let dialled = Box::pin(self.router.dial_flow(request, DialScope::Mesh, None)).await;
+                let dialled =
+                    Box::pin(self.router.dial_flow(request, SearchScope::Mesh, None)).await;
                 dialled.map(|mut flow| {
                     flow.end.close(None);
                     None
@@ -105,7 +106,7 @@ impl Observer {
     }
 
     fn explain_peers(&self, steps: &mut Steps) {
-        let members = self.mesh.members();
+        let members = self.membership.members();
         let disconnected: Vec<String> = members
             .iter()
             .filter(|known| self.links.best(&known.profile.name).is_none())

@@ -7,13 +7,13 @@ use mesh_link::observe::problems::listed;
 use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
 
-use crate::report::Observer;
+use crate::report::ProxyReporter;
 use crate::report::sso::as_visitor;
 use crate::report::steps::Steps;
 
 const STEP: &str = "login";
 
-impl Observer {
+impl ProxyReporter {
     /// Returns the principal whose grants apply to the requests of `actor`, or `None` if the site refuses them.
     pub(in crate::report) fn explain_login(
         &self,

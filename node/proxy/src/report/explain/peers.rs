@@ -16,7 +16,7 @@ use super::query::{ExplainQuery, Subject};
 use crate::report::explain_backend::SiteUrl;
 use crate::report::steps::Steps;
 use crate::report::whole_mesh::{AnswerError, Query, Reader, add_name};
-use crate::report::{AccessQuery, Observer, View};
+use crate::report::{AccessQuery, ProxyReporter, View};
 
 /// The most faulty sites and ports that a proxy reports.
 const FAULTS_MAX: usize = 5;
@@ -38,7 +38,7 @@ struct Findings {
     coverage: Coverage,
 }
 
-impl Observer {
+impl ProxyReporter {
     /// Like [`Self::explain`], with the findings of the peers. `query` is the parsed and authorized `request`.
     pub async fn mesh_explain(
         &self,

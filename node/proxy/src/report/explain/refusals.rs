@@ -8,7 +8,7 @@ use mesh_config::api::admin_api::StepState;
 use mesh_link::denied;
 use mesh_proto::principal::Principal;
 
-use crate::report::Observer;
+use crate::report::ProxyReporter;
 use crate::report::steps::Steps;
 
 /// The most entries of the deny list, and the most refusals, that an explanation lists.
@@ -17,7 +17,7 @@ const LISTED_MAX: usize = 5;
 /// Older refusals are not listed.
 const AGE_MAX: Duration = Duration::from_secs(15 * 60);
 
-impl Observer {
+impl ProxyReporter {
     /// Lists the deny entries and the recent refusals of a user or an agent. They are warnings, because the principal
     /// may have another certificate.
     pub(in crate::report) fn explain_refusals(&self, steps: &mut Steps, principal: &Principal) {

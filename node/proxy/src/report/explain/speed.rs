@@ -7,7 +7,7 @@ use mesh_config::{Site, SiteScheme};
 use mesh_proto::wire::measured::{LinkQuality, OnwardPath};
 
 use crate::context::metrics::request_times::RequestTimes;
-use crate::report::Observer;
+use crate::report::ProxyReporter;
 use crate::report::steps::Steps;
 use crate::router::{JournalEntry, NextHop};
 
@@ -54,7 +54,7 @@ fn describe(quality: LinkQuality) -> String {
     format!("loss {loss}, rate {rate}")
 }
 
-impl Observer {
+impl ProxyReporter {
     /// Reports the latest requests of a site. It sends none, because even a GET can have side effects.
     pub(super) fn explain_time(&self, steps: &mut Steps, site: &Site) {
         let outcomes = self.env.metrics.site_outcomes(&site.label);

@@ -10,12 +10,12 @@ use super::dial::close_stream;
 use crate::ingress::TargetConfigs;
 use crate::ingress::target_tls;
 use crate::ingress::target_tls::HandshakeFailure;
-use crate::report::Observer;
+use crate::report::ProxyReporter;
 use crate::report::explain_backend::ServedSite;
 use crate::report::steps::Steps;
-use crate::router::{DialRequest, DialScope, FailedDial};
+use crate::router::{DialRequest, FailedDial, SearchScope};
 
-impl Observer {
+impl ProxyReporter {
     /// Verifies the target as its ingress does. If a pin would make it pass, reports the line for the config.
     pub(super) async fn explain_tls(
         &self,
@@ -75,7 +75,7 @@ impl Observer {
         let mut errors = Vec::new();
         for name in names {
             let handshake = Box::pin(async {
-                let tunnel = self.router.dial(request, DialScope::Mesh, None).await?;
+                let tunnel = self.router.dial(request, SearchScope::Mesh, None).await?;
                 Ok::<_, FailedDial>(connector.connect(name.clone(), tunnel).await)
             });
             let ended = timeout_at(until, handshake).await;

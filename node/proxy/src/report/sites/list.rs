@@ -17,7 +17,7 @@ use mesh_proto::target::IpProtocol;
 
 use super::{health_state, tls};
 use crate::health::sites::{SiteHealth, StandbyFault};
-use crate::report::Observer;
+use crate::report::ProxyReporter;
 
 /// The number of entries after which other tasks of the thread can run.
 const ENTRIES_PER_TURN: usize = 32;
@@ -32,7 +32,7 @@ pub(in crate::report) struct NamedIngress<'a> {
 
 /// One version of the config, prepared for the description of many sites.
 pub(in crate::report) struct Catalog<'a> {
-    pub(super) proxy: &'a Observer,
+    pub(super) proxy: &'a ProxyReporter,
     pub(in crate::report) clusters: KnownClusters<'a>,
     pub(in crate::report) policy: Arc<Policy>,
     /// In Unix seconds.
@@ -47,7 +47,7 @@ pub(in crate::report) struct Catalog<'a> {
 }
 
 impl<'a> Catalog<'a> {
-    pub(in crate::report) fn new(proxy: &'a Observer, config: &'a ProxySpec) -> Self {
+    pub(in crate::report) fn new(proxy: &'a ProxyReporter, config: &'a ProxySpec) -> Self {
         let bound = proxy.ingress_addrs.now();
         let (mut of_sites, mut ports, mut gateways) = (Vec::new(), Vec::new(), Vec::new());
         for (index, spec) in config.ingresses.iter().enumerate() {
@@ -170,7 +170,7 @@ fn state(health: Option<&SiteHealth>, access: &SiteAccess, tls: Option<&SiteTls>
         .fold(of_health, Ord::min)
 }
 
-impl Observer {
+impl ProxyReporter {
     /// The sites and the ports that `query` selects.
     pub async fn site_list(&self, query: &SitesQuery) -> SiteList {
         let config = self.settings.config();

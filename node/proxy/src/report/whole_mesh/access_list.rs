@@ -11,13 +11,13 @@ use mesh_proto::actor::Actor;
 
 use super::{Query, Reader, add_name};
 use crate::peers::reads::ReadError;
-use crate::report::Observer;
+use crate::report::ProxyReporter;
 use crate::report::access_list::{AccessFilter, AccessPart, ROWS_MAX};
 
 /// The most rows of all proxies together.
 const MERGED_ROWS_MAX: usize = 2 * ROWS_MAX;
 
-impl Observer {
+impl ProxyReporter {
     /// Who can reach what, at all proxies.
     ///
     /// # Errors

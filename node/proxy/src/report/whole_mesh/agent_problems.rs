@@ -10,7 +10,7 @@ use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
 
 use super::add_name;
 use crate::health::agent_problems::find;
-use crate::report::Observer;
+use crate::report::ProxyReporter;
 
 /// The most names that one proxy contributes for each kind.
 const NAMES_MAX: usize = 1000;
@@ -18,7 +18,7 @@ const NAMES_MAX: usize = 1000;
 /// The agents of one proxy, by the name of their problem.
 pub(super) type AgentsByProblem = BTreeMap<String, Vec<NodeName>>;
 
-impl Observer {
+impl ProxyReporter {
     /// The problems of the agents at this proxy, which [`Self::problems`] omits.
     pub fn agent_problems(&self) -> Vec<Problem> {
         let merged = merge(&[(self.settings.name.as_str(), &self.agents_by_problem())]);

@@ -11,7 +11,7 @@ use mesh_proto::name::{AgentName, NodeName};
 use super::{Query, Reader};
 use crate::peers::reads::ReadError;
 use crate::report::agents::limit;
-use crate::report::{InvalidQuery, Observer, View, parse};
+use crate::report::{InvalidQuery, ProxyReporter, View, parse};
 
 /// In a list, only this many proxies describe their idle connections to an agent. Otherwise the answers would grow
 /// with the product of agents and proxies.
@@ -20,7 +20,7 @@ const DESCRIBING_PROXIES: usize = 3;
 /// The number of agents after which other tasks of the thread can run.
 const AGENTS_PER_TURN: usize = 128;
 
-impl Observer {
+impl ProxyReporter {
     /// Like [`Self::agents`], with the connections to peers and the reasons that they know.
     pub async fn mesh_agents(
         &self,

@@ -15,7 +15,7 @@ use crate::clients::administer::Caller;
 use crate::directory::absent::{DISCONNECTS_MAX, Disconnects};
 use crate::directory::peer_links::PeerLink;
 use crate::peers::reads::ReadError;
-use crate::report::{Observer, View};
+use crate::report::{ProxyReporter, View};
 
 /// The records in one answer. A shorter one is the last.
 const PAGE_RECORDS: usize = 1_000;
@@ -25,7 +25,7 @@ const REASONS_MAX: usize = 500;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(3600));
 
-impl Observer {
+impl ProxyReporter {
     pub(super) fn offline_part(&self, after: Option<&NodeName>) -> Disconnects {
         self.directory.absent.export(after, PAGE_RECORDS)
     }
@@ -62,7 +62,7 @@ impl Observer {
         let mut copied = BTreeSet::new();
         let mut backoff = RETRY_BACKOFF;
         loop {
-            copied.retain(|peer| self.mesh.state(peer).is_some());
+            copied.retain(|peer| self.membership.state(peer).is_some());
             let mut has_failed = false;
             for link in self.links.all() {
                 if copied.contains(&link.name) {

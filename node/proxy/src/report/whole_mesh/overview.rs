@@ -13,7 +13,7 @@ use super::traffic::Totals;
 use super::{Query, Reader};
 use crate::clients::administer::Caller;
 use crate::report::traffic::PAGE_ROWS;
-use crate::report::{Observer, SitesReport, View};
+use crate::report::{ProxyReporter, SitesReport, View};
 
 /// The limit for a round. The page would take a longer pause between its events for a lost connection.
 pub(super) const DEADLINE: Duration = Duration::from_secs(3);
@@ -91,7 +91,7 @@ impl PeerOverviews {
     }
 }
 
-impl Observer {
+impl ProxyReporter {
     /// Reads the overviews of all peers, for the viewers at the admin listener.
     pub async fn peer_overviews(&self) -> PeerOverviews {
         let (caller, view) = (Caller::Operator(String::new()), View::Everything);

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use mesh_config::api::admin_api::{MeshSite, MeshSites, SiteEntry, SiteList, SitesQuery};
 
 use super::{Query, Reader, add_name};
-use crate::report::Observer;
+use crate::report::ProxyReporter;
 
-impl Observer {
+impl ProxyReporter {
     /// The sites and the ports of all proxies that `query` selects.
     pub async fn mesh_sites(&self, reader: Reader<'_>, query: SitesQuery) -> MeshSites {
         let (mut sites, mut ports) = (Entries::default(), Entries::default());

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::agent_problems::{self, AgentsByProblem};
 use super::{Query, Reader, add_name};
-use crate::report::Observer;
+use crate::report::ProxyReporter;
 use crate::report::sites::faults::{self, SiteFaults};
 
 /// The most problems that one proxy contributes.
@@ -29,7 +29,7 @@ pub(super) struct StatusPart {
     agent_problems: AgentsByProblem,
 }
 
-impl Observer {
+impl ProxyReporter {
     /// The problems and the figures of all proxies.
     pub async fn mesh_status(&self, reader: Reader<'_>) -> MeshStatus {
         let mut peers = BTreeMap::new();

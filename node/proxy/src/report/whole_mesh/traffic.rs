@@ -11,7 +11,7 @@ use mesh_config::api::admin_api::{
 use super::{Query, Reader, add_name};
 use crate::context::metrics::traffic::StreamSelection;
 use crate::peers::reads::ReadError;
-use crate::report::{InvalidQuery, Observer, streams, traffic};
+use crate::report::{InvalidQuery, ProxyReporter, streams, traffic};
 
 /// The rows that all proxies together contribute to a table, unless the request needs more. A name can be among the
 /// busiest of the mesh without being among those of one proxy.
@@ -20,7 +20,7 @@ const MERGED_ROWS: usize = 200_000;
 /// The most rows of one proxy, which fit into its answer.
 const PART_ROWS_MAX: usize = 50_000;
 
-impl Observer {
+impl ProxyReporter {
     /// The open streams of all proxies.
     pub async fn mesh_streams(
         &self,

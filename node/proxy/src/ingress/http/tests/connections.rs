@@ -108,7 +108,7 @@ async fn the_list_of_open_streams_keeps_its_limit() {
         };
         let report = mesh
             .proxy
-            .observer()
+            .reporter()
             .streams(&crate::report::View::Everything, &query)
             .unwrap();
         assert_eq!((report.fitting, report.streams.len()), (3, listed));

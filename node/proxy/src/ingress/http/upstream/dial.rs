@@ -10,7 +10,7 @@ use crate::ingress::http::path::Scheme;
 use crate::ingress::http::target_tls::{self, HandshakeFailure};
 use crate::ingress::shards;
 use crate::router::stream::Stream;
-use crate::router::{DialRequest, DialScope, FailedDial};
+use crate::router::{DialRequest, FailedDial, SearchScope};
 
 impl Upstream {
     pub(super) async fn dial(
@@ -42,7 +42,7 @@ impl Upstream {
     }
 
     async fn open(&self, request: &DialRequest) -> Result<Stream, FailedDial> {
-        let tunnel = self.router.dial(request, DialScope::Mesh, None).await?;
+        let tunnel = self.router.dial(request, SearchScope::Mesh, None).await?;
         shards::set_home(self.idle.shards.home_of(&tunnel));
         Ok(tunnel)
     }
