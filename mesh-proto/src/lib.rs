@@ -55,7 +55,7 @@ pub mod distance;
 pub mod drain;
 pub mod epoch;
 pub mod flow;
-#[doc(hidden)]
+#[cfg(mesh_fuzz)]
 pub mod fuzzing;
 pub mod grant;
 pub mod intercept;

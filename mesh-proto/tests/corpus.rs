@@ -4,9 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::thread;
 
-use mesh_proto::fuzzing;
-
 use crate::depth;
+use crate::fuzz_targets;
 
 fn corpus(target: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -17,7 +16,7 @@ fn corpus(target: &str) -> PathBuf {
 #[test]
 fn every_input_and_its_variants_keep_the_promises() {
     thread::scope(|scope| {
-        for (target, run) in fuzzing::TARGETS {
+        for (target, run) in fuzz_targets::TARGETS {
             let files = fs::read_dir(corpus(target));
             let files = files.unwrap_or_else(|error| panic!("{target}: {error}"));
             let mut inputs = 0;
@@ -36,7 +35,7 @@ fn every_input_and_its_variants_keep_the_promises() {
 
 /// Runs the target on each prefix of the input. At each byte (by default, at every seventh), also changes the
 /// byte to values that often break encodings, removes it, and duplicates it.
-fn variants(input: &[u8], run: fuzzing::Run) {
+fn variants(input: &[u8], run: fuzz_targets::Run) {
     const POSITIONS_MAX: usize = 600;
     for at in 0..input.len().min(POSITIONS_MAX) {
         run(&input[..at]);

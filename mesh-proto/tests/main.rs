@@ -8,6 +8,8 @@
 )]
 
 mod corpus;
+#[path = "../fuzz/targets.rs"]
+mod fuzz_targets;
 mod golden;
 mod grant_model;
 mod hostile;

@@ -14,12 +14,14 @@ use mesh_proto::wire::{
 };
 use mesh_proto::{
     AgentRef, AllowList, AllowRule, Cluster, Generation, HostName, NodeName, Principal, Reason,
-    Target, fuzzing,
+    Target,
 };
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
+
+use crate::fuzz_targets;
 
 const LABEL: &str = "[a-z0-9]([a-z0-9-]{0,20}[a-z0-9])?";
 const CLUSTER: &str =
@@ -349,7 +351,7 @@ fn frame_bytes() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn every_target(data: &[u8]) {
-    for (_, run) in fuzzing::TARGETS {
+    for (_, run) in fuzz_targets::TARGETS {
         run(data);
     }
 }

@@ -2,14 +2,19 @@
 //! each target to a subdirectory of that directory, and prints the names of the targets.
 #![no_main]
 
+#[path = "../../../mesh-proto/fuzz/targets.rs"]
+mod protocol_targets;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::{env, fs, io, process};
 
-use mesh_proto::fuzzing::{FuzzTarget, Run, TARGETS, inventory};
+use mesh_proto::fuzzing::{FuzzTarget, inventory};
 // Linking a crate registers its targets.
 use node as _;
+
+use self::protocol_targets::{Run, TARGETS};
 
 static SELECTED: OnceLock<Run> = OnceLock::new();
 

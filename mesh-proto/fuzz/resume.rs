@@ -1,9 +1,8 @@
 //! Fuzzes one end of a resumable stream, and the tags that begin one.
 
 use bytes::Bytes;
-
-use crate::resume::{Limits, ResumableStream};
-use crate::wire::{Dial, Opened, Resume, ResumeId, ResumeOffer, ResumeRequest};
+use mesh_proto::resume::{Limits, ResumableStream};
+use mesh_proto::wire::{Dial, Opened, Resume, ResumeId, ResumeOffer, ResumeRequest};
 
 /// Small, so that short inputs reach them.
 const LIMITS: Limits = Limits {
@@ -18,7 +17,7 @@ const READ_BYTES_MAX: usize = 32;
 ///
 /// The first byte selects the end and the number of early bytes. Each operation is a letter and an argument; that of
 /// `p` is the number of following bytes that arrive on the path.
-pub fn resume(data: &[u8]) {
+pub(crate) fn resume(data: &[u8]) {
     let Some((&first, mut data)) = data.split_first() else {
         return;
     };
