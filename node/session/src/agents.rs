@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
-use mesh_config::api::admin_api::{Agents, ApiError};
-use mesh_io::http::fetch;
+use anyhow::Result;
+use bytes::Bytes;
+use mesh_config::api::admin_api::Agents;
 use mesh_proto::name::NodeName;
-use mesh_user::UserDialer;
+use mesh_user::{UserDialer, admin_request};
 use serde::de::DeserializeOwned;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,17 +31,6 @@ pub async fn query<T: DeserializeOwned>(
     path: &str,
     query: &[(&str, &str)],
 ) -> Result<T> {
-    let (_, stream) = dialer
-        .administer()
-        .await
-        .map_err(|error| anyhow!("{error}"))?;
-    let request = http::Request::get(format!("{path}?{}", serde_urlencoded::to_string(query)?))
-        .header("host", "localhost")
-        .body(Default::default())?;
-    let exchange = tokio::time::timeout(QUERY_TIMEOUT, fetch::exchange(stream, request));
-    let (status, body) = exchange.await.context("the proxy does not respond")??;
-    if !status.is_success() {
-        bail!(serde_json::from_slice::<ApiError>(&body)?.error);
-    }
-    Ok(serde_json::from_slice(&body)?)
+    let request = http::Request::get(format!("{path}?{}", serde_urlencoded::to_string(query)?));
+    admin_request(dialer, request, Bytes::new(), QUERY_TIMEOUT).await
 }

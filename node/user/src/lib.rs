@@ -14,7 +14,7 @@
 //! | `head_start.rs` | the first dial, which does not wait until the proxy has accepted the user |
 //! | `detour.rs`, `spares.rs` | dials through other proxies if this one has no path to the agent; the connections for that |
 //! | `resume.rs`, `resume/` | streams that continue on another path, and the reports of their pauses |
-//! | `administer.rs` | a stream to the proxy's admin API |
+//! | `administer.rs`, `admin_request.rs` | a stream to the proxy's admin API; one request on such a stream |
 //! | `event.rs`, `notice.rs` | the events that the application receives |
 //! | `spec.rs` | parses forwards and addresses of proxies |
 //! | `forward.rs`, `refusals.rs` | local ports that forward to targets; limits the reports of refusals |
@@ -36,6 +36,7 @@
 #[path = "../../fuzz/target_macro.rs"]
 mod target_macro;
 
+mod admin_request;
 mod administer;
 mod candidates;
 mod compat;
@@ -82,6 +83,7 @@ use prometheus::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub use self::admin_request::admin_request;
 pub use self::administer::AdminStream;
 use self::connection::UserConnection;
 pub use self::dial::{DialError, Request};

@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Request;
-use http::header::{CONTENT_TYPE, HOST};
+use http::header::CONTENT_TYPE;
 use http::request::Builder;
-use http_body_util::Full;
 use mesh_config::api::admin_api::{AccessDecision, AccessRequest, Route, StepState};
-use mesh_io::http::fetch;
-use mesh_user::UserDialer;
 use mesh_user::spec::ForwardRange;
+use mesh_user::{UserDialer, admin_request};
 use serde::de::DeserializeOwned;
 
 use super::output::Printer;
@@ -72,13 +70,6 @@ async fn query<T: DeserializeOwned>(
     request: Builder,
     body: Bytes,
 ) -> Option<T> {
-    let request = request
-        .header(HOST, "localhost")
-        .header(CONTENT_TYPE, "application/json");
-    let request = request.body(Full::new(body)).ok()?;
-    let (_, stream) = dialer.administer().await.ok()?;
-    let (status, body) = fetch::exchange(stream, request).await.ok()?;
-    serde_json::from_slice(&body)
-        .ok()
-        .filter(|_| status.is_success())
+    let request = request.header(CONTENT_TYPE, "application/json");
+    admin_request(dialer, request, body, TIMEOUT).await.ok()
 }
