@@ -41,36 +41,17 @@
 //! | `trace.rs` | trace ids, which all nodes on the path of a dial log |
 
 mod balance;
-mod candidates;
 mod destination;
 pub(crate) mod dialer;
 mod direct;
 mod extensions;
-mod failover;
-mod find;
 mod flow;
-mod hop;
 mod inbound;
-mod joining;
-mod journal;
-mod near;
-mod notice;
-pub(crate) mod open_streams;
-mod record;
-pub(crate) mod refusals;
+pub(crate) mod record;
 mod request;
-mod revocation;
-pub(crate) mod room;
 mod search;
 pub(crate) mod signer;
-mod stalls;
 pub(crate) mod stream;
-mod stream_route;
-mod stream_waits;
-mod successor;
-mod trace;
-mod usage;
-mod verdict;
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -85,30 +66,30 @@ use mesh_proto::target::IpProtocol;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
-use self::candidates::Chooser;
-pub(super) use self::candidates::Condition;
+use self::balance::candidates::Chooser;
+pub(super) use self::balance::candidates::Condition;
+use self::balance::near::DistanceCache;
+use self::balance::stalls::Stalls;
+use self::balance::usage::AgentUsage;
+pub(super) use self::balance::usage::LoadGuard;
 pub(super) use self::destination::{AllowedBy, Destination};
-use self::find::PeerLookups;
-pub(super) use self::hop::NextHop;
+pub(super) use self::flow::verdict::{FlowVerdict, on_verdict};
 pub(super) use self::inbound::InboundStream;
-pub(super) use self::journal::{Journal, JournalEntry};
-use self::near::DistanceCache;
-use self::notice::NoticeLimits;
-use self::open_streams::Streams;
-use self::refusals::Refusals;
+use self::inbound::notice::NoticeLimits;
+pub(super) use self::record::journal::{Journal, JournalEntry};
+use self::record::refusals::Refusals;
+use self::record::trace::Traces;
 pub(crate) use self::request::FailedDial;
 pub(super) use self::request::{DialEntry, Refusal, SearchScope};
 pub use self::request::{DialError, DialRequest};
-pub(super) use self::revocation::Readmission;
 use self::search::Search;
-use self::stalls::Stalls;
+use self::search::find::PeerLookups;
+pub(super) use self::search::hop::NextHop;
 use self::stream::Stream;
-pub(super) use self::stream_route::StreamRoute;
-pub(super) use self::stream_waits::StreamWaits;
-use self::trace::Traces;
-use self::usage::AgentUsage;
-pub(super) use self::usage::LoadGuard;
-pub(super) use self::verdict::{FlowVerdict, on_verdict};
+use self::stream::open::Streams;
+pub(super) use self::stream::revocation::Readmission;
+pub(super) use self::stream::route::StreamRoute;
+pub(super) use self::stream::waits::StreamWaits;
 use crate::context::environment::Environment;
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::Path;
@@ -145,7 +126,7 @@ pub(super) struct Router {
     pub(super) stream_waits: Arc<StreamWaits>,
     /// The requests of the sites with `requests_max`, at all ingresses.
     pub(super) site_requests: Slots,
-    pub(super) room: OnceLock<Weak<dyn room::MakeRoom>>,
+    pub(super) room: OnceLock<Weak<dyn stream::room::MakeRoom>>,
     pub(super) traces: Traces,
     pub(super) refusals: Refusals,
     pub(super) streams: Arc<Streams>,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use certs::{Credentials, Identity, Kind};
 use mesh_config::secret::Digest;
-use mesh_config::{AccessRules, DenyEntry, DenyList, ProxySpec, TrustConfig};
+use mesh_config::{AccessRules, AccessSummary, DenyEntry, DenyList, ProxySpec, TrustConfig};
 use mesh_io::changes::{Changes, Watcher};
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
@@ -55,6 +55,8 @@ pub struct ProxySettings {
     config_digests: Live<[Digest; 2]>,
     /// Also replaced before `config`.
     pub(crate) access_rules: Live<AccessRules>,
+    /// The access rules with the former entrances, as the peers receive them. `peers/history.rs` keeps it current.
+    pub(crate) access_summary: Live<AccessSummary>,
     clock: WallClock,
     node_metrics: NodeMetrics,
 }
@@ -81,6 +83,7 @@ impl ProxySettings {
             deny_digest: Live::new(config.deny.digest()),
             config_digests: Live::new(config.config_digests()),
             access_rules: Live::new(AccessRules::of(&config)),
+            access_summary: Live::new(AccessSummary::default()),
             written: Live::new(config.clone()),
             config: Arc::new(Live::new(config)),
             clock,

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::{Ingress, IngressSettings, LOG_TARGET};
-use crate::router::room;
+use crate::router::stream::room;
 
 /// How long a request waits when its application has its share. This serves a burst. A longer wait would occupy the
 /// connections that are kept for other applications.

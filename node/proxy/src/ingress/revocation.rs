@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 
 use super::tls::{ClientTls, ONLY_USERS};
 use super::{Ingress, IngressSettings};
-use crate::router::open_streams::OpenStream;
 use crate::router::stream::Stream;
+use crate::router::stream::open::OpenStream;
 use crate::router::{Readmission, Router};
 
 pub(super) const SITE_REMOVED: &str = "the ingress no longer serves the site";

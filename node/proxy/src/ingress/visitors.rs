@@ -22,7 +22,7 @@ use self::table::{Occupant, OccupantTable, Position};
 use super::capacity::{ConnectionPermit, IngressFull};
 use super::{Ingress, IngressContext, LOG_TARGET};
 use crate::context::source::source_of;
-use crate::router::room::MakeRoom;
+use crate::router::stream::room::MakeRoom;
 
 /// The least time between two warnings of an ingress.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

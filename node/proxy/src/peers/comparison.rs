@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::adopter::adopt;
-use super::history::History;
 use crate::context::settings::ProxySettings;
 use crate::directory::peer_links::{PeerDenyList, PeerLink, PeerLinks};
 
@@ -71,20 +70,15 @@ pub(crate) struct Comparison {
 
 impl Comparison {
     /// Adopts and compares after each change on either side. Never completes.
-    pub(crate) async fn run(
-        self: Arc<Self>,
-        settings: Arc<ProxySettings>,
-        links: Arc<PeerLinks>,
-        history: Arc<History>,
-    ) {
+    pub(crate) async fn run(self: Arc<Self>, settings: Arc<ProxySettings>, links: Arc<PeerLinks>) {
         let (mut own_changes, mut peer_changes) = (settings.changes(), links.changes());
-        let mut summaries = history.summary.changes();
+        let mut summaries = settings.access_summary.changes();
         loop {
             let connected = links.all();
             let lists: Vec<_> = connected.iter().map(|link| link.deny_list()).collect();
             // This comes first, because `has_compared` promises that a list is in force.
             adopt(&settings, &connected, &lists);
-            self.compare(&settings, &connected, lists, &history.summary.now());
+            self.compare(&settings, &connected, lists, &settings.access_summary.now());
             tokio::select! {
                 biased;
                 () = own_changes.changed() => {}

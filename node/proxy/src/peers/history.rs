@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use mesh_config::AccessSummary;
 use mesh_io::changes::Changes;
-use mesh_io::live::Live;
 use mesh_link::state_file::{StateFileWriter, write_json};
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
@@ -28,8 +27,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct History {
-    /// The current access rules with the former entrances, as the peers receive them.
-    pub(super) summary: Live<AccessSummary>,
     known: Mutex<ProxyHistory>,
     pub(crate) changes: Changes,
 }
@@ -45,7 +42,6 @@ impl History {
             ProxyHistory::read(dir).inspect_err(warn).ok()
         });
         Self {
-            summary: Live::new(AccessSummary::default()),
             known: Mutex::new(stored.unwrap_or_default()),
             changes: Changes::default(),
         }
@@ -97,8 +93,8 @@ impl History {
             true => rules.summary(&known.entrances),
             false => AccessSummary::default(),
         };
-        if *self.summary.now() != summary {
-            self.summary.replace(summary);
+        if *settings.access_summary.now() != summary {
+            settings.access_summary.replace(summary);
         }
     }
 

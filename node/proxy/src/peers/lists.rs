@@ -137,7 +137,7 @@ impl Peers {
         let links = self.links.all();
         let others = links.iter().filter_map(|link| link.access());
         let equal = others
-            .chain([self.history.summary.now()])
+            .chain([self.settings.access_summary.now()])
             .find(|it| *it == summary);
         self.links.set_access(link, equal.unwrap_or(summary));
     }

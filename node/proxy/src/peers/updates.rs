@@ -75,7 +75,10 @@ impl OwnStateReporter<'_> {
         }
         updates.extend(self.lists.snapshot_report(&snapshot));
         if self.is_compared {
-            updates.extend(self.lists.access_parts(&peers.history.summary.now()));
+            updates.extend(
+                self.lists
+                    .access_parts(&peers.settings.access_summary.now()),
+            );
         }
         let digests = peers.own_digests();
         if let Some(certificates) = &self.link.dialled {
@@ -125,7 +128,7 @@ impl Peers {
             members: self.membership.changes(),
             config: self.settings.changes(),
             denials: self.settings.adoption.denials.changes(),
-            access: self.history.summary.changes(),
+            access: self.settings.access_summary.changes(),
             snapshot: self.snapshots.report.changes(),
         };
         let (mut agents, mut updates) = AgentReporters::new(&self.directory, &link);

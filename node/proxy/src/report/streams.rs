@@ -10,7 +10,7 @@ use mesh_proto::wire::ResumeAnswer;
 
 use super::{InvalidQuery, ProxyReporter, View, parse};
 use crate::context::metrics::traffic::StreamSelection;
-use crate::router::open_streams::{OpenStream, StreamPath};
+use crate::router::stream::open::{OpenStream, StreamPath};
 
 /// The default number of streams in one answer.
 const STREAMS_DEFAULT: usize = 100;

@@ -9,7 +9,7 @@ use mesh_proto::name::{AgentName, AgentRef, NodeName};
 use mesh_proto::principal::Principal;
 
 use super::ProxyReporter;
-use crate::router::open_streams::StreamPath;
+use crate::router::stream::open::StreamPath;
 
 /// The part of the proxy's state that a caller may see.
 #[derive(Debug, Clone)]

@@ -3,6 +3,11 @@
 //! A caller takes an [`Attempt`] from [`Attempts::next`], dials its request or reuses a connection to its agent, and
 //! reports the result. After a failure, `next` returns another agent or the error.
 
+pub(super) mod candidates;
+pub(super) mod near;
+pub(super) mod stalls;
+pub(super) mod usage;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +23,10 @@ use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use mesh_proto::wire::TraceContext;
 use tokio::time::Instant;
 
-use super::candidates::{Candidates, Condition};
+use self::candidates::{Candidates, Condition};
+use self::usage::LoadGuard;
 use super::flow::DialledFlow;
 use super::stream::Stream;
-use super::usage::LoadGuard;
 use super::{DialEntry, DialRequest, FailedDial, Refusal, Router, SearchScope};
 use crate::context::lifecycle::Phase;
 use crate::context::metrics::Path;

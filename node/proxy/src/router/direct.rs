@@ -15,8 +15,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
 use super::flow::DialledFlow;
-use super::open_streams::StreamPath;
 use super::record::record_end;
+use super::stream::open::StreamPath;
 use super::stream::{DirectStream, Stream};
 use super::{DialRequest, Environment, Refusal, Router, StreamRoute};
 use crate::context::metrics::Path;

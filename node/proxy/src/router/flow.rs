@@ -1,5 +1,7 @@
 //! Dials of UDP flows. They take the same path as streams.
 
+pub(super) mod verdict;
+
 use std::sync::Arc;
 
 use mesh_config::Backend;

@@ -1,5 +1,7 @@
 //! Streams that users, agents and peers open to this proxy: their request and the answer.
 
+pub(super) mod notice;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,12 +1,16 @@
 //! Counts dials, and writes them to the access log.
 
+pub(super) mod journal;
+pub(crate) mod refusals;
+pub(super) mod trace;
+
 use mesh_io::clock::whole_ms;
 use mesh_link::observe::metrics::StreamTotals;
 use mesh_proto::name::Cluster;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
-use super::open_streams::StreamGuard;
+use super::stream::open::StreamGuard;
 use super::{DialRequest, FailedDial, Refusal, Router};
 use crate::access_log::FullName;
 use crate::context::metrics::Path;

@@ -1,5 +1,10 @@
 //! Tries one hop after the other, until one leads to the agent or the deadline has passed.
 
+pub(super) mod find;
+pub(super) mod hop;
+pub(super) mod joining;
+pub(super) mod successor;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +17,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::silence::LOOK_INTERVAL;
 use tokio::time::Instant;
 
-use super::hop::NextHop;
+use self::hop::NextHop;
 use super::stream::Stream;
 use super::{DialEntry, DialRequest, Refusal, Router, SearchScope};
 use crate::context::metrics::Path;

@@ -1,5 +1,12 @@
 //! The result of a dial: a stream through the mesh, or a socket of this proxy.
 
+pub(super) mod failover;
+pub(crate) mod open;
+pub(super) mod revocation;
+pub(crate) mod room;
+pub(super) mod route;
+pub(super) mod waits;
+
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;

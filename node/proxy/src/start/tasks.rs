@@ -117,10 +117,7 @@ impl Proxy {
         if let Some(state_dir) = settings.config().state_dir.clone() {
             tasks.spawn_until(cut, history.clone().store(state_dir));
         }
-        tasks.spawn_until(
-            cut,
-            comparison.run(settings.clone(), links.clone(), history.clone()),
-        );
+        tasks.spawn_until(cut, comparison.run(settings.clone(), links.clone()));
         tasks.spawn_until(cut, settings.denials.clone().save());
         let sites = SiteMonitor {
             settings: self.settings.clone(),

@@ -34,7 +34,7 @@ use crate::context::metrics::outcomes::Outcome;
 use crate::context::metrics::request_times::RequestTimes;
 use crate::ingress::Ingress;
 use crate::router::LoadGuard;
-use crate::router::open_streams::client_name;
+use crate::router::stream::open::client_name;
 
 /// A request without a response is a failure of its site if its client gives up after this time.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);

@@ -26,7 +26,7 @@ use super::{
     Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route, Upstream, is_repeatable,
     repetition, stream_of,
 };
-use crate::router::open_streams::OpenStream;
+use crate::router::stream::open::OpenStream;
 use crate::router::{DialRequest, DialVersion, FailedDial, Router, StreamRoute};
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::upstream::http1";

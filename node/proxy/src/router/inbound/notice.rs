@@ -14,8 +14,8 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::Resume;
 use tokio::sync::Semaphore;
 
-use super::{Destination, DialRequest, Router, SearchScope};
 use crate::context::lifecycle::Phase;
+use crate::router::{Destination, DialRequest, Router, SearchScope};
 
 /// The most notices that wait or are on their way. Further ones are dropped, and their streams end at their timeout.
 const PENDING_MAX: usize = 4096;
@@ -30,13 +30,13 @@ const DEADLINE: Duration = Duration::from_secs(3);
 const PAUSES_SECS: [u64; 6] = [1, 2, 4, 8, 16, 32];
 
 #[derive(Debug)]
-pub(super) struct NoticeLimits {
+pub(in crate::router) struct NoticeLimits {
     pending: Semaphore,
     sending: Semaphore,
 }
 
 impl NoticeLimits {
-    pub(super) fn new() -> Self {
+    pub(in crate::router) fn new() -> Self {
         Self {
             pending: Semaphore::new(PENDING_MAX),
             sending: Semaphore::new(SENDING_MAX),
@@ -47,7 +47,7 @@ impl NoticeLimits {
 impl Router {
     /// Sends the notice that the request of `principal` for a stream to `target` of `agent` was `refused`. Returns the
     /// last answer, which is `bad_target` if the notice has arrived.
-    pub(super) async fn notify_refusal(
+    pub(in crate::router) async fn notify_refusal(
         &self,
         refused: Resume,
         agent: AgentRef,

@@ -15,13 +15,14 @@ use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::extensions::Neighbour;
-use super::record::record_end;
-use super::stream::Stream;
-use super::{DialRequest, Refusal, Router, open_streams, room};
 use crate::context::metrics::Path;
 use crate::directory::agent_connection::AgentConnection;
 use crate::directory::peer_links::PeerLink;
+use crate::router::extensions::Neighbour;
+use crate::router::record::record_end;
+use crate::router::stream::Stream;
+use crate::router::stream::{open, room};
+use crate::router::{DialRequest, Refusal, Router};
 
 /// The time without an acknowledgement after which the first bytes of a dial wait for the answer, if there are other hops.
 const QUIET_MAX: Duration = Duration::from_secs(2);
@@ -52,7 +53,7 @@ impl fmt::Display for NextHop {
 }
 
 impl NextHop {
-    pub(super) fn connection(&self) -> &TrackedConnection {
+    pub(in crate::router) fn connection(&self) -> &TrackedConnection {
         match self {
             Self::Agent(connection) => &connection.quic,
             Self::Peer(link) => &link.connection,
@@ -64,7 +65,7 @@ impl NextHop {
         self.connection().rtt()
     }
 
-    pub(super) fn path(&self) -> Path {
+    pub(in crate::router) fn path(&self) -> Path {
         match self {
             Self::Agent(_) => Path::Local,
             Self::Peer(_) => Path::Peer,
@@ -72,26 +73,26 @@ impl NextHop {
     }
 
     /// Whether its other end is a proxy of another cluster.
-    pub(super) fn leads_to_cluster(&self) -> bool {
+    pub(in crate::router) fn leads_to_cluster(&self) -> bool {
         match self {
             Self::Agent(connection) => connection.agent.is_cluster(),
             Self::Peer(_) => false,
         }
     }
 
-    pub(super) fn leads_to_proxy(&self) -> bool {
+    pub(in crate::router) fn leads_to_proxy(&self) -> bool {
         self.path() == Path::Peer || self.leads_to_cluster()
     }
 
-    fn stream_path(&self) -> open_streams::StreamPath {
+    fn stream_path(&self) -> open::StreamPath {
         match self {
-            Self::Agent(connection) => open_streams::StreamPath::Agent(connection.id),
-            Self::Peer(link) => open_streams::StreamPath::Peer(link.name.clone()),
+            Self::Agent(connection) => open::StreamPath::Agent(connection.id),
+            Self::Peer(link) => open::StreamPath::Peer(link.name.clone()),
         }
     }
 
     /// Whether the connection is silent, or those of `agent` at the peer are.
-    pub(super) fn is_silent(&self, agent: &AgentName) -> bool {
+    pub(in crate::router) fn is_silent(&self, agent: &AgentName) -> bool {
         match self {
             Self::Agent(connection) => connection.quic.is_silent(),
             Self::Peer(link) => link.is_silent_for(agent),
@@ -99,7 +100,7 @@ impl NextHop {
     }
 
     /// Completes when [`Self::is_silent`] is true.
-    pub(super) async fn silence(&self, agent: &AgentName) {
+    pub(in crate::router) async fn silence(&self, agent: &AgentName) {
         let own = self.connection().until_silence_is(true);
         let Self::Peer(link) = self else {
             return own.await;
@@ -112,7 +113,7 @@ impl NextHop {
     }
 
     /// Whether the connection may be dead, although it is still open.
-    pub(super) fn is_doubtful(&self) -> bool {
+    pub(in crate::router) fn is_doubtful(&self) -> bool {
         self.connection().quiet_time() > QUIET_MAX
     }
 
@@ -133,7 +134,7 @@ impl NextHop {
     }
 
     /// Tries this hop once. Gives up when it is silent, unless the target may have received bytes.
-    pub(super) async fn open(
+    pub(in crate::router) async fn open(
         &self,
         router: &Router,
         request: &DialRequest,
@@ -193,7 +194,7 @@ impl NextHop {
         Ok(Stream::Tunnel(stream))
     }
 
-    pub(super) fn stream_limit(
+    pub(in crate::router) fn stream_limit(
         &self,
         router: &Router,
         request: &DialRequest,
@@ -249,7 +250,7 @@ impl NextHop {
     }
 
     /// Describes a failure of [`Self::open`].
-    pub(super) fn refusal(&self, failure: &DialFailure, deadline: Duration) -> Refusal {
+    pub(in crate::router) fn refusal(&self, failure: &DialFailure, deadline: Duration) -> Refusal {
         let mut refusal = Refusal::new(failure.reason(), failure.diagnosis(self, deadline));
         if let (DialFailure::TooOld(_), Self::Agent(connection)) = (failure, self)
             && !self.leads_to_cluster()

@@ -10,15 +10,15 @@ use mesh_proto::target::DialTarget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::candidates::{LISTS_MAX, ListKey};
-use super::{Condition, Router};
+use crate::router::balance::candidates::{LISTS_MAX, ListKey};
+use crate::router::{Condition, Router};
 
 /// How long distances are reused while no agent changes. Reading one locks its connection.
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The last distances of each list of candidates.
 #[derive(Debug, Default)]
-pub(super) struct DistanceCache(Mutex<HashMap<ListKey, Measurement>>);
+pub(in crate::router) struct DistanceCache(Mutex<HashMap<ListKey, Measurement>>);
 
 #[derive(Debug)]
 struct Measurement {
@@ -29,7 +29,7 @@ struct Measurement {
 
 /// The round trip to each agent, and whether it is near.
 #[derive(Debug, Default)]
-pub(super) struct Distances(HashMap<NodeName, (Duration, bool)>);
+pub(in crate::router) struct Distances(HashMap<NodeName, (Duration, bool)>);
 
 impl Distances {
     fn of(&self, agent: &NodeName) -> (Duration, bool) {
@@ -69,7 +69,7 @@ impl Router {
     }
 
     /// Returns the recent distances of `agents`, which are the list of `key`.
-    pub(super) fn distances(&self, key: ListKey, agents: &[NodeName]) -> Arc<Distances> {
+    pub(in crate::router) fn distances(&self, key: ListKey, agents: &[NodeName]) -> Arc<Distances> {
         let version = self.candidates_version();
         // Held during the measurement, so that concurrent requests measure once.
         let mut cache = self.distances.0.lock();
@@ -94,7 +94,7 @@ impl Router {
     }
 
     /// Removes the agents that are farther than the nearest one in the best condition.
-    pub(super) fn keep_near(
+    pub(in crate::router) fn keep_near(
         &self,
         agents: &mut Vec<&NodeName>,
         distances: &Distances,

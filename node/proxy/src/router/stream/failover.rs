@@ -15,9 +15,9 @@ use mesh_proto::silence::LOOK_INTERVAL;
 use mesh_proto::target::IpProtocol;
 use tokio::time::{sleep, timeout};
 
-use super::candidates::Condition;
-use super::hop::NextHop;
-use super::{DialRequest, FailedDial, Router, SearchScope, StreamRoute};
+use crate::router::balance::candidates::Condition;
+use crate::router::search::hop::NextHop;
+use crate::router::{DialRequest, FailedDial, Router, SearchScope, StreamRoute};
 
 /// The longest wait for the answers on other hops, after which newer ones are asked too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -117,7 +117,7 @@ impl Router {
     }
 
     /// Returns the hops that are not silent, and lead to a process that can serve `request`.
-    pub(super) fn usable_hops(
+    pub(in crate::router) fn usable_hops(
         &self,
         agent: &AgentName,
         request: &DialRequest,

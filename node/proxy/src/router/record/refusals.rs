@@ -11,7 +11,7 @@ use mesh_proto::target::DialTarget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::DialRequest;
+use crate::router::DialRequest;
 
 /// The maximum number of remembered refusals. Repeated ones count as one, so that a client that retries does not displace the
 /// others.

@@ -15,16 +15,16 @@ use parking_lot::{Mutex, MutexGuard};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
-use super::Router;
+use crate::router::Router;
 
 /// The maximum number of candidates of a pattern.
 const CANDIDATES_MAX: usize = 1024;
 
 /// The maximum number of cached lists of candidates.
-pub(super) const LISTS_MAX: usize = 4096;
+pub(in crate::router) const LISTS_MAX: usize = 4096;
 
 /// Identifies a list of candidates. The text names its agents.
-pub(super) type ListKey = (String, DialTarget, Actor);
+pub(in crate::router) type ListKey = (String, DialTarget, Actor);
 
 /// The connected agents of a site or port, each list ordered by name.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ pub(crate) struct Candidates {
     /// The first of the others.
     pub(crate) denied: Option<NodeName>,
     /// The main agents that the grants do not allow. Without a standby, only the first.
-    pub(super) denied_main: Vec<NodeName>,
+    pub(in crate::router) denied_main: Vec<NodeName>,
 }
 
 /// The condition of a candidate, the best first. One is chosen only if no other has a better condition.
@@ -52,7 +52,7 @@ pub(crate) enum Condition {
 
 /// Caches lists of candidates until an agent or the settings change.
 #[derive(Debug, Default)]
-pub(super) struct Chooser(Mutex<ChooserState>);
+pub(in crate::router) struct Chooser(Mutex<ChooserState>);
 
 #[derive(Debug, Default)]
 struct ChooserState {
@@ -89,7 +89,7 @@ impl Router {
             .clone()
     }
 
-    pub(super) fn candidates_version(&self) -> u64 {
+    pub(in crate::router) fn candidates_version(&self) -> u64 {
         self.settings.version() + self.directory.changes.version()
     }
 
@@ -172,14 +172,14 @@ impl Router {
         !self.is_any_ready(&self.matching(choice, target, actor).allowed, target)
     }
 
-    pub(super) fn is_any_ready(&self, agents: &[NodeName], target: &DialTarget) -> bool {
+    pub(in crate::router) fn is_any_ready(&self, agents: &[NodeName], target: &DialTarget) -> bool {
         let is_ready = |agent| self.condition(agent, target) == Condition::Ready;
         agents.iter().any(is_ready)
     }
 
     /// Chooses among the agents in the best condition: the less loaded of two random ones, or the one that ranks highest
     /// for the `sticky` address. Reorders `agents`.
-    pub(super) fn choose<'a>(
+    pub(in crate::router) fn choose<'a>(
         &self,
         agents: &mut [&'a NodeName],
         target: &DialTarget,

@@ -24,7 +24,7 @@ const AVOIDED_MAX: usize = 8;
 
 /// The responses and timeouts of sticky clients at this proxy.
 #[derive(Debug, Default)]
-pub(super) struct Stalls(Mutex<StallTables>);
+pub(in crate::router) struct Stalls(Mutex<StallTables>);
 
 #[derive(Debug, Default)]
 struct StallTables {
@@ -35,7 +35,7 @@ struct StallTables {
 
 impl Stalls {
     /// Records a response, which brings back all clients of `agent`.
-    pub(super) fn responded(&self, agent: &NodeName, site: ApplicationId) {
+    pub(in crate::router) fn responded(&self, agent: &NodeName, site: ApplicationId) {
         let responses = &mut self.0.lock().last_responses;
         if responses.len() >= ENTRIES_MAX {
             responses.clear();
@@ -44,7 +44,7 @@ impl Stalls {
     }
 
     /// Moves `client` off `agent`. Returns `false` instead if the target has responded within the `recent` time.
-    pub(super) fn leave(
+    pub(in crate::router) fn leave(
         &self,
         client: IpAddr,
         agent: &NodeName,
@@ -66,14 +66,19 @@ impl Stalls {
     }
 
     /// Reverts [`Self::leave`].
-    pub(super) fn come_back(&self, client: IpAddr, agent: &NodeName, site: ApplicationId) {
+    pub(in crate::router) fn come_back(
+        &self,
+        client: IpAddr,
+        agent: &NodeName,
+        site: ApplicationId,
+    ) {
         if let Some(left) = self.0.lock().left.get_mut(&(client, site)) {
             left.retain(|(other, _)| other != agent);
         }
     }
 
     /// Returns the agents that `client` should not use now, beginning with the one that it has left last.
-    pub(super) fn avoided(&self, client: IpAddr, site: ApplicationId) -> Vec<NodeName> {
+    pub(in crate::router) fn avoided(&self, client: IpAddr, site: ApplicationId) -> Vec<NodeName> {
         let tables = self.0.lock();
         let left = tables.left.get(&(client, site));
         let avoided = left.into_iter().flatten().filter(|(agent, since)| {

@@ -10,7 +10,7 @@ use mesh_io::net::BoxFuture;
 use mesh_io::slots::{Application, ApplicationId, Slot, SlotLimit, Slots};
 use mesh_io::tasks::or_pending;
 
-use super::{DialEntry, DialRequest, Router};
+use crate::router::{DialEntry, DialRequest, Router};
 
 /// The ingresses, which know the visitors that use the streams.
 pub(crate) trait MakeRoom: Debug + Send + Sync {
@@ -30,20 +30,20 @@ pub(crate) trait MakeRoom: Debug + Send + Sync {
 }
 
 impl Router {
-    pub(super) fn free_stream(&self, request: &DialRequest, capacity: usize) -> bool {
+    pub(in crate::router) fn free_stream(&self, request: &DialRequest, capacity: usize) -> bool {
         let visit = self.visit(request);
         visit.is_some_and(|(room, backend, client)| room.free_stream(backend, capacity, client))
     }
 
     /// Returns whether a peer must make room for this visitor, as this proxy would.
-    pub(super) fn peer_makes_room(&self, request: &DialRequest) -> bool {
+    pub(in crate::router) fn peer_makes_room(&self, request: &DialRequest) -> bool {
         let ingress = request.ingress_and_site().0;
         let visit = self.visit(request).zip(ingress);
         visit.is_some_and(|((room, ..), ingress)| room.is_enabled(ingress))
     }
 
     /// Completes when the stream that a peer has forwarded must make room.
-    pub(super) fn displaced(&self, request: &DialRequest) -> impl Future<Output = ()> {
+    pub(in crate::router) fn displaced(&self, request: &DialRequest) -> impl Future<Output = ()> {
         let visit = self.visit(request);
         or_pending(visit.map(|(room, backend, client)| room.hold_forwarded(backend, client)))
     }

@@ -1,4 +1,4 @@
-//! Records the hops that a dial tries, in order, for callers that set [`super::DialRequest::journal`].
+//! Records the hops that a dial tries, in order, for callers that set [`crate::router::DialRequest::journal`].
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::refusal::Reason;
 use parking_lot::Mutex;
 
-use super::Refusal;
-use super::hop::NextHop;
+use crate::router::Refusal;
+use crate::router::search::hop::NextHop;
 
 /// The record of one dial.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ pub(crate) enum JournalEntry {
 }
 
 impl Journal {
-    pub(super) fn hop(&self, hop: &NextHop, refusal: Option<&Refusal>) {
+    pub(in crate::router) fn hop(&self, hop: &NextHop, refusal: Option<&Refusal>) {
         let failure = refusal.filter(|refusal| !is_about_target(refusal));
         self.record(JournalEntry::NextHop {
             hop: hop.clone(),
@@ -41,7 +41,7 @@ impl Journal {
         });
     }
 
-    pub(super) fn record(&self, tried: JournalEntry) {
+    pub(in crate::router) fn record(&self, tried: JournalEntry) {
         self.0.lock().push(tried);
     }
 

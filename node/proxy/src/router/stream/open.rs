@@ -16,11 +16,11 @@ use mesh_proto::target::IpProtocol;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::{DialEntry, DialRequest};
 use crate::access_log::{FullName, OpenLine, OpenLines};
 use crate::context::metrics::traffic;
 use crate::context::metrics::traffic::{SampledCounts, StreamAccounts, TrafficLedger};
 use crate::context::source::source_of;
+use crate::router::{DialEntry, DialRequest};
 
 /// The maximum number of streams that are read under one lock, which delays dials.
 const PAGE_SIZE: usize = 256;
@@ -42,7 +42,7 @@ pub(crate) struct OpenStream {
     pub(crate) request: DialRequest,
     pub(crate) path: StreamPath,
     pub(crate) since: Instant,
-    pub(super) meter: Weak<StreamMeter>,
+    pub(in crate::router) meter: Weak<StreamMeter>,
     /// The agent's name in the ledger.
     agent: AgentRef,
     usage: Mutex<StreamUsage>,
@@ -176,7 +176,7 @@ impl Streams {
     }
 
     /// Lets an idle stream count for the site of `request`. Returns `false` if that site has used up its share.
-    pub(super) fn move_to_site(
+    pub(in crate::router) fn move_to_site(
         &self,
         stream: &OpenStream,
         request: &DialRequest,

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::Router;
 use crate::directory::peer_links::PeerLink;
+use crate::router::Router;
 
 /// The limit for the answers of all peers to one search.
 const FIND_DEADLINE: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ const DISTANCE_STEP: Duration = Duration::from_millis(10);
 
 /// Searches for agents that no peer claims.
 #[derive(Debug)]
-pub(super) struct PeerLookups {
+pub(in crate::router) struct PeerLookups {
     /// The cached results: the peer that holds the agent, or `None`.
     results: Mutex<BTreeMap<AgentName, (Instant, Option<NodeName>)>>,
     running: Semaphore,
@@ -47,7 +47,7 @@ pub(super) struct PeerLookups {
 }
 
 impl PeerLookups {
-    pub(super) fn new() -> Self {
+    pub(in crate::router) fn new() -> Self {
         Self {
             results: Mutex::default(),
             running: Semaphore::new(LOOKUPS_MAX),
@@ -96,7 +96,7 @@ impl Router {
     }
 
     /// Queries all peers except `tried` in parallel. Returns the first one that holds the agent, or `None`.
-    pub(super) async fn query_peers(
+    pub(in crate::router) async fn query_peers(
         &self,
         agent: &AgentName,
         tried: &BTreeSet<NodeName>,
@@ -143,7 +143,7 @@ impl Router {
     }
 
     /// Returns whether an agent answers a probe of a peer.
-    pub(super) async fn answers_at(
+    pub(in crate::router) async fn answers_at(
         &self,
         link: &PeerLink,
         agent: &AgentName,

@@ -10,9 +10,9 @@ use mesh_proto::actor::Actor;
 use mesh_proto::grant::Permission;
 use mesh_proto::principal::Principal;
 
-use super::open_streams::{OpenStream, StreamPath};
-use super::stream::Stream;
-use super::{Destination, DialEntry, DialRequest, Router};
+use crate::router::stream::Stream;
+use crate::router::stream::open::{OpenStream, StreamPath};
+use crate::router::{Destination, DialEntry, DialRequest, Router};
 
 /// What an ingress would make of a client if it connected again.
 pub(crate) struct Readmission {
@@ -25,7 +25,7 @@ pub(crate) struct Readmission {
 
 impl Router {
     /// Checks that `request` is still allowed. `direct_peer` is that of its [`Stream`].
-    pub(super) fn check_open(
+    pub(in crate::router) fn check_open(
         &self,
         request: &DialRequest,
         direct_peer: Option<SocketAddr>,
@@ -104,7 +104,7 @@ impl Router {
     }
 
     /// Completes when `proxy.end_revoked` ends the stream of a user, an agent or another proxy.
-    pub(super) fn stream_revoked<'a>(
+    pub(in crate::router) fn stream_revoked<'a>(
         &'a self,
         request: &'a DialRequest,
         stream: &Stream,

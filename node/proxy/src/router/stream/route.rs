@@ -11,9 +11,9 @@ use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::measured::{DialReport, OnwardPath};
 use tokio::time::{sleep, timeout};
 
-use super::open_streams::OpenStream;
-use super::stream::Stream;
-use super::{DialRequest, NextHop, Router};
+use crate::router::stream::Stream;
+use crate::router::stream::open::OpenStream;
+use crate::router::{DialRequest, NextHop, Router};
 
 /// An upload up to this size needs about one round trip, whatever the rate.
 const SMALL_UPLOAD_BYTES: u64 = 16 << 10;
@@ -22,7 +22,7 @@ const SMALL_UPLOAD_BYTES: u64 = 16 << 10;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StreamRoute {
     /// The first hop, and the agent. A socket of this proxy has neither.
-    pub(super) hop: Option<(NextHop, AgentName)>,
+    pub(in crate::router) hop: Option<(NextHop, AgentName)>,
     /// `None` if the first hop ends at the agent.
     onward_rtt: Option<Duration>,
     onward_bytes_per_second: Option<u32>,

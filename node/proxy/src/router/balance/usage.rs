@@ -21,7 +21,7 @@ const PAUSES_MAX: usize = 16_384;
 
 /// The load and the pauses of agents, as this proxy has observed them.
 #[derive(Debug, Default)]
-pub(super) struct AgentUsage(Mutex<UsageTables>);
+pub(in crate::router) struct AgentUsage(Mutex<UsageTables>);
 
 #[derive(Debug, Default)]
 struct UsageTables {
@@ -49,11 +49,11 @@ impl AgentUsage {
         self.0.lock()
     }
 
-    pub(super) fn load(&self, agent: &NodeName) -> usize {
+    pub(in crate::router) fn load(&self, agent: &NodeName) -> usize {
         self.lock().loads.get(agent).copied().unwrap_or(0)
     }
 
-    pub(super) fn add_load(self: &Arc<Self>, agent: &NodeName) -> LoadGuard {
+    pub(in crate::router) fn add_load(self: &Arc<Self>, agent: &NodeName) -> LoadGuard {
         *self.lock().loads.entry(agent.clone()).or_default() += 1;
         Arc::new(AgentLoad {
             usage: self.clone(),
@@ -61,21 +61,21 @@ impl AgentUsage {
         })
     }
 
-    pub(super) fn is_paused(&self, agent: &NodeName, target: &DialTarget) -> bool {
+    pub(in crate::router) fn is_paused(&self, agent: &NodeName, target: &DialTarget) -> bool {
         let tables = self.lock();
         let pause = tables.pauses.get(&(agent.clone(), target.clone()));
         pause.is_some_and(|(until, _)| Instant::now() < *until)
     }
 
     /// Whether the last attempt has failed, and was recent.
-    pub(super) fn has_failed(&self, agent: &NodeName, target: &DialTarget) -> bool {
+    pub(in crate::router) fn has_failed(&self, agent: &NodeName, target: &DialTarget) -> bool {
         let tables = self.lock();
         let pause = tables.pauses.get(&(agent.clone(), target.clone()));
         pause.is_some_and(|(until, _)| until.elapsed() < FAILURE_AGE_MAX)
     }
 
     /// Returns the number of requests without a response since the last success, including this one.
-    pub(super) fn count_unanswered(&self, agent: &NodeName, target: &DialTarget) -> u32 {
+    pub(in crate::router) fn count_unanswered(&self, agent: &NodeName, target: &DialTarget) -> u32 {
         let unanswered = &mut self.lock().unanswered;
         if unanswered.len() >= PAUSES_MAX {
             unanswered.clear();
@@ -88,7 +88,11 @@ impl AgentUsage {
     }
 
     /// Begins a pause and returns its length. Returns `None` during a pause, so that concurrent failures count once.
-    pub(super) fn pause(&self, agent: &NodeName, target: &DialTarget) -> Option<Duration> {
+    pub(in crate::router) fn pause(
+        &self,
+        agent: &NodeName,
+        target: &DialTarget,
+    ) -> Option<Duration> {
         let now = Instant::now();
         let pauses = &mut self.lock().pauses;
         if pauses.len() >= PAUSES_MAX {
@@ -102,7 +106,7 @@ impl AgentUsage {
     }
 
     /// Ends a pause and forgets earlier failures.
-    pub(super) fn resume(&self, agent: &NodeName, target: &DialTarget) {
+    pub(in crate::router) fn resume(&self, agent: &NodeName, target: &DialTarget) {
         let (mut tables, key) = (self.lock(), (agent.clone(), target.clone()));
         tables.pauses.remove(&key);
         if !tables.unanswered.is_empty() {
@@ -112,11 +116,11 @@ impl AgentUsage {
 }
 
 impl AgentLoad {
-    pub(super) fn agent(&self) -> &NodeName {
+    pub(in crate::router) fn agent(&self) -> &NodeName {
         &self.agent
     }
 
-    pub(super) fn usage(&self) -> &AgentUsage {
+    pub(in crate::router) fn usage(&self) -> &AgentUsage {
         &self.usage
     }
 }

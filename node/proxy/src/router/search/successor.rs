@@ -10,15 +10,15 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Resume, ResumeId, ResumeRequest};
 use tokio::time::Instant;
 
-use super::hop::NextHop;
-use super::{DialRequest, Refusal, Router, SearchScope};
+use crate::router::search::hop::NextHop;
+use crate::router::{DialRequest, Refusal, Router, SearchScope};
 
 /// The longest wait for the answer. The origin repeats its request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Router {
     /// Returns the final refusal of a request to resume, if its process is known to have ended.
-    pub(super) async fn ask_successor(
+    pub(in crate::router) async fn ask_successor(
         &self,
         agent: &AgentName,
         request: &DialRequest,
