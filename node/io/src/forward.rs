@@ -1,15 +1,30 @@
-//! Copies bytes between a tunnel stream and a socket, between two tunnels, or between two sockets.
+//! Copies bytes between a tunnel and a socket, between two tunnels, or between two sockets.
 //!
-//! Chunks from QUIC are written as they arrived. Bytes from a socket are read into large blocks that are shared
-//! with QUIC, not copied. A buffer is held only while it contains bytes, so that an idle stream needs no buffers.
+//! A *tunnel* here is a [`TunnelStream`]: the QUIC stream that carries one user's connection between two nodes. Once a
+//! connection to a target is established, each node on the way runs one of these functions until it ends:
 //!
-//! The end of a direction is forwarded: an end of file becomes FIN, and FIN becomes an end of file; the other
-//! direction continues. If one side fails, both directions of the other side fail, because a TCP connection cannot
-//! fail in one direction only. Bytes that were sent before the failure are delivered first, because a service may
-//! respond and close before it has read the whole request. A TCP socket can still read what arrived before the
-//! reset; in the mesh, [`TunnelStream::break_off`] provides the same.
+//! | function | copies between | typical caller |
+//! |---|---|---|
+//! | [`socket`] | a socket and a tunnel | a proxy with a user's socket, an agent with a target's |
+//! | [`tunnels`] | two tunnels | a proxy between two other nodes |
+//! | [`sockets`] | two sockets | a proxy that connects to the target itself |
+//! | [`stream`] | any byte stream and a tunnel | a command that forwards its standard input and output |
 //!
-//! `resumable.rs` does the same for streams that can continue on another tunnel.
+//! [`resumable`] does the same for streams that can continue on another tunnel. `forward/direction.rs` has the loops
+//! that copy one direction, and `forward/ending.rs` the helpers for failures.
+//!
+//! # Buffers
+//!
+//! Chunks from QUIC are written as they arrived. Bytes from a socket are read into large blocks that are shared with
+//! QUIC, not copied. A buffer is held only while it contains bytes, so that an idle stream needs no buffers.
+//!
+//! # Ends and failures
+//!
+//! The end of a direction is forwarded: an end of file becomes FIN, and FIN becomes an end of file; the other direction
+//! continues. If one side fails, both directions of the other side fail, because a TCP connection cannot fail in one
+//! direction only. Bytes that were sent before the failure are delivered first, because a service may respond and close
+//! before it has read the whole request. A TCP socket can still read what arrived before the reset; in the mesh,
+//! [`TunnelStream::break_off`] provides the same.
 
 mod direction;
 mod ending;
@@ -85,14 +100,18 @@ pub async fn sockets(
 ) -> Result<(), ForwardError> {
     one.set_reset_on_close(true);
     other.set_reset_on_close(true);
-    // While one side accepts no bytes, the other is not read, so that no read would report its failure.
-    let (mut one_broken, mut other_broken) = (one.broken(), other.broken());
-    let (mut there, mut back) = (SocketToSocket::default(), SocketToSocket::default());
+    // While one socket accepts no bytes, the other is not read, so no read would report its failure. These futures
+    // report it instead.
+    let mut one_broken = one.broken();
+    let mut other_broken = other.broken();
+
+    let mut one_to_other = SocketToSocket::default();
+    let mut other_to_one = SocketToSocket::default();
     // Errors carry whether `one` is the socket that failed.
     let result = poll_fn(|cx| {
-        let sent = there.poll(cx, &mut one, &mut other);
+        let sent = one_to_other.poll(cx, &mut one, &mut other);
         let sent = sent.map_err(|(error, side)| (error, side == Side::Source))?;
-        let received = back.poll(cx, &mut other, &mut one);
+        let received = other_to_one.poll(cx, &mut other, &mut one);
         let received = received.map_err(|(error, side)| (error, side == Side::Sink))?;
         if sent.is_ready() && received.is_ready() {
             return Poll::Ready(Ok(()));
@@ -105,24 +124,28 @@ pub async fn sockets(
         Poll::Pending
     })
     .await;
+
     let Err((error, has_one_failed)) = result else {
         one.set_reset_on_close(false);
         other.set_reset_on_close(false);
         return Ok(());
     };
-    let (mut failed, mut left, mut rest) = if has_one_failed {
-        (one, other, there)
+
+    // Deliver the bytes that the failed socket had received before its failure. Meanwhile, discard what the surviving
+    // socket sends, because its peer may only read after it has written everything.
+    let (mut failed, mut surviving, mut rest) = if has_one_failed {
+        (one, other, one_to_other)
     } else {
-        (other, one, back)
+        (other, one, other_to_one)
     };
     let mut unwanted = Discard::default();
     while_moving(|cx| {
-        let _ = unwanted.poll(cx, &mut left);
-        let polled = rest.poll(cx, &mut failed, &mut left);
+        let _ = unwanted.poll(cx, &mut surviving);
+        let polled = rest.poll(cx, &mut failed, &mut surviving);
         (polled.map(drop), rest.bytes)
     })
     .await;
-    deliver_written(&mut left, rest.end == End::Done).await;
+    deliver_written(&mut surviving, rest.end == End::Done).await;
     Err(ForwardError::Socket(error))
 }
 
@@ -142,12 +165,15 @@ where
 /// The result of [`run`] when forwarding failed.
 struct Failure {
     error: ForwardError,
-    /// The direction from the tunnel to the byte stream had ended in order.
+    /// Whether the byte stream has received all bytes from the tunnel, and their end of file.
     is_io_whole: bool,
 }
 
-/// Forwards until both directions have ended. The future of `watch` completes when `io` fails while it is not read.
-/// `keeps_error` means that reads of `io` also report the failure of an earlier write, like those of a [`Socket`].
+/// Forwards between `io` and `tunnel` until both directions have ended. After a failure, it delivers the remaining
+/// bytes and ends the tunnel; the caller closes `io`.
+///
+/// `watch` creates a future that completes when `io` fails, for the times in which `io` is not read. `keeps_error`
+/// means that reads of `io` also report the failure of an earlier write, like those of a [`Socket`].
 async fn run<S>(
     io: &mut S,
     mut tunnel: TunnelStream,
@@ -157,18 +183,20 @@ async fn run<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut up = SocketToTunnel::default();
-    let mut down = TunnelToSocket::default();
+    let mut to_tunnel = SocketToTunnel::default();
+    let mut from_tunnel = TunnelToSocket::default();
     let mut failure = FailureWatch::default();
+    // Completes if the node resets the stream because it has been unread for too long (`mesh_quic::stall`).
     let cut = tunnel.recv.cut();
+
     let both = poll_fn(|cx| {
-        let sent = up.poll(cx, io, &mut tunnel.send)?;
-        let received = down.poll(cx, io, &mut tunnel)?;
+        let sent = to_tunnel.poll(cx, io, &mut tunnel.send)?;
+        let received = from_tunnel.poll(cx, io, &mut tunnel)?;
         if sent.is_ready() && received.is_ready() {
             return Poll::Ready(Ok(()));
         }
         // While `io` is not read, no read would report its failure.
-        if !up.is_reading() {
+        if !to_tunnel.is_reading() {
             let error = ready!(failure.poll(cx, || watch(io)));
             return Poll::Ready(Err(ForwardError::Socket(error)));
         }
@@ -180,35 +208,38 @@ where
         result = both => result,
         () = cut => Err(ForwardError::Stream(StreamError::Stalled)),
     };
+
     let Err(error) = result else {
         // A draining node closes the connection when its streams have ended. Bytes that the peer has not received
         // by then would be lost.
         tunnel.send.stopped().await;
         return Ok(());
     };
+
     // Boxed, so that streams without a failure do not reserve memory for its state.
     Box::pin(deliver_rest(
         &error,
         io,
         &mut tunnel,
-        &mut up,
-        &mut down,
+        &mut to_tunnel,
+        &mut from_tunnel,
         keeps_error,
     ))
     .await;
     Err(Failure {
         error,
-        is_io_whole: down.end == End::Done,
+        is_io_whole: from_tunnel.end == End::Done,
     })
 }
 
-/// Delivers the bytes that the failed side had sent before the failure, and ends the tunnel.
+/// Delivers the bytes that the failed side had sent before the failure, and ends the tunnel. The delivery is given up
+/// if it makes no progress for [`DELIVERY_GRACE`].
 async fn deliver_rest<S>(
     error: &ForwardError,
     io: &mut S,
     tunnel: &mut TunnelStream,
-    up: &mut SocketToTunnel,
-    down: &mut TunnelToSocket,
+    to_tunnel: &mut SocketToTunnel,
+    from_tunnel: &mut TunnelToSocket,
     keeps_error: bool,
 ) where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -216,9 +247,12 @@ async fn deliver_rest<S>(
     let code = error.reset_code();
     match error {
         ForwardError::Socket(error) => {
-            up.is_end_failure = !keeps_error && error.kind() != io::ErrorKind::BrokenPipe;
+            // If a write has consumed the error, reads of `io` report a plain end of file, which must not be forwarded
+            // as an orderly end. A broken pipe is the exception: it means that the peer had already ended its direction
+            // in order.
+            to_tunnel.is_end_failure = !keeps_error && error.kind() != io::ErrorKind::BrokenPipe;
             while_moving(|cx| {
-                let polled = up.poll(cx, io, &mut tunnel.send);
+                let polled = to_tunnel.poll(cx, io, &mut tunnel.send);
                 let sent = tunnel.meter().totals().sent_bytes;
                 (polled.unwrap_or(Poll::Ready(())), sent)
             })
@@ -231,7 +265,7 @@ async fn deliver_rest<S>(
                 let mut unwanted = Discard::default();
                 while_moving(|cx| {
                     let _ = unwanted.poll(cx, io);
-                    let polled = down.poll(cx, io, tunnel);
+                    let polled = from_tunnel.poll(cx, io, tunnel);
                     let received = tunnel.meter().totals().received_bytes;
                     (polled.unwrap_or(Poll::Ready(())), received)
                 })
@@ -249,14 +283,15 @@ async fn deliver_rest<S>(
 /// and both tunnels are reset.
 pub async fn tunnels(mut a: TunnelStream, mut b: TunnelStream) -> Result<(), ForwardError> {
     let result = {
-        let there = pin!(relay(&mut a.recv, &mut b.send));
-        let back = pin!(relay(&mut b.recv, &mut a.send));
+        let a_to_b = pin!(relay(&mut a.recv, &mut b.send));
+        let b_to_a = pin!(relay(&mut b.recv, &mut a.send));
         let (Either::Left((first, other)) | Either::Right((first, other))) =
-            select(there, back).await;
+            select(a_to_b, b_to_a).await;
         match first {
             Ok(()) => other.await.map_err(|(error, _)| error),
             Err((error, side)) => {
-                // The failed side may still deliver what its socket had sent before.
+                // A tunnel that accepts no more bytes may still deliver those that the socket behind it had sent before
+                // it failed. The other direction forwards them.
                 if side == Side::Sink && error.may_still_receive() {
                     let _ = other.await;
                 }
@@ -264,6 +299,7 @@ pub async fn tunnels(mut a: TunnelStream, mut b: TunnelStream) -> Result<(), For
             }
         }
     };
+
     match result {
         // Waits for the peers to receive all bytes, as in `run`.
         Ok(()) => {
@@ -285,11 +321,15 @@ pub async fn tunnels(mut a: TunnelStream, mut b: TunnelStream) -> Result<(), For
     }
 }
 
+/// Copies one direction between two tunnels, and finishes `to` at the end of `from`. An error comes with the side that
+/// has failed.
 async fn relay(from: &mut TunnelRecv, to: &mut TunnelSend) -> Result<(), (StreamError, Side)> {
     let mut chunks = Chunks::default();
+    // A pending write does not notice that the node has reset `from` because it was unread for too long.
     let cut = from.cut();
     // A pending read does not notice that the receiver has stopped the stream.
     let refused = to.refused();
+
     let copy = async {
         while poll_fn(|cx| chunks.poll_fill(cx, from))
             .await
@@ -302,6 +342,7 @@ async fn relay(from: &mut TunnelRecv, to: &mut TunnelSend) -> Result<(), (Stream
         to.finish();
         Ok(())
     };
+
     tokio::select! {
         biased;
         result = copy => result,

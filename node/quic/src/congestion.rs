@@ -1,10 +1,25 @@
-//! The congestion controllers: our own [`bbr`], and quinn's CUBIC. A few rules apply to both:
+//! Congestion control for QUIC connections.
+//!
+//! quinn-proto builds a controller for each connection with the [`factory`], and reports sent, acknowledged and lost
+//! packets to it. That controller is a [`Governor`], which wraps the configured algorithm: our own [`bbr`], or quinn's
+//! CUBIC. Connections over WebSocket use [`Unlimited`] instead, because TCP already controls congestion.
+//!
+//! The governor adds these rules to both algorithms:
 //!
 //! - If packets are large, the window holds at least a few of them.
-//! - The window is limited to what the path can carry and a small surplus. More data would wait in the peer's socket
-//!   buffer and delay everything behind it.
-//! - A probe of the MTU takes no room from data. On loopback, it is larger than the first window.
-//! - The close of a connection and probes of a silent peer are sent immediately, even if the window is full.
+//! - The window is limited to what the path can carry and a small surplus, the *slack*. More data would wait in the
+//!   peer's socket buffer and delay everything behind it.
+//! - The slack shrinks while bulk data *yields*. A small write, such as a request, cannot overtake data that already
+//!   waits in the peer's socket. So on a fast connection with recent small writes, less data is kept in flight.
+//!   `driver/schedule.rs` counts those writes.
+//! - A probe of the MTU does not reduce the window that is left for data. On loopback, such a probe is larger than the
+//!   initial window.
+//! - The close of a connection and probes of a silent peer are sent immediately, even if the window is full. For this,
+//!   the window is *lifted*: the governor reports one that never blocks.
+//!
+//! The *driver* (`driver.rs`) is the task that moves packets between quinn-proto and the socket. It reaches a
+//! controller through the functions of this file, through [`SendWindow`] when it sends, and through [`AckWatch`] when
+//! it checks whether the peer still responds.
 
 mod answers;
 mod bbr;
@@ -36,32 +51,33 @@ const LARGE_PACKETS_MIN: u64 = 4;
 /// Maximum packet size of Ethernet, in bytes.
 const ETHERNET_MTU: u64 = 1_500;
 
-/// Surplus over the capacity of the path, as the data delivered in this time. Both endpoints process this data and
-/// would otherwise wait for each other. A new request waits behind it.
+/// The slack holds the data that is delivered in this time. That data keeps both endpoints busy, which would otherwise
+/// wait for each other. A new request has to wait behind it.
 const SLACK_MILLIS: u64 = 3;
 
-/// Maximum surplus in bytes. With twice as much, the peer's socket buffer overflows. With half, bulk transfers
+/// Maximum slack in bytes. With twice as much, the peer's socket buffer overflows. With half, bulk transfers
 /// between fast processes of one host lose a fifth of their rate.
 const SLACK_BYTES_MAX: u64 = 1_800_000;
 
-/// Minimum surplus in bytes, so that a slow connection can become faster.
+/// Minimum slack in bytes, so that a slow connection can become faster.
 const SLACK_BYTES_MIN: u64 = 600_000;
 
-/// Surplus while bulk data yields, as the data delivered in this time, divided by the number of recent small writes.
-/// One or two of them cost up to a fifth of the rate. With half as much, they cost a third.
+/// While bulk data yields, the slack holds the data that is delivered in this time, divided by the number of recent
+/// small writes. One or two small writes then cost up to a fifth of the rate. With half this time, they cost a third.
 const YIELDING_SLACK_MICROS: u64 = 350;
 
-/// Minimum surplus in bytes while bulk data yields. A much smaller window halves the rate.
+/// Minimum slack in bytes while bulk data yields. A much smaller window halves the rate.
 const YIELDING_SLACK_BYTES_MIN: u64 = 32_000;
 
 /// Assumed capacity of each path, in bytes per microsecond: 12 Gbit/s. A connection cannot be faster, because one
 /// thread serves it on each side.
 const BYTES_PER_MICRO: u64 = 1_500;
 
-/// While bulk data yields, the assumed capacity is this multiple of the measured rate. With less, the rate could not rise.
+/// While bulk data yields, the assumed capacity is this multiple of the measured rate. With a smaller multiple, the
+/// rate could not rise.
 const YIELDING_RATE_GAIN: u64 = 2;
 
-/// The longest wait between two paced packets. With those of Ethernet, it is a rate of 46 kbit/s.
+/// The longest wait between two paced packets. With packets of Ethernet's size, this is a rate of 46 kbit/s.
 pub(super) const PACING_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// A window that never blocks. Above 4 GiB, quinn does not pace either.
@@ -93,14 +109,16 @@ pub(super) fn lift_window(controller: &dyn Controller, is_lifted: bool) {
     }
 }
 
-/// Sets the number of recent `small_writes` to which bulk data yields. With 0, it does not yield.
+/// Sets the number of recent `small_writes` to which bulk data yields. The more there are, the smaller the slack. With
+/// 0, bulk data does not yield.
 pub(super) fn set_yielding(controller: &dyn Controller, small_writes: u8) {
     if let Some(signals) = signals(controller) {
         signals.small_writes.store(small_writes, Ordering::Relaxed);
     }
 }
 
-/// Sets whether the peer sends bulk data, behind which its acknowledgements wait.
+/// Sets whether the peer sends bulk data too. Its acknowledgements then wait behind that data, so a long round trip
+/// need not mean a queue in this node's direction.
 pub(super) fn set_peer_sending(controller: &dyn Controller, is_sending: bool) {
     if let Some(signals) = signals(controller) {
         signals.is_peer_sending.store(is_sending, Ordering::Relaxed);
@@ -112,29 +130,43 @@ pub(super) fn acknowledgements(controller: &dyn Controller) -> Option<u64> {
     signals(controller).map(|signals| signals.acknowledgements.load(Ordering::Relaxed))
 }
 
-/// Returns the recent loss and rate. [`Unlimited`] knows neither.
+/// Returns the recent loss and rate, for operators. Both are unknown for [`Unlimited`].
 pub(super) fn link_quality(controller: &dyn Controller, now: Instant) -> LinkQuality {
     let governor = controller.clone_box().into_any().downcast::<Governor>();
-    governor.map(|it| it.quality.read(now)).unwrap_or_default()
+    governor
+        .map(|governor| governor.quality.read(now))
+        .unwrap_or_default()
 }
 
-/// What the driver and a controller report to each other. quinn-proto gives access only to clones, which share this.
+/// The state that the driver and a controller share.
+///
+/// quinn-proto owns the controller and exposes it only as `&dyn Controller`. The only way to the concrete type is to
+/// clone the controller and downcast the clone, so all clones share one `Signals`. It is used only under the lock of
+/// the connection: the atomics allow writes through a shared reference, and need no ordering.
 #[derive(Debug, Default)]
 struct Signals {
+    /// Whether the governor reports [`UNLIMITED_WINDOW`]. Set by [`lift_window`] and by [`SendWindow`].
     is_lifted: AtomicBool,
+    /// Whether the peer sends bulk data too. Set by [`set_peer_sending`], and read by [`Bbr`].
     is_peer_sending: AtomicBool,
+    /// The number of recent small writes to which bulk data yields. Set by [`set_yielding`].
     small_writes: AtomicU8,
+    /// The number of ACK frames that have acknowledged new packets.
     acknowledgements: AtomicU64,
+    /// Tracks whether large packets are acknowledged, for [`AckWatch`].
     full_size: FullSizePackets,
-    /// The bytes in flight at the last ACK frame, and all that were sent since.
+    /// The bytes in flight at the last ACK frame, plus all bytes that were sent since.
     in_flight: AtomicU64,
-    /// The size of a probe of the MTU that is in flight, and the number of the packet before it.
+    /// The size of the MTU probe that is in flight, or 0. It is added to the window.
     probe_bytes: AtomicU64,
+    /// The number of the last packet before that probe. The probe stops counting when a later packet is acknowledged.
     before_probe: AtomicU64,
-    /// Whether the controller was asked for its window.
+    /// Whether the governor's window was queried since [`SendWindow`] last cleared this flag.
     was_asked: AtomicBool,
 }
 
+/// Returns the shared state of a [`Governor`], or `None` for any other controller. It allocates a clone of the
+/// controller, so code that runs for each packet keeps the result.
 fn signals(controller: &dyn Controller) -> Option<Arc<Signals>> {
     Some(
         controller
@@ -178,6 +210,7 @@ impl Controller for Unlimited {
     }
 }
 
+/// Builds a [`Governor`] around CUBIC or [`Bbr`].
 struct GovernorConfig {
     is_cubic: bool,
 }
@@ -202,7 +235,11 @@ impl ControllerFactory for GovernorConfig {
     }
 }
 
-/// Wraps a controller, and bounds its window.
+/// Wraps the controller of an algorithm, and bounds its window by the rules at the top of this file.
+///
+/// quinn-proto calls `on_sent` when it sends. For each ACK frame, it calls `on_ack` for each newly acknowledged packet,
+/// and then `on_end_acks`. It reports losses and ECN marks with `on_congestion_event`. The governor takes its own
+/// measurements from these calls, and passes each call on to `inner`.
 struct Governor {
     inner: Box<dyn Controller>,
     /// Packet size in bytes.
@@ -211,14 +248,19 @@ struct Governor {
     /// still at least [`SLACK_BYTES_MIN`] per round trip there.
     min_rtt: Option<Duration>,
     is_cubic: bool,
+    /// The recent delivery rate, from which the slack is computed.
     rate: DeliveryRate,
+    /// The loss and the rate for operators. They do not affect the window.
     quality: QualityMeter,
     signals: Arc<Signals>,
 }
 
 impl Governor {
-    /// Returns the maximum window in bytes. On a short path, flow control allows far more than the path holds: with
-    /// eight parallel downloads, 8 MB waited in a socket, and a small request behind them took 200 ms.
+    /// Returns the maximum window in bytes: the assumed capacity times the lowest round-trip time, plus the slack.
+    /// There is no maximum before the first acknowledgement.
+    ///
+    /// On a short path, flow control allows far more than the path holds. Without this limit, eight parallel downloads
+    /// left 8 MB waiting in a socket, and a small request behind them took 200 ms.
     fn window_max(&self) -> u64 {
         self.min_rtt.map_or(u64::MAX, |min_rtt| {
             let micros = u64::try_from(min_rtt.as_micros()).unwrap_or(u64::MAX);
@@ -240,6 +282,7 @@ impl Governor {
                     )
                 }
             };
+
             micros.saturating_mul(per_micro).saturating_add(slack)
         })
     }
@@ -268,6 +311,7 @@ impl Controller for Governor {
         self.min_rtt = Some(rtt.min());
         self.rate.acknowledged(now, bytes);
         self.quality.acknowledged(bytes);
+
         // CUBIC's window must not grow while it is not used, because it would then take many losses to reduce the
         // rate. BBR's window follows its measurements, which must continue at the maximum.
         let is_unused = self.is_cubic && self.inner.window() >= self.window_max();
@@ -316,6 +360,7 @@ impl Controller for Governor {
         if self.signals.is_lifted.load(Ordering::Relaxed) {
             return UNLIMITED_WINDOW;
         }
+
         let least = if self.mtu > ETHERNET_MTU {
             LARGE_PACKETS_MIN * self.mtu
         } else {

@@ -1,4 +1,19 @@
-//! The streams of tunnels: QUIC streams that report each end to the peer.
+//! The streams that carry tunnelled connections.
+//!
+//! A [`TunnelStream`] is one bidirectional QUIC stream, which carries the bytes of one user's connection between two
+//! nodes. It wraps the plain streams of the [driver](crate::driver). `mesh_io::forward` copies between it and a socket
+//! or another stream, and HTTP code uses it through [`AsyncRead`] and [`AsyncWrite`]. The wrappers add three things:
+//!
+//! - Each end of a stream reaches the peer, and a truncated transfer never looks complete.
+//! - A [`StreamMeter`] counts the payload, and records why the stream failed.
+//! - The node's [`StallBudget`] can *cut* the stream: it resets streams that are not read, if they hold too much memory
+//!   or too many of a connection's streams.
+//!
+//! | ended by | the peer reads |
+//! |---|---|
+//! | [`TunnelSend::finish`] | all data, and then the end of the stream |
+//! | [`TunnelStream::break_off`] | the data that was written, and then an error |
+//! | [`TunnelStream::abort`], or a drop before the finish | an error; data that it has not read is lost |
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -32,6 +47,7 @@ pub enum StreamError {
     #[error(
         "the stream was not read for too long while the node was at quic.buffer_bytes_max or quic.streams_max"
     )]
+    /// This node has reset the stream, because it was not read while the [`StallBudget`] was exhausted.
     Stalled,
     /// This side has already ended the stream.
     #[error("the stream was closed on this side")]
@@ -50,7 +66,10 @@ impl StreamError {
         }
     }
 
-    /// Returns whether a sender that gets this error may still receive data from the peer.
+    /// Returns whether the receiving half may still return data after the sending half has failed with this error.
+    ///
+    /// That is so if the socket behind the peer has failed, because the peer first delivers what it had read from that
+    /// socket. It is also so after the loss of the connection, because data that had arrived can still be read.
     pub fn may_still_receive(&self) -> bool {
         match self {
             Self::Reset(code) => *code == ResetCode::SocketFailed.code().into(),
@@ -59,7 +78,7 @@ impl StreamError {
         }
     }
 
-    /// Returns the code with which a node passes this error on to the next stream.
+    /// Returns the code with which a node that forwards this stream resets the stream on its other side.
     #[must_use]
     pub fn reset_code(&self) -> ResetCode {
         match self {
@@ -89,6 +108,7 @@ impl StreamError {
     }
 }
 
+/// Returns the meaning of a code on the wire, or `None` if this version does not know it.
 fn known(code: VarInt) -> Option<ResetCode> {
     ResetCode::from_code(code.into_inner().try_into().ok()?)
 }
@@ -132,7 +152,8 @@ impl From<StreamError> for io::Error {
 
 /// Both directions of a tunnel's stream.
 ///
-/// Dropping it resets the stream, unless [`AsyncWrite::poll_shutdown`] (or [`TunnelSend::finish`]) has finished it.
+/// The directions end independently, as those of a TCP connection do, and the halves can be used separately. Dropping
+/// the stream resets it, unless [`AsyncWrite::poll_shutdown`] (or [`TunnelSend::finish`]) has finished it.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct TunnelStream {
@@ -140,7 +161,8 @@ pub struct TunnelStream {
     pub send: TunnelSend,
     /// Data from the peer.
     pub recv: TunnelRecv,
-    /// The runtime of the shard that owns the connection, where forwarding is cheapest.
+    /// The runtime of the *shard*, that is, the thread with a QUIC endpoint, that owns the connection. Forwarding is
+    /// cheapest there.
     pub home: Option<Handle>,
     /// Whether the stream must not be reused for further requests.
     pub single_use: bool,
@@ -184,7 +206,8 @@ impl TunnelStream {
         self.send.stream.is_on(connection)
     }
 
-    /// Returns whether the connection was closed in a way that also ends resumable streams.
+    /// Returns whether the connection was closed with a code that also ends resumable streams, which otherwise continue
+    /// on another connection. For example, the peer has exited, or an operator has removed it.
     #[must_use]
     pub fn is_closed_for_good(&self) -> bool {
         let code = self.send.stream.close_code();
@@ -197,16 +220,22 @@ impl TunnelStream {
         self.recv.stop(code);
     }
 
-    /// Ends both directions as failed after the written data, which the peer reads first. Waits at most `grace` until
-    /// the peer has received all of it.
+    /// Ends both directions as failed, but lets the peer read the written data first. Waits at most `grace` until the
+    /// peer has received all of it.
+    ///
+    /// RESET_STREAM alone would discard data that the peer has not read. So this first sends STOP_SENDING with a
+    /// [`StopCode`] that announces how many bytes were written. The peer delivers that many, and then reports the
+    /// failure.
     pub async fn break_off(&mut self, code: ResetCode, grace: Duration) {
         if self.send.finished {
-            // Earlier versions drop unread data as soon as the direction on which they send is stopped.
+            // The data and its FIN must arrive before the STOP_SENDING below, because peers of earlier versions drop
+            // unread data as soon as the direction on which they send is stopped.
             let _ = timeout(grace, self.send.stopped()).await;
         } else if self.meter().totals().sent_bytes > 0 {
             let announcement = StopCode::encode(code, self.send.stream.offset());
             self.recv.stop_with(announcement);
-            // The peer may not have received the announcement, because a direction that has ended cannot be stopped.
+            // If the peer's direction has already ended, it cannot be stopped, and the announcement is not delivered.
+            // The reset therefore follows in any case.
             let _ = timeout(grace, self.send.stopped()).await;
             self.send.reset(code);
         } else {
@@ -216,11 +245,14 @@ impl TunnelStream {
     }
 }
 
-/// The sending half. Dropping it without [`TunnelSend::finish`] resets the stream: quinn alone would send FIN, and a
-/// truncated body would look complete.
+/// The sending half of a [`TunnelStream`].
+///
+/// Write the data, and then call [`Self::finish`] or [`Self::reset`]. Dropping it without either resets the stream:
+/// quinn alone would send FIN, and a truncated body would look complete.
 #[derive(Debug)]
 pub struct TunnelSend {
     pub(crate) stream: SendStream,
+    /// Whether this side has ended the direction, with a FIN or with a reset.
     finished: bool,
     meter: Arc<StreamMeter>,
 }
@@ -291,7 +323,7 @@ impl TunnelSend {
         &self.meter
     }
 
-    /// Returns whether this side has ended this direction.
+    /// Returns whether this side has finished or reset this direction.
     pub fn is_finished(&self) -> bool {
         self.finished
     }
@@ -335,9 +367,16 @@ impl Drop for TunnelSend {
     }
 }
 
-/// The receiving half. If it is dropped before the end of the stream, the peer is asked to stop sending.
+/// The receiving half of a [`TunnelStream`].
+///
+/// Each read reports its progress to the node's [`StallBudget`]. Once the budget has cut the stream, all reads fail
+/// with [`StreamError::Stalled`]. If this half is dropped before the end of the stream, the peer is asked to stop
+/// sending.
 #[derive(Debug)]
 pub struct TunnelRecv {
+    /// The QUIC stream and the progress of its reader, shared with the budget so that it can cut the stream. After a
+    /// read that returned data, the slot is *holding*: more data may pile up unread, so it can stall. After a read that
+    /// found none, it is *waiting* for the peer.
     slot: Arc<RecvSlot>,
     meter: Arc<StreamMeter>,
 }
@@ -363,10 +402,14 @@ impl TunnelRecv {
         if self.slot.is_cut() {
             return Poll::Ready(Err(self.broken(StreamError::Stalled)));
         }
+
         let mut stream = self.slot.stream();
         let polled = stream.poll_read_chunks(cx, chunks, bytes_max);
+        // If the window limits this reader, the peer may continue on *lanes*: extra QUIC streams with windows of their
+        // own (`driver/lanes.rs`).
         stream.tune_window(self.slot.lanes());
         drop(stream);
+
         match polled {
             Poll::Pending => {
                 self.slot.mark_waiting();
@@ -378,7 +421,8 @@ impl TunnelRecv {
                 self.meter.add_received(read);
                 Poll::Ready(Ok(Some(filled)))
             }
-            // The budget has reset the stream meanwhile, which also ends it: the data must not look complete.
+            // If the budget has cut the stream since the check above, the read also reports an end. The data must not
+            // look complete then.
             Poll::Ready(Ok(None)) if self.slot.is_cut() => {
                 Poll::Ready(Err(self.broken(StreamError::Stalled)))
             }
@@ -390,15 +434,15 @@ impl TunnelRecv {
         }
     }
 
-    /// Records why no more data arrives.
+    /// Records in the meter why no more data arrives, and returns that error.
     fn broken(&self, error: impl Into<StreamError>) -> StreamError {
         let error = error.into();
         self.meter.note_cut(error.cause());
         error
     }
 
-    /// Completes when the node's budget has reset this half. A reader that waits for anything other than this stream
-    /// must watch it.
+    /// Completes when the node's budget has reset this half. Otherwise only a read would report that, so a reader that
+    /// waits for anything else, such as a slow socket, must also wait for this future.
     pub fn cut(&self) -> impl Future<Output = ()> + Send + 'static {
         let slot = self.slot.clone();
         async move { slot.cut().await }
@@ -409,6 +453,7 @@ impl TunnelRecv {
         self.stop_with(code.code().into());
     }
 
+    /// Sends STOP_SENDING with a raw `code`.
     fn stop_with(&mut self, code: u64) {
         // Fails if the stream has ended.
         let _ = self
@@ -428,11 +473,14 @@ impl AsyncRead for TunnelRecv {
         if this.slot.is_cut() {
             return Poll::Ready(Err(this.broken(StreamError::Stalled).into()));
         }
+
         let before = buf.filled().len();
         let mut stream = this.slot.stream();
         let polled = stream.poll_read_buf(cx, buf);
+        // Widens the window if it limits this reader, as in `poll_read_chunks`.
         stream.tune_window(this.slot.lanes());
         drop(stream);
+
         match polled {
             Poll::Pending => {
                 this.slot.mark_waiting();
@@ -440,6 +488,7 @@ impl AsyncRead for TunnelRecv {
             }
             Poll::Ready(Ok(())) => {
                 let read = buf.filled().len() - before;
+                // A cut since the check above also looks like the end of the stream.
                 if read == 0 && this.slot.is_cut() {
                     return Poll::Ready(Err(this.broken(StreamError::Stalled).into()));
                 }

@@ -1,6 +1,15 @@
-//! One direction of forwarding: its buffered bytes and its progress.
+//! The loops that copy one direction of a forwarded connection, and their buffers.
 //!
-//! No type parameters here: the code is then compiled in this crate, which is optimized for speed.
+//! [`SocketToSocket`], [`SocketToTunnel`] and [`TunnelToSocket`] each copy from a *source* to a *sink*; a tunnel is a
+//! QUIC stream to another node. `forward.rs` polls two of them in one task, one for each direction. Each loop writes
+//! all that it has read before it reads again, so a slow sink slows the source down. [`End`] records how far a
+//! direction has come.
+//!
+//! An idle stream must hold no buffer, so the buffers for reading belong to the thread: see [`poll_read_block`] for
+//! sockets, and [`Chunks`] for tunnels.
+//!
+//! The loops take trait objects instead of type parameters. They are then compiled in this crate, which is optimized
+//! for speed, and not in a calling crate that is optimized for size.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -43,10 +52,13 @@ pub(super) enum Side {
     Sink,
 }
 
-/// Copies from one socket to another.
+/// Copies from one socket to another, and shuts the sink down at the end of the source.
 #[derive(Default)]
 pub(super) struct SocketToSocket {
+    /// The bytes that were read and not written yet.
     chunk: Bytes,
+    /// Whether the sink was written since its last flush. A buffered socket (TLS) may hold back the end of a message,
+    /// so the sink is flushed when the source has no more bytes.
     unflushed: bool,
     pub(super) end: End,
     /// The number of bytes that were written.
@@ -54,6 +66,10 @@ pub(super) struct SocketToSocket {
 }
 
 impl SocketToSocket {
+    /// Copies until a socket blocks, or [`TURN_BYTES`] were written. Completes when the direction has ended.
+    ///
+    /// An error comes with the side that has failed. The caller may poll again after an error, to deliver the remaining
+    /// bytes.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -73,6 +89,7 @@ impl SocketToSocket {
                 self.bytes += written as u64;
                 self.unflushed = true;
             }
+
             match self.end {
                 End::Done | End::Failed => return Poll::Ready(Ok(())),
                 End::Ending => {
@@ -103,16 +120,20 @@ impl SocketToSocket {
     }
 }
 
-/// Copies from the socket to the tunnel.
+/// Copies from a socket to a tunnel, and finishes the tunnel at the end of file. It never resets the tunnel; after a
+/// failure, the caller does that.
 #[derive(Debug, Default)]
 pub(super) struct SocketToTunnel {
+    /// The bytes that were read and not written yet.
     chunk: Bytes,
     end: End,
-    /// A write to the socket has consumed the error that a read would return, so an end of file means a failure.
+    /// Whether an end of file counts as a failure. The caller sets this if a failed write to the socket has consumed
+    /// the error that a read would otherwise return.
     pub(super) is_end_failure: bool,
 }
 
-/// The progress of a direction.
+/// The progress of a direction: from `Open` through `Ending` to `Done`, or from `Open` to `Failed`. A direction leaves
+/// `Open` only when it has written all bytes that it has read.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
     /// The source may send more.
@@ -132,6 +153,9 @@ impl SocketToTunnel {
         self.chunk.is_empty() && self.end == End::Open
     }
 
+    /// Copies until a side blocks, or [`TURN_BYTES`] were written. Is ready when the direction has ended.
+    ///
+    /// After an error of the socket, the caller may poll again to deliver the remaining bytes.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -148,10 +172,12 @@ impl SocketToTunnel {
                 }
                 bytes += before - self.chunk.len();
             }
+
             if bytes >= TURN_BYTES && self.end == End::Open {
                 cx.waker().wake_by_ref();
                 return Ok(Poll::Pending);
             }
+
             match self.end {
                 End::Done | End::Failed => return Ok(Poll::Ready(())),
                 End::Ending => {
@@ -176,15 +202,20 @@ impl SocketToTunnel {
 }
 
 thread_local! {
-    /// The spare chunk buffer of this thread.
-    static ROOM: Cell<Vec<Bytes>> = const { Cell::new(Vec::new()) };
+    /// The buffer for the next read from a tunnel on this thread. It is empty while a [`Chunks`] has taken it; the next
+    /// read then allocates another one.
+    static CHUNK_BUFFER: Cell<Vec<Bytes>> = const { Cell::new(Vec::new()) };
 }
 
 /// Chunks that were read from QUIC and not written yet. It holds no memory while it is empty.
+///
+/// [`Self::poll_fill`] takes the thread's buffer, and keeps it only if chunks have arrived. The caller writes the
+/// chunks of [`Self::waiting`], and then returns the buffer with [`Self::clear`]. `advance` does that by itself after
+/// the last byte.
 #[derive(Default)]
 pub(super) struct Chunks {
     /// The thread's buffer, while this has chunks. Those from `next` to `filled` are not written yet.
-    room: Vec<Bytes>,
+    buffer: Vec<Bytes>,
     next: usize,
     filled: usize,
 }
@@ -196,29 +227,30 @@ impl Chunks {
         cx: &mut Context<'_>,
         from: &mut TunnelRecv,
     ) -> Poll<Result<bool, StreamError>> {
-        let mut room = ROOM.take();
-        room.resize(CHUNKS, Bytes::new());
-        let polled = from.poll_read_chunks(cx, &mut room, CHUNK_BYTES_MAX);
+        let mut buffer = CHUNK_BUFFER.take();
+        buffer.resize(CHUNKS, Bytes::new());
+        let polled = from.poll_read_chunks(cx, &mut buffer, CHUNK_BYTES_MAX);
         if let Poll::Ready(Ok(Some(filled))) = polled {
             *self = Self {
-                room,
+                buffer,
                 next: 0,
                 filled,
             };
         } else {
-            ROOM.set(room);
+            CHUNK_BUFFER.set(buffer);
         }
         polled.map_ok(|filled| filled.is_some())
     }
 
+    /// Returns the chunks that are not written yet.
     pub(super) fn waiting(&mut self) -> &mut [Bytes] {
-        &mut self.room[self.next..self.filled]
+        &mut self.buffer[self.next..self.filled]
     }
 
     /// Removes bytes that were written.
     fn advance(&mut self, mut bytes: usize) {
         while bytes > 0 {
-            let chunk = &mut self.room[self.next];
+            let chunk = &mut self.buffer[self.next];
             let taken = bytes.min(chunk.len());
             chunk.advance(taken);
             bytes -= taken;
@@ -235,15 +267,17 @@ impl Chunks {
 
     /// Removes all chunks, and returns the buffer to the thread.
     pub(super) fn clear(&mut self) {
-        (self.next, self.filled) = (0, 0);
-        ROOM.set(std::mem::take(&mut self.room));
+        self.next = 0;
+        self.filled = 0;
+        CHUNK_BUFFER.set(std::mem::take(&mut self.buffer));
     }
 }
 
-/// Copies from the tunnel to the socket.
+/// Copies from a tunnel to a socket, and shuts the socket down at the tunnel's FIN.
 #[derive(Default)]
 pub(super) struct TunnelToSocket {
     chunks: Chunks,
+    /// Whether the socket was written since its last flush.
     unflushed: bool,
     pub(super) end: End,
     /// Completes when the peer stops the stream or the connection ends. It is polled while the tunnel is not read,
@@ -252,6 +286,10 @@ pub(super) struct TunnelToSocket {
 }
 
 impl TunnelToSocket {
+    /// Copies until a side blocks. Is ready when the direction has ended.
+    ///
+    /// Keep polling while the other direction is open: this also reports that the peer has stopped that direction,
+    /// which an idle sender would not notice.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -266,6 +304,7 @@ impl TunnelToSocket {
                     return Ok(Poll::Pending);
                 }
             }
+
             match self.end {
                 End::Done | End::Failed => {
                     self.check_stopped(cx, &tunnel.send)?;
@@ -318,6 +357,7 @@ impl TunnelToSocket {
         }
     }
 
+    /// Writes the waiting chunks to the socket. Completes when none is left.
     fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -335,13 +375,15 @@ impl TunnelToSocket {
     }
 }
 
-/// Writes the first of `chunks` with one system call, and returns the number of written bytes.
+/// Writes up to [`CHUNKS`] of `chunks` with one system call, and returns the number of written bytes. A write of zero
+/// bytes is an error.
 pub(super) fn poll_write_chunks<'a>(
     cx: &mut Context<'_>,
     io: &mut (dyn AsyncWrite + Unpin),
     mut chunks: impl ExactSizeIterator<Item = &'a Bytes>,
 ) -> Poll<io::Result<usize>> {
-    let (io, count) = (Pin::new(io), chunks.len().min(CHUNKS));
+    let io = Pin::new(io);
+    let count = chunks.len().min(CHUNKS);
     let written = if count == 1
         && let Some(chunk) = chunks.next()
     {
@@ -364,7 +406,9 @@ thread_local! {
     static BLOCK: RefCell<BytesMut> = RefCell::new(BytesMut::new());
 }
 
-/// Reads the available bytes. Returns empty bytes at the end of the stream.
+/// Reads the available bytes into the thread's block. Returns empty bytes at the end of the stream.
+///
+/// A large read is returned as a slice of the block, and a small one as a copy, see [`COPY_BYTES_MAX`].
 pub(super) fn poll_read_block(
     cx: &mut Context<'_>,
     io: &mut (dyn AsyncRead + Unpin),

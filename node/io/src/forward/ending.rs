@@ -1,4 +1,14 @@
-//! Notices a failure, and delivers the bytes that were sent before it.
+//! Helpers that notice the failure of a forwarded connection, and deliver the bytes that were sent before it.
+//!
+//! A failure is passed on as a reset, but a reset discards the bytes that a socket has not sent yet. They may be a
+//! complete response. So `forward.rs` and `forward/resumable.rs` end a failed connection in steps:
+//!
+//! 1. A read, a write or a [`FailureWatch`] reports the failure.
+//! 2. [`while_moving`] copies the remaining bytes of the failed side, for as long as that makes progress.
+//! 3. [`deliver_written`] waits until the surviving socket has sent them. The caller then drops that socket, which
+//!    resets it.
+//!
+//! During the last two steps, [`Discard`] reads and drops what the surviving socket receives.
 
 use std::future::poll_fn;
 use std::io;
@@ -28,14 +38,21 @@ const DISCARD_PAUSE: Duration = Duration::from_millis(1);
 const UNWATCHED: Duration = Duration::from_millis(100);
 
 /// Notices the failure of a socket that is not read.
+///
+/// Usually a read reports a failure. But a socket is not read after its end of file, or while the other side accepts no
+/// bytes. Call [`Self::poll`] during such times, and [`Self::stop`] when reading continues.
 #[derive(Default)]
 pub(crate) struct FailureWatch {
+    /// The delay of [`UNWATCHED`] before the watch begins.
     unread: Option<Pin<Box<Sleep>>>,
+    /// Completes when the socket fails. It is created after that delay.
     broken: Option<BoxFuture<'static, ()>>,
 }
 
 impl FailureWatch {
-    /// `watch` returns [`Socket::broken`]. After the failure, call [`Self::stop`] before you poll again.
+    /// Completes with an error when the socket has failed. After that, call [`Self::stop`] before you poll again.
+    ///
+    /// `watch` must return the future of [`Socket::broken`]. It is called only when the watch begins.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -51,7 +68,7 @@ impl FailureWatch {
         Poll::Ready(io::ErrorKind::ConnectionReset.into())
     }
 
-    /// Call this when the socket is read again, because watching needs a second descriptor.
+    /// Ends the watch. Call this when the socket is read again, because watching needs a second file descriptor.
     pub(crate) fn stop(&mut self) {
         *self = Self::default();
     }
@@ -60,24 +77,28 @@ impl FailureWatch {
 /// Polls `work` until it is ready, or makes no progress for [`DELIVERY_GRACE`]. `work` also returns the number of
 /// bytes that it has moved so far.
 pub(super) async fn while_moving(mut work: impl FnMut(&mut Context<'_>) -> (Poll<()>, u64)) {
-    let mut patience = pin!(sleep(DELIVERY_GRACE));
-    let mut before = 0;
+    let mut deadline = pin!(sleep(DELIVERY_GRACE));
+    let mut moved_before = 0;
     poll_fn(|cx| {
         let (polled, moved) = work(cx);
         if polled.is_ready() {
             return polled;
         }
-        if moved != before {
-            before = moved;
-            patience.as_mut().reset(Instant::now() + DELIVERY_GRACE);
+        if moved != moved_before {
+            moved_before = moved;
+            deadline.as_mut().reset(Instant::now() + DELIVERY_GRACE);
         }
-        patience.as_mut().poll(cx)
+        deadline.as_mut().poll(cx)
     })
     .await;
 }
 
-/// Waits until a socket that will be reset has sent all bytes that were written to it. `is_whole` means that these
-/// bytes ended in order; the socket then closes without a reset if its peer also ends in time.
+/// Waits until a socket that is set to reset on close has sent the bytes that were written to it, for at most
+/// [`DELIVERY_GRACE`].
+///
+/// `is_whole` means that these bytes are complete, and that their end of file was written too. In that case, this waits
+/// up to [`LINGER`] for the end of file of the socket's peer instead. If that arrives, the socket closes without a
+/// reset.
 pub(super) async fn deliver_written(socket: &mut Box<dyn Socket>, is_whole: bool) {
     let mut unwanted = Discard::default();
     if is_whole {
@@ -87,6 +108,7 @@ pub(super) async fn deliver_written(socket: &mut Box<dyn Socket>, is_whole: bool
         }
         return;
     }
+
     let mut sent = socket.sent();
     let sent = poll_fn(|cx| {
         let _ = unwanted.poll(cx, socket);
@@ -95,10 +117,13 @@ pub(super) async fn deliver_written(socket: &mut Box<dyn Socket>, is_whole: bool
     let _ = timeout(DELIVERY_GRACE, sent).await;
 }
 
-/// Reads and drops bytes, because their sender may only read after it has written all of them.
+/// Reads and drops bytes that can no longer be forwarded. Their sender may only read after it has written all of them,
+/// and would otherwise never receive the remaining bytes of the other direction.
 #[derive(Default)]
 pub(super) struct Discard {
+    /// The wait of [`DISCARD_PAUSE`] before the next read.
     pause: Option<Pin<Box<Sleep>>>,
+    /// Whether the source has ended or failed.
     is_over: bool,
 }
 

@@ -1,5 +1,14 @@
-//! Forwards a stream that can continue on another tunnel, by [`mesh_proto::resume`]. [`Relay`] is one end; its owner
-//! finds the next path. [`pass`] is a proxy between the ends.
+//! Forwards a *resumable* stream: one that survives the loss of a proxy or of a QUIC connection.
+//!
+//! Such a stream has two *ends*, each with a socket: the *origin* in the user's process, and the agent that is
+//! connected to the target. A *path* is the chain of QUIC streams between them, through one or more proxies. Each end
+//! keeps the bytes that it has sent until the other end acknowledges them, so that it can send them again on a new
+//! path.
+//!
+//! [`mesh_proto::resume`] has that protocol as a state machine, and this module adds the I/O:
+//!
+//! - [`Relay`] is one end. Its owner finds the next path when one is lost.
+//! - [`pass`] is a proxy between the ends. It only copies bytes, and keeps no state for resuming.
 //!
 //! The code with which a path is reset decides whether another one may follow: see [`ResetCode::forbids_resumption`].
 
@@ -26,27 +35,32 @@ use super::ending::DELIVERY_GRACE;
 use super::{ForwardError, relay};
 use crate::net::Socket;
 
-/// Received bytes count this many times less towards a turn than sent ones, because they take no room from others.
+/// A relay yields to other tasks after it has moved [`TURN_BYTES`]. Received bytes are divided by this number for that
+/// purpose: unlike sent bytes, they use no space in the connection for which other streams may wait.
 const RECEIVED_DISCOUNT: usize = 8;
 
-/// The time that both ends wait beyond the timeout of a stream, in which nodes can connect again after an outage.
+/// How long both ends wait for a new path beyond the stream's timeout, so that nodes can connect again after an outage.
 pub const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 
 /// Why a stream has ended before both directions had ended in order.
 #[derive(Debug, thiserror::Error)]
 pub enum RelayError {
+    /// The local socket has failed, or the stream has failed in a way that permits no other path.
     #[error(transparent)]
     Forward(#[from] ForwardError),
+    /// The stream was ended on purpose, at the other end or on the way.
     #[error("the other end has exited, or an operator has closed a connection on the way")]
     Ended,
+    /// The other end has sent an invalid frame or count.
     #[error("the other end has violated the protocol: {0}")]
     Violation(Violation),
+    /// The path was lost with the error `loss`, and no new one followed, for the reason `why`.
     #[error("{loss}, and the stream could not resume: {why}")]
     NotResumed { loss: StreamError, why: String },
 }
 
 impl RelayError {
-    /// Returns the name of the cause for logs, unless it is the local socket.
+    /// Returns the name of the cause for logs, or `None` if the local socket has failed.
     pub fn cause(&self) -> Option<&'static str> {
         match self {
             Self::Forward(ForwardError::Socket(_)) => None,
@@ -68,29 +82,45 @@ impl From<StreamError> for RelayError {
 /// What the owner of a [`Relay`] must act on.
 #[derive(Debug)]
 pub enum RelayEvent {
-    /// The path has failed, and another one may follow.
+    /// The path has failed. The owner may find another one, and pass it to [`Relay::attach`].
     Detached(StreamError),
-    /// The path still works, but the other end is about to leave it.
+    /// The path still works, but the other end is about to leave it. The owner should find another one.
     MoveRequested,
-    /// Call [`Relay::end`] with this.
+    /// The stream is over. The owner must call [`Relay::end`] with this result.
     Ended(Result<(), RelayError>),
 }
 
-/// One end of a resumable stream. Dropping it resets its socket and that of the other end.
+/// One end of a resumable stream, which copies between a socket and the current path.
+///
+/// The owner calls [`Self::next_event`] in a loop; bytes move only while that future is polled. After
+/// [`RelayEvent::Detached`], the relay has no path. It still writes the bytes that have arrived to the socket, but does
+/// not read the socket until [`Self::attach`] provides a new path. The owner calls [`Self::end`] last, after
+/// [`RelayEvent::Ended`] or when it gives up.
+///
+/// Dropping a relay before the stream has ended in order resets its socket. If it has a path, the socket of the other
+/// end is reset too.
 pub struct Relay {
+    /// The state of the protocol, with the bytes that are not acknowledged or not delivered yet.
     stream: ResumableStream,
+    /// The socket.
     local: LocalEnd,
+    /// The tunnel that carries the stream, or `None` between two paths.
     path: Option<Path>,
     /// The path is neither read nor written, because a request to replace it is under way.
     is_suspended: bool,
+    /// Counts the bytes in `stream` towards the node's memory budget, which can limit the stream, or end it if it
+    /// stalls.
     kept: KeptBytes,
+    /// The timer for delayed acknowledgements and other periodic work of `stream`. An idle stream has none.
     tick: Option<Pin<Box<Sleep>>>,
-    /// After a failure of the socket: the end of the wait for the other end, and its count at the start.
-    patience: Option<(Pin<Box<Sleep>>, u64)>,
+    /// After a failure of the socket: the timer that limits the wait for the other end to take the last bytes, and the
+    /// acknowledged count at which that timer started.
+    delivery_deadline: Option<(Pin<Box<Sleep>>, u64)>,
 }
 
 impl Relay {
-    /// Begins on a first path. `answer` is written to it first.
+    /// Begins on a first path, `tunnel`. `answer` is written to it before any frame of the stream: it is the agent's
+    /// response to the request that opened the tunnel, and is empty at the origin.
     pub fn new(
         stream: ResumableStream,
         socket: Box<dyn Socket>,
@@ -104,15 +134,20 @@ impl Relay {
             is_suspended: false,
             kept,
             tick: None,
-            patience: None,
+            delivery_deadline: None,
         }
     }
 
+    /// Returns the state of the protocol, for example to read its counts.
     pub const fn stream(&self) -> &ResumableStream {
         &self.stream
     }
 
-    /// Continues on a new path, on which the other end has reported what it has `received`. An error changes nothing.
+    /// Continues on a new path, which replaces the current one. `received` is the count that the other end has
+    /// reported; the bytes after it are sent again. `answer` is written first, as in [`Self::new`].
+    ///
+    /// # Errors
+    /// Returns a [`Violation`] if that count is impossible. The relay then keeps its state and its path.
     pub fn attach(
         &mut self,
         (tunnel, answer): (TunnelStream, Bytes),
@@ -120,21 +155,24 @@ impl Relay {
     ) -> Result<(), Violation> {
         self.stream.handle_new_path(received)?;
         self.path = Some(Path::new(tunnel, answer));
-        self.patience = None;
+        self.delivery_deadline = None;
         Ok(())
     }
 
-    /// Ends the path. The other end notices that even if it does not read.
+    /// Resets the path with a code that permits another one, and returns the event for that loss. The other end notices
+    /// the reset even if it is not reading.
     pub fn detach(&mut self) -> RelayEvent {
         self.abort(ResetCode::Cancelled);
         RelayEvent::Detached(StreamError::Closed)
     }
 
-    /// Sets whether the path rests, so that [`ResumableStream::received_count`] stays valid.
+    /// Stops or continues the reading and writing of the path. The origin suspends the path while it requests a new
+    /// one, so that the [`ResumableStream::received_count`] in its request stays valid.
     pub fn set_suspended(&mut self, is_suspended: bool) {
         self.is_suspended = is_suspended;
     }
 
+    /// Asks the other end to replace the path. That end gets [`RelayEvent::MoveRequested`].
     pub fn request_move(&mut self) {
         self.stream.request_move();
     }
@@ -144,19 +182,23 @@ impl Relay {
         poll_fn(|cx| self.poll(cx))
     }
 
+    /// Moves bytes, updates the memory budget and the timer, and returns the next event if there is one.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<RelayEvent> {
         if self.kept.poll_cut(cx).is_ready() {
             return Poll::Ready(RelayEvent::Ended(Err(StreamError::Stalled.into())));
         }
+
         self.stream.limit_in_flight(self.kept.limit());
         let polled = self.poll_path(cx);
         let event = polled.map(|ended| match ended {
             Ok(()) => RelayEvent::Ended(Ok(())),
             Err(error) => self.lose_path(cx, error),
         });
+
         let moved = self.stream.acknowledged_count() + self.stream.delivered_bytes();
         self.kept.update(self.stream.held_bytes(), moved);
         self.poll_tick(cx);
+
         if self.stream.is_reset_by_peer() {
             let reset = StreamError::Reset(ResetCode::SocketFailed.code().into());
             return Poll::Ready(RelayEvent::Ended(Err(reset.into())));
@@ -169,11 +211,13 @@ impl Relay {
 
     /// Moves bytes in both directions. Completes when the path has ended.
     fn poll_path(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), PathError>> {
-        let (stream, local) = (&mut self.stream, &mut self.local);
+        let stream = &mut self.stream;
+        let local = &mut self.local;
         let Some(path) = self.path.as_mut().filter(|_| !self.is_suspended) else {
             let _ = local.poll_deliver(cx, stream);
             return Poll::Pending;
         };
+
         let mut turn_bytes = 0;
         loop {
             let reads_path = stream.wants_path_bytes();
@@ -189,6 +233,9 @@ impl Relay {
                 local.watch(cx, stream)
             };
             let sent = path.transmit(cx, stream)?;
+
+            // Stop when a pass has changed nothing. If the stream has begun to want bytes from the path, another pass
+            // must read it, so that the task is woken when they arrive.
             if received + sent == 0 && !has_changed && reads_path == stream.wants_path_bytes() {
                 break;
             }
@@ -198,29 +245,35 @@ impl Relay {
                 return Poll::Pending;
             }
         }
+
         if path.is_finished() {
             // A draining node closes the connection when its streams have ended, and would lose the last frames.
             return path.poll_stopped(cx).map(|_| Ok(()));
         }
+        // While the path is not read, no read would report its failure.
         if !stream.wants_path_bytes()
             && let Poll::Ready(error) = path.poll_stopped(cx)
         {
             return Poll::Ready(Err(PathError::Stream(error)));
         }
-        self.poll_patience(cx).map(Ok)
+        self.poll_delivery_deadline(cx).map(Ok)
     }
 
-    /// Completes if the socket has failed, and the other end takes none of its last bytes.
-    fn poll_patience(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    /// Completes if the socket has failed, and the other end has acknowledged none of the remaining bytes for
+    /// [`DELIVERY_GRACE`]. Each acknowledgement of more bytes restarts that time.
+    fn poll_delivery_deadline(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.local.error.is_none() {
             return Poll::Pending;
         }
         let count = self.stream.acknowledged_count();
-        self.patience.take_if(|(_, before)| *before != count);
+        self.delivery_deadline
+            .take_if(|(_, before)| *before != count);
         let start = || (Box::pin(sleep(DELIVERY_GRACE)), count);
-        self.patience.get_or_insert_with(start).0.as_mut().poll(cx)
+        let (timer, _) = self.delivery_deadline.get_or_insert_with(start);
+        timer.as_mut().poll(cx)
     }
 
+    /// Runs the timer while the stream needs one. After a tick, the task is polled again to send what has become due.
     fn poll_tick(&mut self, cx: &mut Context<'_>) {
         if self.tick.is_none() && self.stream.needs_tick() {
             self.tick = Some(Box::pin(sleep(TICK)));
@@ -234,6 +287,7 @@ impl Relay {
         }
     }
 
+    /// Handles the failure of the path, and decides whether the stream ends or may continue on another path.
     fn lose_path(&mut self, cx: &mut Context<'_>, error: PathError) -> RelayEvent {
         let error = match error {
             PathError::Stream(error) => error,
@@ -242,10 +296,13 @@ impl Relay {
         let Some(mut path) = self.path.take() else {
             return RelayEvent::Detached(error);
         };
-        // No other path may follow to bring what has arrived here, and it can include the end.
+
+        // Read what has already arrived. It can include the end of the stream, and there may be no other path on which
+        // it is sent again.
         while let Ok(1..) = path.receive(cx, &mut self.stream) {}
         let code = path::reset_code(&error, &[&path.tunnel]);
         path.tunnel.abort(code);
+
         if error.reset_code() == ResetCode::Refused {
             RelayEvent::Ended(Err(RelayError::Ended))
         } else if code.forbids_resumption() || !self.stream.is_resumable() {
@@ -262,6 +319,7 @@ impl Relay {
             self.local.close_in_order();
             return Ok(());
         }
+
         let error = match (self.local.error.take(), result) {
             (Some(error), _) => ForwardError::Socket(error).into(),
             (None, result) => result.err().unwrap_or(RelayError::Ended),
@@ -272,6 +330,8 @@ impl Relay {
             RelayError::Ended | RelayError::NotResumed { .. } => ResetCode::SocketFailed,
         };
         self.abort(code);
+
+        // Nothing is delivered if the socket itself has failed, or if the stream was ended because it had stalled.
         if error.cause().is_some() && code != ResetCode::StalledTooLong {
             // Boxed, so that streams without a failure do not reserve memory for its state.
             Box::pin(self.local.deliver_rest(&mut self.stream)).await;
@@ -279,6 +339,7 @@ impl Relay {
         Err(error)
     }
 
+    /// Drops the path, and resets it with `code` unless both ends have finished it.
     fn abort(&mut self, code: ResetCode) {
         if let Some(mut path) = self.path.take().filter(|path| !path.is_finished()) {
             path.tunnel.abort(code);
@@ -292,11 +353,20 @@ impl Drop for Relay {
     }
 }
 
-/// Forwards between two tunnels of a resumable stream. Unlike [`super::tunnels`], it passes a failure on at once: the
-/// ends keep the bytes, and their timeouts run. When `superseded` completes, it ends the path, so that they find a better one.
+/// Forwards a resumable stream at a proxy, between the tunnel `a` towards the origin and the tunnel `b` towards the
+/// agent.
 ///
-/// When `revoked` completes, the stream ends for good at `b`. The origin at `a` requests another path, and so receives
-/// the reason.
+/// Unlike [`super::tunnels`], it passes a failure on at once, without the bytes before it. The ends still have those
+/// bytes, and their time to find a new path is limited.
+///
+/// Two futures end the forwarding early:
+///
+/// - `superseded` completes when a better path exists. Both tunnels are reset so that the ends resume on another path.
+/// - `revoked` completes when the stream is no longer permitted. The reset of `b` ends the stream for good. That of `a`
+///   lets the origin request another path, so that it receives the reason in the refusal.
+///
+/// # Errors
+/// Returns a [`ForwardError`] if either tunnel fails, or if one of these futures completes.
 pub async fn pass(
     mut a: TunnelStream,
     mut b: TunnelStream,
@@ -313,6 +383,7 @@ pub async fn pass(
         relayed = both => Some(relayed.map_err(|(error, _)| error)),
         () = superseded => Some(Err(StreamError::Closed)),
     };
+
     let Some(relayed) = relayed else {
         a.abort(ResetCode::Cancelled);
         b.abort(ResetCode::Refused);

@@ -1,8 +1,18 @@
-//! Decides for the driver which acknowledgements show that a path works.
+//! Decides which acknowledgements show that a path works.
 //!
-//! Some paths deliver small packets and drop those of [full size](FULL_SIZE_BYTES). They carry no stream, although
-//! each ping is acknowledged. So the acknowledgement of a small packet is no *answer* if a full-size packet was sent
-//! before it, and is still missing. One that was sent later may only wait in a long queue.
+//! Some paths deliver small packets, but drop those of [full size](FULL_SIZE_BYTES). Such a path cannot carry a stream,
+//! although each ping is acknowledged. So only some acknowledgements count as an *answer*, that is, as evidence of a
+//! working path:
+//!
+//! | acknowledged packet | answer? |
+//! |---|---|
+//! | a full-size one | yes |
+//! | a small one, while no full-size packet is awaited | yes |
+//! | a small one that was sent before the awaited full-size packets | yes: those may only be waiting in a long queue |
+//! | any other small one | no |
+//!
+//! The sending code and the congestion controller record packets in [`FullSizePackets`]. The detection of silent peers
+//! (`driver/silence.rs`) reads the result through [`AckWatch`]. Its *probes* are pings, which it can pad to full size.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,20 +27,26 @@ use crate::session::FULL_SIZE_BYTES;
 /// The most padded probes that are remembered. A silent path gets two each second.
 const PADDED_PROBES_MAX: usize = 32;
 
-/// The full-size packets since the last one that was acknowledged.
+/// The full-size packets that are *awaited*: those that were sent since a full-size packet was last acknowledged.
+///
+/// The acknowledgement of any full-size packet ends the wait for all of them.
 #[derive(Debug, Default)]
 pub(super) struct FullSizePackets {
-    /// Whether there is one. It saves the lock for most packets.
+    /// Whether any packet is awaited. With this flag, most packets do not need the lock of `awaited`.
     is_awaited: AtomicBool,
     awaited: Mutex<Awaited>,
-    /// Whether a small packet that was sent before all of them has been acknowledged since the last look.
+    /// Whether a small packet that was sent before all awaited ones has been acknowledged. [`AckWatch::take`] clears
+    /// it.
     has_earlier_answer: AtomicBool,
 }
 
+/// When the awaited packets were sent.
 #[derive(Debug, Default)]
 struct Awaited {
+    /// When the first of them was sent.
     first_sent: Option<Instant>,
-    /// When the padded probes were sent. quinn-proto reports their size without the padding.
+    /// When the padded probes were sent. quinn-proto reports their size without the padding, so only this time
+    /// identifies them as full-size.
     padded_probes: VecDeque<Instant>,
 }
 
@@ -43,7 +59,7 @@ impl FullSizePackets {
         }
     }
 
-    /// Records the acknowledgement of a packet that was `sent` with these `bytes`.
+    /// Records the acknowledgement of a packet of size `bytes` that was sent at the time `sent`.
     pub(super) fn acknowledged(&self, sent: Instant, bytes: u64) {
         if !self.is_awaited() {
             return;
@@ -64,30 +80,37 @@ impl FullSizePackets {
         *self.awaited() = Awaited::default();
     }
 
-    /// Only used under the lock of the connection, so it never waits.
+    /// Locks the state. All callers hold the lock of the connection, so this never waits.
     fn awaited(&self) -> MutexGuard<'_, Awaited> {
         self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What the peer has acknowledged since the last look.
+/// What the peer has acknowledged since the last call of [`AckWatch::take`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Acknowledged {
+    /// No new packet.
     Nothing,
     /// New packets, but a full-size one is still missing.
     OnlySmall,
+    /// A packet that shows that the path works.
     Answer,
 }
 
-/// Follows the acknowledgements without an allocation for each packet. It sees only one controller, and quinn-proto
-/// builds another one when the peer moves to a new IP address.
+/// Follows the acknowledgements of a connection, without an allocation for each packet.
+///
+/// Create it with [`Self::of`], and call [`Self::take`] after packets have arrived. It watches only the controller from
+/// which it was created. quinn-proto builds another controller when the peer moves to a new IP address, and that one
+/// needs a new watch.
 pub(crate) struct AckWatch {
-    /// `None` over TCP.
+    /// The state shared with the controller. `None` over TCP, that is, for a WebSocket connection.
     signals: Option<Arc<Signals>>,
+    /// The number of ACK frames that the controller had counted at the last [`Self::take`].
     seen: u64,
 }
 
 impl AckWatch {
+    /// Begins to watch `controller`. Earlier acknowledgements do not count.
     pub(crate) fn of(controller: &dyn Controller) -> Self {
         let signals = signals(controller);
         let mut watch = Self { signals, seen: 0 };
@@ -95,15 +118,19 @@ impl AckWatch {
         watch
     }
 
+    /// Returns what the peer has acknowledged since the last call.
+    ///
     /// Over TCP, each packet is an answer, because TCP stops delivering when its own acknowledgements are lost.
     pub(crate) fn take(&mut self) -> Acknowledged {
         let Some(signals) = &self.signals else {
             return Acknowledged::Answer;
         };
+
         let count = signals.acknowledgements.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.seen, count) == count {
             return Acknowledged::Nothing;
         }
+
         let full_size = &signals.full_size;
         let has_earlier_answer = full_size.has_earlier_answer.swap(false, Ordering::Relaxed);
         if full_size.is_awaited() && !has_earlier_answer {
@@ -131,12 +158,13 @@ impl AckWatch {
         }
     }
 
-    /// Records a probe that has these `bytes` with its padding.
+    /// Records a probe that was sent. `bytes` is its size including the padding.
     pub(crate) fn probed(&self, now: Instant, bytes: usize) {
         let Some(signals) = self.signals.as_ref().filter(|_| bytes >= FULL_SIZE_BYTES) else {
             return;
         };
         signals.full_size.sent(now, bytes);
+
         let probes = &mut signals.full_size.awaited().padded_probes;
         if probes.len() == PADDED_PROBES_MAX {
             probes.pop_front();

@@ -1,22 +1,40 @@
 //! A congestion controller that follows a model of the path, after the design of BBR (draft-ietf-ccwg-bbr).
 //!
-//! The model is the path's rate, its lowest round trip and its jitter ([`path`]), measured in rounds ([`round`]). Rate
-//! times delay is the *capacity*: the data that the path holds without a queue. Two limits follow from it:
+//! A controller that takes each loss for congestion is slow on links with random loss. This one measures the path
+//! instead. quinn-proto calls it through the [`Governor`](super::Governor), which bounds its window further, and
+//! `driver/pacer.rs` applies its pace.
 //!
-//! - **The pace** is the rate. It is lower while more than the capacity is in flight, which keeps the queue short. It is
-//!   higher in every few rounds, and while the path shows no congestion, which finds a higher rate if there is one.
-//! - **The window** is the capacity and a *surplus* of one more round trip, so that late acknowledgements and the queues
-//!   of others do not stop the sender.
+//! # The model
+//!
+//! The model ([`path`]) is the path's *rate*, its *base* (the lowest round-trip time), and its *jitter* (how much
+//! longer packets take even without a queue). They are measured in *rounds* of about one round trip ([`round`]). Rate
+//! times delay is the *capacity*: the data that the path holds without a queue. Two limits follow from the model:
+//!
+//! - **The pace** is about the rate. It is lower while more than the capacity is in flight, which keeps the queue
+//!   short. It is higher in every few rounds, called *probes*, which find a higher rate if there is one. It is also
+//!   higher while the path is *calm*, that is, has shown no congestion for many rounds.
+//! - **The window** is the capacity and a *surplus* of one more round trip, so that late acknowledgements and the
+//!   queues of other senders do not stop this one.
+//!
+//! # Loss
 //!
 //! A loss means one of three things:
 //!
-//! - Without a queue, it is random, and lowers nothing.
-//! - Behind a queue, it is an overflow. The window gets a [`ceiling`], which leaves room for other senders. While
-//!   that is low, it is the only limit. It also falls, by less, if an overflow hits only others.
-//! - Heavy loss lowers the rate, because a policer or a tiny buffer shows no queue. So do ECN marks.
+//! - Without a queue, it is *random*, and lowers nothing.
+//! - Behind a queue, it is an *overflow*. The window gets an upper limit, the [`ceiling`], which leaves room for other
+//!   senders. While the ceiling is low, it is the only limit, and packets are not paced at the rate. The ceiling also
+//!   falls, by less, if an overflow hits only other senders.
+//! - *Heavy* loss, above a tenth of the delivered data, lowers the rate, because a policer or a tiny buffer shows no
+//!   queue. ECN marks lower the rate too.
 //!
-//! At the start, and when the path has changed, a *search* grows the window exponentially, without a pace. It ends when
-//! the rate stops rising, or with heavy loss.
+//! # Phases
+//!
+//! | phase | in BBR | when | what it does |
+//! |---|---|---|---|
+//! | *search* | Startup | at the start, or when the path has changed | grows the window exponentially, unpaced |
+//! | steady | ProbeBW | once the rate stops rising, or after heavy loss | applies the two limits, and probes |
+//! | *drain* | ProbeRTT | when the base has expired | briefly shrinks the window, to measure the base anew |
+//! | *emptying* | | when the whole model is outdated | drains with the minimum window; a search follows |
 
 mod ceiling;
 mod path;
@@ -35,38 +53,48 @@ use self::path::PathModel;
 use self::round::{Ack, Round};
 use super::Signals;
 
-/// RFC 9002, section 7.2.
+/// The window before the first acknowledgement, from RFC 9002, section 7.2.
 const INITIAL_WINDOW_BYTES: u64 = 14_720;
 
-/// Minimum window. quinn leaves its last packet unused, and receivers acknowledge each second one.
+/// Minimum window in packets. quinn leaves the last packet of a window unused, and receivers acknowledge only every
+/// second packet.
 const WINDOW_PACKETS_MIN: f64 = 5.0;
 
-/// The window of a search, in round trips at the known rate: while that rises, and after it has stalled.
+/// The window of a search while the rate rises, in round trips at the known rate.
 const RISING_GAIN: f64 = 3.0;
+
+/// The window of a search after a round in which the rate has not risen, in the same unit.
 const STALLED_GAIN: f64 = 1.5;
 
-/// The rate has risen if it has grown by this factor. A search ends after [`STALLED_ROUNDS`] without that.
+/// The rate counts as risen if it has grown by this factor.
 const RISE: f64 = 1.15;
+
+/// A search ends after this many rounds in which the rate has not risen.
 const STALLED_ROUNDS: u8 = 3;
 
-/// The pace, as a multiple of the rate: to probe for a higher one, to hold it despite random loss, and to shorten a queue.
+/// The pace that probes for a higher rate, as a multiple of the rate.
 const PROBING_GAIN: f64 = 1.25;
+
+/// The pace that holds the rate despite random loss, as a multiple of the rate.
 const HOLDING_GAIN: f64 = 1.01;
+
+/// The pace that shortens a queue, as a multiple of the rate.
 const SHORTENING_GAIN: f64 = 0.85;
 
-/// The pace of short transfers, which may never have reached the path's rate.
+/// The pace of short transfers, as a multiple of the rate. It is high because they may never have reached the path's
+/// real rate.
 const BURST_GAIN: f64 = 2.25;
 
 /// The factor by which a probe of a calm path widens the window.
 const PROBING_WINDOW_GAIN: f64 = 1.5;
 
-/// One of so many rounds is a probe. The model keeps its result for longer than that.
+/// One in this many rounds is a probe. The model keeps the rate that a probe has found for longer than such a cycle.
 const CYCLE_ROUNDS: u8 = 6;
 
-/// A path is calm after so many rounds without congestion. They include two probes.
+/// A path is calm after this many rounds without congestion. They include two probes.
 const CALM_ROUNDS: u8 = 2 * CYCLE_ROUNDS + 2;
 
-/// A ceiling is low below this part of the window.
+/// A ceiling is *low* if it is below this fraction of the steady window.
 const LOW_CEILING: f64 = 0.8;
 
 /// Timers are coarse, so a path with a shorter round trip is paced only after congestion.
@@ -78,76 +106,94 @@ const JITTER_GAIN: f64 = 1.25;
 /// The surplus holds at least the data of this time, for which a busy thread may not run.
 const SURPLUS_TIME_MIN: Duration = Duration::from_millis(10);
 
-/// The part of the rate that heavy loss always leaves.
+/// One backoff for heavy loss or ECN marks leaves at least this fraction of the rate.
 const RATE_BACKOFF: f64 = 0.7;
 
-/// The factor by which ECN marks lower the rate. Marked packets arrive, so their rate does not show that it is too high.
+/// The factor by which ECN marks lower the rate. Marked packets still arrive, so the measured rate alone would not
+/// fall.
 const MARKED_BACKOFF: f64 = 0.85;
 
-/// Loss is heavy above this share of the delivered bytes, and [`HEAVY_PACKETS_MIN`] more.
+/// Loss is heavy if it exceeds this share of the delivered bytes by more than [`HEAVY_PACKETS_MIN`] packets.
 const HEAVY_SHARE: f64 = 0.1;
 const HEAVY_PACKETS_MIN: f64 = 3.0;
 
-/// A search ignores the losses of so many rounds, if those have at most so many packets. They may only be late: the
-/// receiver needs some late packets until it waits for them.
+/// A search ignores (*spares*) the losses of this many rounds, if each has at most [`SPARED_PACKETS_MAX`] packets. On a
+/// path that reorders packets, the first ones are reported as lost although they are only delayed: the receiver has to
+/// see some delayed packets before it waits for them (`driver/order.rs`).
 const SPARED_ROUNDS: u8 = 3;
 const SPARED_PACKETS_MAX: f64 = 100.0;
 
-/// A packet is late if it takes this many times as long as the window explains.
+/// A packet is *late* if its round trip takes more than this multiple of the time in which the path should deliver a
+/// whole window. This sender's own queue cannot explain such a delay.
 const LATE_FACTOR: f64 = 1.25;
 
-/// The model is outdated if all packets are late for this time, and for so many round trips. Less may be a fade of a
-/// radio link, or a thread that did not run.
+/// The model is outdated if all packets are late for this time, and for [`OUTDATED_AFTER_RTTS`] round trips. A shorter
+/// delay may be a fade of a radio link, or a thread that did not run.
 const OUTDATED_AFTER: Duration = Duration::from_millis(800);
 const OUTDATED_AFTER_RTTS: u32 = 3;
 
-/// The controller. All sizes are in bytes.
+/// The controller of one connection. All sizes are in bytes, and rates in bytes per second.
+///
+/// quinn-proto reports an ACK frame with one `on_ack` for each packet, which only collects the packets, and then calls
+/// `on_end_acks`. That runs [`Self::acknowledged`], which updates the model and computes the window and the pace.
+/// Losses and ECN marks are only counted when they are reported; the controller responds to them at the end of the
+/// round. The exception is persistent congestion, which resets the controller at once.
 #[derive(Debug, Clone)]
 pub(super) struct Bbr {
+    /// The state shared with the driver, which reports whether the peer sends bulk data too.
     signals: Arc<Signals>,
     mtu: f64,
-    /// The window, and what it would be without a drain.
+    /// The window in force. It is at most `full_window`.
     window: u64,
+    /// What the window would be without a drain.
     full_window: f64,
-    /// Bytes per second. Without it, the window determines the pace.
+    /// The rate at which to send. With `None`, as in a search, the pacer derives a rate from the window.
     pace: Option<f64>,
     path: PathModel,
     /// The ACK frame that quinn is reporting, packet by packet.
     ack: Option<Ack>,
+    /// The round in progress.
     round: Round,
-    /// Whether the path has limited the last round, and not the application.
+    /// Whether the path has limited the last round, and not a lack of data from the application.
     is_busy: bool,
-    /// Since when all packets have been late, and their bytes.
+    /// While all packets are late (see [`LATE_FACTOR`]): since when, and the bytes that were acknowledged since.
     late: Option<(Instant, u64)>,
+    /// The search in progress, if any.
     search: Option<Search>,
-    /// The rounds since the last one of a search.
+    /// The rounds since the last search ended.
     settled_rounds: u8,
-    /// The rounds since the last probe began, and since the last congestion.
+    /// The position in the cycle of [`CYCLE_ROUNDS`]. The round at 0 is the probe.
     cycle_rounds: u8,
+    /// The rounds since the last congestion: heavy loss, an ECN mark or an overflow.
     calm_rounds: u8,
     ceiling: Ceiling,
     /// The recently lost bytes above [`HEAVY_SHARE`].
     excess_loss: f64,
-    /// What is left of [`SPARED_ROUNDS`].
+    /// How many more rounds may have their losses ignored, out of [`SPARED_ROUNDS`].
     spared_rounds: u8,
     /// Whether heavy loss or a mark has lowered the rate. A search clears it, and so does a long calm.
     had_heavy_loss: bool,
-    /// Losses of packets that were sent before the last backoff cause no further one.
+    /// When the controller last responded to congestion. Losses of packets that were sent earlier are ignored, so that
+    /// one episode of congestion causes only one backoff.
     backed_off_at: Instant,
 }
 
-/// The search for the rate of a path.
+/// The search for the rate of a path, which corresponds to slow start.
 #[derive(Debug, Default, Clone, Copy)]
 struct Search {
+    /// The rate at the last rise, against which the next rise is measured.
     rate: f64,
+    /// The rounds since that rise which have tested the path.
     stalled_rounds: u8,
 }
 
 impl Search {
-    /// Returns the search after a round, unless it has ended. Only a round that `has_tested` the path can stall it.
+    /// Returns the state of the search after a round, or `None` if the search has ended. A round without a rise counts
+    /// only if it `has_tested` the path, that is, has sent enough to find a higher rate.
     fn after_round(mut self, rate: f64, has_tested: bool) -> Option<Self> {
         if rate >= RISE * self.rate {
-            (self.rate, self.stalled_rounds) = (rate, 0);
+            self.rate = rate;
+            self.stalled_rounds = 0;
         } else if has_tested {
             self.stalled_rounds += 1;
         }
@@ -180,44 +226,54 @@ impl Bbr {
         }
     }
 
-    /// Updates the model and both limits for an ACK frame, which leaves `in_flight` bytes unacknowledged.
+    /// Updates the model, the window and the pace for an ACK frame, which leaves `in_flight` bytes unacknowledged.
     fn acknowledged(&mut self, now: Instant, ack: Ack, in_flight: f64, is_app_limited: bool) {
+        // With less than two packets in flight, the round trip includes no queue of this connection.
         let was_alone = in_flight + (ack.bytes as f64) < 2.0 * self.mtu;
         self.path.acknowledged(now, ack.last_sent, was_alone);
         self.round.add(now, ack, is_app_limited);
         if let Some(round) = self.round.end() {
             self.round_ended(now, &round);
         }
+
         self.renew_model(now, ack, was_alone);
-        // A pause may follow, which must not count as time of delivery.
+        // The sender has run out of data. The pause that may follow must not count as time in which packets were late.
         self.late
             .take_if(|_| is_app_limited && in_flight < self.mtu);
+
         let target = match self.search {
             _ if self.path.is_emptying() => self.full_window,
             Some(search) => self.search_window(search),
-            // Behind a queue in the other direction, the window is the limit, and a higher pace alone would find nothing.
+            // A probe also widens the window. If acknowledgements wait in a queue in the other direction, the window is
+            // the limit, and a higher pace alone would find nothing.
             None if self.cycle_rounds == 0 && self.is_calm() && self.late.is_none() => {
                 (PROBING_WINDOW_GAIN * self.steady_window()).min(self.ceiling.bytes())
             }
             None => self.steady_window().min(self.ceiling.bytes()),
         };
+
         // The window at most doubles in a round trip, and shrinks at once.
         let least = WINDOW_PACKETS_MIN * self.mtu;
         self.full_window = target.min(self.full_window + ack.bytes as f64).max(least);
         let window = self.path.drain_window().unwrap_or(f64::MAX);
         self.window = window.min(self.full_window).max(least) as u64;
+
         self.pace = self
             .is_paced()
             .then(|| self.pacing_gain(in_flight) * self.path.rate());
     }
 
+    /// Returns whether the model sets the pace.
+    ///
+    /// It does not in a search, or on a short and calm path. Nor does it while this sender competes for a full queue:
+    /// paced packets would leave most losses to the bursts of other senders, and only those senders would slow down.
     fn is_paced(&self) -> bool {
-        // In a full queue, paced packets leave most losses to the bursts of other senders, and only those would yield.
         let is_short = self.path.base() < PACED_RTT_MIN && self.is_calm();
         self.search.is_none() && !self.competes() && !is_short
     }
 
-    /// Begins a drain if the lowest round trip has expired, or if the whole model is outdated.
+    /// Begins a drain if the base has expired. If packets have been late for so long that the whole model is outdated,
+    /// empties the path and begins a new search.
     fn renew_model(&mut self, now: Instant, ack: Ack, was_alone: bool) {
         let rtt = now.saturating_duration_since(ack.last_sent);
         let window = self.steady_window().max(self.full_window);
@@ -228,6 +284,7 @@ impl Bbr {
             }
             return;
         }
+
         let (since, bytes) = self.late.get_or_insert((now, 0));
         *bytes += ack.bytes;
         let time = now.saturating_duration_since(*since);
@@ -236,8 +293,9 @@ impl Bbr {
             let rate = *bytes as f64 / time.as_secs_f64();
             self.path.set_rate(rate);
             self.path.begin_emptying(now);
-            (self.ceiling, self.backed_off_at) = (Ceiling::new(now), now);
-            // With the smaller window, because this may already be the rate of the path.
+            self.ceiling = Ceiling::new(now);
+            self.backed_off_at = now;
+            // The search begins as stalled, with the smaller window, because `rate` may already be that of the path.
             self.search = Some(Search {
                 rate,
                 stalled_rounds: 1,
@@ -245,6 +303,7 @@ impl Bbr {
         }
     }
 
+    /// Returns the pace as a multiple of the rate.
     fn pacing_gain(&self, in_flight: f64) -> f64 {
         let is_full = in_flight > self.path.bytes_in(self.path.base() + self.path.jitter());
         if !is_full && self.round.is_app_limited && !self.had_heavy_loss {
@@ -258,30 +317,35 @@ impl Bbr {
         }
     }
 
+    /// Returns the window during a search. It is a multiple of what the path has delivered, so it grows with the rate.
     fn search_window(&self, search: Search) -> f64 {
         let gain = match search.stalled_rounds {
             0 => RISING_GAIN,
             _ => STALLED_GAIN,
         };
-        let (base, jitter) = (self.path.base(), self.path.jitter());
+        let base = self.path.base();
+        let jitter = self.path.jitter();
         let rate = self.path.rate().max(self.round.rate(base + jitter));
         let time = base.mul_f64(gain) + jitter + SURPLUS_TIME_MIN;
         rate * time.as_secs_f64() + INITIAL_WINDOW_BYTES as f64
     }
 
-    /// Returns the least window that keeps the rate.
+    /// Returns the capacity: the smallest window that sustains the rate.
     fn capacity(&self) -> f64 {
         let time = self.path.base() + self.path.jitter().mul_f64(JITTER_GAIN);
         // A receiver holds back its acknowledgement until the second packet, which is jitter too.
         self.path.bytes_in(time) + 2.0 * self.mtu
     }
 
+    /// Returns the window outside a search, before the ceiling applies: the capacity and the surplus.
     fn steady_window(&self) -> f64 {
         self.capacity() + self.path.bytes_in(self.path.base().max(SURPLUS_TIME_MIN))
     }
 
+    /// Adds a completed round to the model, advances the cycle of probes and the search, and responds to the losses.
     fn round_ended(&mut self, now: Instant, round: &Round) {
-        let (rate, former_rate) = (round.rate(self.path.base()), self.path.rate());
+        let rate = round.rate(self.path.base());
+        let former_rate = self.path.rate();
         // A drain lowers the rate on purpose, so its rounds show little.
         let has_drained = self.path.has_drained_since(round.began);
         self.is_busy = !round.is_app_limited;
@@ -289,6 +353,8 @@ impl Bbr {
             Some(_) => 0,
             None => self.settled_rounds.saturating_add(1),
         };
+
+        // A round that the application or a drain has limited can only show that the rate is higher than assumed.
         if self.is_busy && !has_drained {
             self.path.add_rate(rate);
             if self.late.is_none() {
@@ -297,6 +363,7 @@ impl Bbr {
         } else if rate > former_rate {
             self.path.add_rate(rate);
         }
+
         if !has_drained {
             self.path.add_quickest(round.quickest);
             let has_risen = rate > RISE * former_rate;
@@ -312,6 +379,7 @@ impl Bbr {
             }
             self.search = self.next_search(round, has_risen);
         }
+
         if self.is_spared(round) {
             self.spared_rounds -= 1;
         } else {
@@ -319,10 +387,11 @@ impl Bbr {
         }
     }
 
+    /// Returns whether the losses of `round` are ignored, see [`SPARED_ROUNDS`].
     fn is_spared(&self, round: &Round) -> bool {
         let is_small = (round.delivered + round.lost) as f64 <= SPARED_PACKETS_MAX * self.mtu;
-        let may_be_late = round.lost > 0 && !round.is_marked;
-        self.search.is_some() && self.spared_rounds > 0 && is_small && may_be_late
+        let may_be_reordered = round.lost > 0 && !round.is_marked;
+        self.search.is_some() && self.spared_rounds > 0 && is_small && may_be_reordered
     }
 
     /// Continues a search, or begins one if a probe has found a higher rate on a calm path.
@@ -334,14 +403,18 @@ impl Bbr {
                 stalled_rounds: 0,
             });
         };
-        // Flow control also looks like a pause of the application, even if it has let the queue fill.
+        // A sender that flow control blocks also looks limited by the application, even if it has filled the queue. A
+        // large round that met a queue has therefore tested the path too.
         let has_filled =
             self.is_large(round) && self.path.has_queue(round.slowest.div_f64(PROBING_GAIN));
         search.after_round(rate, self.is_busy || has_filled)
     }
 
+    /// Responds to the losses and ECN marks of a round that has delivered at `rate`, or to their absence. Heavy loss
+    /// and marks lower the rate, and an overflow lowers the ceiling. In other rounds, the ceiling grows.
     fn respond_to_loss(&mut self, now: Instant, round: &Round, rate: f64) {
-        let (lost, tolerated) = (round.lost as f64, HEAVY_SHARE * round.delivered as f64);
+        let lost = round.lost as f64;
+        let tolerated = HEAVY_SHARE * round.delivered as f64;
         let is_marked = round.is_marked && self.is_large(round);
         // The rounds of a slow path have too few packets to be judged alone.
         let earlier = if self.is_busy { self.excess_loss } else { 0.0 };
@@ -356,8 +429,11 @@ impl Bbr {
             let gain = if is_marked { MARKED_BACKOFF } else { 1.0 };
             let least = RATE_BACKOFF * self.path.rate();
             self.path.set_rate((gain * rate).max(least));
-            (self.excess_loss, self.had_heavy_loss, self.search) = (0.0, true, None);
+            self.excess_loss = 0.0;
+            self.had_heavy_loss = true;
+            self.search = None;
         }
+
         // A search overflows a queue by itself, and its last losses show in the round after it.
         let is_settled = self.settled_rounds > 1;
         // In a queue that is deeper than the surplus, the window already leaves room.
@@ -372,8 +448,10 @@ impl Bbr {
             let is_random = lost > 0.0 && !is_heavy && !self.path.has_queue(round.quickest);
             self.ceiling.grow(now, self.mtu, is_random);
         }
+
         if self.is_noisy() {
-            // With room for a probe, or the rate could not rise.
+            // The overflows may have been random losses, so the ceiling must not go below the capacity. It also leaves
+            // room for a probe, or the rate could not rise.
             self.ceiling.raise_to(PROBING_GAIN * self.capacity());
             // The queue may be that of the peer's data. A lower window would not shorten it, and would lower the rate,
             // and with that the next ceiling.
@@ -381,16 +459,19 @@ impl Bbr {
                 self.ceiling.raise_to(self.steady_window());
             }
         }
+
         if is_heavy || is_marked || overflow.is_some() {
-            (self.backed_off_at, self.calm_rounds) = (now, 0);
+            self.backed_off_at = now;
+            self.calm_rounds = 0;
         } else {
             self.calm_rounds = self.calm_rounds.saturating_add(1);
         }
     }
 
-    /// Returns the overflow of a queue that the round shows, if any.
+    /// Returns the overflow that the round shows, if any: a loss behind a standing queue, or a queue that has
+    /// *collapsed* (suddenly halved) because another sender has backed off.
     fn overflow(&mut self, round: &Round) -> Option<Overflow> {
-        // Always taken, so that it cannot count in a later round.
+        // The flag is cleared in each round, so that a collapse cannot count in a later one.
         let has_collapsed = self.path.take_collapse();
         if !self.is_large(round) {
             return None;
@@ -404,12 +485,13 @@ impl Bbr {
         has_other_yielded.then_some(Overflow::OtherYielded)
     }
 
-    /// Returns whether a short queue limits the window, and the losses there are not random.
+    /// Returns whether this sender competes for a short queue: overflows keep the ceiling low, and they are not just
+    /// random losses.
     fn competes(&self) -> bool {
         self.has_low_ceiling() && !self.is_noisy()
     }
 
-    /// Returns whether random losses often look like overflows.
+    /// Returns whether the path has so much random loss or jitter that random losses often look like overflows.
     fn is_noisy(&self) -> bool {
         self.ceiling.is_lossy() || self.path.has_high_jitter()
     }
@@ -422,7 +504,7 @@ impl Bbr {
         self.calm_rounds >= CALM_ROUNDS && !self.has_low_ceiling()
     }
 
-    /// Returns whether the round has enough data that its delay cannot be that of an acknowledgement alone.
+    /// Returns whether the round has so much data that a delayed acknowledgement alone cannot explain its delay.
     fn is_large(&self, round: &Round) -> bool {
         let delivered = round.delivered as f64;
         delivered >= 4.0 * self.mtu && (!round.is_app_limited || delivered > self.full_window / 4.0)
@@ -436,7 +518,8 @@ impl Controller for Bbr {
             first_sent: sent,
             last_sent: sent,
         });
-        (ack.bytes, ack.last_sent) = (ack.bytes + bytes, sent);
+        ack.bytes += bytes;
+        ack.last_sent = sent;
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _: Option<u64>) {
@@ -448,6 +531,7 @@ impl Controller for Bbr {
     fn metrics(&self) -> ControllerMetrics {
         let mut metrics = ControllerMetrics::default();
         metrics.congestion_window = self.window();
+        // quinn expects bits per second.
         metrics.pacing_rate = self.pace.map(|bytes| (8.0 * bytes) as u64);
         metrics
     }
@@ -464,6 +548,7 @@ impl Controller for Bbr {
             *self = Self::new(now, self.mtu, self.signals.clone());
         } else if sent >= self.backed_off_at {
             self.round.lost += lost_bytes;
+            // quinn-proto reports an ECN mark as a congestion event without lost bytes.
             self.round.is_marked |= lost_bytes == 0;
         }
     }

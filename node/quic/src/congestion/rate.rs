@@ -1,4 +1,8 @@
-//! The delivery rate of a connection.
+//! Measures the rate at which the peer acknowledges data.
+//!
+//! The [`Governor`](super::Governor), which wraps the congestion controller of each connection, computes its upper
+//! limit for the window from this rate. It measures the rate itself, because the limit applies to CUBIC as well as to
+//! BBR.
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +15,18 @@ const SAMPLE_TIME: Duration = Duration::from_millis(10);
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// The maximum of the recent delivery rate, a windowed maximum as in BBR.
+///
+/// Acknowledged bytes are summed until [`SAMPLE_TIME`] has passed, which gives one measurement. Only an acknowledgement
+/// ends a measurement or a period, so an idle connection keeps its last rate.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DeliveryRate {
+    /// When the current measurement began, and the bytes that were acknowledged since.
     since: Instant,
     bytes: u64,
-    /// Maximum of the current period and of the previous one, in bytes per millisecond.
-    fastest: [u64; 2],
+    /// The fastest measurement of the current period and of the previous one, in bytes per millisecond.
+    current_max: u64,
+    previous_max: u64,
+    /// When the current period began.
     period_since: Instant,
 }
 
@@ -25,7 +35,8 @@ impl DeliveryRate {
         Self {
             since: now,
             bytes: 0,
-            fastest: [0; 2],
+            current_max: 0,
+            previous_max: 0,
             period_since: now,
         }
     }
@@ -37,19 +48,23 @@ impl DeliveryRate {
         if time < SAMPLE_TIME {
             return;
         }
+
         if now.saturating_duration_since(self.period_since) >= PERIOD {
-            self.fastest = [0, self.fastest[0]];
+            self.previous_max = self.current_max;
+            self.current_max = 0;
             self.period_since = now;
         }
+
         let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        self.fastest[0] = self.fastest[0].max(self.bytes.saturating_mul(1000) / micros);
+        let per_milli = self.bytes.saturating_mul(1000) / micros;
+        self.current_max = self.current_max.max(per_milli);
         self.since = now;
         self.bytes = 0;
     }
 
     /// Returns the rate in bytes per millisecond, or 0 before the first measurement.
     pub(super) fn per_milli(&self) -> u64 {
-        self.fastest[0].max(self.fastest[1])
+        self.current_max.max(self.previous_max)
     }
 }
 

@@ -1,7 +1,9 @@
-//! Takes packets from quinn-proto within the congestion window, but past its pacer.
+//! Takes packets from quinn-proto within the congestion window, but bypasses quinn-proto's pacer.
 //!
-//! That pacer has no setting. It is only off while the window is above 4 GiB, so the window is lifted for as many packets
-//! as certainly fit into it.
+//! Connections are paced by `driver/pacer.rs`, so the pacer of quinn-proto must not delay them too. It has no setting,
+//! and is off only while the window is above 4 GiB. So [`SendWindow`] enforces the real window itself. It computes how
+//! many packets certainly fit, and requests at most that many while the window is *lifted*, that is, while the
+//! controller reports [`UNLIMITED_WINDOW`]. `driver/transmit.rs` calls it for each batch of packets.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,12 +14,16 @@ use quinn_proto::{Connection, Transmit};
 
 use super::{Signals, UNLIMITED_WINDOW, signals};
 
-/// The driver's view of the window of one connection.
+/// The driver's view of the congestion window of one connection.
+///
+/// It caches the [`Signals`], the state that it shares with the connection's controller, because looking them up
+/// allocates. There are none before the first poll, or over WebSocket, where the window is unlimited.
 #[derive(Default)]
 pub(crate) struct SendWindow(Option<Arc<Signals>>);
 
 impl SendWindow {
-    /// Like [`Connection::poll_transmit`].
+    /// Like [`Connection::poll_transmit`], but without its pacing: writes at most `segments` datagrams into `packets`.
+    /// It also records MTU probes and full-size packets for the controller.
     pub(crate) fn poll_transmit(
         &mut self,
         proto: &mut Connection,
@@ -29,18 +35,23 @@ impl SendWindow {
         let Some(signals) = self.0.as_ref().filter(|_| window < UNLIMITED_WINDOW) else {
             return proto.poll_transmit(now, segments, packets);
         };
+
         let mtu = proto.current_mtu();
         let in_flight = signals.in_flight.load(Relaxed);
-        let room = window.saturating_sub(in_flight + 1) / u64::from(mtu).max(1);
+        // quinn-proto sends only while the bytes in flight stay below the window, hence the extra byte.
+        let free_packets = window.saturating_sub(in_flight + 1) / u64::from(mtu).max(1);
+
         signals.was_asked.store(false, Relaxed);
-        // Without room, quinn-proto decides: it knows which packets count.
-        signals.is_lifted.store(room > 0, Relaxed);
-        let segments = room.min(segments as u64).max(1) as usize;
+        // If no packet fits, the real window stays in force and quinn-proto decides. It knows which packets are exempt
+        // from the window, such as those with only acknowledgements.
+        signals.is_lifted.store(free_packets > 0, Relaxed);
+        let segments = free_packets.min(segments as u64).max(1) as usize;
         let transmit = proto.poll_transmit(now, segments, packets);
         signals.is_lifted.store(false, Relaxed);
+
         let transmit = transmit?;
         if Self::is_probe(&transmit, mtu) {
-            // quinn-proto counts it as in flight, but does not report it to the controller.
+            // quinn-proto counts an MTU probe as in flight, but does not report it to the controller.
             signals.in_flight.fetch_add(transmit.size as u64, Relaxed);
             signals.probe_bytes.store(transmit.size as u64, Relaxed);
         } else {
@@ -55,17 +66,22 @@ impl SendWindow {
         transmit.segment_size.is_none() && transmit.size > usize::from(mtu)
     }
 
-    /// Returns whether the last poll had something to send, because only then does quinn-proto ask for the window.
+    /// Returns whether quinn-proto queried the window in the last poll. It does so only if it has something to send.
     pub(crate) fn was_asked(&self) -> bool {
-        self.0.as_ref().is_some_and(|it| it.was_asked.load(Relaxed))
+        self.0
+            .as_ref()
+            .is_some_and(|signals| signals.was_asked.load(Relaxed))
     }
 
+    /// Returns the window of `controller` in bytes, and updates the cached signals if they belong to another
+    /// controller.
     fn bytes(&mut self, controller: &dyn Controller) -> u64 {
         if let Some(signals) = &self.0 {
             signals.was_asked.store(false, Relaxed);
         }
         let window = controller.window();
-        // quinn-proto builds another controller when the peer moves to a new IP address.
+        // quinn-proto builds another controller when the peer moves to a new IP address. A controller sets `was_asked`
+        // in its own signals, so if the cached flag is still clear, the cache is empty or outdated.
         if !self.was_asked() {
             self.0 = signals(controller);
         }

@@ -1,4 +1,8 @@
-//! The socket at one end of a resumable stream.
+//! The socket at one end of a resumable stream: the user's socket, or the agent's socket to the target.
+//!
+//! The socket stays open while the tunnels that carry the stream are replaced. [`Relay`](super::Relay) uses this file
+//! to move bytes between the socket and the [`ResumableStream`], the state machine that buffers both directions.
+//! `path.rs` does the same for the tunnel.
 
 use std::io;
 use std::pin::Pin;
@@ -11,10 +15,18 @@ use crate::forward::direction::{poll_read_block, poll_write_chunks};
 use crate::forward::ending::{Discard, FailureWatch, deliver_written, while_moving};
 use crate::net::Socket;
 
+/// The socket of a resumable stream.
+///
+/// In each pass, the relay calls [`Self::poll_deliver`] to write, and then [`Self::read`], or [`Self::watch`] if it
+/// cannot take more bytes. These methods return no errors. They store a failure in `error` and report it to the stream,
+/// which sends it to the other end after the bytes before it.
+///
 /// Dropping it resets the socket, unless it was closed in order.
 pub(super) struct LocalEnd {
     socket: Box<dyn Socket>,
+    /// Whether the socket was written since its last flush.
     is_unflushed: bool,
+    /// Notices a failure while the socket is not read.
     watch: FailureWatch,
     /// The first failure of the socket.
     pub(super) error: Option<io::Error>,
@@ -31,7 +43,8 @@ impl LocalEnd {
         }
     }
 
-    /// Reads once. Returns whether the stream has changed.
+    /// Reads the socket once, and passes the bytes, the end of file or the failure to `stream`. Returns `false` if the
+    /// read is pending.
     pub(super) fn read(&mut self, cx: &mut Context<'_>, stream: &mut ResumableStream) -> bool {
         match poll_read_block(cx, &mut self.socket) {
             Poll::Pending => {
@@ -60,6 +73,7 @@ impl LocalEnd {
         Poll::Ready(())
     }
 
+    /// Writes the received bytes, and then their end of file if it has arrived.
     fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -71,6 +85,7 @@ impl LocalEnd {
             stream.handle_delivered(written);
             self.is_unflushed = true;
         }
+
         if stream.should_deliver_end() {
             ready!(Pin::new(&mut self.socket).poll_shutdown(cx))?;
             stream.handle_end_delivered();
@@ -82,7 +97,8 @@ impl LocalEnd {
         Poll::Ready(Ok(()))
     }
 
-    /// For a socket that is not read. Returns whether it has just failed.
+    /// Checks the socket for a failure while it is not read, because no read would report one. Returns whether it has
+    /// just failed.
     pub(super) fn watch(&mut self, cx: &mut Context<'_>, stream: &mut ResumableStream) -> bool {
         if stream.can_socket_fail()
             && let Poll::Ready(error) = self.watch.poll(cx, || self.socket.broken())
@@ -93,17 +109,21 @@ impl LocalEnd {
         false
     }
 
+    /// Records that the socket accepts no more bytes. The bytes that it had received before can still be read.
     fn fail(&mut self, error: io::Error, stream: &mut ResumableStream) {
         self.error.get_or_insert(error);
         self.is_unflushed = false;
         stream.handle_write_failure();
     }
 
+    /// Makes the socket close without a reset when it is dropped.
     pub(super) fn close_in_order(&self) {
         self.socket.set_reset_on_close(false);
     }
 
-    /// Delivers the bytes that arrived before the stream failed.
+    /// Writes the bytes that arrived before the stream failed, and waits until the socket has sent them, because the
+    /// reset that follows would discard them. Meanwhile, it drops incoming bytes: the socket's peer may only read after
+    /// it has written everything.
     pub(super) async fn deliver_rest(&mut self, stream: &mut ResumableStream) {
         let mut unwanted = Discard::default();
         while_moving(|cx| {

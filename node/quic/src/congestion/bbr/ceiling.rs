@@ -1,12 +1,16 @@
-//! The limit of the window on a path whose queue overflows.
+//! The *ceiling*: an upper limit for BBR's window on a path whose queue overflows.
 //!
-//! A sender that follows only its own rate keeps any share of a link that it has once had. So this limit falls and rises
-//! much as the window of CUBIC does (RFC 9438), which most other senders use. It yields a little more, because the
-//! kernel's TCP sends larger bursts, and so loses packets more often.
+//! A sender that follows only its own measured rate keeps any share of a link that it has once had, at the cost of
+//! other senders. So the ceiling falls and rises much as the window of CUBIC does (RFC 9438), which most other senders
+//! use. It falls a little further than CUBIC's window, because the kernel's TCP sends larger bursts, and so loses
+//! packets more often.
+//!
+//! [`Bbr`](super::Bbr) decides whether a [round](super::round) (about one round trip) shows an overflow, and updates
+//! the ceiling at the end of that round.
 
 use std::time::Instant;
 
-/// An overflow that hits this sender takes this part of the window.
+/// The fraction of the window that this sender gives up when an overflow drops its own packets.
 const WINDOW_CUT: f64 = 0.35;
 
 /// The factor of the cubic curve, in packets per cubed second.
@@ -15,22 +19,24 @@ const CUBIC_PACKETS: f64 = 0.4;
 /// The least growth in a round, in packets.
 const ROUND_PACKETS: f64 = 0.3;
 
-/// A path is lossy if it has more than one random loss in so many rounds. It stays so for a bounded number of rounds.
+/// A path is *lossy* if it has a random loss, that is, one without a queue, more often than once in this many rounds.
 const LOSSY_ROUNDS: u8 = 12;
+
+/// Bounds the number of rounds for which a path stays lossy after its last random loss.
 const LOSSY_ROUNDS_MAX: u8 = 5 * LOSSY_ROUNDS;
 
 /// The evidence that a queue has overflowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Overflow {
-    /// This sender has lost packets behind a standing queue.
+    /// This sender has lost packets behind a queue that has lasted for more than one round.
     OwnLoss,
-    /// The queue has collapsed, so another sender has lost packets and yielded. Overflows can keep hitting the same
-    /// sender. If only that one yielded, this one would take most of the link.
+    /// The queue has suddenly become much shorter, so another sender has lost packets and slowed down. Overflows can
+    /// keep hitting the same sender. If only that sender slowed down, this one would take most of the link.
     OtherYielded,
 }
 
 impl Overflow {
-    /// Returns the part of the window that the overflow takes.
+    /// Returns the fraction of the window that this sender gives up.
     const fn window_cut(self) -> f64 {
         match self {
             Self::OwnLoss => WINDOW_CUT,
@@ -40,15 +46,20 @@ impl Overflow {
     }
 }
 
-/// The limit. All sizes are in bytes.
+/// The ceiling, and the curve along which it grows. All sizes are in bytes.
+///
+/// It is infinite until the first overflow. At the end of a round, call [`Self::lower`] after an overflow, and
+/// otherwise [`Self::grow`]. For example, an own loss at a window of 500 packets sets the ceiling to 325. It regains
+/// half of the cut within a few seconds, stays near that plateau of 412 for a while, and then rises ever faster.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ceiling {
+    /// The current limit.
     bytes: f64,
     /// The curve begins at `lowered_at`, and rises by `rise` to a `plateau`. After that, it rises ever faster.
     lowered_at: Instant,
     rise: f64,
     plateau: f64,
-    /// Each random loss adds [`LOSSY_ROUNDS`], and each round takes one.
+    /// A score of recent random losses: each round with one adds [`LOSSY_ROUNDS`], and every round subtracts one.
     lossy_rounds: u8,
 }
 
@@ -68,6 +79,7 @@ impl Ceiling {
         self.bytes
     }
 
+    /// Returns whether random losses are frequent, see [`LOSSY_ROUNDS`].
     pub(super) const fn is_lossy(&self) -> bool {
         self.lossy_rounds > LOSSY_ROUNDS
     }
@@ -84,19 +96,22 @@ impl Ceiling {
         };
     }
 
-    /// Records any other round.
+    /// Records a round that does not lower the ceiling. The ceiling follows the cubic curve, but grows by at least
+    /// [`ROUND_PACKETS`].
     pub(super) fn grow(&mut self, now: Instant, mtu: f64, has_random_loss: bool) {
         let factor = CUBIC_PACKETS * mtu;
         let seconds = now.saturating_duration_since(self.lowered_at).as_secs_f64();
         let past_plateau = seconds - (self.rise / factor).cbrt();
         let curve = self.plateau + factor * past_plateau.powi(3);
         self.bytes = curve.max(self.bytes + ROUND_PACKETS * mtu);
+
         if has_random_loss {
             self.lossy_rounds = LOSSY_ROUNDS_MAX.min(self.lossy_rounds + LOSSY_ROUNDS);
         }
         self.lossy_rounds = self.lossy_rounds.saturating_sub(1);
     }
 
+    /// Raises the ceiling to at least `bytes`, without changing the curve.
     pub(super) const fn raise_to(&mut self, bytes: f64) {
         self.bytes = self.bytes.max(bytes);
     }

@@ -1,15 +1,29 @@
-//! The model of a path: its rate, its lowest round-trip time, and its jitter.
+//! The model of a network path, from which [`Bbr`](super::Bbr) computes its window and its pace.
 //!
-//! The round-trip time expires by the clock. The others expire only while the path is in use, so that a transfer after a
-//! pause begins at the last known rate.
+//! The controller feeds the model with each ACK frame, and with the results of each [round](super::round), which lasts
+//! about one round trip. The model has these parts:
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *rate* | the highest delivery rate of the recent rounds |
+//! | *base* | the lowest round-trip time, that is, the one without a queue of this connection |
+//! | *spread* | the difference between the highest and the lowest round-trip time of a round |
+//! | *jitter* | how much longer than the base packets take without a queue; it is estimated from spreads |
+//! | *queue* | the time by which even the quickest packet of a round exceeds the base |
+//!
+//! The base expires by the clock, and a [`Drain`] then measures it anew. The rate and the jitter expire only while the
+//! path is in use, so that a transfer after a pause begins at the last known rate.
+//!
+//! Some rules exist for *bonded lines*: parallel links with different delays, over which the packets of one connection
+//! are distributed.
 
 use std::time::{Duration, Instant};
 
-/// The number of rounds for which a rate counts, and for which a jitter does.
+/// The number of rounds for which the model keeps a rate, and for which it keeps a spread.
 const RATE_ROUNDS: usize = 8;
 const JITTER_ROUNDS: usize = 4;
 
-/// The lowest round-trip time expires after so many round trips, within these bounds.
+/// The base expires after [`BASE_LIFETIME_RTTS`] round trips, but within these bounds.
 const BASE_LIFETIME_MIN: Duration = Duration::from_secs(4);
 const BASE_LIFETIME_MAX: Duration = Duration::from_secs(10);
 const BASE_LIFETIME_RTTS: u32 = 20;
@@ -17,59 +31,70 @@ const BASE_LIFETIME_RTTS: u32 = 20;
 /// Longer than any round trip, so that the first one replaces it.
 const BASE_UNKNOWN: Duration = Duration::from_secs(3600);
 
-/// The part of the path's capacity that stays in flight during a drain.
+/// The fraction of the path's capacity (rate times base) that stays in flight during a drain.
 const DRAIN_SHARE: f64 = 0.75;
 
-/// Minimum duration of a drain, so that those of connections with one bottleneck overlap.
+/// Minimum duration of a drain, so that the drains of connections that share a bottleneck overlap.
 const DRAIN_TIME_MIN: Duration = Duration::from_millis(10);
 
 /// Delays below this are the noise of timers, and no queue.
 const NOISE: Duration = Duration::from_millis(2);
 
-/// A queue has stood for long after so many rounds.
+/// A queue must have lasted for this many rounds before its shrinking counts as a collapse.
 const LONG_QUEUE_ROUNDS: u8 = 8;
 
-/// Jitter is high above this time, and above a third of the round trip.
+/// Jitter is high if it exceeds both this time and a third of the base.
 const HIGH_JITTER_MIN: Duration = Duration::from_millis(10);
 
-/// What is known about a path.
+/// The measurements of one path.
+///
+/// The controller calls [`Self::acknowledged`] for each ACK frame, and the `add_*` methods at the end of a round. It
+/// also decides when a drain begins; the model ends the drain by itself. Before the first acknowledgement, the rate is
+/// 0 and the base is [`BASE_UNKNOWN`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PathModel {
-    /// Bytes per second of the last rounds.
+    /// The rates of the last rounds in bytes per second, newest first.
     rates: [f64; RATE_ROUNDS],
-    /// The differences between the slowest and the quickest packet of the last rounds.
+    /// The spreads of the last rounds, newest first.
     spreads: [Duration; JITTER_ROUNDS],
-    /// The same difference in the last drain, if it was large. Behind bonded lines, only a packet that travels almost
-    /// alone is as quick as `base`, so busy rounds show a small spread.
+    /// The spread of the last drain if it was large, and otherwise zero. Behind bonded lines, only a packet that
+    /// travels almost alone is as quick as `base`, so busy rounds show too small a spread.
     drained_spread: Duration,
     /// The round-trip time without a queue of this connection, and when it was measured.
     base: Duration,
     base_at: Instant,
     /// The rounds since the last one without a queue.
     queued_rounds: u8,
-    /// The delay of the last round's queue, and whether that has collapsed.
+    /// The delay of the last round's queue.
     queue: Duration,
+    /// Whether the queue has collapsed in that round, see [`Self::take_collapse`].
     has_queue_collapsed: bool,
     drain: Option<Drain>,
     /// When the last drain ended.
     drained_at: Instant,
 }
 
-/// A short time with little data in flight, which empties this connection's queue and measures `base` anew.
+/// A short time with little data in flight, which empties this connection's queue and measures `base` anew. It
+/// corresponds to ProbeRTT in BBR, and has two steps:
+///
+/// 1. The window is small until a packet that was sent after `holds_past` is acknowledged. Then it is *released*.
+/// 2. The measurement continues until a packet that was sent after the release is acknowledged. The lowest round-trip
+///    time of the whole drain then becomes the base, even if it is higher than the former base.
 #[derive(Debug, Clone, Copy)]
 struct Drain {
     /// The part of the capacity that stays in flight.
     share: f64,
     began: Instant,
-    /// The window is small until a packet that was sent after this time is acknowledged.
+    /// The window stays small until a packet that was sent after this time is acknowledged.
     holds_past: Instant,
-    /// When that happened. The drain ends with the packets that were in flight then.
+    /// When the window was released, or `None` while it is small.
     released_at: Option<Instant>,
     /// The lowest round-trip time so far, and when it was measured.
     quickest: (Duration, Instant),
     /// The highest round-trip time of the packets that were sent with the small window.
     slowest: Duration,
-    /// The usual highest one before the drain. Only a pause of the thread or the link explains more.
+    /// The highest round-trip time that was usual before the drain. It caps `slowest`, because only a pause of the
+    /// thread or of the link explains a higher one.
     usual: Duration,
 }
 
@@ -104,7 +129,8 @@ impl PathModel {
         self.busy_spread().max(self.drained_spread)
     }
 
-    /// Returns the second lowest spread, because a queue that grows or shrinks also spreads the packets of a round.
+    /// Returns the usual spread of busy rounds. This is the second lowest of the recent ones, because a queue that
+    /// grows or shrinks also spreads the packets of a round.
     fn busy_spread(&self) -> Duration {
         let mut spreads = self.spreads;
         spreads.sort_unstable();
@@ -120,7 +146,7 @@ impl PathModel {
         self.rate() * time.as_secs_f64()
     }
 
-    /// Returns whether a round with this quickest packet has met a queue.
+    /// Returns whether a round has met a queue, given the round-trip time of its `quickest` packet.
     pub(super) fn has_queue(&self, quickest: Duration) -> bool {
         // With much jitter, even the quickest packet of a round is often late: a radio sends few batches in it, and behind
         // bonded lines each packet waits for another.
@@ -134,11 +160,13 @@ impl PathModel {
         self.queued_rounds >= 2
     }
 
-    /// Returns whether a queue that had stood for long has lost half of its length since the last call.
+    /// Returns whether the queue has *collapsed* in the last round, and clears that flag. A queue collapses if it has
+    /// lasted for [`LONG_QUEUE_ROUNDS`], and then loses more than half of its length in one round.
     pub(super) fn take_collapse(&mut self) -> bool {
         std::mem::take(&mut self.has_queue_collapsed)
     }
 
+    /// Records the lowest round-trip time of a round, which shows the length of the queue.
     pub(super) fn add_quickest(&mut self, quickest: Duration) {
         let queue = quickest.saturating_sub(self.base);
         self.has_queue_collapsed =
@@ -166,12 +194,17 @@ impl PathModel {
         self.spreads[0] = spread;
     }
 
-    /// Records the round trip of a packet. One that `was_alone` in flight needs no drain.
+    /// Records the round trip of a packet that was `sent` at that time, and advances a drain.
+    ///
+    /// A packet that `was_alone` in flight has met no queue of this connection, so it renews an expired base without a
+    /// drain.
     pub(super) fn acknowledged(&mut self, now: Instant, sent: Instant, was_alone: bool) {
         let rtt = now.saturating_duration_since(sent);
         if rtt < self.base || (was_alone && self.is_base_expired(now)) {
-            (self.base, self.base_at) = (rtt, now);
+            self.base = rtt;
+            self.base_at = now;
         }
+
         let Some(drain) = &mut self.drain else {
             return;
         };
@@ -179,13 +212,18 @@ impl PathModel {
         if sent > drain.began && drain.released_at.is_none_or(|at| sent < at) {
             drain.slowest = drain.slowest.max(rtt);
         }
+
+        // The first packet that was sent after `holds_past` releases the window, and the first one that was sent after
+        // the release ends the drain.
         if sent > drain.holds_past && sent >= *drain.released_at.get_or_insert(now) {
-            // Connections with one bottleneck see the lowest time together, so they also drain together the next time.
+            // The base is dated to its measurement. Connections that share a bottleneck see their lowest times
+            // together, so their bases expire together, and their next drains overlap.
             (self.base, self.base_at) = drain.quickest;
             let spread = drain.slowest.min(drain.usual).saturating_sub(self.base);
             let is_large = spread > self.base.max(HIGH_JITTER_MIN);
             self.drained_spread = if is_large { spread } else { Duration::ZERO };
-            (self.drain, self.drained_at) = (None, now);
+            self.drain = None;
+            self.drained_at = now;
         }
     }
 
@@ -201,7 +239,8 @@ impl PathModel {
         }
     }
 
-    /// Begins a drain that leaves nothing in flight, because the capacity is unknown.
+    /// Begins a drain that leaves as little as possible in flight, because the capacity is unknown. It replaces a drain
+    /// in progress.
     pub(super) fn begin_emptying(&mut self, now: Instant) {
         self.drain_to(now, 0.0);
     }
@@ -210,6 +249,7 @@ impl PathModel {
         self.drain.is_some_and(|drain| drain.share <= 0.0)
     }
 
+    /// Begins a drain that leaves this `share` of the capacity in flight.
     fn drain_to(&mut self, now: Instant, share: f64) {
         self.drain = Some(Drain {
             share,

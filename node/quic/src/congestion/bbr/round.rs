@@ -1,4 +1,8 @@
-//! Divides acknowledgements and losses into rounds, and measures each.
+//! Divides acknowledgements and losses into rounds, and measures each round.
+//!
+//! A single ACK frame shows little about a path, so [`Bbr`](super::Bbr) measures the rate and responds to losses once
+//! for each *round*. A round lasts until a packet that was sent after its start is acknowledged, which takes about one
+//! round trip. On a very short or slow path it lasts longer, see [`DURATION_MIN`] and [`BYTES_MIN`].
 
 use std::time::{Duration, Instant};
 
@@ -14,11 +18,15 @@ const BYTES_MIN: u64 = 12_000;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ack {
     pub(super) bytes: u64,
+    /// When the first and the last of these packets were sent.
     pub(super) first_sent: Instant,
     pub(super) last_sent: Instant,
 }
 
-/// What the path did in one round: from its start until a packet that was sent after it is acknowledged.
+/// The measurements of one round.
+///
+/// For each ACK frame, the controller calls [`Self::add`] and then [`Self::end`], which replaces a completed round with
+/// the next one. It writes losses and ECN marks directly to `lost` and `is_marked`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Round {
     pub(super) began: Instant,
@@ -32,7 +40,8 @@ pub(super) struct Round {
     pub(super) is_marked: bool,
     /// Whether the sender ran out of data while these packets were sent or acknowledged.
     pub(super) is_app_limited: bool,
-    /// Whether it did while they were acknowledged, which is when those of the next round were sent.
+    /// Whether the sender ran out of data while these packets were acknowledged. The packets of the next round were
+    /// sent in that time, so that round inherits this as `is_app_limited`.
     ran_out: bool,
     /// When its last packet was sent and acknowledged.
     last_sent: Instant,
@@ -70,16 +79,22 @@ impl Round {
         self.slowest = self
             .slowest
             .max(now.saturating_duration_since(ack.first_sent));
+
         self.ran_out |= is_app_limited;
         self.is_app_limited |= is_app_limited;
+
         let gap = ack
             .first_sent
             .saturating_duration_since(self.last_acknowledged);
-        // Other gaps are those of pacing and loss, which belong to the rate.
+        // A gap between the previous acknowledgement and the sending of these packets is a pause if the sender had no
+        // data, or if the gap is far longer than the pacer ever waits. Other gaps come from pacing and loss, and must
+        // lower the measured rate.
         if self.is_app_limited || gap > 2 * PACING_WAIT_MAX {
             self.paused += gap;
         }
-        (self.last_sent, self.last_acknowledged) = (ack.last_sent, now);
+
+        self.last_sent = ack.last_sent;
+        self.last_acknowledged = now;
     }
 
     /// If the round is complete, returns it, and begins the next one.
@@ -90,6 +105,7 @@ impl Round {
         if !self.is_app_limited && self.delivered + self.lost < BYTES_MIN {
             return None;
         }
+
         let next = Self {
             is_app_limited: self.ran_out,
             sent_after: self.last_sent,
@@ -98,8 +114,10 @@ impl Round {
         Some(std::mem::replace(self, next))
     }
 
-    /// Returns the bytes per second that were delivered, in a time of at least `time_min`. It is at most the rate at
-    /// which they were sent, because acknowledgements can arrive in bursts.
+    /// Returns the delivery rate in bytes per second. Pauses do not count, and a round shorter than `time_min` counts
+    /// as that long.
+    ///
+    /// Acknowledgements can arrive in bursts, so the result is limited to the rate at which the packets were sent.
     pub(super) fn rate(&self, time_min: Duration) -> f64 {
         let sending = self.last_sent.saturating_duration_since(self.sent_after);
         let arriving = self.last_acknowledged.saturating_duration_since(self.began);
