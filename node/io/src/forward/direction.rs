@@ -76,6 +76,8 @@ impl SocketToSocket {
         from: &mut (dyn AsyncRead + Unpin),
         to: &mut (dyn AsyncWrite + Unpin),
     ) -> Poll<Result<(), (io::Error, Side)>> {
+        debug_assert!(self.end == End::Open || self.chunk.is_empty());
+
         let sink = |error| (error, Side::Sink);
         let turn_ends = self.bytes + TURN_BYTES as u64;
         loop {
@@ -162,6 +164,8 @@ impl SocketToTunnel {
         io: &mut (dyn AsyncRead + Unpin),
         send: &mut TunnelSend,
     ) -> Result<Poll<()>, ForwardError> {
+        debug_assert!(self.end == End::Open || self.chunk.is_empty());
+
         let mut bytes = 0;
         loop {
             while !self.chunk.is_empty() {
@@ -227,6 +231,8 @@ impl Chunks {
         cx: &mut Context<'_>,
         from: &mut TunnelRecv,
     ) -> Poll<Result<bool, StreamError>> {
+        debug_assert_eq!(self.next, self.filled, "unwritten chunks would be lost");
+
         let mut buffer = CHUNK_BUFFER.take();
         buffer.resize(CHUNKS, Bytes::new());
         let polled = from.poll_read_chunks(cx, &mut buffer, CHUNK_BYTES_MAX);
@@ -296,6 +302,8 @@ impl TunnelToSocket {
         io: &mut (dyn AsyncWrite + Unpin),
         tunnel: &mut TunnelStream,
     ) -> Result<Poll<()>, ForwardError> {
+        debug_assert!(self.end == End::Open || self.chunks.next == self.chunks.filled);
+
         loop {
             match self.poll_write(cx, io) {
                 Poll::Ready(result) => result.map_err(ForwardError::Socket)?,
@@ -414,6 +422,9 @@ pub(super) fn poll_read_block(
     io: &mut (dyn AsyncRead + Unpin),
 ) -> Poll<io::Result<Bytes>> {
     BLOCK.with_borrow_mut(|block| {
+        // Bytes that an earlier read had left here would go to the wrong stream.
+        debug_assert!(block.is_empty());
+
         if block.capacity() < READ_BYTES_MIN {
             // Reuses the previous block if no slice of it is left.
             block.reserve(stream_buffer_bytes(BLOCK_BYTES));

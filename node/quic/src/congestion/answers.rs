@@ -170,5 +170,6 @@ impl AckWatch {
             probes.pop_front();
         }
         probes.push_back(now);
+        debug_assert!(probes.len() <= PADDED_PROBES_MAX);
     }
 }

@@ -261,6 +261,19 @@ impl Bbr {
         self.pace = self
             .is_paced()
             .then(|| self.pacing_gain(in_flight) * self.path.rate());
+
+        self.assert_invariants();
+    }
+
+    /// Checks what holds after each ACK frame.
+    fn assert_invariants(&self) {
+        debug_assert!(self.window <= self.full_window as u64);
+        debug_assert!(self.cycle_rounds < CYCLE_ROUNDS);
+        debug_assert!(self.excess_loss >= 0.0);
+        if let Some(search) = self.search {
+            debug_assert!(search.stalled_rounds < STALLED_ROUNDS);
+            debug_assert!(self.pace.is_none(), "a search is not paced");
+        }
     }
 
     /// Returns whether the model sets the pace.

@@ -109,6 +109,7 @@ impl Ceiling {
             self.lossy_rounds = LOSSY_ROUNDS_MAX.min(self.lossy_rounds + LOSSY_ROUNDS);
         }
         self.lossy_rounds = self.lossy_rounds.saturating_sub(1);
+        debug_assert!(self.lossy_rounds < LOSSY_ROUNDS_MAX);
     }
 
     /// Raises the ceiling to at least `bytes`, without changing the curve.

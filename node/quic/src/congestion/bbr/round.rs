@@ -99,6 +99,8 @@ impl Round {
 
     /// If the round is complete, returns it, and begins the next one.
     pub(super) fn end(&mut self) -> Option<Self> {
+        debug_assert!(self.is_app_limited || !self.ran_out);
+
         if self.last_sent < self.began || self.last_acknowledged < self.began + DURATION_MIN {
             return None;
         }
