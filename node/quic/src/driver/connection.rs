@@ -1,4 +1,9 @@
 //! The shared state of a connection, and the events that change it.
+//!
+//! Three kinds of owners share a [`ConnectionInner`]: the application's handles ([`Connecting`], [`Connection`]), the
+//! streams, and the [endpoint's task](super::drive). Handles and streams change the state, and store a waker in it if
+//! they must wait. The endpoint's task passes packets to quinn-proto, and wakes them in
+//! [`ConnectionInner::forward_events`].
 
 mod connecting;
 mod handle;
@@ -36,13 +41,19 @@ use super::transmit::Unsent;
 use crate::congestion::SendWindow;
 use crate::session::PacketNumbers;
 
-/// A value for each stream.
+/// A map with a value for each stream.
 pub(super) type PerStream<T> = HashMap<StreamId, T, FxBuildHasher>;
 
 /// State shared by the handles of a connection, its streams and the endpoint's task.
+///
+/// A caller that gives quinn-proto something to send must call [`Self::wake_driver`] afterwards, because only the
+/// endpoint's task sends packets. A task that waits for one of the [`Notify`] fields creates its future before it
+/// checks the state, so that it misses no notification. [`Self::end`] notifies all of them.
 pub(super) struct ConnectionInner {
     state: Mutex<State>,
+    /// Whether this connection is in `queue`.
     queued: Queued,
+    /// The endpoint's queue of connections that have work for its task.
     queue: Arc<Queue>,
     runtime: Arc<dyn Runtime>,
     transport: PacketTransport,
@@ -50,52 +61,68 @@ pub(super) struct ConnectionInner {
     incoming: Notify,
     /// Notified when the peer allows more streams.
     allowed: Notify,
+    /// Notified when a datagram arrives.
     datagrams: Notify,
     /// Notified when the handshake completes, and when the connection ends.
     settled: Notify,
-    /// Notified when the path falls silent or answers.
+    /// Notified when the path becomes [silent](super::silence), and when the peer answers a probe or ends the silence.
     pub(super) path_changed: Notify,
 }
 
+/// The mutable state of a connection: quinn-proto's state machine, the tasks that wait for it, and the state of each
+/// mechanism that the driver adds.
+///
+/// `ended` is set once and then never changes. The state outlives that moment, because the close must still be sent,
+/// and streams can still read the data that has arrived.
 pub(super) struct State {
     pub(super) proto: quinn_proto::Connection,
     pub(super) handle: ConnectionHandle,
+    /// Whether the handshake has completed. It stays set after the end of the connection.
     is_connected: bool,
     /// Why the connection ended, if it has.
     pub(super) ended: Option<ConnectionError>,
-    /// The code with which this side has closed it; `ended` has none.
+    /// The code with which this side has closed the connection. `ConnectionError::LocallyClosed` in `ended` has no
+    /// code.
     pub(super) own_close_code: Option<VarInt>,
     /// Tasks that wait for data to read.
     pub(super) readers: PerStream<Waker>,
     /// Tasks that wait for space to write.
     pub(super) writers: PerStream<BlockedWriter>,
-    /// Streams whose sender has announced where they break off.
+    /// The unread bytes of streams whose sender has failed, and has announced at which offset they break off.
     pub(super) tails: PerStream<Tail>,
-    /// `None` until the first permit in either direction.
+    /// The extra streams that give fast streams a larger window ([`super::lanes`]). `None` until one side permits the
+    /// other to open some.
     pub(super) lanes: Option<Box<Lanes>>,
     /// The most streams that the peer will be allowed to open.
     pub(super) streams_max: u32,
-    /// `None` until the first UDP flow.
+    /// The datagram queues of tunnelled UDP traffic. `None` until the first [UDP flow](super::flows).
     pub(super) flows: Option<Box<Flows>>,
     /// Maximum bytes of a stream that may wait to be read.
     stream_window_bytes: usize,
-    /// Number of writes on all streams.
+    /// The number of writes on all streams so far. It numbers the writes, so that blocked writers can be ordered.
     pub(super) writes: u64,
-    /// Whether a tunnel stream has written since [`Connection::sent_traffic`] last completed, and the task that waits there.
+    /// Whether a stream other than the control stream has written since [`Connection::sent_traffic`] last completed.
     pub(super) has_sent_traffic: bool,
+    /// The task that waits in [`Connection::sent_traffic`].
     pub(super) traffic_watcher: Option<Waker>,
-    /// Notified at the end of a stream on which this side sends.
+    /// Notified when the peer stops a stream on which this side sends, or has acknowledged all of a finished one.
     pub(super) stopped: PerStream<Arc<Notify>>,
     /// Limits for unacknowledged data. Until they are set, quinn's own limit applies.
     pub(super) room: Option<SendRoom>,
+    /// Sets the priorities of streams, so that small writes are sent before bulk data.
     pub(super) schedule: SendSchedule,
+    /// Detects whether the peer sends bulk data.
     pub(super) peer_load: PeerLoad,
     pub(super) pacer: Pacer,
+    /// Reveals the numbers of received packets, which `order` needs and quinn-proto does not report.
     numbers: Arc<PacketNumbers>,
+    /// Received packets that wait for earlier ones.
     pub(super) order: Sequencer<ConnectionEvent>,
+    /// Takes packets from quinn-proto within the congestion window, and bypasses quinn-proto's own pacer.
     pub(super) window: SendWindow,
     /// When the last packet arrived.
     pub(super) last_received: Instant,
+    /// Detects that the peer no longer acknowledges packets.
     pub(super) silence: Silence,
     /// When the endpoint's task will next check the timers of this connection.
     pub(super) scheduled: Option<Instant>,
@@ -162,7 +189,8 @@ impl ConnectionInner {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        // If a panic poisoned the lock, the endpoint's task was dropped and has ended all of its connections.
+        // A panic in the endpoint's task poisons the lock. The task then ends this connection, and the handles still
+        // need the state to learn that.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -179,16 +207,18 @@ impl ConnectionInner {
         self.queue.push(self);
     }
 
-    /// Handles the events of quinn-proto and wakes the tasks that wait for them.
+    /// Handles the pending events of quinn-proto, and wakes the tasks that wait for them.
     pub(super) fn forward_events(&self, state: &mut State) {
         if let Some(room) = state.room {
             room.before_wakes(&mut state.proto, state.schedule.is_yielding());
         }
+
         let mut writers = Vec::new();
         let mut has_traffic = false;
         while let Some(event) = state.proto.poll() {
             has_traffic |= matches!(event, Event::Stream(StreamEvent::Readable { id }) if carries_traffic(id))
                 || (matches!(event, Event::DatagramReceived) && state.flows.is_some());
+
             match event {
                 Event::HandshakeDataReady | Event::DatagramsUnblocked => {}
                 Event::Connected => {
@@ -212,11 +242,13 @@ impl ConnectionInner {
                     }
                 }
                 Event::Stream(StreamEvent::Stopped { id, error_code }) => {
+                    // The code of a STOP_SENDING can also announce where the peer's own direction breaks off.
                     let window = state.stream_window_bytes;
                     if let Some(tail) = Tail::announced(&mut state.source(id), error_code, window) {
                         state.tails.insert(id, tail);
                         state.wake_reader(id);
                     }
+
                     if let Some(lanes) = &mut state.lanes {
                         lanes
                             .outgoing
@@ -229,20 +261,23 @@ impl ConnectionInner {
                 }
             }
         }
+
         if has_traffic {
             state.silence.used(state.last_received);
         }
-        // Sorted by their last write, because the first ones may use all the space.
+
+        // The writer whose last write is the oldest goes first, because the first writers may use all the space.
         writers.sort_by_key(|writer| writer.last);
         for writer in writers {
             writer.waker.wake();
         }
     }
 
-    /// Marks the connection as ended, and wakes all tasks that wait for it.
+    /// Marks the connection as ended, and wakes all tasks that wait for it. Only the first reason is kept.
     pub(super) fn end(&self, state: &mut State, why: ConnectionError) {
         state.ended.get_or_insert(why);
         state.silence.stop();
+
         let writers = state.writers.drain().map(|(_, writer)| writer.waker);
         for waker in state.readers.drain().map(|(_, waker)| waker).chain(writers) {
             waker.wake();
@@ -250,6 +285,7 @@ impl ConnectionInner {
         for (_, stopped) in state.stopped.drain() {
             stopped.notify_waiters();
         }
+
         for waiting in [
             &self.incoming,
             &self.allowed,
@@ -261,6 +297,7 @@ impl ConnectionInner {
         }
     }
 
+    /// Closes the connection from this side. The endpoint's task sends `code` and `reason` to the peer.
     pub(super) fn close(self: &Arc<Self>, code: VarInt, reason: Bytes) {
         let mut state = self.lock();
         if state.ended.is_none() {

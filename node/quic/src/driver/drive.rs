@@ -1,4 +1,15 @@
 //! The task of an endpoint: receives packets, sends packets, and handles timers.
+//!
+//! Each endpoint spawns one [`Driver`], which does the I/O of all its connections. Handles and streams give it work by
+//! putting their connection into the endpoint's [queue](super::queue). One poll of the task is a *turn*:
+//!
+//! 1. It *serves* the queued connections: it [sends their packets](super::transmit), handles their timers, and wakes
+//!    the tasks that wait for their events.
+//! 2. It reads the socket, passes the packets to their connections, and queues these for the next turn.
+//! 3. It queues the connections whose deadlines have passed, and sets its timer for the earliest other one.
+//!
+//! Sending comes before receiving on purpose. The tasks that a packet wakes can run between two turns, so their replies
+//! leave in the same packet as the acknowledgement.
 
 mod receive;
 
@@ -24,12 +35,14 @@ use super::pacer::TimerDelays;
 use super::transmit::{Sent, send, send_probe};
 use crate::congestion;
 
+/// The target of the driver's log events. Operators name it in `log.level`.
 pub(super) const LOG_TARGET: &str = "node::quic::driver::drive";
 
 /// Connections served in one turn before the socket is read.
 const CONNECTIONS_PER_TURN: usize = 64;
 
-/// A time after which all timers of quinn-proto have expired. It has no other way to end a connection without a packet.
+/// A time after which all timers of quinn-proto have expired. Advancing its clock by this much is the only way to end a
+/// connection without sending a packet.
 const PAST_ALL_TIMERS: Duration = Duration::from_secs(24 * 3600);
 
 thread_local! {
@@ -38,7 +51,9 @@ thread_local! {
 }
 
 struct Buffers {
+    /// For the packets that are read from the socket.
     received: Vec<u8>,
+    /// For the batch of packets that is being sent.
     packets: Vec<u8>,
 }
 
@@ -52,18 +67,26 @@ impl Buffers {
 }
 
 /// The task of an endpoint.
+///
+/// It completes when the endpoint has neither handles nor connections, or when the socket fails. Dropping it ends all
+/// connections. If quinn-proto panics while it serves a connection or handles a connection's packet, only that
+/// connection ends.
 pub(super) struct Driver {
     shared: Arc<EndpointInner>,
+    /// Shows whether the endpoint still has handles.
     handles: Weak<EndpointGuard>,
-    /// Connections by the time at which their timers must be checked.
+    /// Connections by the time at which their timers must be checked, and by their handle. Each connection keeps the
+    /// time of its entry in `State::scheduled`.
     deadlines: BTreeMap<(Instant, usize), Arc<ConnectionInner>>,
+    /// The only timer of the endpoint, and the time to which it is set.
     timer: Option<(Instant, Pin<Box<dyn AsyncTimer>>)>,
+    /// How late that timer has fired recently. The pacers compensate for it.
     timer_delays: TimerDelays,
-    /// Connections to serve. The last one is next.
+    /// Connections that were taken from the queue and not yet served. The last one is next.
     turn: Vec<Arc<ConnectionInner>>,
-    /// Connections with packets that did not fit into the kernel's send buffer, and the poller that reports space in
-    /// it.
+    /// Connections that wait for space in the kernel's send buffer.
     blocked: Vec<Arc<ConnectionInner>>,
+    /// Reports space in the kernel's send buffer.
     writable: Pin<Box<dyn UdpPoller>>,
 }
 
@@ -82,10 +105,11 @@ impl Driver {
         }
     }
 
-    /// Runs one turn. Packets that it receives are answered in the next one, after the tasks that they wake.
+    /// Runs one turn. Packets that it receives are answered in the next turn, after the tasks that they wake have run.
     fn turn(&mut self, cx: &mut Context<'_>, buffers: &mut Buffers) -> io::Result<()> {
         self.shared.queue.register(cx.waker());
         self.unblock(cx)?;
+
         if self.turn.is_empty() {
             self.shared.queue.take(&mut self.turn);
             self.turn.reverse();
@@ -103,8 +127,10 @@ impl Driver {
         if !self.turn.is_empty() {
             cx.waker().wake_by_ref();
         }
+
         // Repeated for connections that were blocked in this turn: the poller must register the waker.
         self.unblock(cx)?;
+
         let has_received = self.receive(cx, &mut buffers.received)?;
         self.expire(cx, has_received);
         Ok(())
@@ -160,7 +186,9 @@ impl Driver {
             drop(state);
             return self.discard_broken(connection);
         }
+
         if state.proto.is_closed() {
+            // The close must leave even if unacknowledged data fills the congestion window.
             congestion::lift_window(state.proto.congestion_state(), true);
         }
         let timer_delay = self.timer_delays.usual();
@@ -179,12 +207,15 @@ impl Driver {
                 self.blocked.push(connection.clone());
             }
         }
-        // After sending, because on a busy host the timer that removes a closed connection may already be due, and
-        // the peer must still be notified of the end.
+
+        // Timers are handled after sending. On a busy host, the timer that removes a closed connection may already be
+        // due, and the peer must still be notified of the end.
         if state.proto.poll_timeout().is_some_and(|due| due <= now) {
             state.proto.handle_timeout(now);
             connection.wake_driver();
         }
+
+        // Probe a path on which the peer has stopped answering, and end the connection at its idle timeout.
         let rtt = state.proto.rtt();
         match state.silence.poll(now, rtt, &connection.path_changed) {
             Some(SilenceAction::Probe) => {
@@ -193,19 +224,22 @@ impl Driver {
             Some(SilenceAction::TimeOut) => state.proto.handle_timeout(now + PAST_ALL_TIMERS),
             None => {}
         }
+
         connection.forward_events(&mut state);
         let mut events = Vec::new();
         while let Some(event) = state.proto.poll_endpoint_events() {
             events.push(event);
         }
         if !events.is_empty() {
-            state = self.answer(connection, state, events);
+            state = self.exchange_endpoint_events(connection, state, events);
         }
+
         self.schedule(connection, &mut state);
     }
 
-    /// Passes the events of a connection to the endpoint, and its responses back, such as new connection ids.
-    fn answer<'a>(
+    /// Passes the `events` of a connection to the endpoint's state machine, and its responses, such as new connection
+    /// ids, back to the connection. The connection is unlocked in between, so this returns a new guard.
+    fn exchange_endpoint_events<'a>(
         &mut self,
         connection: &'a Arc<ConnectionInner>,
         state: MutexGuard<'a, State>,
@@ -214,6 +248,7 @@ impl Driver {
         let handle = state.handle;
         // Lock order: endpoint before connection.
         drop(state);
+
         let mut answers = Vec::new();
         {
             let mut endpoint = self.shared.lock();
@@ -238,24 +273,26 @@ impl Driver {
     /// deadlines are postponed repeatedly and rarely expire.
     fn schedule(&mut self, connection: &Arc<ConnectionInner>, state: &mut State) {
         let rtt = state.proto.rtt();
-        let silence = state.silence.due(rtt);
-        // A blocked connection continues when the socket has space.
-        let held = state.schedule.collects_until.max(state.pacer.due());
-        let held = held.filter(|_| !state.is_blocked);
+        let silence_due = state.silence.due(rtt);
+        // Sending resumes when the connection has collected its short writes and the pacer allows a packet. A blocked
+        // connection needs no timer for that, because it continues when the socket has space.
+        let send_due = state.schedule.collects_until.max(state.pacer.due());
+        let send_due = send_due.filter(|_| !state.is_blocked);
         let due = state.proto.poll_timeout().into_iter();
         let due = due
-            .chain(silence)
-            .chain(held)
+            .chain(silence_due)
+            .chain(send_due)
             .chain(state.order.due())
             .min();
-        if let (Some(noted), Some(due)) = (state.scheduled, due)
-            && noted <= due
+        if let (Some(scheduled), Some(due)) = (state.scheduled, due)
+            && scheduled <= due
         {
             return;
         }
+
         let index = state.handle.0;
-        if let Some(noted) = state.scheduled.take() {
-            self.deadlines.remove(&(noted, index));
+        if let Some(scheduled) = state.scheduled.take() {
+            self.deadlines.remove(&(scheduled, index));
         }
         if let Some(due) = due {
             state.scheduled = Some(due);
@@ -263,16 +300,17 @@ impl Driver {
         }
     }
 
-    /// Queues connections whose timers are due, and sets the timer for the next one, unless another turn follows
-    /// immediately.
-    fn expire(&mut self, cx: &mut Context<'_>, is_awake: bool) {
+    /// Queues the connections whose deadlines have passed, and sets the timer for the next deadline. With
+    /// `has_next_turn`, another turn follows immediately, so no timer is needed.
+    fn expire(&mut self, cx: &mut Context<'_>, has_next_turn: bool) {
         loop {
             let Some((&(due, _), _)) = self.deadlines.first_key_value() else {
                 return;
             };
             let now = self.shared.runtime.now();
             if due <= now {
-                // One stall makes the deadlines of many connections late, but only one of them has set the timer.
+                // Record only the delay of the deadline for which the timer was set. One stall of the thread makes many
+                // deadlines late, and must count once.
                 if self.timer.as_ref().is_some_and(|(set, _)| *set == due) {
                     self.timer_delays.record(now - due);
                 }
@@ -282,9 +320,10 @@ impl Driver {
                 }
                 continue;
             }
-            if is_awake {
+            if has_next_turn {
                 return;
             }
+
             let (set, timer) = self
                 .timer
                 .get_or_insert_with(|| (due, self.shared.runtime.new_timer(due)));
@@ -307,7 +346,7 @@ pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(work)).ok()
 }
 
-/// The reason for a connection that ended without notifying the peer.
+/// Returns the error for a connection that ended without notifying the peer.
 fn internal_error(why: &str) -> ConnectionError {
     ConnectionError::TransportError(TransportError {
         code: TransportErrorCode::INTERNAL_ERROR,
@@ -316,8 +355,11 @@ fn internal_error(why: &str) -> ConnectionError {
     })
 }
 
+/// Handles the effects of the packets that quinn-proto has just processed: records that the peer was heard, and wakes
+/// the tasks that can continue.
 fn after_packets(connection: &ConnectionInner, state: &mut State) {
-    let (now, is_closed) = (state.last_received, state.proto.is_closed());
+    let now = state.last_received;
+    let is_closed = state.proto.is_closed();
     state
         .silence
         .received(now, is_closed, &connection.path_changed);
@@ -342,6 +384,7 @@ impl Future for Driver {
             );
             return Poll::Ready(());
         }
+
         if driver.handles.strong_count() == 0 && driver.shared.lock().connections.is_empty() {
             return Poll::Ready(());
         }

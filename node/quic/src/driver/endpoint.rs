@@ -1,4 +1,10 @@
 //! An endpoint: a UDP socket and its connections.
+//!
+//! [`Endpoint`] is the application's handle, and mirrors `quinn::Endpoint`. Creating one spawns the [`Driver`], the
+//! task that does all I/O of its connections. Both share an [`EndpointInner`].
+//!
+//! A connection begins with [`Endpoint::connect_with`], or with [`Endpoint::accept`] followed by [`Incoming::accept`].
+//! It stays in the endpoint's table until quinn-proto has drained it, which is some time after its close.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -28,6 +34,7 @@ use crate::transport::{Limits, transport};
 pub(super) struct EndpointInner {
     pub(super) socket: Arc<dyn AsyncUdpSocket>,
     pub(super) runtime: Arc<dyn Runtime>,
+    /// The connections that have work for the endpoint's task.
     pub(super) queue: Arc<Queue>,
     transport: PacketTransport,
     state: Mutex<State>,
@@ -37,15 +44,17 @@ pub(super) struct EndpointInner {
     idle: Notify,
 }
 
+/// The mutable state of an endpoint. Its lock must be taken before that of any connection.
 pub(super) struct State {
     pub(super) proto: quinn_proto::Endpoint,
-    /// Server configuration for connections over loopback.
+    /// Server configuration for connections over loopback. `proto` holds the one for all other connections.
     loopback: Option<Arc<ServerConfig>>,
     pub(super) connections: Connections,
+    /// Connection attempts that [`Endpoint::accept`] has not returned yet.
     pub(super) incoming: VecDeque<quinn_proto::Incoming>,
     /// Code and reason with which the endpoint was closed.
     pub(super) closed: Option<(VarInt, Bytes)>,
-    /// Whether the endpoint's task was dropped.
+    /// Whether the endpoint's task has ended, so that no connection can work any more.
     is_lost: bool,
 }
 
@@ -53,6 +62,7 @@ pub(super) struct State {
 #[derive(Default)]
 pub(super) struct Connections {
     by_handle: Vec<Option<Arc<ConnectionInner>>>,
+    /// The number of occupied slots in `by_handle`.
     open: usize,
 }
 
@@ -111,7 +121,7 @@ impl EndpointInner {
         }
     }
 
-    /// Ends all connections, because the endpoint's task was dropped.
+    /// Ends all connections without notifying their peers, because the endpoint's task ends.
     pub(super) fn fail_all(&self, why: &ConnectionError) {
         let connections = {
             let mut state = self.lock();
@@ -131,6 +141,8 @@ impl EndpointInner {
         self.idle.notify_waiters();
     }
 
+    /// Adds a new connection of quinn-proto to the endpoint, and returns its handle for the application. If the
+    /// endpoint is already closed, the connection is closed at once.
     fn adopt(
         &self,
         state: &mut State,
@@ -187,6 +199,7 @@ pub struct ServerConfigs {
 }
 
 impl ServerConfigs {
+    /// Returns the configurations for other hosts and for loopback, in this order.
     fn split(this: Option<Self>) -> (Option<Arc<ServerConfig>>, Option<Arc<ServerConfig>>) {
         this.map(|this| (Arc::new(this.elsewhere), Arc::new(this.loopback)))
             .unzip()
@@ -207,6 +220,7 @@ impl Endpoint {
         Self::over(PacketTransport::Udp, config, server, socket, runtime)
     }
 
+    /// Like [`Self::new`], for a socket that carries its packets over `transport`.
     pub(crate) fn over(
         transport: PacketTransport,
         config: EndpointConfig,
@@ -216,6 +230,7 @@ impl Endpoint {
     ) -> io::Result<Self> {
         // An unusable socket must fail here, and not later with each connection.
         socket.local_addr()?;
+
         let finds_mtu = !socket.may_fragment();
         let (elsewhere, loopback) = ServerConfigs::split(server);
         let proto = quinn_proto::Endpoint::new(Arc::new(config), elsewhere, finds_mtu, None);
@@ -235,10 +250,14 @@ impl Endpoint {
             incoming: Notify::new(),
             idle: Notify::new(),
         });
-        let held = Arc::new(EndpointGuard(shared.clone()));
-        let handles: Weak<EndpointGuard> = Arc::downgrade(&held);
-        held.0.runtime.spawn(Box::pin(Driver::new(shared, handles)));
-        Ok(Self(held))
+
+        let guard = Arc::new(EndpointGuard(shared.clone()));
+        let handles: Weak<EndpointGuard> = Arc::downgrade(&guard);
+        guard
+            .0
+            .runtime
+            .spawn(Box::pin(Driver::new(shared, handles)));
+        Ok(Self(guard))
     }
 
     fn shared(&self) -> &EndpointInner {
@@ -291,6 +310,7 @@ impl Endpoint {
             (SocketAddr::V6(_), false) => return Err(ConnectError::InvalidRemoteAddress(address)),
             (address, _) => address,
         };
+
         let mut state = shared.lock();
         if state.is_lost || state.closed.is_some() {
             return Err(ConnectError::EndpointStopping);
@@ -344,10 +364,13 @@ impl Endpoint {
     }
 }
 
-/// An incoming connection. Dropping it refuses the connection.
+/// A connection attempt of a client, before the handshake.
+///
+/// Answer it with [`Self::accept`], [`Self::retry`] or [`Self::refuse`]. Dropping it refuses the connection.
 #[derive(Debug)]
 pub struct Incoming {
-    /// Boxed because tasks that serve connections start with it, and would reserve space for it until they end.
+    /// `None` once the attempt was answered. It is boxed because the tasks that serve connections start with an
+    /// `Incoming`, and would reserve space for it until they end.
     proto: Option<Box<quinn_proto::Incoming>>,
     endpoint: Endpoint,
 }
@@ -382,11 +405,13 @@ impl Incoming {
             mtu_max: mtu_max(limits.mtu_max, self.remote_address(), None),
             ..*limits
         });
+
         let connecting = self.accept_with(limits)?;
         connecting.0.shared().lock().silence.granted = granted;
         Ok(connecting)
     }
 
+    /// Accepts the connection. `limits` replace the transport settings of the endpoint for this connection.
     fn accept_with(mut self, limits: Option<Limits>) -> Result<Connecting, ConnectionError> {
         let Some(proto) = self.proto.take() else {
             return Err(ConnectionError::LocallyClosed);
@@ -397,8 +422,11 @@ impl Incoming {
             state.proto.ignore(*proto);
             return Err(ConnectionError::LocallyClosed);
         }
-        let mut answer = Vec::new();
+
+        let mut response = Vec::new();
         let now = shared.runtime.now();
+        // With `None`, quinn-proto uses the configuration for other hosts. The one for loopback also serves as the
+        // template for a connection with its own limits.
         let is_loopback = proto.remote_address().ip().to_canonical().is_loopback();
         let mut config = state
             .loopback
@@ -407,10 +435,11 @@ impl Incoming {
         if let Some((config, limits)) = config.as_mut().zip(limits) {
             Arc::make_mut(config).transport_config(Arc::new(transport(&limits)));
         }
+
         let accept = || {
             state
                 .proto
-                .accept(*proto, now, &mut answer, config)
+                .accept(*proto, now, &mut response, config)
                 .map_err(Box::new)
         };
         let (accepted, numbers) = PacketNumbers::of_new_session(accept);
@@ -419,7 +448,7 @@ impl Incoming {
             Err(error) => {
                 drop(state);
                 if let Some(transmit) = error.response {
-                    respond(&*shared.socket, &transmit, &answer);
+                    respond(&*shared.socket, &transmit, &response);
                 }
                 Err(error.cause)
             }
@@ -432,11 +461,11 @@ impl Incoming {
             return;
         };
         let shared = self.endpoint.shared();
-        let mut answer = Vec::new();
-        let retried = shared.lock().proto.retry(*proto, &mut answer);
+        let mut response = Vec::new();
+        let retried = shared.lock().proto.retry(*proto, &mut response);
         match retried {
-            Ok(transmit) => respond(&*shared.socket, &transmit, &answer),
-            // The client has already proved it.
+            Ok(transmit) => respond(&*shared.socket, &transmit, &response),
+            // The client has already proved its address and cannot be asked again. Dropping `self` refuses it.
             Err(error) => self.proto = Some(Box::new(error.into_incoming())),
         }
     }
@@ -469,9 +498,9 @@ impl Drop for Incoming {
     fn drop(&mut self) {
         if let Some(proto) = self.proto.take() {
             let shared = self.endpoint.shared();
-            let mut answer = Vec::new();
-            let transmit = shared.lock().proto.refuse(*proto, &mut answer);
-            respond(&*shared.socket, &transmit, &answer);
+            let mut response = Vec::new();
+            let transmit = shared.lock().proto.refuse(*proto, &mut response);
+            respond(&*shared.socket, &transmit, &response);
         }
     }
 }

@@ -1,7 +1,11 @@
 //! The UDP flows of a connection, and their datagrams.
 //!
-//! quinn-proto sends all datagrams before any stream, from one queue. So packets wait here, in a queue for each flow.
-//! Flows take turns, and while the path is full, streams get as many bytes as datagrams.
+//! A *flow* tunnels the packets of one UDP client. It has a QUIC stream, which identifies it and lives as long as it
+//! does. Its packets travel in QUIC datagrams if the peer permits that and they fit, and on the stream otherwise.
+//!
+//! quinn-proto sends all datagrams before any stream, from one queue, so one busy flow could starve the streams and all
+//! other flows. Packets therefore wait here, in a queue for each flow. Flows take turns, and while the path is full,
+//! streams get as many bytes as datagrams.
 
 use std::collections::{HashMap, VecDeque};
 use std::task::{Context, Poll, Waker};
@@ -14,7 +18,7 @@ use mesh_proto::wire::{Packet, sized_packet};
 use quinn::StreamId;
 use rustc_hash::FxBuildHasher;
 
-/// The bytes of datagrams in one turn: the most for which data of a stream waits.
+/// The bytes of datagrams that are passed to quinn-proto at once. Stream data waits behind about this much at most.
 const TURN_BYTES: usize = 16 << 10;
 
 /// The most bytes of received packets that wait for the tasks of their flows. Further packets are dropped.
@@ -26,36 +30,46 @@ const INCOMING_PACKETS_KEPT: usize = 4;
 /// The use of datagrams by a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Datagrams {
-    /// All packets take the stream.
+    /// The flow uses no datagrams. All its packets travel on its stream.
     Unused,
-    /// They are only received: they can overtake the answer that permits them.
+    /// The flow receives datagrams, but sends none yet. The side that requests a flow begins in this state, because the
+    /// peer's first datagrams can overtake the answer that permits them.
     Expected,
-    /// They are sent and received.
+    /// The flow sends and receives datagrams.
     Permitted,
 }
 
+/// The flows of one connection, with their queues in both directions.
+///
+/// The flow's `SendStream` adds it with [`Self::set`], exchanges packets with [`Self::send`] and [`Self::poll_recv`],
+/// and calls [`Self::remove`] when it is dropped. The endpoint's task calls [`Self::receive`] after each received
+/// packet, [`Self::feed`] before each batch that it sends, and [`Self::sent`] after it.
 #[derive(Default)]
 pub(super) struct Flows {
-    /// By the low 32 bits of the id of their stream.
+    /// The flows by their [`number`].
     flows: HashMap<u32, Flow, FxBuildHasher>,
-    /// The number of flows that each side has opened.
+    /// The number of flows that the client and the server have opened, in this order.
     counts: [usize; 2],
-    /// Whether the datagrams of the connection belong to flows. Between proxies they are gossip.
+    /// Whether the datagrams of the connection belong to flows. If not, they are left to `Connection::read_datagram`:
+    /// between proxies, they carry gossip.
     has_datagrams: bool,
-    /// The flows with packets to send, the next one first.
+    /// The numbers of the flows with packets to send, each once, the next one first.
     ready: VecDeque<u32>,
     /// The bytes that the connection may send before the next turn of datagrams.
     credit_bytes: usize,
+    /// The [`cost_bytes`] of the received packets in all flows.
     incoming_bytes: usize,
+    /// Limits how many outgoing queues may grow beyond their usual size to hold a burst.
     bursts: BurstBudget,
-    /// The starting point of the queues' times.
+    /// The instant from which the times that the outgoing queues receive are counted.
     start: Option<Instant>,
 }
 
 /// The result of queueing a packet.
 pub(crate) struct QueuedPacket {
+    /// Whether the packet was queued as a datagram, and not for the stream.
     pub(crate) is_datagram: bool,
-    /// The number of older packets that it has displaced.
+    /// The number of dropped packets: older ones that this one has displaced, or this one if it is too large.
     pub(crate) dropped: u64,
 }
 
@@ -66,13 +80,16 @@ struct Flow {
     incoming: VecDeque<Bytes>,
     /// Received packets that were dropped, and not yet reported.
     dropped: u64,
+    /// The task that waits for a received packet.
     reader: Option<Waker>,
 }
 
+/// Returns the number that identifies the flow of stream `id` in datagrams: the low 32 bits of the id.
 pub(super) fn number(id: StreamId) -> u32 {
     u32::try_from(u64::from(id) & u64::from(u32::MAX)).unwrap_or_default()
 }
 
+/// Returns the memory that a received packet uses in its queue.
 fn cost_bytes(payload: &[u8]) -> usize {
     payload.len() + size_of::<Bytes>()
 }
@@ -98,7 +115,7 @@ impl Flows {
         flow.id == id
     }
 
-    /// The number of flows that the opener of this stream has.
+    /// Returns the number of flows of the side that has opened stream `id`.
     pub(super) fn count(&self, id: StreamId) -> usize {
         self.counts[id.initiator() as usize]
     }
@@ -107,12 +124,17 @@ impl Flows {
         self.flows.get_mut(&number(id)).filter(|flow| flow.id == id)
     }
 
+    /// Removes the flow of stream `id`, if it has one, and drops its queued packets.
     pub(super) fn remove(&mut self, id: StreamId) {
         if self.get(id).is_some()
             && let Some(flow) = self.flows.remove(&number(id))
         {
             self.counts[id.initiator() as usize] -= 1;
-            self.incoming_bytes -= flow.incoming.iter().map(|it| cost_bytes(it)).sum::<usize>();
+            self.incoming_bytes -= flow
+                .incoming
+                .iter()
+                .map(|payload| cost_bytes(payload))
+                .sum::<usize>();
             if !flow.outgoing.is_empty() {
                 self.ready.retain(|ready| *ready != number(id));
             }
@@ -136,6 +158,7 @@ impl Flows {
             flow: number(id),
             payload,
         };
+
         if let Some(flow) = self.flows.get_mut(&packet.flow)
             && (flow.id, flow.datagrams) == (id, Datagrams::Permitted)
             && let Some(datagram) = packet.to_datagram(datagram_bytes_max)
@@ -149,6 +172,7 @@ impl Flows {
                 dropped,
             };
         }
+
         let dropped = sized_packet(payload)
             .map_or(1, |sized| for_stream.push(sized.into(), &self.bursts, now));
         QueuedPacket {
@@ -177,7 +201,8 @@ impl Flows {
         Poll::Ready(payload)
     }
 
-    /// Distributes the received datagrams. Call it after each packet, because quinn-proto's buffer is small.
+    /// Moves the received datagrams from quinn-proto to their flows, and drops those that no flow expects. Call it
+    /// after each packet, because quinn-proto's buffer is small.
     pub(super) fn receive(&mut self, proto: &mut quinn_proto::Connection) {
         while self.has_datagrams
             && let Some(datagram) = proto.datagrams().recv()
@@ -209,6 +234,7 @@ impl Flows {
         if self.credit_bytes > 0 {
             return;
         }
+
         let mut fed = 0;
         while fed < TURN_BYTES
             && let Some(number) = self.ready.pop_front()
@@ -218,15 +244,19 @@ impl Flows {
             };
             if let Some(datagram) = outgoing.pop() {
                 fed += datagram.len();
-                // Fails if the path's MTU has fallen meanwhile. The packet is then lost, like those that showed it.
+                // Fails if the path's MTU has fallen since the packet was queued. It is then lost, as it would have
+                // been on the path.
                 let _ = proto.datagrams().send(datagram, true);
             }
             if outgoing.is_empty() {
+                // Frees the memory of the queue, and its share of the budget for bursts.
                 *outgoing = PacketQueue::default();
             } else {
                 self.ready.push_back(number);
             }
         }
+
+        // Enough for these datagrams, and for as many bytes of streams.
         self.credit_bytes = 2 * fed;
     }
 

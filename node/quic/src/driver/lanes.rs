@@ -1,13 +1,16 @@
-//! Lanes give a few streams a larger window than the others.
+//! Lanes give a few streams a larger flow-control window than the others.
 //!
-//! quinn-proto has one window for all streams, which is fixed in the handshake. It cannot be large: each stalled stream
-//! would hold all of it, and the gaps in a large window close the connection. So a stream that needs more continues on
-//! a *lane*, a unidirectional stream with a window of its own, and then on the next one:
+//! quinn-proto has one window size for all streams, which is fixed in the handshake. It cannot be large: each stalled
+//! stream would hold that much memory, and quinn-proto closes the connection if lost packets leave too many gaps in one
+//! window. So a stream that needs more continues on a *lane*, a unidirectional stream with a window of its own. When
+//! that window is full too, the stream continues on the next lane.
 //!
-//! 1. The receiver permits lanes for a stream whose reader keeps up with a long path ([`tuning`]).
+//! 1. The receiver finds that a stream's reader keeps up with a long path ([`tuning`]). It sends a *permit*, a short
+//!    unidirectional stream that states how many lanes the sender may open.
 //! 2. The sender opens a lane when the stream's window is full and the connection has nothing else to send, so lanes
 //!    only use spare capacity ([`outgoing`]).
-//! 3. The receiver reads the lanes in the order of their offsets ([`incoming`]).
+//! 3. The receiver reads the lanes in the order of their offsets ([`incoming`]). A [`LaneBudget`] limits how many wait
+//!    for their readers.
 //!
 //! The stream itself carries no data after its first lane, but still its FIN, its reset and its STOP_SENDING. A peer
 //! that allows no unidirectional streams, as earlier versions do, receives neither permits nor lanes.
@@ -42,9 +45,15 @@ const SPARE_STREAMS: u64 = 16;
 const UNUSED: VarInt = VarInt::from_u32(0);
 
 /// The lanes of a connection in both directions.
+///
+/// The driver uses unidirectional streams only for permits and lanes, so the connection passes all their events to
+/// [`Self::handle`]. That reads the [`Header`] of each new stream, and hands the stream to the direction that it
+/// concerns.
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
+    /// The lanes of streams that this side reads.
     pub(super) incoming: IncomingLanes,
+    /// The lanes of streams that this side writes.
     pub(super) outgoing: OutgoingLanes,
     /// The first bytes of the peer's streams whose header is incomplete.
     headers: PerStream<Vec<u8>>,
@@ -52,7 +61,7 @@ pub(super) struct Lanes {
     streams_allowed: u64,
 }
 
-/// A stream whose task must be woken.
+/// A bidirectional stream whose reader or writer must be woken.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Wake {
     Reader(StreamId),
@@ -71,7 +80,7 @@ impl Lanes {
         }
     }
 
-    /// Handles an event of a unidirectional stream.
+    /// Handles an event of a unidirectional stream, and adds the tasks that can continue to `wakes`.
     pub(super) fn handle(
         &mut self,
         proto: &mut Connection,
@@ -119,11 +128,13 @@ impl Lanes {
             }
         }
         drop(chunks);
+
         let wake = match Header::decode(&first) {
             Some(Header::Lane { stream, offset }) => {
                 if self.incoming.add(stream, offset, id) {
                     return Some(Wake::Reader(stream));
                 }
+                // The lane was refused. That can fail its stream, which the reader must learn.
                 Some(Wake::Reader(stream))
             }
             Some(Header::Permit { stream, lanes })
@@ -134,13 +145,17 @@ impl Lanes {
             }
             Some(Header::Permit { .. }) | None => None,
         };
+
+        // Only an accepted lane is read beyond its header.
         let _ = proto.recv_stream(id).stop(UNUSED);
         wake
     }
 
-    /// Lets the peer open enough unidirectional streams. Only connections with lanes pay for them.
+    /// Lets the peer open enough unidirectional streams for all permitted lanes. The limit grows only on demand,
+    /// because each allowed stream uses memory.
     pub(super) fn allow_streams(&mut self, proto: &mut Connection) {
-        // For each stream: its lanes, the one that is being read, and one for the eighth that quinn announces late.
+        // Each stream needs its waiting lanes, the one that is being read, and one more, because quinn-proto announces
+        // freed streams only once they make up an eighth of the limit.
         let needed = SPARE_STREAMS + self.incoming.streams() as u64 * (LANES_MAX + 2);
         if needed > self.streams_allowed {
             self.streams_allowed = needed;

@@ -2,11 +2,12 @@
 //!
 //! quinn-proto's sender declares a packet lost when three later ones have arrived, and its receiver drops a packet that
 //! 128 have overtaken. Neither limit can change while a connection lives. So the packets behind a gap wait here for a
-//! short time, and both ends see a path with jitter instead.
+//! short time before they *pass* to quinn-proto, and both ends see a path with jitter instead.
 //!
-//! That time is the *patience*. As with RACK (RFC 8985), it is zero until packets arrive late, so a path that only loses
-//! packets repairs them as soon as ever. Each late packet raises it, and every packet lowers it a little. It thus covers
-//! all but a few late packets in a hundred. Those count as lost, which costs less than if all others waited for them.
+//! That time is the *patience*. As with RACK (RFC 8985), it is zero until packets arrive late, so a path that only
+//! loses packets repairs them without delay. Each late packet raises the patience, and every packet lowers it a little.
+//! It thus covers all but a few late packets in a hundred. Those count as lost, which costs less than if all others
+//! waited for them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,11 +17,12 @@ use std::time::{Duration, Instant};
 const PATIENCE_MIN: Duration = Duration::from_micros(600);
 const PATIENCE_MAX: Duration = Duration::from_millis(200);
 
-/// A late packet asks for its delay, a quarter of that, and this margin.
+/// A late packet raises the patience at most to its own delay, plus a quarter of that, plus this margin.
 const MARGIN: Duration = Duration::from_millis(1);
 
-/// A late packet raises the patience by at most a step and an eighth, and every packet takes a 256th. The patience
-/// thus grows while more than one packet in 32 asks for that.
+/// A late packet raises the patience by at most this step plus an eighth ([`GROWTH_DIVISOR`]), and every packet lowers
+/// it by a 256th ([`DECAY_DIVISOR`]). The patience thus grows while more than one packet in 32 needs more of it.
+/// The most gaps that are remembered. Further gaps are ignored, so that the remembered ones serve as a sample.
 const STEP: Duration = Duration::from_micros(250);
 const GROWTH_DIVISOR: u32 = 8;
 const DECAY_DIVISOR: u32 = 256;
@@ -32,21 +34,31 @@ const PACKET_BYTES_MIN: usize = 1200;
 /// The most gaps that are remembered. They are a sample if there are more.
 const GAPS_MAX: usize = 128;
 
-/// A quiet connection has too few packets to lower its patience, so that also ends after this time without a late one.
+/// The patience returns to zero after this time without a late packet, because a quiet connection has too few packets
+/// to lower it.
 const PATIENCE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Puts the packets `T` of one connection in order.
+///
+/// For each received packet, the connection first calls [`Self::expected`]. If that returns a number, it calls
+/// [`Self::insert`], and then [`Self::pop`] until no packet is left that may pass. Otherwise, the packet passes
+/// directly. In both cases, it reports each packet that quinn-proto could decrypt to [`Self::passed`]. At
+/// [`Self::due`], it calls [`Self::pop`] again.
+///
+/// The number of a waiting packet is not authenticated yet. It decides only the packet's place in the queue.
 #[derive(Debug)]
 pub(super) struct Sequencer<T> {
     /// One more than the highest number of an authentic packet that has passed.
     next: u64,
+    /// How long a packet waits for the gap before it to close.
     patience: Duration,
-    /// When a packet was last late. Without that, there is no patience.
+    /// When a packet was last late. While this is `None`, the patience is zero.
     late_at: Option<Instant>,
-    /// In the order of their numbers.
+    /// The packets that have not passed yet, in the order of their numbers.
     waiting: VecDeque<Waiting<T>>,
     waiting_bytes: usize,
-    /// The recent numbers that were passed over, in ascending order. They tell a late packet from a duplicate.
+    /// The ranges of numbers that were recently skipped, in ascending order, each with the time of the packet that
+    /// skipped it. They distinguish a late packet from a duplicate.
     gaps: VecDeque<(Range<u64>, Instant)>,
 }
 
@@ -60,12 +72,14 @@ struct Waiting<T> {
     packet: T,
 }
 
-/// How a packet has arrived.
+/// When a packet arrived, and what it has overtaken. [`Sequencer::passed`] adjusts the patience from this, once the
+/// packet has proved authentic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Arrival {
     at: Instant,
-    /// The packets just before it that arrived while it waited, and how much later the last one did.
+    /// The number of packets that arrived while this one waited, and were placed directly before it.
     overtaken: u8,
+    /// How much later than this packet the last of them arrived.
     lead: Duration,
 }
 
@@ -103,6 +117,7 @@ impl<T> Sequencer<T> {
             .checked_sub(1)
             .and_then(|index| self.waiting.get(index));
         let is_new = number >= self.next && before.is_none_or(|other| other.number < number);
+
         let mut since = now;
         if let Some(later) = self.waiting.get_mut(index) {
             since = later.since;
@@ -112,6 +127,7 @@ impl<T> Sequencer<T> {
                 arrival.lead = now.saturating_duration_since(arrival.at);
             }
         }
+
         let bytes = bytes.max(PACKET_BYTES_MIN);
         self.waiting_bytes += bytes;
         let waiting = Waiting {
@@ -124,7 +140,8 @@ impl<T> Sequencer<T> {
         self.waiting.insert(index, waiting);
     }
 
-    /// Returns a packet that may pass.
+    /// Returns the first waiting packet if it may pass: no gap precedes it, its patience is over, or too many bytes
+    /// wait.
     pub(super) fn pop(&mut self, now: Instant) -> Option<(T, Arrival)> {
         let first = self.waiting.pop_front_if(|first| {
             first.number <= self.next
@@ -135,8 +152,10 @@ impl<T> Sequencer<T> {
         Some((first.packet, first.arrival))
     }
 
-    /// Records an authentic packet that has passed. Others must not change the patience: even a very late packet can
-    /// seem to have a high number, because it carries only the last bytes of its own.
+    /// Records an authentic packet that has passed.
+    ///
+    /// Packets that could not be decrypted must not change the patience. Even a very late packet can seem to have a
+    /// high number, because its header carries only the last bytes of the number.
     pub(super) fn passed(&mut self, number: u64, arrival: Arrival) {
         let now = arrival.at;
         self.lower_patience(now);
@@ -144,6 +163,8 @@ impl<T> Sequencer<T> {
             let is_old = |gap: &mut (_, Instant)| gap.1 + PATIENCE_MAX < now;
             while self.gaps.pop_front_if(is_old).is_some() {}
         }
+
+        // Later packets have already passed. This one is late if it falls into a gap, and else counts as a duplicate.
         if number < self.next {
             let index = self.gaps.partition_point(|(gap, _)| gap.end <= number);
             if let Some((gap, since)) = self.gaps.get_mut(index)
@@ -155,9 +176,11 @@ impl<T> Sequencer<T> {
             }
             return;
         }
+
         if number > self.next && self.gaps.len() < GAPS_MAX {
             self.gaps.push_back((self.next..number, now));
         }
+        // The packets that this one has waited for were late too, although they passed in order.
         for _ in 0..arrival.overtaken {
             self.raise_patience(now, arrival.lead);
         }
@@ -169,6 +192,7 @@ impl<T> Sequencer<T> {
         Some(self.waiting.front()?.since + self.patience)
     }
 
+    /// Raises the patience for a packet that was late by `delay`.
     fn raise_patience(&mut self, now: Instant, delay: Duration) {
         let wanted = (delay + delay / 4 + MARGIN).min(PATIENCE_MAX);
         let allowed = self.patience + self.patience / GROWTH_DIVISOR + STEP;
@@ -182,7 +206,8 @@ impl<T> Sequencer<T> {
         };
         self.patience -= self.patience / DECAY_DIVISOR;
         if self.patience < STEP / 2 || now > late_at + PATIENCE_LIFETIME {
-            (self.patience, self.late_at) = (Duration::ZERO, None);
+            self.patience = Duration::ZERO;
+            self.late_at = None;
             self.waiting.shrink_to_fit();
         }
     }

@@ -1,11 +1,13 @@
 //! Spreads the packets of a connection over time, at the rate of its congestion controller.
 //!
-//! This replaces the pacer of quinn-proto, which [`SendWindow`](crate::congestion::SendWindow) turns off. That one
-//! ignores the controller's rate, and always sends ten packets or more at once, which overflows short queues. Nor does it
-//! make up for a late turn, so a thread that often waits for a CPU could never exceed its present rate.
+//! quinn-proto's own pacer ignores the controller's rate, and always sends ten packets or more at once, which overflows
+//! short queues. Nor does it make up for a task that runs late, so a thread that often waits for a CPU could never
+//! exceed its present rate. [`SendWindow`](crate::congestion::SendWindow) therefore turns it off, and
+//! [`super::transmit`] asks a [`Pacer`] before each batch of packets.
 //!
-//! Windows' timers fire up to 15.6 ms late, so a short reply would wait for one. [`TimerDelays`] detects such timers, and
-//! the data of that time then leaves at once.
+//! Timers on Windows fire up to 15.6 ms late, which would delay even a short reply that the pacer holds back.
+//! [`TimerDelays`] detects such timers. The pacer then allows bursts that are larger by the data of that delay.
+//! A connection that is served late makes up for at most this much lost time.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -20,22 +22,25 @@ const BURST_TIME: Duration = Duration::from_millis(1);
 /// A late turn makes up for at most this time.
 const CATCH_UP_MAX: Duration = Duration::from_millis(25);
 
-/// tokio and the kernel each round a timer up to a millisecond. Delays above this range come from a busy CPU.
+/// The delays that indicate a coarse system timer. Shorter ones are normal, because tokio and the kernel each round a
+/// timer up to a millisecond. Longer ones come from a busy CPU.
 const COARSE: Range<Duration> = Duration::from_millis(3)..Duration::from_millis(20);
 
-/// While the controller has no rate, so many windows leave in a round trip, and so many packets may follow one at once
-/// (RFC 9002, section 7.7).
+/// While the controller reports no rate, this many congestion windows leave in a round trip (RFC 9002, section 7.7).
 const WINDOWS_PER_RTT: f64 = 1.25;
+/// While the controller reports no rate, at least this many packets may follow the first one of a burst.
 const WINDOW_BURST_PACKETS: f64 = 9.0;
 
-/// Shorter packets cause no wait, because most are acknowledgements for the other direction. Only the window limits
-/// those with data.
+/// Packets shorter than this use no credit, because most are acknowledgements for the other direction. Short packets
+/// with data are limited only by the congestion window.
 const PACED_BYTES_MIN: usize = 400;
 
-/// The delays of the last timers of an endpoint.
+/// How late the last timers of an endpoint have fired.
 #[derive(Debug, Default)]
 pub(super) struct TimerDelays {
+    /// The delays, the newest first.
     last: [Duration; 9],
+    /// Their median if it is in [`COARSE`], and otherwise zero.
     usual: Duration,
 }
 
@@ -69,16 +74,19 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// `timer_delay` is [`TimerDelays::usual`].
+    /// Returns the current pace of a connection. `timer_delay` is [`TimerDelays::usual`].
     pub(super) fn of(proto: &Connection, timer_delay: Duration) -> Self {
-        let (controller, mtu) = (proto.congestion_state(), f64::from(proto.current_mtu()));
+        let controller = proto.congestion_state();
+        let mtu = f64::from(proto.current_mtu());
         if let Some(bits_per_second) = controller.metrics().pacing_rate {
             return Self::new(bits_per_second as f64 / 8.0, mtu, timer_delay);
         }
+
         let rtt = proto.rtt().max(Duration::from_micros(1));
         let rate = WINDOWS_PER_RTT * controller.window() as f64 / rtt.as_secs_f64();
         let mut pace = Self::new(rate, mtu, timer_delay);
-        // The window limits this sender, so it must not lose room that a batch of acknowledgements has freed.
+        // The congestion window limits this sender. Its bursts are larger, so that it can use the space that a batch of
+        // acknowledgements frees at once.
         pace.burst_bytes =
             (pace.burst_bytes + rate * BURST_TIME.as_secs_f64()).max(WINDOW_BURST_PACKETS * mtu);
         pace
@@ -86,6 +94,7 @@ impl Pace {
 
     fn new(bytes_per_second: f64, mtu: f64, timer_delay: Duration) -> Self {
         Self {
+            // At least one packet leaves in `PACING_WAIT_MAX`.
             bytes_per_second: bytes_per_second.max(mtu / PACING_WAIT_MAX.as_secs_f64()),
             burst_bytes: bytes_per_second * (BURST_TIME + timer_delay).as_secs_f64(),
             mtu,
@@ -93,14 +102,20 @@ impl Pace {
     }
 }
 
-/// Decides how many packets may leave.
+/// A token bucket that decides how many packets of a connection may leave.
+///
+/// Call [`Self::packets`] before each batch, and [`Self::sent`] after it. If no packet may leave, try again at
+/// [`Self::due`]. A packet may leave on credit that does not cover it, and the debt delays the next one.
 #[derive(Debug)]
 pub(super) struct Pacer {
-    /// The bytes that were due at `counted_at`. A packet may leave unless they are negative.
+    /// The bytes that the connection had earned and not used at `counted_at`. A packet may leave unless this is
+    /// negative.
     credit: f64,
     counted_at: Instant,
-    /// Whether quinn-proto may have further packets. A turn that comes late then makes up for the lost time.
+    /// Whether quinn-proto may have further packets. If so, credit accumulates for up to [`CATCH_UP_MAX`], so that a
+    /// connection that is served late makes up for the lost time.
     has_backlog: bool,
+    /// When the next packet may leave, if [`Self::packets`] last allowed none.
     due: Option<Instant>,
 }
 
@@ -125,7 +140,8 @@ impl Pacer {
         let earned = bytes_in(now.saturating_duration_since(self.counted_at));
         self.credit = (self.credit + earned).min(credit_max).max(-pace.mtu);
         self.counted_at = now;
-        // Whole bytes, so that no error of rounding remains at the time that is due.
+
+        // The credit is rounded to whole bytes, so that no floating-point error holds back the packet when it is due.
         let packets = (1.0 + self.credit.round() / pace.mtu) as usize;
         self.due = (packets == 0).then(|| {
             let nanos = (-1e9 * self.credit / pace.bytes_per_second).ceil();
@@ -134,7 +150,7 @@ impl Pacer {
         packets
     }
 
-    /// Records what quinn-proto has sent of them: 0 bytes if it has no data, or its window is full.
+    /// Records the `bytes` of a batch. They are 0 if quinn-proto had no data, or if its congestion window was full.
     pub(super) fn sent(&mut self, bytes: usize) {
         self.has_backlog = bytes > 0;
         if bytes >= PACED_BYTES_MIN {

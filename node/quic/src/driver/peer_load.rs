@@ -1,7 +1,8 @@
-//! Notices that the peer sends bulk data too.
+//! Detects that the peer sends bulk data too.
 //!
-//! Its acknowledgements then wait behind that data. The congestion controller sees only round trips, and cannot tell
-//! this queue from one in its own direction.
+//! The peer's acknowledgements then wait in a queue behind its data. The congestion controller sees only round trips,
+//! and cannot distinguish that queue from one in its own direction. So [`super::transmit`] updates a [`PeerLoad`]
+//! before it sends, and passes the result to the controller.
 
 use std::time::{Duration, Instant};
 
@@ -11,10 +12,11 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// Fewer bytes in a period cause no queue: about 1 Mbit/s.
 const BYTES_MIN: u64 = 64_000;
 
-/// Acknowledgements alone are much less than this fraction of the bytes that they acknowledge.
+/// The peer counts as sending only if the received bytes reach the sent bytes divided by this. Acknowledgements alone
+/// are much less than that.
 const SENT_DIVISOR: u64 = 8;
 
-/// The bytes of a connection in both directions.
+/// The bytes that a connection has sent and received since its start.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Totals {
     pub(super) sent: u64,
@@ -24,8 +26,11 @@ pub(super) struct Totals {
 /// Compares the directions of a connection, period by period.
 #[derive(Debug)]
 pub(super) struct PeerLoad {
+    /// The start of the current period.
     since: Instant,
+    /// The totals at that time.
     totals: Totals,
+    /// Whether the peer sent bulk data in the previous period.
     is_sending: bool,
 }
 
@@ -38,17 +43,23 @@ impl PeerLoad {
         }
     }
 
-    /// At the end of a period, returns whether the peer sends bulk data, unless it has not done so before either.
+    /// Ends the current period if it is over, and returns whether the peer sent bulk data in it.
+    ///
+    /// Returns `None` if there is nothing to report: the period continues, or the peer sent bulk data neither in this
+    /// period nor in the previous one.
     pub(super) fn update(&mut self, now: Instant, totals: impl FnOnce() -> Totals) -> Option<bool> {
         if now < self.since + PERIOD {
             return None;
         }
+
         let before = std::mem::replace(&mut self.totals, totals());
         let sent = self.totals.sent - before.sent;
         let received = self.totals.received - before.received;
-        // After a pause, the bytes belong to a longer time.
+
+        // After a pause, the bytes are spread over much more than a period, and show no current rate.
         let is_recent = now < self.since + 2 * PERIOD;
         let is_sending = is_recent && received >= BYTES_MIN.max(sent / SENT_DIVISOR);
+
         self.since = now;
         let was_sending = std::mem::replace(&mut self.is_sending, is_sending);
         (was_sending || is_sending).then_some(is_sending)

@@ -1,4 +1,8 @@
 //! The connections of an endpoint that have work for its task.
+//!
+//! One task sends the packets of all connections of an endpoint, and must not visit the idle ones. So a handle or a
+//! stream that has something to send pushes its connection here, which also wakes the [task](super::drive). The task
+//! takes the whole queue at once.
 
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,11 +25,12 @@ pub(super) struct Queue {
 #[derive(Debug, Default)]
 struct Waiting {
     connections: Vec<Arc<ConnectionInner>>,
-    /// Set when the endpoint's task has ended. A queued connection would then keep itself alive.
+    /// Set when the endpoint's task has ended. Each connection holds the queue, so a connection that was queued after
+    /// that would form a reference cycle.
     is_closed: bool,
 }
 
-/// Whether a connection is queued.
+/// Whether a connection is in the [`Queue`]. Each connection has this flag, so that repeated pushes take no lock.
 #[derive(Debug, Default)]
 pub(super) struct Queued(AtomicBool);
 

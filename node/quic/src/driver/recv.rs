@@ -1,4 +1,14 @@
 //! The receiving half of a stream.
+//!
+//! The application reads a [`RecvStream`] in its own task, under the lock of the connection. If there is no data, the
+//! stream stores its waker, and the [endpoint's task](super::drive) wakes it when some arrives. A read takes its bytes
+//! from one of three places:
+//!
+//! | place | when |
+//! |---|---|
+//! | the stream in quinn-proto | usually |
+//! | its [lanes](super::lanes), extra QUIC streams that continue it | the reader needs more than one window |
+//! | its [`Tail`], a buffer for its last bytes | the sender has failed, and announced where the stream breaks off |
 
 use std::future::poll_fn;
 use std::io;
@@ -27,6 +37,7 @@ pub struct RecvStream {
     /// The code of a reset that was read after all data. Each further read returns it again, because an end of stream
     /// would look like success.
     reset: Option<VarInt>,
+    /// Measures the reader's rate, to decide how many lanes the stream needs.
     tuner: WindowTuner,
 }
 
@@ -85,14 +96,14 @@ impl RecvStream {
         bytes_max: usize,
     ) -> Poll<Result<Option<usize>, ReadError>> {
         let polled = self.poll_chunks(Some(cx.waker()), |next| {
-            let mut room = bytes_max;
+            let mut bytes_left = bytes_max;
             for (filled, slot) in chunks.iter_mut().enumerate() {
-                if room == 0 {
+                if bytes_left == 0 {
                     return (filled, None);
                 }
-                match next(room) {
+                match next(bytes_left) {
                     Ok(bytes) => {
-                        room -= bytes.len();
+                        bytes_left -= bytes.len();
                         *slot = bytes;
                     }
                     Err(end) => return (filled, Some(end)),
@@ -123,7 +134,7 @@ impl RecvStream {
         Ok(all)
     }
 
-    /// Returns a number that is the same for all streams of an open connection, and for no other.
+    /// Returns a number that is the same for all streams of an open connection, and differs between open connections.
     pub(crate) fn connection_id(&self) -> usize {
         Arc::as_ptr(self.connection.shared()).addr()
     }
@@ -137,7 +148,8 @@ impl RecvStream {
         matches!(polled, Poll::Ready(Ok(1)))
     }
 
-    /// Returns the number of windows that the stream's data can occupy now.
+    /// Returns how many flow-control windows the stream's unread data can occupy now: its own, and one for each lane
+    /// that waits for the reader.
     pub(crate) fn windows(&self) -> usize {
         let state = self.connection.shared().lock();
         let lanes = state.lanes.as_ref();
@@ -145,7 +157,8 @@ impl RecvStream {
         1 + state.tails.get(&self.id).map_or(waiting, Tail::lanes)
     }
 
-    /// Permits lanes if the window limits the reader. Call it after each read.
+    /// Permits the sender to open lanes if the stream's window limits the reader, and the node's `budget` allows more.
+    /// Call it after each read.
     pub(crate) fn tune_window(&mut self, budget: &Arc<LaneBudget>) {
         if self.offset < budget.ignored_bytes
             || !self.tuner.is_due(self.offset, budget.window_bytes)
@@ -155,7 +168,9 @@ impl RecvStream {
         let shared = self.connection.shared();
         let mut locked = shared.lock();
         let state = &mut *locked;
-        // The lowest round-trip time never expires, but the route can become longer.
+
+        // The lowest round-trip time never expires, but the route can become longer. Half of the current round-trip
+        // time is therefore a lower bound.
         let rtt = state.proto.min_rtt().max(state.proto.rtt() / 2);
         let now = shared.now();
         let wanted = self.tuner.lanes(now, self.offset, budget.window_bytes, rtt);
@@ -163,8 +178,11 @@ impl RecvStream {
         if wanted == 0 || has_ended || !budget.has_room() {
             return;
         }
+
+        // The permit is a write, and must not wait behind this side's own bulk data.
         state.make_room_for_small_write();
-        let (lanes, proto) = (state.lanes.get_or_insert_default(), &mut state.proto);
+        let lanes = state.lanes.get_or_insert_default();
+        let proto = &mut state.proto;
         if lanes
             .incoming
             .permit(proto, (self.id, self.offset), wanted, now, budget)
@@ -175,8 +193,14 @@ impl RecvStream {
         }
     }
 
-    /// Calls `take` with a function that returns the next chunk, or the reason why there is none. `take` returns how
-    /// much it took, and that reason. Returns 0 at the end of the stream.
+    /// The common part of all reads: finds the stream's next bytes, and handles its end.
+    ///
+    /// `take` receives a function that returns the next chunk up to a given length, or the reason why there is none. It
+    /// calls that function as often as it likes, and returns how much it took, in any unit, and the reason if it met
+    /// one.
+    ///
+    /// The result is the amount that `take` took, which is 0 at the end of the stream. If the stream runs out of data,
+    /// `waker` is woken when more arrives.
     fn poll_chunks(
         &mut self,
         waker: Option<&Waker>,
@@ -191,15 +215,17 @@ impl RecvStream {
         let shared = self.connection.shared();
         let mut locked = shared.lock();
         let state = &mut *locked;
-        // Forwarding polls both directions whenever one of them has data. As long as this waker is registered,
-        // nothing has arrived here.
+        // A task that forwards a stream polls both directions whenever one of them has data. New data removes the
+        // waker, so nothing has arrived as long as it is registered.
         if let Some(waiting) = state.readers.get(&self.id)
             && waker.is_none_or(|waker| waiting.will_wake(waker))
         {
             return Poll::Pending;
         }
+
+        // Reading frees flow-control credit, which the endpoint's task may have to send to the peer.
         let offset = &mut self.offset;
-        let (taken, end, has_credit) = if let Some(tail) = state.tails.get_mut(&self.id) {
+        let (taken, end, may_transmit) = if let Some(tail) = state.tails.get_mut(&self.id) {
             let mut source = Source::new(&mut state.proto, &mut state.lanes, self.id);
             let (taken, end) = take(&mut |max| {
                 let bytes = tail.next(&mut source, *offset, max)?;
@@ -229,6 +255,7 @@ impl RecvStream {
             });
             (taken, end, chunks.finalize().should_transmit())
         };
+
         let polled = match end {
             None => Poll::Ready(Ok(taken)),
             Some(End::Finished) => {
@@ -258,7 +285,7 @@ impl RecvStream {
             }
         };
         drop(locked);
-        if has_credit {
+        if may_transmit {
             shared.wake_driver();
         }
         polled
@@ -279,10 +306,11 @@ impl RecvStream {
         let shared = self.connection.shared();
         let mut state = shared.lock();
         let stopped = state.source(self.id).stop(code);
-        // If its tail has arrived completely, the stream was already stopped.
+        // A tail stops its stream when the last byte has arrived. The resulting error does not concern the caller.
         if state.tails.remove(&self.id).is_none() {
             stopped?;
         }
+
         let waiting = state.readers.remove(&self.id);
         drop(state);
         shared.wake_driver();
@@ -316,6 +344,7 @@ impl Drop for RecvStream {
         if !has_lanes && (self.is_over || state.ended.is_some()) {
             return;
         }
+
         let stopped = state.source(self.id).stop(0u32.into());
         drop(state);
         if has_lanes || stopped.is_ok() {

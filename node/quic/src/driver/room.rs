@@ -1,13 +1,19 @@
 //! Limits for the unacknowledged data of streams, and the order in which blocked streams continue.
 //!
-//! quinn-proto has one limit for all streams of a connection, and wakes all blocked writers as soon as one byte is
-//! free. When eight downloads filled the limit, a small answer was often blocked, sometimes for half a second. This
-//! module therefore sets a new limit before each write and before writers are woken:
+//! quinn-proto has one limit for all streams of a connection, its send window, and wakes all blocked writers as soon as
+//! one byte is free. Eight downloads that fill this limit can block a small answer for half a second. The driver
+//! therefore distinguishes two kinds of writes:
+//!
+//! - A write is *small* if its stream writes at most [`SMALL_BYTES`] in a period of [`SMALL_TIME`].
+//! - All other writes are *bulk data*.
+//!
+//! The *room* is the send window that applies to a write. [`SendRoom`] sets it anew before each write of a
+//! [stream](super::send), and before the endpoint's task wakes writers:
 //!
 //! - Bulk data gets as much space as keeps the path busy. More data would only leave the processor's caches before it
 //!   is sent.
 //! - Writers are woken when enough space is free, starting with the one whose last write is the oldest.
-//! - Small writes always have space.
+//! - Small writes have a reserve that bulk data cannot use.
 
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -21,22 +27,24 @@ const CONGESTION_WINDOWS: u64 = 4;
 /// Minimum space for bulk data in bytes, unless `bulk_max` is lower.
 const BULK_BYTES_MIN: u64 = 1_000_000;
 
-/// The factor by which the maximum for bulk data grows on a connection with lanes.
+/// The factor by which the maximum for bulk data grows on a connection with [lanes](super::lanes), which let a single
+/// stream have several windows in flight.
 const LANES_FACTOR: u64 = 3;
 
 /// Free space in bytes at which writers are woken, or half of the space for bulk data if that is less.
 const WAKE_BYTES: u64 = 500_000;
 
-/// The same while bulk data yields to small writes, so that its writers take short turns.
+/// Replaces [`WAKE_BYTES`] while bulk data [yields](super::schedule) to small writes, so that its writers take short
+/// turns.
 const YIELDING_WAKE_BYTES: u64 = 64_000;
 
 /// A stream has small writes if it writes at most this many bytes in [`SMALL_TIME`].
 const SMALL_BYTES: u64 = 64 << 10;
 
-/// See [`SMALL_BYTES`].
+/// The period over which the writes of a stream are counted.
 const SMALL_TIME: Duration = Duration::from_millis(100);
 
-/// A write of fewer bytes fills its packets poorly if it is sent at once.
+/// A write of fewer bytes is *short*: it fills its packets poorly if it is sent at once.
 const SHORT_WRITE_BYTES: usize = 8 << 10;
 
 /// The most short writes of a stream in a round trip that are each sent at once. A window holds thousands of short
@@ -44,6 +52,9 @@ const SHORT_WRITE_BYTES: usize = 8 << 10;
 const SHORT_WRITES_PER_RTT_MAX: u32 = 512;
 
 /// Limits for the unacknowledged data of a connection's streams.
+///
+/// quinn-proto keeps the last limit that it was given, so each write needs [`Self::before_write`], and each poll for
+/// events needs [`Self::before_wakes`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SendRoom {
     /// Maximum for bulk data, in bytes.
@@ -78,6 +89,7 @@ impl SendRoom {
         }
     }
 
+    /// Returns the limit for bulk data at this congestion window, in bytes.
     fn bulk(self, congestion_window: u64) -> u64 {
         congestion_window
             .saturating_mul(CONGESTION_WINDOWS)
@@ -95,7 +107,7 @@ impl SendRoom {
         connection.set_send_window(room);
     }
 
-    /// Sets the limit so that quinn-proto wakes writers only if enough space is free.
+    /// Lowers the limit, so that quinn-proto reports blocked streams as writable only if enough space is free.
     pub(super) fn before_wakes(self, connection: &mut Connection, is_yielding: bool) {
         let free = if is_yielding {
             YIELDING_WAKE_BYTES
@@ -107,12 +119,16 @@ impl SendRoom {
     }
 }
 
-/// The recent writes of a stream.
+/// The recent writes of a stream, which decide whether its next write is small.
+///
+/// Call [`Self::is_small_with`] before each write, and [`Self::add`] after a successful one.
 #[derive(Debug)]
 pub(super) struct RecentWrites {
+    /// The start of the current period of [`SMALL_TIME`].
     since: Instant,
+    /// The bytes that were written in this period.
     bytes: u64,
-    /// Writes of less than [`SHORT_WRITE_BYTES`].
+    /// The number of writes of less than [`SHORT_WRITE_BYTES`] in this period.
     short_writes: u32,
     /// The stream had bulk data in the previous period.
     was_bulk: bool,
@@ -131,18 +147,20 @@ impl RecentWrites {
         }
     }
 
-    /// Returns whether the stream still has small writes after `bytes` more.
+    /// Returns whether the stream still has small writes after `bytes` more. Begins a new period if one is due.
     pub(super) fn is_small_with(&mut self, now: Instant, bytes: usize) -> bool {
         let elapsed = now.saturating_duration_since(self.since);
         if elapsed >= SMALL_TIME {
             self.was_bulk = self.bytes > SMALL_BYTES && elapsed < 5 * SMALL_TIME;
             self.since = now;
-            (self.bytes, self.short_writes) = (0, 0);
+            self.bytes = 0;
+            self.short_writes = 0;
         }
         self.bytes.saturating_add(bytes as u64) <= SMALL_BYTES
     }
 
-    /// Returns whether a small write is only the first one of a bulk transfer in this period.
+    /// Returns whether the stream had bulk data in the previous period. A write that seems small is then probably the
+    /// continuation of that transfer.
     pub(super) const fn was_bulk(&self) -> bool {
         self.was_bulk
     }
@@ -164,7 +182,7 @@ impl RecentWrites {
 #[derive(Debug)]
 pub(super) struct BlockedWriter {
     pub(super) waker: Waker,
-    /// Number of its last write.
+    /// The number of its last write, as counted by the connection. The writer with the lowest one is woken first.
     pub(super) last: u64,
 }
 

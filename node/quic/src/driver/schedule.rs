@@ -1,14 +1,21 @@
 //! The order in which the streams of a fast connection send, and when bulk data yields to small writes.
 //!
+//! A write is *small* if its stream has written little recently, and *bulk data* otherwise ([`super::room`]).
+//!
 //! quinn-proto sends one packet of each stream in turn. That is right for a slow path, and for a long one, where
-//! retransmissions must not wait behind other streams. On a fast and short one the processors are the limit, and two
+//! retransmissions must not wait behind other streams. On a fast and short path the processors are the limit, and two
 //! things help:
 //!
-//! - **Streams send in runs.** The receiver then writes a few large pieces to its sockets, instead of a small one to
-//!   each. A run gets its priority from the number of bytes that the connection wrote before it, so older runs leave
-//!   first. Runs of small writes are placed before the waiting bulk data.
-//! - **Little data is in flight while there are small writes**, because they cannot overtake data that waits in the
-//!   peer's socket. This lowers the rate, so it is in proportion to their number, and ends soon after the last one.
+//! - **Streams send in runs.** A *run* is a range of a stream's bytes that has one priority. The receiver then writes a
+//!   few large pieces to its sockets, instead of a small one to each. A run gets its priority from the number of bytes
+//!   that the connection wrote before it, so older runs leave first. Runs of small writes are placed before the waiting
+//!   bulk data.
+//! - **Bulk data *yields* while there are small writes**: it gets a smaller congestion window and shorter batches,
+//!   because small writes cannot overtake data that waits in the peer's socket. Yielding lowers the rate, so it is in
+//!   proportion to the number of small writes, and ends soon after the last one.
+//!
+//! On any path, the schedule can also *collect* writes: it delays packets briefly if a stream makes very many short
+//! writes, so that these share packets.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +29,8 @@ pub(super) const FAST_RTT_MAX: Duration = Duration::from_millis(5);
 /// A stream keeps its priority for at least this many bytes.
 const RUN_BYTES: u64 = 128 << 10;
 
-/// The bytes for each step of the priority. The steps last for 140 TB; then streams send in turn until [`RESET_AFTER`].
+/// The priority of new runs falls by one for this many written bytes. The range of `i32` lasts for 140 TB. After that,
+/// all streams have the same priority and send in turn, until [`RESET_AFTER`] applies.
 const STEP_BYTES: u64 = 64 << 10;
 
 /// How far small writes are placed ahead, in bytes: the most bulk data that can wait.
@@ -40,28 +48,37 @@ const SMALL_WRITES_MAX: u8 = 32;
 /// How long a connection collects the short writes of a stream that has very many.
 const COLLECT_FOR: Duration = Duration::from_millis(1);
 
-/// The recent writes of all streams of a connection.
+/// Decides the priorities of a connection's streams, and how far its bulk data yields.
+///
+/// A [stream](super::send) calls [`Self::priority`] before each write, and [`Self::written`] after it. The [endpoint's
+/// task](super::transmit) calls [`Self::begin_turn`] before it sends the connection's packets, and [`Self::sent`] after
+/// each batch. On a connection that has never been fast, all priorities are 0.
 #[derive(Debug)]
 pub(super) struct SendSchedule {
+    /// The start of the current [`PERIOD`].
     period_since: Instant,
+    /// The bytes that were sent in this period.
     period_bytes: u64,
     is_fast: bool,
-    /// The bytes that were written while the connection was fast.
+    /// The bytes that were written while the connection was fast. The higher it is, the lower the priority of a new
+    /// run.
     position: u64,
     /// Small writes are placed ahead until this many more bytes were sent, because bulk data of a fast period can still
     /// wait when the rate has fallen.
     lead_bytes_left: u64,
+    /// When bulk data was last written.
     bulk_at: Instant,
+    /// The end of [`YIELD_FOR`] after the last small write.
     yields_until: Instant,
     /// The small writes of the current period and of the previous one.
     small_writes: [u8; 2],
-    /// The number of small writes in a period to which bulk data yields.
+    /// The number of small writes in a period to which bulk data yields, or 0 if it does not yield.
     yields_to: u8,
     /// The connection sends nothing before this time.
     pub(super) collects_until: Option<Instant>,
 }
 
-/// The run of one stream.
+/// The current run of one stream: the range of its bytes that shares a priority.
 #[derive(Debug, Default)]
 pub(super) struct Run {
     /// The offset in the stream at which the next run begins.
@@ -86,23 +103,28 @@ impl SendSchedule {
         }
     }
 
-    /// Returns the priority for a write at `offset` of a stream, if it changes. It also applies to the stream's earlier
-    /// data, after one more packet.
+    /// Returns the priority for a write at `offset` of a stream, if it changes, and updates the stream's `run`.
+    /// quinn-proto applies a new priority to the stream's earlier data too, after one more packet.
     pub(super) fn priority(&self, run: &mut Run, offset: u64, is_small: bool) -> Option<i32> {
-        let at = |position| i32::try_from(position / STEP_BYTES).map_or(i32::MIN, |steps| -steps);
-        // The last condition fails after a reset.
-        if offset < run.ends_at && is_small == run.is_small && run.priority >= at(self.position) {
+        let priority_at =
+            |position| i32::try_from(position / STEP_BYTES).map_or(i32::MIN, |steps| -steps);
+        // The run continues, unless it is complete or the kind of write has changed. Its priority is below that of a
+        // new run only if `position` was reset, which ends it too.
+        if offset < run.ends_at
+            && is_small == run.is_small
+            && run.priority >= priority_at(self.position)
+        {
             return None;
         }
+
         let lead = if is_small && self.lead_bytes_left > 0 {
             LEAD_BYTES
         } else {
             0
         };
-        let priority = at(self.position.saturating_sub(lead));
+        let priority = priority_at(self.position.saturating_sub(lead));
         let next = Run {
             ends_at: offset + RUN_BYTES,
-
             is_small,
             priority,
         };
@@ -117,6 +139,7 @@ impl SendSchedule {
         } else if now.saturating_duration_since(self.bulk_at) >= RESET_AFTER {
             self.position = 0;
         }
+
         if is_small {
             self.yields_until = now + YIELD_FOR;
             self.small_writes[0] = SMALL_WRITES_MAX.min(self.small_writes[0] + 1);
@@ -141,8 +164,8 @@ impl SendSchedule {
         self.yields_to > 0
     }
 
-    /// Returns how many of `packets` may leave in one call. A small write waits until both ends have handled the batch
-    /// before it, so each one makes batches a packet shorter.
+    /// Returns how many of `packets` may leave in one send call. A small write waits until both ends have handled the
+    /// batch before it, so each small write of a period makes batches a packet shorter.
     pub(super) fn batch(&self, packets: usize) -> usize {
         packets.saturating_sub(self.yields_to.into()).max(1)
     }
@@ -153,9 +176,11 @@ impl SendSchedule {
         if elapsed >= PERIOD {
             self.is_fast =
                 self.period_bytes >= FAST_BYTES && elapsed < 2 * PERIOD && min_rtt <= FAST_RTT_MAX;
-            (self.period_since, self.period_bytes) = (now, 0);
+            self.period_since = now;
+            self.period_bytes = 0;
             self.small_writes = [0, self.small_writes[0]];
         }
+
         let yields_to = if self.is_fast && now < self.yields_until {
             self.small_writes[0].max(self.small_writes[1])
         } else {

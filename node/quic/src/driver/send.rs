@@ -1,4 +1,16 @@
 //! The sending half of a stream.
+//!
+//! The application writes to a [`SendStream`] in its own task, under the lock of the connection. A write only passes
+//! the bytes to quinn-proto, and the [endpoint's task](super::drive) sends them. Three mechanisms take part in it:
+//!
+//! - [`super::room`] classifies the write as *small* or as *bulk data*, and limits the unacknowledged bytes for each
+//!   kind.
+//! - [`super::schedule`] sets the stream's priority, so that small writes are sent first.
+//! - [`super::lanes`] lets a stream with a full window continue on extra QUIC streams, its *lanes*. The QUIC stream
+//!   that takes the next bytes is the *carrier*.
+//!
+//! A stream can also stand for a [UDP flow](super::flows). Its `SendStream` then sends and receives the flow's
+//! datagrams.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -25,7 +37,9 @@ use super::tail::reason;
 pub struct SendStream {
     connection: Connection,
     id: StreamId,
+    /// Decides whether the next write is small.
     recent: RecentWrites,
+    /// The stream's current priority, and how long it keeps it.
     run: Run,
     /// The last write was bulk data and did not fit, so the next one is its remainder.
     has_remainder: bool,
@@ -46,6 +60,7 @@ impl SendStream {
         }
     }
 
+    /// Returns whether the stream belongs to `connection`.
     pub(crate) fn is_on(&self, connection: &Connection) -> bool {
         Arc::ptr_eq(self.connection.shared(), connection.shared())
     }
@@ -64,7 +79,8 @@ impl SendStream {
         }
     }
 
-    /// Marks the stream as a UDP flow, or changes its use of datagrams. Returns its number, if it has one.
+    /// Marks the stream as a UDP flow, or changes its use of datagrams. Returns the number that identifies the flow in
+    /// datagrams, or `None` if a much older flow still has that number.
     pub(crate) fn set_flow(&self, datagrams: Datagrams) -> Option<u32> {
         let mut state = self.connection.shared().lock();
         let flows = state.flows.get_or_insert_default();
@@ -73,7 +89,8 @@ impl SendStream {
             .then(|| flows::number(self.id))
     }
 
-    /// Marks a stream of the peer as a UDP flow. Returns the limit if the peer has reached it.
+    /// Marks a stream of the peer as a UDP flow without datagrams. Fails with the limit of flows if the peer has
+    /// reached it.
     pub(crate) fn admit_flow(&self) -> Result<(), usize> {
         let mut state = self.connection.shared().lock();
         let flows_max = flows_max(state.streams_max).max(1);
@@ -149,7 +166,11 @@ impl SendStream {
         })
     }
 
-    /// Calls `write`, which has `bytes` to write and returns how many of them it wrote.
+    /// The common part of all writes: sets the limit and the priority, calls `write` on the carrier, and records the
+    /// result.
+    ///
+    /// `bytes` is the length of the data. `write` returns how many of these bytes it wrote, and the value for the
+    /// caller.
     fn poll_with<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -163,11 +184,14 @@ impl SendStream {
         if let Some(error) = &state.ended {
             return Poll::Ready(Err(WriteError::ConnectionLost(error.clone())));
         }
+
         let now = shared.now();
         let is_small = self.recent.is_small_with(now, bytes);
         if let Some(room) = state.room {
             room.before_write(&mut state.proto, is_small);
         }
+
+        // The continuation of a bulk transfer may use the space for small writes, but does not get their priority.
         let is_small = is_small && !self.recent.was_bulk() && !self.has_remainder;
         let carrier = state.carrier(self.id);
         let written = carrier.clone().and_then(|carrier| {
@@ -176,19 +200,22 @@ impl SendStream {
                 .priority(&mut self.run, self.offset, is_small);
             let mut stream = state.proto.send_stream(carrier);
             if let Some(priority) = priority {
-                // The write reports a closed stream.
+                // This fails only on a closed stream, which the write below reports.
                 let _ = stream.set_priority(priority);
             }
             write(&mut stream)
         });
         self.has_remainder = !is_small && !matches!(written, Ok((count, _)) if count == bytes);
+
         match written {
             Ok((bytes, written)) => {
                 state.schedule.written(now, bytes as u64, is_small);
                 state.silence.written(now, self.id);
                 if let Some(lanes) = &mut state.lanes {
+                    // A pending request for a lane names an offset that is now out of date.
                     lanes.outgoing.withdraw(self.id);
                 }
+
                 state.writes += 1;
                 if super::silence::carries_traffic(self.id) {
                     state.has_sent_traffic = true;
@@ -200,6 +227,7 @@ impl SendStream {
                 if self.recent.is_chatty(state.proto.min_rtt()) {
                     state.schedule.collect(now);
                 }
+
                 self.offset += bytes as u64;
                 drop(state);
                 shared.wake_driver();
@@ -226,13 +254,15 @@ impl SendStream {
         }
     }
 
-    /// Requests a lane if the stream has a permit and the window of its `carrier` is full. Returns whether it did.
+    /// Requests a lane if the peer has permitted one and the window of `carrier` is full. Returns whether it did.
     fn request_lane(&self, state: &mut State, carrier: StreamId, now: Instant) -> bool {
         let lanes = state.lanes.as_ref();
         if !lanes.is_some_and(|lanes| lanes.outgoing.may_request(self.id, now)) {
             return false;
         }
-        // A write is also blocked by the room for bulk data, against which a lane does not help.
+
+        // The connection's limit for bulk data also blocks writes, and a lane does not help against that. So raise the
+        // limit, and test with an empty write whether the carrier is still blocked.
         state.make_room_for_small_write();
         let probe = state.proto.send_stream(carrier).write(&[]);
         let is_full = probe == Err(quinn_proto::WriteError::Blocked);
@@ -279,7 +309,8 @@ impl SendStream {
     pub fn stopped(
         &self,
     ) -> impl Future<Output = Result<Option<VarInt>, ConnectionError>> + Send + 'static {
-        let (connection, id) = (self.connection.clone(), self.id);
+        let connection = self.connection.clone();
+        let id = self.id;
         async move {
             loop {
                 let changed = {
@@ -339,9 +370,11 @@ impl Drop for SendStream {
         {
             state.stopped.remove(&self.id);
         }
+
         if state.ended.is_some() {
             return;
         }
+
         let changed = match state.finish(self.id) {
             Ok(()) => true,
             Err(FinishError::Stopped(code)) => state.reset(self.id, reason(code)).is_ok(),

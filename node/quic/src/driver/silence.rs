@@ -1,4 +1,14 @@
 //! Drives the [`SilenceWatch`] of a connection, and reports its state to the tasks that use the connection.
+//!
+//! QUIC notices a failed path only at its idle timeout, which is too late to move traffic to another connection. So the
+//! driver sends *probes*, packets that the peer must acknowledge. [`mesh_proto::silence`] decides when.
+//!
+//! | word | meaning |
+//! |---|---|
+//! | *answer* | the acknowledgement of a new packet, unless that is small and an earlier full-size one is missing |
+//! | *silent* | several probes in a row have had no answer. The connection stays open, and an answer ends the silence |
+//! | *narrow* | the path delivers small packets, but drops those of full size, so it cannot carry a stream |
+//! | *traffic* | the data of UDP flows and of all streams but the control stream |
 
 use std::time::{Duration, Instant};
 
@@ -13,20 +23,28 @@ use super::connection::Connection;
 use crate::congestion::{AckWatch, Acknowledged};
 use crate::timers::Timers;
 
-/// The state of a connection's path.
+/// Tracks whether the path of a connection works.
+///
+/// The endpoint's task calls [`Self::received`] after it has handled packets, and [`Self::poll`] whenever it serves the
+/// connection, at the latest at [`Self::due`]. If that requests a probe, the task sends one between
+/// [`Self::begin_probe`] and [`Self::probed`]. The argument `changed` wakes the tasks that wait for the path.
 pub(super) struct Silence {
+    /// The instant from which the times of `watch` are counted.
     start: Instant,
-    /// `None` before the hello, and after the end.
+    /// `None` until [`Connection::watch_silence`] is called for an authenticated peer, and after the connection's end.
     watch: Option<SilenceWatch>,
+    /// Reports what the peer has acknowledged. It gets that from the congestion controller.
     acks: AckWatch,
+    /// When the last answer arrived.
     pub(super) answered_at: Instant,
     is_silent: bool,
     /// Whether small packets were acknowledged since the last answer.
     seems_narrow: bool,
     /// Whether a task waits for the next answer.
     awaits_answer: bool,
+    /// Whether [`Connection::probe`] has requested a probe that was not sent yet.
     must_probe: bool,
-    /// The timers that the client has requested and got.
+    /// The keepalive and idle timeout that this side has granted to a client that requested slower ones.
     pub(super) granted: Option<Timers>,
 }
 
@@ -45,13 +63,14 @@ impl Silence {
         }
     }
 
+    /// Returns the watch if it runs, and `now` on its clock.
     fn watch_at(&mut self, now: Instant) -> Option<(&mut SilenceWatch, Time)> {
         let now = Time::since_start(now.saturating_duration_since(self.start));
         Some((self.watch.as_mut()?, now))
     }
 
-    /// Records packets of the peer, after quinn-proto has handled them. A forged one postpones only this timeout, and
-    /// not that of QUIC. A close or a reset counts as an answer.
+    /// Records packets of the peer, after quinn-proto has handled them. A forged packet postpones only the timeout of
+    /// the watch, and not that of QUIC. A close or a reset counts as an answer.
     pub(super) fn received(&mut self, now: Instant, is_closed: bool, changed: &Notify) {
         let acknowledged = self.acks.take();
         if acknowledged != Acknowledged::Nothing {
@@ -66,20 +85,23 @@ impl Silence {
             }
             return;
         }
+
         self.answered_at = now;
         if let Some((watch, now)) = self.watch_at(now) {
             watch.received(now);
         }
         if self.is_silent || self.awaits_answer {
-            (self.is_silent, self.awaits_answer) = (false, false);
+            self.is_silent = false;
+            self.awaits_answer = false;
             changed.notify_waiters();
         }
     }
 
-    /// Expects the answer to a probe from `controller`, which may have replaced the previous one. Returns whether the
-    /// probe must have full size.
+    /// Prepares for a probe, and returns whether it must be padded to full size.
     ///
-    /// The probes of a path that is merely quiet stay small, because they follow each use of a metered link.
+    /// From now on, acknowledgements are read from `controller`, because quinn-proto replaces the controller when the
+    /// peer moves to a new IP address. The probes of a path that is merely quiet stay small, because they follow each
+    /// use of the connection, and the link may be metered.
     pub(super) fn begin_probe(&mut self, controller: &dyn Controller) -> bool {
         self.acks = AckWatch::of(controller);
         let is_requested = std::mem::take(&mut self.must_probe);
@@ -92,8 +114,10 @@ impl Silence {
         self.acks.probed(now, bytes);
     }
 
-    /// Returns whether each packet must have full size. The peer of a narrow path then gets no acknowledgements, and
-    /// notices the failure too. On another silent path, the cause may be a full queue, which padding would only lengthen.
+    /// Returns whether each packet must be padded to full size, because the path is silent and seems narrow.
+    ///
+    /// The peer then gets no acknowledgements, and notices the failure too. If a silent path does not seem narrow, the
+    /// cause may be a full queue, which padding would only lengthen.
     pub(super) const fn pads_all_packets(&self) -> bool {
         self.is_silent && self.seems_narrow
     }
@@ -115,15 +139,18 @@ impl Silence {
         }
     }
 
+    /// Stops watching, because the connection has ended.
     pub(super) const fn stop(&mut self) {
         self.watch = None;
     }
 
+    /// Returns when [`Self::poll`] must be called next.
     pub(super) fn due(&self, rtt: Duration) -> Option<Instant> {
         self.start
             .checked_add(self.watch.as_ref()?.due(rtt).elapsed())
     }
 
+    /// Returns the action that is due, and notifies `changed` if the path has become silent.
     pub(super) fn poll(
         &mut self,
         now: Instant,
@@ -137,6 +164,7 @@ impl Silence {
         if requested.is_some() {
             watch.asked(now);
         }
+
         let action = watch.poll(now, rtt);
         if watch.is_silent() && !std::mem::replace(&mut self.is_silent, true) {
             changed.notify_waiters();
@@ -145,7 +173,8 @@ impl Silence {
     }
 }
 
-/// The first stream is the control stream, on which idle nodes talk too.
+/// Returns whether the data of stream `id` counts as traffic. That of the first stream does not: it is the control
+/// stream, which idle nodes use too.
 pub(super) fn carries_traffic(id: StreamId) -> bool {
     u64::from(id) != 0
 }
@@ -157,10 +186,12 @@ impl Connection {
         let timers = state.silence.granted.unwrap_or(timers);
         let idle_timeout = match self.transport() {
             PacketTransport::Udp => timers.idle_timeout,
-            // Its TCP connection is replaced, which needs the time that QUIC's own timer leaves.
+            // A WebSocket replaces its failed TCP connection, and needs all the time until QUIC's own idle timeout for
+            // that.
             PacketTransport::WebSocket => Duration::MAX,
         };
         let watch = SilenceWatch::new(Time::ZERO, timers.keepalive, idle_timeout);
+
         state.silence.start = self.shared().now();
         // The handshake had full-size datagrams, but they were acknowledged as several small packets.
         state.silence.acks.forget_full_size();
@@ -192,7 +223,8 @@ impl Connection {
         }
     }
 
-    /// Sends a full-size packet even if the congestion window is full. Without an answer, the path soon counts as silent.
+    /// Sends a full-size packet even if the congestion window is full. Without an answer, the path soon counts as
+    /// silent.
     pub fn probe(&self) {
         self.shared().lock().silence.must_probe = true;
         self.shared().wake_driver();
@@ -204,6 +236,7 @@ impl Connection {
         let changed = self.shared().path_changed.notified();
         if may_answer() {
             let is_asked = std::mem::replace(&mut self.shared().lock().silence.awaits_answer, true);
+            // Concurrent callers share one probe.
             if !is_asked {
                 self.probe();
             }

@@ -1,4 +1,8 @@
-//! Takes the received bytes of a stream out of quinn-proto, whether they came on the stream itself or on its lanes.
+//! Takes the received bytes of a stream out of quinn-proto.
+//!
+//! The bytes arrive on the stream itself or on its [lanes](super::lanes), the extra QUIC streams on which a fast stream
+//! continues. [`Source`] hides that difference from the code that stops a stream or buffers its [last
+//! bytes](super::tail).
 
 use quinn::{ClosedStream, StreamId, VarInt};
 use quinn_proto::{Chunk, Chunks, Connection, ReadError};
@@ -9,12 +13,15 @@ use super::tail::reason;
 /// Why there is no next chunk of a stream.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum End {
+    /// The stream has ended, and all its bytes were read.
     Finished,
+    /// No data is available now.
     Blocked,
+    /// The stream has failed with this code.
     Reset(VarInt),
 }
 
-/// The receiving direction of a stream.
+/// The receiving direction of a stream with its lanes. It borrows from the locked state of the connection.
 pub(super) struct Source<'a> {
     proto: &'a mut Connection,
     lanes: Option<&'a mut Lanes>,
@@ -36,7 +43,7 @@ impl<'a> Source<'a> {
         self.proto.recv_stream(self.id).read(true).is_ok()
     }
 
-    /// Returns a guard for each lane that the sender can have filled.
+    /// Charges the node's budget for each lane that the sender can have filled, until the returned guards are dropped.
     pub(super) fn reserve_lanes(&self) -> Vec<LaneGuard> {
         let lanes = self.lanes.as_ref();
         lanes.map_or_else(Vec::new, |lanes| lanes.incoming.reserve(self.id))
@@ -66,7 +73,7 @@ pub(super) fn next_chunk(proto: &mut Connection, id: StreamId, max: usize) -> Re
     next_of(&mut chunks, max)
 }
 
-/// Like [`next_chunk`], and quicker for many chunks in a row.
+/// Like [`next_chunk`], for a stream that is already being read. That is quicker for many chunks in a row.
 pub(super) fn next_of(chunks: &mut Chunks<'_>, max: usize) -> Result<Chunk, End> {
     match chunks.next(max) {
         Ok(Some(chunk)) => Ok(chunk),

@@ -1,8 +1,15 @@
 //! The last bytes of a stream whose sender has announced where it breaks off.
 //!
-//! The announcement comes with a STOP_SENDING of the other direction ([`StopCode`]). quinn-proto drops unread bytes at
-//! a RESET_STREAM, so from then on all that arrives is taken out of it and kept until it is read. When the last byte
-//! has arrived, a STOP_SENDING in return informs the sender, which need not wait for a slow reader.
+//! When the socket behind a tunnel fails, the bytes that were read from it must still be delivered, followed by the
+//! failure. A RESET_STREAM alone cannot do that, because quinn-proto drops all unread bytes when one arrives. So:
+//!
+//! 1. The sender stops the opposite direction of the stream. The code of that STOP_SENDING also announces the length of
+//!    its own direction ([`StopCode`]).
+//! 2. The receiver creates a [`Tail`]. From then on, it moves all arriving bytes out of quinn-proto, and keeps them
+//!    until they are read.
+//! 3. When the last byte has arrived, the receiver sends a STOP_SENDING in return. The sender can then reset the
+//!    stream, and need not wait for a slow reader.
+//! 4. The reader gets the remaining bytes, and then a reset with the announced reason.
 
 use bytes::{Bytes, BytesMut};
 use mesh_proto::close::StopCode;
@@ -11,19 +18,24 @@ use quinn::VarInt;
 use super::lanes::LaneGuard;
 use super::source::{End, Source};
 
-/// The rest of a stream.
+/// The unread rest of a stream that breaks off.
+///
+/// The endpoint's task creates it with [`Self::announced`], and calls [`Self::take_arrived`] whenever the stream has
+/// new data. The stream's reader calls [`Self::next`] instead of reading from quinn-proto.
 #[derive(Debug)]
 pub(super) struct Tail {
-    /// Copied, because a small slice would keep the whole buffer of its packet in memory.
+    /// The unread bytes. They are copied, because a small slice would keep the whole buffer of its packet in memory.
     bytes: BytesMut,
     /// Offset at which the stream breaks off, in bytes.
     breaks_at: u64,
+    /// The code of the reset that the reader gets at `breaks_at`.
     reason: VarInt,
-    /// What follows `bytes`.
+    /// What follows `bytes`. It is [`End::Blocked`] while more bytes are expected.
     end: End,
     /// Maximum length of `bytes`, because the peer may send more than it has announced.
     bytes_max: usize,
-    /// The lanes whose bytes this takes over.
+    /// Keeps the stream's [lanes](super::lanes), its additional windows, charged to the node's budget, because their
+    /// bytes move into this buffer.
     lanes: Vec<LaneGuard>,
 }
 
@@ -39,6 +51,7 @@ impl Tail {
         if window_bytes == 0 || !source.is_open() {
             return None;
         }
+
         let lanes = source.reserve_lanes();
         Some(Self {
             bytes: BytesMut::new(),
@@ -50,6 +63,7 @@ impl Tail {
         })
     }
 
+    /// Returns the number of windows that the tail may hold beyond that of the stream itself.
     pub(super) fn lanes(&self) -> usize {
         self.lanes.len()
     }
@@ -68,6 +82,7 @@ impl Tail {
                 Err(end) => self.end = end,
             }
         }
+
         if !self.is_blocked() {
             // Fails if the direction has already ended.
             let _ = source.stop(self.reason);
@@ -88,6 +103,7 @@ impl Tail {
             let length = max.min(self.bytes.len());
             return Ok(self.bytes.split_to(length).freeze());
         }
+
         if self.is_blocked() && offset >= self.breaks_at {
             // All data was read before the announcement arrived.
             self.end = End::Reset(self.reason);
@@ -96,12 +112,13 @@ impl Tail {
         Err(self.end)
     }
 
+    /// Returns whether more bytes are expected.
     fn is_blocked(&self) -> bool {
         matches!(self.end, End::Blocked)
     }
 }
 
-/// Returns the reason in the code of a STOP_SENDING.
+/// Returns the reason in the code of a STOP_SENDING, without the announced length that the code may also hold.
 pub(super) fn reason(code: VarInt) -> VarInt {
     let reason = StopCode::decode(code.into_inner()).reason;
     VarInt::from_u64(reason).unwrap_or(code)

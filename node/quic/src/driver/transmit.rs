@@ -1,4 +1,9 @@
 //! Sends the packets of a connection in batches.
+//!
+//! The [endpoint's task](super::drive) calls [`send`] whenever it serves a connection. A *batch* is a series of packets
+//! that the socket takes in one call (UDP GSO). Its size is limited by that of a UDP datagram, by the socket, by the
+//! congestion window, by the [pacer](super::pacer), and by the [schedule](super::schedule), which shortens batches so
+//! that small writes wait less.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -29,15 +34,19 @@ pub(super) struct Unsent {
     packets: Vec<u8>,
 }
 
-/// Progress of a connection with its pending packets.
+/// How far [`send`] got with the pending packets of a connection.
 pub(super) enum Sent {
+    /// Nothing more can leave now. New data, a received packet or a deadline queues the connection again.
     All,
-    /// Other connections have their turn first.
+    /// There may be more to send, but other connections have their turn first.
     More,
     /// The kernel's send buffer is full.
     Blocked,
 }
 
+/// Sends the pending packets of a connection, until it has used its share of this turn.
+///
+/// `timer_delay` is how late the endpoint's timer usually fires. `packets` is the buffer in which each batch is built.
 pub(super) fn send(
     state: &mut State,
     socket: &dyn AsyncUdpSocket,
@@ -45,15 +54,19 @@ pub(super) fn send(
     timer_delay: Duration,
     packets: &mut Vec<u8>,
 ) -> Sent {
+    // The connection waits briefly, so that many short writes share a packet.
     if state.schedule.is_collecting(now) && !state.proto.is_closed() {
         return Sent::All;
     }
+
     if let Some(unsent) = state.unsent.take()
         && !try_send(socket, &unsent.transmit, &unsent.packets)
     {
         state.unsent = Some(unsent);
         return Sent::Blocked;
     }
+
+    // Pass what the driver knows about the traffic to the congestion controller.
     if let Some(small_writes) = state.schedule.begin_turn(now, state.proto.min_rtt()) {
         congestion::set_yielding(state.proto.congestion_state(), small_writes);
     }
@@ -67,15 +80,18 @@ pub(super) fn send(
     if let Some(is_sending) = state.peer_load.update(now, totals) {
         congestion::set_peer_sending(state.proto.congestion_state(), is_sending);
     }
+
+    // Streams that request a lane (a further window) and queued datagrams both wait for quinn-proto to run out of data.
+    // See `use_idle_path`.
     let lanes = state.lanes.as_ref();
     let has_requests = lanes.is_some_and(|lanes| lanes.outgoing.has_requests());
     let wants_idle_path = has_requests || state.flows.is_some();
-    let (pace, mtu) = (
-        Pace::of(&state.proto, timer_delay),
-        state.proto.current_mtu(),
-    );
-    // The close stays small, so that it also passes a narrow path.
+    let pace = Pace::of(&state.proto, timer_delay);
+    let mtu = state.proto.current_mtu();
+    // On a path that delivers only small packets, all packets are padded, so that the peer notices the failure too. The
+    // close stays small, so that it still arrives.
     let is_padded = state.silence.pads_all_packets() && !state.proto.is_closed();
+
     let mut sent = 0;
     while sent < BYTES_PER_TURN {
         let paced = state.pacer.packets(now, pace);
@@ -90,6 +106,7 @@ pub(super) fn send(
         if let Some(flows) = &mut state.flows {
             flows.feed(&mut state.proto);
         }
+
         let State { window, proto, .. } = state;
         let transmit = if is_padded {
             poll_padded(packets, |packets| {
@@ -100,6 +117,8 @@ pub(super) fn send(
         };
         let Some(transmit) = transmit else {
             state.pacer.sent(0);
+            // quinn-proto asks for the congestion window only if it has data, so this tells an idle connection from one
+            // whose window is full.
             let is_idle = wants_idle_path && !state.window.was_asked();
             return if is_idle && use_idle_path(state, now) {
                 Sent::More
@@ -107,13 +126,16 @@ pub(super) fn send(
                 Sent::All
             };
         };
+
         if let Some(flows) = &mut state.flows {
             flows.sent(transmit.size);
         }
+        // A probe for a larger MTU does not count against the pace.
         if !SendWindow::is_probe(&transmit, mtu) {
             state.pacer.sent(transmit.size);
         }
         state.schedule.sent(transmit.size as u64);
+
         if !try_send(socket, &transmit, packets) {
             state.unsent = Some(Unsent {
                 packets: packets[..transmit.size].to_vec(),
@@ -122,6 +144,7 @@ pub(super) fn send(
             return Sent::Blocked;
         }
         sent += transmit.size;
+        // While bulk data yields to small writes, a turn has only one batch.
         if state.schedule.is_yielding() {
             break;
         }
@@ -129,13 +152,15 @@ pub(super) fn send(
     Sent::More
 }
 
-/// Returns whether the connection has more to send, now that quinn-proto has nothing.
+/// Uses a connection on which quinn-proto has nothing to send: lets the [datagrams](super::flows) go next, and opens a
+/// [lane](super::lanes) for a stream whose window is full. Returns whether there is more to send now.
 fn use_idle_path(state: &mut State, now: Instant) -> bool {
     let has_datagrams = state.flows.as_mut().is_some_and(|flows| {
         flows.end_turn();
         flows.has_outgoing()
     });
-    // quinn-proto sends all lanes in turn, so with a backlog they would all arrive late.
+    // A lane is opened only on an idle connection. quinn-proto sends all lanes round-robin, so with a backlog they
+    // would all arrive late.
     state.open_lane(now) || has_datagrams
 }
 
@@ -148,6 +173,7 @@ pub(super) fn send_probe(
 ) {
     let State { silence, proto, .. } = state;
     let is_padded = silence.begin_probe(proto.congestion_state()) && !proto.is_closed();
+
     proto.ping();
     congestion::lift_window(proto.congestion_state(), true);
     packets.clear();
@@ -185,8 +211,8 @@ fn try_send(socket: &dyn AsyncUdpSocket, transmit: &Transmit, packets: &[u8]) ->
     }
 }
 
-/// Sends a response of the endpoint itself. It is dropped if the kernel's send buffer is full, because the client
-/// retries.
+/// Sends a response of the endpoint itself, such as a refusal or a Retry packet. It is dropped if the kernel's send
+/// buffer is full, because the client repeats its packet.
 pub(super) fn respond(socket: &dyn AsyncUdpSocket, transmit: &Transmit, packets: &[u8]) {
     let _ = try_send(socket, transmit, packets);
 }

@@ -1,4 +1,7 @@
 //! The handle of a connection during its handshake.
+//!
+//! An endpoint returns a [`Connecting`] when it starts or accepts a connection. The endpoint's task performs the
+//! handshake, and the handle only waits for the result.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,6 +16,7 @@ use super::{Connection, ConnectionInner};
 pub struct Connecting(pub(in crate::driver) Connection);
 
 impl Connecting {
+    /// Creates the handle, and queues the connection so that the endpoint's task sends its first packets.
     pub(in crate::driver) fn new(shared: Arc<ConnectionInner>) -> Self {
         shared.wake_driver();
         Self(Connection::new(shared))
@@ -33,8 +37,8 @@ impl Connecting {
         Ok(self.0)
     }
 
-    /// Like [`Self::established`], and sends a packet when `trigger` completes. Its acknowledgement makes QUIC repeat the
-    /// lost packets of the handshake, without waiting for the probe timer.
+    /// Like [`Self::established`], and sends a probe when `trigger` completes. The acknowledgement of the probe makes
+    /// QUIC repeat the lost packets of the handshake, without waiting for the probe timer.
     ///
     /// # Errors
     /// As [`Self::established`].
@@ -58,6 +62,7 @@ impl Connecting {
         self.established().await
     }
 
+    /// Completes when the handshake has succeeded or failed.
     async fn settled(&self) -> Result<(), ConnectionError> {
         loop {
             let settled = self.0.shared().settled.notified();

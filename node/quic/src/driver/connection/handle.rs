@@ -1,4 +1,8 @@
 //! The handles of an established connection.
+//!
+//! [`Connection`] is the application's interface, and mirrors `quinn::Connection`. Its methods lock the shared
+//! [`State`], call quinn-proto, and wake the [endpoint's task](crate::driver::drive) if there is something to send. The
+//! methods that report a failing path are in [`crate::driver::silence`].
 
 use std::any::Any;
 use std::net::SocketAddr;
@@ -31,6 +35,9 @@ impl Drop for ConnectionGuard {
 
 /// A connection whose handshake is complete. Clones are handles to the same connection. It closes when the last
 /// handle and the last stream are dropped.
+///
+/// A new connection has the low limits of an unauthenticated peer. [`crate::transport::admit`] raises them with the
+/// `set_*` methods once the peer is known.
 #[derive(Debug, Clone)]
 pub struct Connection(Arc<ConnectionGuard>);
 
@@ -52,7 +59,7 @@ impl Connection {
         Self(Arc::new(ConnectionGuard(shared)))
     }
 
-    /// Returns what carries the packets.
+    /// Returns whether UDP or a WebSocket carries the packets.
     #[must_use]
     pub fn transport(&self) -> PacketTransport {
         self.shared().transport
@@ -224,7 +231,8 @@ impl Connection {
         congestion::link_quality(self.state().proto.congestion_state(), now)
     }
 
-    /// Completes when a tunnel stream has written since the last completion. Only one task may wait. Cancel-safe.
+    /// Completes when a stream other than the control stream has written since the last completion. Only one task may
+    /// wait. Cancel-safe.
     #[doc(hidden)]
     pub async fn sent_traffic(&self) {
         std::future::poll_fn(|cx| {
@@ -256,7 +264,8 @@ impl Connection {
         self.state().proto.crypto_session().peer_identity()
     }
 
-    /// Returns the time since the last [answer](mesh_proto::silence) of the peer.
+    /// Returns the time since the last [answer](mesh_proto::silence) of the peer, that is, since it last acknowledged a
+    /// new packet.
     #[must_use]
     pub fn quiet_time(&self) -> Duration {
         let now = self.shared().now();
@@ -286,24 +295,29 @@ impl Connection {
         self.shared().wake_driver();
     }
 
-    /// Sets the most streams that the peer will be allowed to open, of which a part may be UDP flows.
+    /// Records the most streams that the peer will be allowed to open. The limit for its UDP flows derives from this.
     pub(crate) fn set_streams_max(&self, streams_max: u32) {
         self.state().streams_max = streams_max;
     }
 
-    /// Limits the unacknowledged bytes of streams. Bulk streams may use up to `bulk_max` together, but not more than
-    /// keeps the path busy. Small writes may use `reserve` in addition.
+    /// Limits the unacknowledged bytes of all streams together.
+    ///
+    /// Streams with bulk data may use up to `bulk_max` bytes, but not more than keeps the path busy. Streams that write
+    /// little may use `reserve` bytes in addition, so that they do not wait behind bulk data.
     pub fn set_send_room(&self, bulk_max: u64, reserve: u64) {
         self.state().room = Some(SendRoom::new(bulk_max, reserve));
     }
 
-    /// Sets how many bytes of one stream may wait to be read, as in the transport configuration. Before this call,
-    /// the last bytes of a stream that breaks off may be lost.
+    /// Records how many bytes of one stream may wait to be read. `bytes` must match the transport configuration.
+    ///
+    /// It bounds the buffer for the last bytes of a stream whose sender has failed. Before this call there is no such
+    /// buffer, and those bytes may be lost.
     pub fn set_stream_window(&self, bytes: usize) {
         self.state().stream_window_bytes = bytes;
     }
 
-    /// Lets the peer permit lanes for the streams of this side.
+    /// Lets the peer permit [lanes](crate::driver::lanes), which enlarge the window of a stream on which this side
+    /// sends. A permit arrives on a unidirectional stream, so this allows the peer to open one.
     pub(crate) fn accept_permits(&self) {
         let mut state = self.state();
         if state.lanes.is_none() {

@@ -1,4 +1,8 @@
-//! Passes received packets to quinn-proto, in their order.
+//! Passes the received packets of one connection to quinn-proto, in the order of their numbers.
+//!
+//! The endpoint's task calls [`State::receive`] for each packet. On most paths the packet goes straight to quinn-proto.
+//! On a path that reorders packets, it can first wait in the [sequencer](crate::driver::order) for the packets that it
+//! has overtaken. The task calls [`State::release`] to end waits whose time is over.
 
 use std::time::Instant;
 
@@ -11,6 +15,8 @@ use crate::session::Head;
 
 impl State {
     /// Handles a packet that has arrived, or lets it wait for earlier ones.
+    ///
+    /// `head` holds the first bytes of the packet, from which its number is read before it is decrypted.
     pub(in crate::driver) fn receive(&mut self, now: Instant, head: Head, packet: ConnectionEvent) {
         self.last_received = now;
         let expected = self.order.expected();
@@ -33,11 +39,16 @@ impl State {
         has_released
     }
 
+    /// Passes one packet to quinn-proto. A panic there marks the connection as broken, and the endpoint's task discards
+    /// it in its next turn.
     fn handle_packet(&mut self, packet: ConnectionEvent, arrival: Arrival) {
         if self.is_broken {
             return;
         }
+
         self.is_broken = catch_panic(|| self.proto.handle_event(packet)).is_none();
+
+        // There is a number only if the packet was authentic.
         if let Some(number) = self.numbers.take_decrypted() {
             self.order.passed(number, arrival);
         }

@@ -1,4 +1,8 @@
 //! Operations on a stream that also concern its lanes, if it has any.
+//!
+//! A fast stream can continue on [lanes](crate::driver::lanes): unidirectional QUIC streams that each have a
+//! flow-control window of their own. `SendStream` and `RecvStream` call these methods instead of quinn-proto, so that
+//! they treat a stream and its lanes as one. The endpoint's task calls them to open lanes and to pass on their events.
 
 use std::time::Instant;
 
@@ -16,7 +20,7 @@ impl State {
         Source::new(&mut self.proto, &mut self.lanes, id)
     }
 
-    /// Returns the QUIC stream that takes the next bytes of stream `id`.
+    /// Returns the QUIC stream that takes the next bytes of stream `id`: its last lane, or else the stream itself.
     pub(in crate::driver) fn carrier(&self, id: StreamId) -> Result<StreamId, WriteError> {
         let lanes = self.lanes.as_ref();
         lanes.map_or(Ok(id), |lanes| lanes.outgoing.carrier(id))
@@ -43,14 +47,17 @@ impl State {
         Ok(())
     }
 
+    /// Raises the connection's limit for unacknowledged data to that for [small writes](crate::driver::room), so that
+    /// waiting bulk data does not block the next write.
     pub(in crate::driver) fn make_room_for_small_write(&mut self) {
         if let Some(room) = self.room {
             room.before_write(&mut self.proto, true);
         }
     }
 
-    /// Opens a lane for a stream that waits for one. Returns whether it did.
+    /// Opens a lane for a stream that waits for one, and wakes its writer. Returns whether it did.
     pub(in crate::driver) fn open_lane(&mut self, now: Instant) -> bool {
+        // The lane's header is a write too.
         self.make_room_for_small_write();
         let Some(lanes) = &mut self.lanes else {
             return false;
@@ -64,7 +71,8 @@ impl State {
         true
     }
 
-    /// Handles data for stream `id`.
+    /// Wakes the reader of stream `id`. If the stream is about to break off, its new data first moves into its
+    /// [tail](crate::driver::tail), where a reset cannot drop it.
     pub(super) fn wake_reader(&mut self, id: StreamId) {
         if let Some(tail) = self.tails.get_mut(&id) {
             tail.take_arrived(&mut Source::new(&mut self.proto, &mut self.lanes, id));
@@ -81,17 +89,21 @@ impl State {
         now: Instant,
         writers: &mut Vec<BlockedWriter>,
     ) {
-        // Each connection has room for a permit, and most never use it.
+        // This event occurs on all connections whose peer accepts a permit. Most of them never use lanes, so it must
+        // not allocate their state.
         if matches!(event, StreamEvent::Available { .. }) {
             return;
         }
+
         let mut wakes = Vec::new();
         let lanes = self.lanes.get_or_insert_default();
         lanes.handle(&mut self.proto, event, now, &mut wakes);
+
         for wake in wakes {
             match wake {
                 Wake::Reader(id) => self.wake_reader(id),
                 Wake::Writer(id) => {
+                    // The peer has permitted lanes, so more bulk data may be unacknowledged.
                     self.room = self.room.map(SendRoom::with_lanes);
                     writers.extend(self.writers.remove(&id));
                 }

@@ -1,4 +1,12 @@
 //! Reads the socket of an endpoint, and passes the packets to their connections.
+//!
+//! This is the receiving step of each turn (one poll) of the [`Driver`]. Received bytes come in three units:
+//!
+//! | unit | meaning |
+//! |---|---|
+//! | *message* | one buffer that the socket fills. The kernel may join many packets of one sender in it (UDP GRO) |
+//! | *piece* | consecutive packets of a message that are copied into one allocation |
+//! | *packet* | one UDP datagram, as quinn-proto handles it |
 
 use std::io::{self, IoSliceMut};
 use std::net::IpAddr;
@@ -15,30 +23,35 @@ use crate::driver::connection::{ConnectionInner, State};
 use crate::driver::transmit::respond;
 use crate::session::Head;
 
-/// Messages received in one call. The kernel may join many packets of one connection into a message (UDP GRO). With
-/// more messages, writes to the sockets behind the streams would be larger, but other connections would wait longer
-/// for their turn, and each stream would keep more memory, because it keeps space for the most packets that ever
+/// The most messages that one call receives.
+///
+/// With more messages, writes to the sockets behind the streams would be larger. But other connections would wait
+/// longer for their turn, and each stream would use more memory, because it keeps space for the most packets that ever
 /// waited in it.
 const MESSAGES: usize = 3;
 
 /// Buffer size for each message, in bytes. Joined packets never exceed the size of a UDP datagram.
 const MESSAGE_BYTES: usize = 64 << 10;
 
-/// Packets of a message are copied together, in pieces of up to this many bytes. A piece stays in memory until its
-/// last packet is read. If the packets belong to many streams, of which one is not read, that stream holds up to five
-/// times its unread data; with one piece for the whole message, it would be forty times as much.
+/// The most bytes in a piece, unless a single packet is larger.
+///
+/// A piece stays in memory until its last packet is read. If the packets belong to many streams, of which one is not
+/// read, that stream holds up to five times its unread data. With one piece for the whole message, it would hold forty
+/// times as much.
 const PIECE_BYTES: usize = 8 << 10;
 
-/// A turn continues to read until it has so many bytes, or has made so many calls. Many network devices join no packets.
-/// With one call, every three packets would then cost an acknowledgement, and a write for each of their streams.
+/// A turn stops reading once it has received this many bytes.
 const TURN_BYTES: usize = 48 << 10;
+/// The most receive calls in a turn. Many network devices join no packets. With only one call in a turn, every three
+/// packets would then cost an acknowledgement, and a write for each of their streams.
 const TURN_CALLS: usize = 16;
 
 impl Driver {
     /// Receives packets, and wakes the tasks that wait for them. Returns whether there were any, in which case
     /// another turn follows.
     pub(super) fn receive(&self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> io::Result<bool> {
-        let (mut calls, mut bytes) = (0, 0);
+        let mut calls = 0;
+        let mut bytes = 0;
         while calls < TURN_CALLS
             && bytes < TURN_BYTES
             && let Poll::Ready(more) = self.poll_messages(cx, buffer)?
@@ -46,6 +59,7 @@ impl Driver {
             calls += 1;
             bytes += more;
         }
+
         if calls > 0 {
             // There may be more packets, so this task must be woken in any case.
             cx.waker().wake_by_ref();
@@ -53,7 +67,7 @@ impl Driver {
         Ok(calls > 0)
     }
 
-    /// Handles the messages of one call, and returns their bytes.
+    /// Receives from the socket once, and handles the packets. Returns the number of received bytes.
     fn poll_messages(&self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<io::Result<usize>> {
         let socket = &*self.shared.socket;
         if buffer.is_empty() {
@@ -65,6 +79,7 @@ impl Driver {
             let mut messages = buffer.chunks_mut(MESSAGE_BYTES);
             std::array::from_fn(|_| IoSliceMut::new(messages.next().unwrap_or_default()))
         };
+
         let received = match socket.poll_recv(cx, &mut slices, &mut metas) {
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Ok(received)) => received,
@@ -76,16 +91,20 @@ impl Driver {
             }
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
         };
+
         let now = self.shared.runtime.now();
         let mut endpoint = self.shared.lock();
         let endpoint = &mut *endpoint;
-        // The connection of the last packet, which is probably that of the next one too.
+        // The connection of the last packet, with its handle and its lock. It stays locked, because the next packet
+        // probably belongs to it too.
         let mut current: Option<(usize, &ConnectionInner, MutexGuard<'_, State>)> = None;
+        // The buffer for packets that the endpoint sends itself, such as a refusal or a stateless reset.
         let mut answer = Vec::new();
         let messages = metas.iter().zip(&slices).take(received);
         for (meta, piece) in messages.flat_map(|(meta, slice)| pieces(meta, slice)) {
             let mut piece = BytesMut::from(piece);
             while !piece.is_empty() {
+                // `stride` is the size of each packet in the message; only the last one may be shorter.
                 let packet = piece.split_to(meta.stride.clamp(1, piece.len()));
                 let head = Head::of(&packet);
                 let ecn = meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8));
@@ -93,6 +112,7 @@ impl Driver {
                     endpoint
                         .proto
                         .handle(now, meta.addr, meta.dst_ip, ecn, packet, &mut answer);
+
                 match event {
                     None => {}
                     Some(DatagramEvent::ConnectionEvent(handle, event)) => {
@@ -126,6 +146,7 @@ impl Driver {
                 answer.clear();
             }
         }
+
         finish_events(current);
         Poll::Ready(Ok(metas.iter().take(received).map(|meta| meta.len).sum()))
     }
@@ -137,31 +158,33 @@ fn pieces<'a>(
     message: &'a [u8],
 ) -> impl Iterator<Item = (&'a RecvMeta, &'a [u8])> {
     let bytes = if is_answerable(meta) { meta.len } else { 0 };
-    let packet = meta.stride.max(1);
-    let piece = packet * (PIECE_BYTES / packet).max(1);
+    let packet_bytes = meta.stride.max(1);
+    let piece_bytes = packet_bytes * (PIECE_BYTES / packet_bytes).max(1);
     message[..bytes]
-        .chunks(piece)
+        .chunks(piece_bytes)
         .map(move |piece| (meta, piece))
 }
 
-/// Returns whether both addresses are unicast. For other addresses, the kernel returns the same error as for
-/// unsupported batches, and quinn-udp would then send packets one by one: an unauthenticated client could slow down
-/// all connections with one packet.
+/// Returns whether a reply to this message can be sent. Above all, its source and its destination must be unicast.
+///
+/// For a reply with other addresses, the kernel returns the same error as for unsupported batches, and quinn-udp would
+/// then send all packets one by one. An unauthenticated client could thus slow down all connections with one packet.
 fn is_answerable(meta: &RecvMeta) -> bool {
     let is_host = |address: IpAddr| match address.to_canonical() {
         IpAddr::V4(ip) => !(ip.is_unspecified() || ip.is_broadcast() || ip.is_multicast()),
         IpAddr::V6(ip) => !(ip.is_unspecified() || ip.is_multicast()),
     };
-    // Only hosts on the same link can receive packets from such an address.
-    let is_of_link =
+    // A reply from a link-local address reaches only hosts on the same link.
+    let is_link_local =
         |address: IpAddr| matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local());
     meta.addr.port() != 0
         && is_host(meta.addr.ip())
-        && meta
-            .dst_ip
-            .is_none_or(|own| is_host(own) && (!is_of_link(own) || is_of_link(meta.addr.ip())))
+        && meta.dst_ip.is_none_or(|own| {
+            is_host(own) && (!is_link_local(own) || is_link_local(meta.addr.ip()))
+        })
 }
 
+/// Wakes the tasks of the connection that has received the last packets, if there is one, and unlocks it.
 fn finish_events(served: Option<(usize, &ConnectionInner, MutexGuard<'_, State>)>) {
     if let Some((_, connection, mut state)) = served {
         after_packets(connection, &mut state);

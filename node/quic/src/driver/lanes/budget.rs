@@ -1,4 +1,8 @@
-//! Counts the lanes of a node that wait for their readers. Each holds up to a window.
+//! Limits the memory that lanes use on a node.
+//!
+//! A [lane](super) is an extra QUIC stream that continues a fast stream. It *waits* from its arrival until the reader
+//! reaches it, and meanwhile holds up to a window of data. Readers check the budget before they permit more lanes.
+//! [`crate::stall`], which limits the memory of unread streams, owns the budget and watches its count.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,10 +10,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::Notify;
 
 /// The number of waiting lanes of a node, and its limit.
+///
+/// All connections share it. Each waiting lane holds a [`LaneGuard`], so the count falls however the lane ends.
 #[derive(Debug)]
 pub(crate) struct LaneBudget {
+    /// The flow-control window of one lane, in bytes.
     pub(in crate::driver) window_bytes: u64,
-    /// The bytes of a stream that do not count for the rate of its reader.
+    /// A stream gets no lanes during this many first bytes, and they do not count for the rate of its reader.
     pub(in crate::driver) ignored_bytes: u64,
     waiting: AtomicUsize,
     /// From this number on, no further lanes are permitted. Those that were permitted before still arrive.
@@ -41,10 +48,12 @@ impl LaneBudget {
         self.grew.notified().await;
     }
 
+    /// Returns whether further lanes may be permitted.
     pub(in crate::driver) fn has_room(&self) -> bool {
         self.waiting() < self.waiting_max
     }
 
+    /// Counts one more waiting lane, even beyond the limit.
     pub(super) fn add(self: &Arc<Self>) -> LaneGuard {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         self.grew.notify_one();

@@ -1,4 +1,8 @@
-//! The first bytes of each unidirectional stream. docs/internals/wire.md has the format.
+//! The first bytes of each unidirectional stream.
+//!
+//! Such a stream is either a [lane](super), which continues the data of a bidirectional stream, or a permit to open
+//! lanes. Its header has a kind (1 byte), the id of the bidirectional stream (8 bytes) and a number (8 bytes), in
+//! big-endian order. See "Lanes" in docs/internals/wire.md.
 
 use bytes::{Buf as _, BufMut as _};
 use quinn::{Dir, StreamId, VarInt};
@@ -15,9 +19,9 @@ const LANE: u8 = 2;
 /// The purpose of a unidirectional stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Header {
-    /// The peer may have opened this many `lanes` for `stream` in total.
+    /// From the receiver of `stream`: the sender may open this many `lanes` for it in total, including earlier ones.
     Permit { stream: StreamId, lanes: u64 },
-    /// The bytes of `stream` from `offset` on follow.
+    /// From the sender of `stream`: the bytes of `stream` from `offset` on follow.
     Lane { stream: StreamId, offset: u64 },
 }
 
@@ -58,6 +62,7 @@ impl Header {
         let id = proto.streams().open(Dir::Uni)?;
         let mut stream = proto.send_stream(id);
         if let Self::Permit { .. } = self {
+            // The peer may be waiting for the permit, so it leaves before all data.
             let _ = stream.set_priority(i32::MAX);
         }
         if stream.write(&self.encode()) == Ok(HEADER_BYTES) {

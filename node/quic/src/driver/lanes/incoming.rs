@@ -1,4 +1,8 @@
 //! The receiver's side of lanes: permits them, and reads them in order.
+//!
+//! A [lane](super) is a unidirectional QUIC stream that continues a bidirectional one from a given offset, with a
+//! flow-control window of its own. The sender may open only as many as the receiver has permitted. Lanes can arrive in
+//! any order, so this module joins them into one sequence of bytes for the stream's reader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +21,14 @@ use crate::driver::source::{End, next_chunk};
 const PERMIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The streams of a connection to which this side has permitted lanes.
+///
+/// A stream enters with its first [`Self::permit`], and leaves with [`Self::stop`]. In between, all its reads must go
+/// through [`Self::next`], which tracks the offset. The endpoint's task calls [`Self::add`] for each lane that arrives.
 #[derive(Debug, Default)]
 pub(in crate::driver) struct IncomingLanes {
+    /// The state of each such stream, by its id.
     readers: PerStream<LaneReader>,
-    /// The stream of each lane.
+    /// The stream that each lane continues, by the id of the lane.
     streams: PerStream<StreamId>,
 }
 
@@ -29,13 +37,15 @@ pub(in crate::driver) struct IncomingLanes {
 struct LaneReader {
     /// The number of bytes that were taken from the stream and its lanes.
     offset: u64,
+    /// The lane that is being read. `None` before the first lane, and between two lanes.
     current: Option<StreamId>,
-    /// Later lanes by their offsets.
+    /// The lanes that the reader has not reached, by their offsets. Each counts against the node's budget.
     waiting: BTreeMap<u64, (StreamId, LaneGuard)>,
     /// The number of lanes that have been `current`.
     entered: u64,
-    /// The number in the last permit, and its time.
+    /// The highest total of lanes that a permit has allowed. `entered` and `waiting` together never exceed it.
     permitted: u64,
+    /// When the last permit was sent.
     permitted_at: Instant,
     budget: Arc<LaneBudget>,
     /// A lane was refused, so bytes may be missing.
@@ -64,7 +74,8 @@ impl IncomingLanes {
             .map_or(0, |reader| reader.waiting.len())
     }
 
-    /// Counts all lanes that were permitted to `stream` and not yet read as waiting, for a caller that takes their bytes.
+    /// Charges the budget for each lane that was permitted to `stream` and that its reader has not reached. This is for
+    /// a caller that moves the bytes of these lanes into a buffer of its own.
     pub(in crate::driver) fn reserve(&self, stream: StreamId) -> Vec<LaneGuard> {
         let Some(reader) = self.readers.get(&stream) else {
             return Vec::new();
@@ -83,6 +94,7 @@ impl IncomingLanes {
         now: Instant,
         budget: &Arc<LaneBudget>,
     ) -> bool {
+        // A permit states the total since the start of the stream.
         let lanes = match self.readers.get(&stream) {
             Some(reader) => {
                 let is_recent = now < reader.permitted_at + PERMIT_INTERVAL;
@@ -93,10 +105,12 @@ impl IncomingLanes {
             }
             None => lanes,
         };
+
         let Some(message) = (Header::Permit { stream, lanes }).open(proto) else {
             return false;
         };
         let _ = proto.send_stream(message).finish();
+
         let reader = self.readers.entry(stream).or_insert_with(|| LaneReader {
             offset,
             current: None,
@@ -107,7 +121,8 @@ impl IncomingLanes {
             budget: budget.clone(),
             is_broken: false,
         });
-        (reader.permitted, reader.permitted_at) = (reader.permitted.max(lanes), now);
+        reader.permitted = reader.permitted.max(lanes);
+        reader.permitted_at = now;
         true
     }
 
@@ -124,6 +139,7 @@ impl IncomingLanes {
             reader.is_broken = true;
             return false;
         }
+
         reader.waiting.insert(offset, (lane, reader.budget.add()));
         self.streams.insert(lane, stream);
         true
@@ -143,6 +159,7 @@ impl IncomingLanes {
         if reader.is_broken {
             return Err(broken);
         }
+
         loop {
             if reader.current.is_none()
                 && let Some((lane, _)) = reader.waiting.remove(&reader.offset)
@@ -168,7 +185,7 @@ impl IncomingLanes {
         }
     }
 
-    /// Stops the lanes of `stream`, and those that still arrive.
+    /// Stops the lanes of `stream`, and forgets it, so that [`Self::add`] refuses those that still arrive.
     pub(in crate::driver) fn stop(
         &mut self,
         proto: &mut Connection,

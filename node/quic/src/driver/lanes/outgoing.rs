@@ -1,4 +1,11 @@
 //! The sender's side of lanes: opens them, and ends a stream after all of them have arrived.
+//!
+//! A [lane](super) is a unidirectional QUIC stream that continues a bidirectional one from a given offset, with a
+//! flow-control window of its own. A stream gets one in three steps:
+//!
+//! 1. The peer sends a permit, which allows a number of lanes ([`OutgoingLanes::permitted`]).
+//! 2. The stream's writer finds its window full, and requests a lane ([`OutgoingLanes::request`]).
+//! 3. When the connection has nothing else to send, the endpoint's task opens the lane ([`OutgoingLanes::open`]).
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -15,21 +22,28 @@ use crate::driver::tail::reason;
 const PERMIT_LIFETIME: Duration = Duration::from_secs(2);
 
 /// The streams of a connection to which the peer has permitted lanes.
+///
+/// Each write goes to the QUIC stream that [`Self::carrier`] returns. A stream must end through [`Self::finish`] or
+/// [`Self::reset`], so that its lanes end too.
 #[derive(Debug, Default)]
 pub(in crate::driver) struct OutgoingLanes {
+    /// The state of each such stream, by its id.
     writers: PerStream<LaneWriter>,
-    /// The stream of each lane.
+    /// The stream that each unacknowledged lane continues, by the id of the lane.
     streams: PerStream<StreamId>,
-    /// Streams with a full window and an unused permit, with their offsets.
+    /// The requests for a lane: streams with a full window and an unused permit, each with the offset at which its lane
+    /// would begin.
     full: VecDeque<(StreamId, u64)>,
 }
 
 /// The lanes of one stream.
 #[derive(Debug)]
 struct LaneWriter {
-    /// The highest number in a permit, and the time of the last permit.
+    /// The highest total of lanes that a permit has allowed.
     permitted: u64,
+    /// When the last permit arrived.
     permitted_at: Instant,
+    /// The number of lanes that were opened so far.
     opened: u64,
     /// When the last lane was opened.
     opened_at: Option<Instant>,
@@ -37,9 +51,10 @@ struct LaneWriter {
     last_offset: Option<u64>,
     /// The lanes that have not arrived completely. The last one takes further bytes.
     unacknowledged: Vec<StreamId>,
-    /// The stream's FIN waits for these lanes.
+    /// The application has finished the stream. Its FIN is sent once `unacknowledged` is empty.
     is_finished: bool,
-    /// The peer has stopped a lane, so the stream must get no FIN. Its own STOP_SENDING follows, with the reason.
+    /// The peer has stopped a lane, so bytes may be missing and the stream must get no FIN. A STOP_SENDING for the
+    /// stream itself follows, with the reason.
     is_refused: bool,
 }
 
@@ -61,7 +76,7 @@ impl OutgoingLanes {
         self.streams.get(&lane).copied()
     }
 
-    /// Records that `stream` may have opened `lanes` in total. Returns `false` if this side no longer sends on it.
+    /// Records a permit for `lanes` lanes of `stream` in total. Returns `false` if this side no longer sends on it.
     pub(super) fn permitted(
         &mut self,
         proto: &mut Connection,
@@ -70,9 +85,11 @@ impl OutgoingLanes {
         now: Instant,
     ) -> bool {
         if let Some(writer) = self.writers.get_mut(&stream) {
-            (writer.permitted, writer.permitted_at) = (writer.permitted.max(lanes), now);
+            writer.permitted = writer.permitted.max(lanes);
+            writer.permitted_at = now;
         } else if proto.send_stream(stream).stopped() == Ok(None) {
-            // Nothing else removes a permit that arrived after its stream had ended here.
+            // Drop expired permits that were never used. Nothing else removes one that arrived after this side had
+            // ended its stream.
             self.writers
                 .retain(|_, writer| writer.opened > 0 || writer.has_permit(now));
             let writer = LaneWriter {
@@ -121,10 +138,10 @@ impl OutgoingLanes {
         !self.full.is_empty()
     }
 
-    /// Removes the request of the stream that has been without a new lane for the longest time.
+    /// Removes and returns the request of the stream that has been without a new lane for the longest time.
     ///
-    /// The order of the requests would be unfair. A stream that has only its own window writes whenever that moves, and
-    /// so renews its request many times while a stream with lanes keeps its place.
+    /// Serving requests in their order would be unfair. A stream that has only its own window writes whenever that
+    /// window advances, and each write sends its request to the back, while a stream with lanes keeps its place.
     fn take_request(&mut self) -> Option<(StreamId, u64)> {
         let opened_at = |stream| self.writers.get(stream)?.opened_at;
         let requests = self.full.iter().enumerate();
@@ -143,15 +160,18 @@ impl OutgoingLanes {
             let Some(writer) = writer.filter(|writer| writer.may_open(now)) else {
                 continue;
             };
-            // An empty lane is not full: the limit of the connection has blocked the stream.
+            // The last lane is still empty, so its window cannot be full: the connection's limit has blocked the
+            // stream.
             if writer.last_offset == Some(offset) {
                 continue;
             }
-            // Without a lane, the stream waits for its window.
+
+            // If no lane can be opened, the stream keeps waiting for its current window.
             let lane = Header::Lane { stream, offset }.open(proto)?;
             if let Some(previous) = writer.unacknowledged.last() {
                 let _ = proto.send_stream(*previous).finish();
             }
+
             writer.opened += 1;
             writer.opened_at = Some(now);
             writer.last_offset = Some(offset);
@@ -175,6 +195,7 @@ impl OutgoingLanes {
             self.writers.remove(&stream);
             return proto.send_stream(stream).finish();
         };
+
         if std::mem::replace(&mut writer.is_finished, true) {
             return Err(FinishError::ClosedStream);
         }
@@ -184,7 +205,8 @@ impl OutgoingLanes {
         Ok(())
     }
 
-    /// Records that all bytes of a unidirectional stream have arrived.
+    /// Records that the peer has acknowledged all bytes of a unidirectional stream. After the last lane of a finished
+    /// stream, this sends the stream's FIN.
     pub(super) fn acknowledged(&mut self, proto: &mut Connection, lane: StreamId) {
         let Some((stream, writer)) = self.remove_lane(lane) else {
             return;
@@ -228,7 +250,8 @@ impl OutgoingLanes {
             self.streams.remove(&lane);
             let _ = proto.send_stream(lane).reset(code);
         }
-        // Its handle may have been dropped, and nothing else would end it.
+
+        // A finished stream still waits for its FIN. Its handle may have been dropped, so nothing else would end it.
         if writer.is_finished {
             let _ = proto.send_stream(stream).reset(code);
         }

@@ -1,4 +1,8 @@
 //! Decides how many lanes a stream needs, from the rate of its reader.
+//!
+//! A stream can receive at most one flow-control window in a round trip. Each [lane](super), an extra QUIC stream that
+//! continues it, adds a window. A stream gets lanes only if its path is long and its reader had to wait for data,
+//! because a slow reader would only leave them full.
 
 use std::time::{Duration, Instant};
 
@@ -12,14 +16,20 @@ const ROUND_TRIPS: u128 = 4;
 /// The number of decisions for each window that is read.
 const DECISIONS_PER_WINDOW: u64 = 8;
 
-/// The recent reads of a stream.
+/// Measures the rate at which one stream is read, over at least a round trip at a time.
+///
+/// The `RecvStream` calls [`Self::reader_waits`] whenever it runs out of data. After a read, it calls [`Self::lanes`]
+/// if [`Self::is_due`], and permits that many lanes to the sender.
 #[derive(Debug, Default)]
 pub(in crate::driver) struct WindowTuner {
+    /// The reader's offset at the last call of [`Self::lanes`].
     decided_at_offset: u64,
     /// The time and the offset at which the current measurement began.
     measurement: Option<(Instant, u64)>,
-    /// Whether the reader has waited for data during it. If not, the reader is the limit, and not the window.
+    /// Whether the reader has waited for data during the measurement. If not, the reader is the limit, and not the
+    /// window.
     has_waited: bool,
+    /// The result of the last complete measurement.
     lanes: u64,
 }
 
@@ -46,6 +56,7 @@ impl WindowTuner {
         if min_rtt <= FAST_RTT_MAX {
             return 0;
         }
+
         let (since, from) = *self.measurement.get_or_insert((now, offset));
         let elapsed = now.saturating_duration_since(since);
         if elapsed >= min_rtt {
@@ -53,7 +64,8 @@ impl WindowTuner {
             let windows = bytes / elapsed.as_micros() / u128::from(window_bytes.max(1));
             let lanes = u64::try_from(windows).map_or(LANES_MAX, |lanes| lanes.min(LANES_MAX));
             self.lanes = if self.has_waited { lanes } else { 0 };
-            (self.measurement, self.has_waited) = (Some((now, offset)), false);
+            self.measurement = Some((now, offset));
+            self.has_waited = false;
         }
         self.lanes
     }
