@@ -148,8 +148,9 @@ impl PathModel {
 
     /// Returns whether a round has met a queue, given the round-trip time of its `quickest` packet.
     pub(super) fn has_queue(&self, quickest: Duration) -> bool {
-        // With much jitter, even the quickest packet of a round is often late: a radio sends few batches in it, and behind
-        // bonded lines each packet waits for another.
+        // With much jitter, even the quickest packet of a round is often delayed: a radio sends only a few batches in a
+        // round, and behind bonded lines each packet waits for another. So all of a large jitter is tolerated, but only
+        // a quarter of a small one.
         let jitter = self.jitter();
         let jitter = jitter / if jitter > HIGH_JITTER_MIN { 1 } else { 4 };
         quickest > self.base + NOISE.max(self.base / 64).max(jitter)
