@@ -112,7 +112,9 @@ impl Flows {
             flow.datagrams = datagrams;
             self.has_datagrams |= datagrams != Datagrams::Unused;
         }
-        flow.id == id
+        let has_number = flow.id == id;
+        self.assert_invariants();
+        has_number
     }
 
     /// Returns the number of flows of the side that has opened stream `id`.
@@ -139,6 +141,7 @@ impl Flows {
                 self.ready.retain(|ready| *ready != number(id));
             }
         }
+        self.assert_invariants();
     }
 
     /// Queues a packet as a datagram if it can be one, and otherwise in `for_stream`.
@@ -258,6 +261,7 @@ impl Flows {
 
         // Enough for these datagrams, and for as many bytes of streams.
         self.credit_bytes = 2 * fed;
+        self.assert_invariants();
     }
 
     /// Records packets that the connection has sent.
@@ -268,5 +272,11 @@ impl Flows {
     /// Ends the turn of the streams, which have nothing to send.
     pub(super) const fn end_turn(&mut self) {
         self.credit_bytes = 0;
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert_eq!(self.counts[0] + self.counts[1], self.flows.len());
+        debug_assert!(self.ready.len() <= self.flows.len());
+        debug_assert!(!self.flows.is_empty() || self.incoming_bytes == 0);
     }
 }

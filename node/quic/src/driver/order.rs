@@ -138,6 +138,7 @@ impl<T> Sequencer<T> {
             packet,
         };
         self.waiting.insert(index, waiting);
+        self.assert_invariants();
     }
 
     /// Returns the first waiting packet if it may pass: no gap precedes it, its patience is over, or too many bytes
@@ -149,6 +150,7 @@ impl<T> Sequencer<T> {
                 || self.waiting_bytes > WAITING_BYTES_MAX
         })?;
         self.waiting_bytes -= first.bytes;
+        self.assert_invariants();
         Some((first.packet, first.arrival))
     }
 
@@ -174,6 +176,7 @@ impl<T> Sequencer<T> {
                 let delay = now.saturating_duration_since(*since);
                 self.raise_patience(now, delay);
             }
+            self.assert_invariants();
             return;
         }
 
@@ -185,6 +188,7 @@ impl<T> Sequencer<T> {
             self.raise_patience(now, arrival.lead);
         }
         self.next = number + 1;
+        self.assert_invariants();
     }
 
     /// Returns when the first waiting packet passes, if the gap before it stays.
@@ -210,6 +214,14 @@ impl<T> Sequencer<T> {
             self.late_at = None;
             self.waiting.shrink_to_fit();
         }
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert_eq!(self.waiting.is_empty(), self.waiting_bytes == 0);
+        debug_assert!(self.patience <= PATIENCE_MAX);
+        debug_assert!(self.late_at.is_some() || self.patience.is_zero());
+        debug_assert!(self.gaps.len() <= GAPS_MAX);
+        debug_assert!(self.gaps.back().is_none_or(|(gap, _)| gap.end < self.next));
     }
 }
 

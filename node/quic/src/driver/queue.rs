@@ -50,6 +50,7 @@ impl Queue {
 
     /// Moves all queued connections into `taken`, which must be empty. Its capacity is reused.
     pub(super) fn take(&self, taken: &mut Vec<Arc<ConnectionInner>>) {
+        debug_assert!(taken.is_empty());
         mem::swap(&mut self.waiting().connections, taken);
         for connection in taken {
             // From here on, new events queue the connection again.

@@ -186,6 +186,7 @@ impl SendSchedule {
         } else {
             0
         };
+        debug_assert!(yields_to <= SMALL_WRITES_MAX);
         (std::mem::replace(&mut self.yields_to, yields_to) != yields_to).then_some(yields_to)
     }
 

@@ -82,6 +82,7 @@ impl Tail {
                 Err(end) => self.end = end,
             }
         }
+        debug_assert!(self.bytes.len() <= self.bytes_max);
 
         if !self.is_blocked() {
             // Fails if the direction has already ended.

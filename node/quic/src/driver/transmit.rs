@@ -137,6 +137,7 @@ pub(super) fn send(
         state.schedule.sent(transmit.size as u64);
 
         if !try_send(socket, &transmit, packets) {
+            debug_assert!(state.unsent.is_none(), "an earlier batch would be lost");
             state.unsent = Some(Unsent {
                 packets: packets[..transmit.size].to_vec(),
                 transmit,

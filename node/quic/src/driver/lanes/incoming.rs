@@ -52,6 +52,13 @@ struct LaneReader {
     is_broken: bool,
 }
 
+impl LaneReader {
+    fn assert_invariants(&self) {
+        debug_assert!(self.entered + self.waiting.len() as u64 <= self.permitted);
+        debug_assert!(self.current.is_none() || self.entered > 0);
+    }
+}
+
 impl IncomingLanes {
     /// Returns the number of streams with a permit.
     pub(super) fn streams(&self) -> usize {
@@ -123,6 +130,7 @@ impl IncomingLanes {
         });
         reader.permitted = reader.permitted.max(lanes);
         reader.permitted_at = now;
+        reader.assert_invariants();
         true
     }
 
@@ -141,6 +149,7 @@ impl IncomingLanes {
         }
 
         reader.waiting.insert(offset, (lane, reader.budget.add()));
+        reader.assert_invariants();
         self.streams.insert(lane, stream);
         true
     }
@@ -166,6 +175,7 @@ impl IncomingLanes {
             {
                 reader.current = Some(lane);
                 reader.entered += 1;
+                reader.assert_invariants();
             }
             // While the next lane is missing, the stream itself has nothing to read: its FIN follows all lanes.
             match next_chunk(proto, reader.current.unwrap_or(stream), max) {

@@ -69,6 +69,14 @@ impl LaneWriter {
             && !self.is_finished
             && !self.is_refused
     }
+
+    fn assert_invariants(&self) {
+        debug_assert!(self.opened <= self.permitted);
+        debug_assert!(self.unacknowledged.len() as u64 <= self.opened);
+        debug_assert_eq!(self.last_offset.is_some(), self.opened > 0);
+        // A stream without lanes gets its FIN at once.
+        debug_assert!(!self.is_finished || self.opened > 0);
+    }
 }
 
 impl OutgoingLanes {
@@ -87,6 +95,7 @@ impl OutgoingLanes {
         if let Some(writer) = self.writers.get_mut(&stream) {
             writer.permitted = writer.permitted.max(lanes);
             writer.permitted_at = now;
+            writer.assert_invariants();
         } else if proto.send_stream(stream).stopped() == Ok(None) {
             // Drop expired permits that were never used. Nothing else removes one that arrived after this side had
             // ended its stream.
@@ -176,6 +185,7 @@ impl OutgoingLanes {
             writer.opened_at = Some(now);
             writer.last_offset = Some(offset);
             writer.unacknowledged.push(lane);
+            writer.assert_invariants();
             self.streams.insert(lane, stream);
             return Some(stream);
         }
@@ -232,6 +242,7 @@ impl OutgoingLanes {
         let stream = self.streams.remove(&lane)?;
         let writer = self.writers.get_mut(&stream)?;
         writer.unacknowledged.retain(|other| *other != lane);
+        writer.assert_invariants();
         Some((stream, writer))
     }
 
