@@ -1,6 +1,23 @@
 //! The proxies' view of each other, spread by gossip: the members, their states (alive, suspect,
 //! draining, left, down), and the current sequence number of each member's routes.
 //!
+//! A proxy must know which other proxies are alive, without a central registry. [`Membership`] decides this without
+//! I/O. Its *driver*, `node/proxy/src/directory/members.rs`, passes it the datagrams and the state of the connections
+//! between proxies.
+//!
+//! # Terms
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *profile* | what a proxy states about itself, such as its addresses and whether it drains: [`Profile`] |
+//! | *epoch* | the number of one start of a proxy. Later starts of the same name have higher epochs |
+//! | *revision* | the version of the profile within one start |
+//! | *identity* | name, epoch and revision. Of two identities with one name, the higher one wins |
+//! | *incarnation* | SWIM's counter within one identity, which a member raises to refute a suspicion |
+//! | *head* | the current version of a proxy's [routes](crate::routes), which shows whether a copy is behind |
+//! | *renewal* | a proxy raises its revision, because its identity was declared dead or is used by a clone |
+//! | *superseded* | a proxy has stopped sending, because another process uses its name |
+//!
 //! # Protocol
 //!
 //! SWIM with suspicion and incarnations (Das, Gupta, Motivala: "SWIM: Scalable Weakly-consistent
@@ -71,9 +88,12 @@ pub use self::PeerAdmission as Standing;
 #[deprecated(note = "use `KnownMember`")]
 pub type Known = KnownMember;
 
-/// How many competing claims to its name and epoch a proxy outbids before it yields, within the time for
-/// which dead members are remembered: at least this many, and up to [`CLAIMS_EXTRA`] more depending on its
-/// seed, so that two clones rarely both yield.
+/// How many competing claims a proxy outbids before it yields its name.
+///
+/// A *claim* is a report of this proxy's name and epoch with a revision or profile that is not its own, which suggests
+/// a clone. The proxy *outbids* it by taking a higher revision. Claims are counted within the time for which dead
+/// members are remembered. The limit is at least this, and up to [`CLAIMS_EXTRA`] more depending on the seed, so that
+/// two clones rarely both yield.
 const CLAIMS_MIN: u32 = 8;
 const CLAIMS_EXTRA: usize = 64;
 
@@ -81,39 +101,56 @@ const CLAIMS_EXTRA: usize = 64;
 /// state must exceed the revision that others remember, but no proxy changes this often.
 const REVISION_LEAD_MAX: u32 = 1 << 20;
 
-/// Why this proxy sends nothing.
+/// Why this proxy sends no gossip. This is unrelated to the [silence of a path](crate::silence).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Silence {
+    /// It has left the mesh.
     Left,
-    /// By a later start with this epoch.
+    /// Another process uses its name, with this epoch: a later start, or a clone to which it has yielded.
     Superseded(u64),
 }
 
 /// One proxy's view of all other proxies.
+///
+/// Report each connection to a peer with [`connected`](Self::connected) and [`closed`](Self::closed), and each datagram
+/// with [`receive`](Self::receive). After each call, and at [`next_wake`](Self::next_wake), call [`poll`](Self::poll)
+/// until it returns `None`. The [module documentation](crate::membership) describes the protocol.
+///
+/// foca holds the authoritative list of members, and this proxy's identity. The view and the own profile are copies,
+/// which are updated after each call that can change the originals. Suspicions and heads exist only for members of the
+/// view.
 pub struct Membership {
     settings: Settings,
+    /// The latest time that any call has passed.
     now: Time,
     own: Arc<Profile>,
+    /// The head of this proxy's routes, which each packet carries.
     own_head: Option<RoutesHead>,
     /// The revision and incarnation in the last packet sent.
     incarnation: (u32, u16),
     engine: Engine,
     timers: Timers,
     rng: SeededRng,
+    /// The other proxies, including dead ones that are still remembered.
     view: BTreeMap<NodeName, KnownMember>,
     /// foca's list at the last synchronization. Most entries are unchanged, and comparing them by position is
     /// faster than looking up their names.
     synced: Vec<foca::Member<Id>>,
+    /// The newest head of each member's routes, for its current epoch.
     heads: BTreeMap<NodeName, RoutesHead>,
     suspicions: BTreeMap<NodeName, Suspicion>,
+    /// The peers to which the driver has a connection.
     connected: BTreeSet<NodeName>,
     /// When to contact the next dead member, while no member is alive.
     revive_at: Option<Time>,
-    /// Until then, own suspicions get more time.
+    /// Until this time, the suspicions that this proxy starts get three times as long, because it was frozen or
+    /// superseded shortly before, and may be at fault itself.
     lenient_until: Time,
     /// The number of competing claims to this proxy's name and epoch, and when counting began.
     claims: (u32, Time),
+    /// The number of claims above which this proxy yields its name: see [`CLAIMS_MIN`].
     claims_max: u32,
+    /// `None` while this proxy takes part in the gossip.
     silence: Option<Silence>,
     out: Outbox,
 }
@@ -252,7 +289,10 @@ impl Membership {
         }
     }
 
-    /// Handles a peer's report that it considers this proxy dead.
+    /// Handles a peer's report that it considers this proxy dead, at this epoch and revision.
+    ///
+    /// A higher epoch supersedes this proxy. With its own epoch, the proxy rejoins with a revision above the reported
+    /// one, unless it has met so many competing revisions that it yields its name.
     pub fn taken_for_dead(&mut self, now: Time, epoch: u64, revision: u32) {
         self.tick(now);
         if self.silence.is_some() || epoch < self.own.epoch {
@@ -363,6 +403,7 @@ impl Membership {
         if late <= self.settings.probe_period {
             return;
         }
+
         let by = late + self.settings.probe_rtt;
         self.timers.postpone(by);
         for suspicion in self.suspicions.values_mut() {
@@ -371,6 +412,7 @@ impl Membership {
         self.lenient_until = self.now + 3 * self.settings.suspicion;
     }
 
+    /// Runs foca's timers and this module's deadlines that are due.
     fn run_due(&mut self) {
         while let Some(timer) = self.timers.pop(self.now) {
             self.engine.timer(timer);
@@ -406,9 +448,11 @@ impl Membership {
     fn process_effects(&mut self) {
         loop {
             let mut effects = std::mem::take(&mut self.engine.effects);
+
             if let Some(own) = &self.engine.identity().profile {
                 self.own = Arc::clone(own);
             }
+
             for packet in effects.sends.drain(..) {
                 self.engine.count_fault(&packet);
                 if let Ok(gossip) = packet {
@@ -418,26 +462,31 @@ impl Membership {
             // Reuses the buffer, because its entries are large.
             effects.sends.append(&mut self.engine.effects.sends);
             self.engine.effects.sends = effects.sends;
+
             self.sync_view();
             for (timer, after) in effects.timers {
                 if let Some(timer) = self.timers.start(self.now + after, timer) {
                     self.probe_failed(timer);
                 }
             }
+
             if effects.defunct && self.silence.is_none() {
                 self.supersede(self.own.epoch);
             }
             if !effects.renewed || self.silence.is_some() {
                 break;
             }
+            // foca has raised this proxy's revision, and stops probing until it is called again.
             self.engine.apply([]);
             self.announce_renewal();
         }
+
         let is_isolated = self.engine.is_alone() && !self.view.is_empty();
         let next = self.now + self.settings.revive_period;
         self.revive_at = is_isolated.then_some(self.revive_at.unwrap_or(next));
     }
 
+    /// Continues with the profile `own`, which must have a higher epoch or revision than the current one.
     fn change_identity(&mut self, own: Profile) {
         self.engine.change_identity(Arc::new(own));
         self.process_effects();
@@ -458,8 +507,8 @@ impl Membership {
         self.process_effects();
     }
 
-    /// Reports the renewal, and announces it to connected members that are listed as dead: after a network
-    /// split, the other side is, and receives no gossip.
+    /// Reports the renewal to the driver, and announces it to connected members that are listed as dead. After a
+    /// network split, all members of the other side are listed as dead, and so receive no gossip.
     fn announce_renewal(&mut self) {
         self.out.push_event(Event::Renewed);
         let dead = self.view.values().filter(|known| known.is_dead());

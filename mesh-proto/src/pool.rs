@@ -1,38 +1,52 @@
 //! The agent's connection pool: which proxies to dial, when, and which connections to release.
 //!
-//! The [tracker](crate::tracker) decides whether one more connection is wanted. The pool chooses the
-//! proxy:
+//! An agent must stay connected to several proxies while they start, stop, fail and are upgraded. All agents of a fleet
+//! see these events at the same time, and must not react all at once. The pool makes these decisions without I/O. Its
+//! *driver*, in `node/agent/src/pool/`, opens and closes the connections, and reports the results.
 //!
-//! - The first dial uses a configured address, which may be a load balancer. The proxy that answers sends
-//!   the list of all proxies. From then on dials are *directed*: to the advertised address of a desired
-//!   proxy that is not connected, chosen by rendezvous hashing, so that the agents of a fleet spread
-//!   evenly. While directed dials fail, the pool also continues to dial the configured addresses.
-//!   Behind a load balancer those come first, without growing waits, while chance can explain the duplicates.
-//! - A proxy that failed, or an address that led to a connected proxy, cools down without delaying the
-//!   others. The number of concurrent dials is limited. All waits grow exponentially, with full jitter.
-//!   They are reset when a connection has settled, not when it opens, because it may close again at once.
-//! - The connection to a draining proxy is released only after it has been replaced. A connection to a
-//!   proxy of an old generation is released when at least as many proxies of the new generation are
-//!   connected and settled as old ones are connected, at least as many new ones are known as old ones, and
-//!   enough connections remain. A canary of a new generation therefore does not attract the whole fleet.
-//! - While a desired proxy cannot be reached and connections are missing, proxies of older generations
-//!   stand in for it.
-//! - When many agents lose a proxy or learn of a new one at the same time, each waits for a part of the
-//!   *spread*, a duration announced by the proxies: a random part after a loss, and a part derived from the
-//!   agent's name for a new proxy. The bound of the wait after a failure is at least twice the spread. While
-//!   a connection is open, dials to configured addresses are at least one spread apart. This limits the
-//!   rate of connections at each proxy to the one that it chose.
+//! # Terms
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *lease* | the [tracker](crate::tracker)'s permission for one dial. It then identifies the connection |
+//! | *desired* proxy | a live proxy with the highest generation (rollout number) of its group (deployment) |
+//! | *claim* | the tracker's record that a proxy is connected. Only one connection can claim a proxy |
+//! | *configured* address | an address in the agent's config. It may be a load balancer, and lead to any proxy |
+//! | *directed* dial | a dial to one particular proxy, at the addresses that it advertises |
+//! | *duplicate* | a dial that has reached a proxy that is already connected, or is not needed |
+//! | *view* | the known proxies, and the number of wanted connections |
+//! | *spread* | a duration, announced by the proxies, over which the agents of a fleet distribute their dials |
+//! | *settled* connection | one that has been open for [`Limits::settle`] |
+//! | *released* connection | one that the pool has given up. It stays open until its streams have ended |
+//! | *stand-in* | a proxy of an older generation that is used while a desired one cannot be reached |
+//!
+//! # Rules
+//!
+//! The tracker decides whether one more connection is wanted. The pool chooses the proxy:
+//!
+//! - The first dial uses a configured address. The proxy that answers sends the list of all proxies. From then on dials
+//!   are directed to a desired proxy that is not connected, chosen by rendezvous hashing, so that the agents of a fleet
+//!   spread evenly. While directed dials fail, the pool also continues to dial the configured addresses. Behind a load
+//!   balancer, the configured addresses come before proxies that have failed, and their waits do not grow, as long as
+//!   chance can explain the duplicates.
+//! - A proxy that failed, or an address that led to a connected proxy, cools down without delaying the others. The
+//!   number of concurrent dials is limited. All waits grow exponentially, with full jitter. They are reset when a
+//!   connection has settled, not when it opens, because it may close again at once.
+//! - The connection to a draining proxy is released only after it has been replaced. A connection to a proxy of an old
+//!   generation is released when at least as many proxies of the new generation are connected and settled as old ones
+//!   are connected, at least as many new ones are known as old ones, and enough connections remain. A canary of a new
+//!   generation therefore does not attract the whole fleet.
+//! - While a desired proxy cannot be reached and connections are missing, stand-ins take its place.
+//! - When many agents lose a proxy or learn of a new one at the same time, each waits for a part of the spread: a
+//!   random part after a loss, and a part derived from the agent's name for a new proxy. The bound of the wait after a
+//!   failure is at least twice the spread. While a connection is open, dials to configured addresses are at least one
+//!   spread apart. This limits the rate of new connections at each proxy to the rate that the proxy chose.
 //! - A [silent](Pool::silent) connection is replaced like a lost one, by another proxy if one is left.
 //! - A lost proxy that the others report as down may only be cut off from them. The pool keeps looking for it.
-//! - Surplus connections are closed one by one, the slowest first, after the view has been stable for a
-//!   while.
-//! - With [`Pool::set_rebalancing`], connections move to the agent's highest-ranked proxies, and the
-//!   lowest-ranked connection is the surplus one. If the driver reports round trips, near proxies rank
-//!   first, and the last of two or more connections is for a far one. The hash orders equally near proxies.
-//!
-//! The pool is a pure state machine: inputs are methods that take the time, [`Pool::poll`] returns the
-//! next action, and [`Pool::next_wake`] the time of the next poll. Each dial must end in exactly one call
-//! of [`Pool::connected`] or [`Pool::failed`], and each connection that is kept in [`Pool::closed`].
+//! - Surplus connections are closed one by one, the slowest first, after the view has been stable for a while.
+//! - With [`Pool::set_rebalancing`], connections move to the agent's highest-ranked proxies, and the lowest-ranked
+//!   connection is the surplus one. If the driver reports round trips, near proxies rank first, and the last of two or
+//!   more connections is for a far one. The hash orders equally near proxies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -89,12 +103,14 @@ pub use self::ReleaseReason as LetGo;
 #[deprecated(note = "use `ReachedProxy`")]
 pub type Reached = ReachedProxy;
 
-/// A connection. It claims its proxy in the tracker until it is released, or until a connection to a newer
-/// start of the proxy replaces it.
+/// An open connection. It claims its proxy in the tracker until it is released or falls silent, or until a connection
+/// to a newer start of the proxy replaces it.
 #[derive(Debug)]
 struct PooledConnection {
     reached: ReachedProxy,
+    /// When it was opened.
     since: Time,
+    /// The last round-trip time that the driver has reported; zero before the first report.
     rtt: Duration,
     via_configured_address: bool,
     /// Whether it has been open for at least [`Limits::settle`].
@@ -109,43 +125,63 @@ struct PooledConnection {
     draining: bool,
 }
 
-/// The connection pool of one agent. See the module documentation.
+/// The connection pool of one agent. The [module documentation](crate::pool) has its terms and rules.
+///
+/// The pool is a pure state machine. Its inputs are methods that take the time. After each input, and at
+/// [`Pool::next_wake`], call [`Pool::poll`] until it returns `None`. Each [`Action::Dial`] must end in exactly one call
+/// of [`Pool::connected`] or [`Pool::failed`], and each connection that is kept in [`Pool::closed`].
+///
+/// At any time, a lease belongs to only one of a dial, a connection and a silent connection. The dials hold exactly the
+/// tracker's leases in flight. Each claim belongs to a connection that is neither released nor silent.
 #[derive(Debug)]
 pub struct Pool {
     agent: NodeName,
     limits: Limits,
     tracker: Tracker,
+    /// The number of connections in the agent's config. It takes precedence over `announced_count`.
     configured_count: Option<u32>,
     /// The number of connections that a proxy announced last.
     announced_count: Option<u32>,
+    /// The known proxies, including draining and stopped ones whose entries have not expired.
     members: BTreeMap<NodeName, KnownProxy>,
-    /// Dials in progress: to this proxy, or, through a configured address, to any.
+    /// The dials in progress, each with the proxy that it is directed to, or `None` for a configured address.
     dials: BTreeMap<LeaseId, Option<NodeName>>,
+    /// The open connections that are not silent, including released ones.
     connections: BTreeMap<LeaseId, PooledConnection>,
-    /// Connections that are open, but do not count.
+    /// The open connections whose paths are [silent](crate::silence). They claim no proxy, so they get replaced.
     silent: BTreeMap<LeaseId, PooledConnection>,
     /// The proxies whose connections have failed, the oldest first.
     lost: Vec<LostProxy>,
+    /// Whether streams wait for a connection: see [`Pool::set_urgent`].
     is_urgent: bool,
-    /// The last dial that got a [fallback](Pool::take_fallback).
+    /// The last directed dial that also tries a configured address: see [`Pool::take_fallback`].
     fallback: Option<LeaseId>,
+    /// The configured addresses, which are dialled in turn.
     addresses: Vec<String>,
+    /// The index in `addresses` of the one to dial next.
     next_address: usize,
+    /// The wait before the next dial to a configured address, after such dials have failed.
     configured_failures: Cooldown,
+    /// The wait before the next dial to a configured address, after such dials were duplicates.
     duplicates: Cooldown,
-    /// The duplicates of the current [discovery](Pool::is_discovering); `None` if a failure has ended it.
+    /// The number of duplicates in a row while the pool looks for proxies behind a load balancer: see
+    /// [`Pool::is_discovering`]. `None` if a failed dial has ended that discovery.
     misses: Option<u8>,
     /// The pool dials no proxy before this time.
     paced_until: Time,
+    /// The spread that applies: the longest one among the connections at the last announcement.
     spread: Duration,
     /// When the members or the number of wanted connections last changed.
     view_changed: Time,
+    /// The number of wanted connections at the last poll, to detect a change.
     wanted: usize,
     /// When a proxy first sent a list of members.
     first_members_at: Option<Time>,
     /// `None` if rebalancing was never switched on.
     rebalancing: Option<Rebalancing>,
+    /// The measured round trips, by which near proxies are preferred.
     distances: Distances,
+    /// The schedule of the short connections that measure a proxy or look for a lost one.
     probing: Probing,
 }
 
@@ -208,10 +244,12 @@ impl Pool {
         }
     }
 
+    /// The configured or else the announced number of connections; 0 is one to each desired proxy.
     fn count(&self) -> u32 {
         self.configured_count.or(self.announced_count).unwrap_or(0)
     }
 
+    /// Passes the current [`Self::count`] to the tracker.
     fn set_count(&mut self) {
         self.tracker.set_connection_count(self.count());
     }
@@ -227,6 +265,7 @@ impl Pool {
     ) {
         self.announced_count = connection_count;
         self.set_count();
+
         let spread = spread.min(self.limits.spread_max);
         if let Some(connection) = from.and_then(|lease| self.connections.get_mut(&lease)) {
             connection.spread = spread;
@@ -248,13 +287,16 @@ impl Pool {
             return;
         };
         connection.draining = true;
-        let (name, epoch) = (connection.reached.proxy.clone(), connection.reached.epoch);
+        let name = connection.reached.proxy.clone();
+        let epoch = connection.reached.epoch;
         let known = self.members.get(&name);
         if known.is_some_and(|known| known.epoch > epoch) {
-            // An earlier start of a proxy that has already restarted.
+            // The connection belongs to an earlier start. The proxy has restarted since, and must not be retired.
             return;
         }
+
         self.retire(now, &name, MemberState::Draining);
+
         // The replacement is needed well before the drain deadline, whatever other wait applies.
         let dial_at = now + jitter.up_to(self.spread.min(within / 2));
         if now < self.paced_until {
@@ -275,18 +317,23 @@ impl Pool {
     pub fn poll(&mut self, now: Time) -> Option<Action> {
         self.expire(now);
         self.mark_settled(now);
+
         let want = self.tracker.want();
         if want != self.wanted {
             self.wanted = want;
             self.view_changed = now;
         }
+
+        // A discovery starts anew once no connection is missing.
         if self.misses != Some(0) && self.tracker.claimed_desired() >= want {
             self.misses = Some(0);
         }
+
         self.update_tiers();
         self.update_moves(now);
         self.update_probes(now);
         self.update_lost(now);
+
         self.poll_release(now)
             .or_else(|| self.poll_dial(now))
             .or_else(|| self.poll_move(now))
@@ -327,14 +374,14 @@ impl Pool {
     /// The numbers of current and wanted connections.
     #[must_use]
     pub fn counts(&self, now: Time) -> Counts {
-        let apart = self.connected_but_reported_down();
-        let want = self.tracker.want() + apart;
+        let reported_down = self.connected_but_reported_down();
+        let want = self.tracker.want() + reported_down;
         Counts {
             desired: want.max(1),
             connected: match want {
-                // Only the connected proxies are known.
+                // No proxy is desired. One connection is wanted then, and any connection counts.
                 0 => self.in_use().count().min(1),
-                _ => self.tracker.claimed_desired() + apart,
+                _ => self.tracker.claimed_desired() + reported_down,
             },
             held: self.connections.len() + self.silent.len(),
             dialling: self.dials.len(),
@@ -374,7 +421,7 @@ impl Pool {
             .map(|(lease, connection)| (*lease, connection))
     }
 
-    /// Those of [`Self::in_use`] whose proxies are neither draining nor reported as gone.
+    /// The connections that have not been released, and whose proxies are neither draining nor reported as gone.
     fn serving(&self) -> impl Iterator<Item = &PooledConnection> {
         let connections = self.in_use().map(|(_, connection)| connection);
         connections.filter(|connection| {
@@ -387,6 +434,7 @@ impl Pool {
         Some(&self.connections.get(&lease)?.reached)
     }
 
+    /// Whether a connection claims the proxy. Released and silent connections do not.
     fn is_connected(&self, proxy: &NodeName) -> bool {
         self.tracker.is_claimed(&[proxy.as_str()])
     }

@@ -1,12 +1,16 @@
 //! Routes: which proxy holds which agent. Each proxy writes its own rows and keeps copies of its peers'.
 //!
-//! A row means "proxy P has a connection to instance I of agent A". Only P writes it ([`OwnRoutes`]). Each
-//! peer reads P's rows from one stream and keeps them in a table ([`PeerRoutes`]).
+//! A user may reach a proxy to which the agent is not connected. That proxy must know to which peer it can forward the
+//! dial. This module replicates that knowledge without I/O; `node/proxy/src/directory/route_tables.rs` drives it.
+//!
+//! A **row** means "proxy P has a connection to instance I of agent A", where an instance is one process of the agent.
+//! P is the row's **owner**, and only P writes it ([`OwnRoutes`]). Each peer is a **reader**: it receives P's rows on
+//! one stream, and keeps its **copy** of them in a table ([`PeerRoutes`]).
 //!
 //! # States
 //!
 //! Each change of an owner's rows produces a new **state**. States are numbered by a sequence that starts
-//! at 0 with the owner. The owner sends a reader either
+//! at 0 when the owner starts; the **epoch** tells the starts of an owner apart. The owner sends a reader either
 //!
 //! - a **snapshot**: all rows of one state, in ascending order, in frames of bounded size. Changes to the
 //!   rows during the transfer do not affect the snapshot, because the owner reverts them with its log of
@@ -31,7 +35,7 @@
 //!
 //! # Heads
 //!
-//! Members exchange their [`Head`]s by gossip. If a reader's copy
+//! A [`Head`] names the current state of an owner, and proxies exchange their heads by gossip. If a reader's copy
 //! [is behind](PeerRoutes::is_behind) a head for longer than the stream takes, the reader reopens its stream.
 //! The count of rows detects a copy that has the right sequence but the wrong rows.
 

@@ -1,14 +1,22 @@
-//! When the path of a connection counts as silent, for all roles.
+//! Decides when the path of a connection counts as silent, for all roles.
+//!
+//! QUIC notices a broken path only at its idle timeout, which is too late for the users who wait. The driver of
+//! `mesh-quic` therefore follows a connection with a [`SilenceWatch`], and sends a *probe*, a packet that the peer must
+//! acknowledge, when the watch requests one.
 //!
 //! A path is *silent* when a few probes in a row have had no answer. That is only a suspicion: nodes then look for
 //! another path, but the connection stays open until its idle timeout, and the next answer ends the silence.
 //!
 //! Only an acknowledgement of a new packet is an *answer*. Other packets also arrive if the path towards the peer is
-//! broken. While a packet of 1,200 bytes is missing, the driver does not count smaller ones either.
+//! broken. A path may also drop only large packets, so while a packet of 1,200 bytes is unacknowledged, the driver does
+//! not count the acknowledgements of smaller ones either.
 //!
-//! Probes begin soon after data or a keepalive has had no answer. They also begin after a quiet second while traffic is
-//! recent, so that the side that waits for data notices too, and a NAT learns its new mapping, and when the
-//! peer keeps sending without an answer. A healthy idle connection sends none.
+//! A healthy idle connection sends no probes. They begin in three cases:
+//!
+//! - Data or a keepalive has had no answer.
+//! - No packet has arrived for a second, although there was traffic recently. This way the side that waits for data
+//!   notices the failure too, and a NAT learns its new mapping.
+//! - The peer keeps sending packets, but none of them is an answer.
 
 use std::time::Duration;
 
@@ -24,7 +32,8 @@ const RECENT_FOR: Duration = Duration::from_secs(5);
 /// may keep arriving without an answer.
 const QUIET_MAX: Duration = Duration::from_secs(1);
 
-/// That limit without recent traffic. Other connections can fill the queue of a slow line for seconds.
+/// How long packets may keep arriving without an answer if there is no recent traffic. It is longer than [`QUIET_MAX`],
+/// because other connections can fill the queue of a slow line for seconds.
 const IDLE_ONE_WAY_MAX: Duration = Duration::from_secs(4);
 
 /// The least time that each probe has for its answer. On a long path, it has one and a half round trips.
@@ -34,7 +43,8 @@ const ANSWER_TIME_MIN: Duration = Duration::from_millis(250);
 /// process does not look like one of its peers.
 const UNANSWERED_MAX: u8 = 3;
 
-/// The interval of probes on a silent path. QUIC doubles its own, and may send none in the last seconds.
+/// The interval of probes on a silent path. QUIC doubles the interval of its own probes, and may send none in the last
+/// seconds before the idle timeout.
 const SILENT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The least idle timeout, in round trips.
@@ -49,17 +59,24 @@ pub enum SilenceAction {
     TimeOut,
 }
 
-/// Follows the packets of one connection.
+/// Follows the packets of one connection, and decides when to probe its path and when to give it up.
+///
+/// Report the packets that arrive and the data that is sent, and call [`poll`](Self::poll) at [`due`](Self::due). The
+/// path can become silent only in `poll`, and only an answer ([`received`](Self::received)) ends the silence.
 #[derive(Debug)]
 pub struct SilenceWatch {
     keepalive: Duration,
     idle_timeout: Duration,
+    /// When the last packet arrived, from which the idle timeout runs. While the path is silent, only answers count.
     received_at: Time,
+    /// Until when the last traffic of users counts as recent.
     recent_until: Time,
     /// The start of the current series of packets without an answer. An answer or a quiet second ends it.
     one_way_since: Option<Time>,
-    /// The last probe since the last answer, or else the first data since then.
+    /// Since when an answer is awaited: the time of the last probe, or else that of the first data after the last
+    /// answer.
     asked_at: Option<Time>,
+    /// The number of probes since the last answer.
     probes: u8,
 }
 
@@ -80,20 +97,26 @@ impl SilenceWatch {
 
     /// Records a packet of the peer with an answer.
     pub const fn received(&mut self, now: Time) {
-        (self.received_at, self.one_way_since) = (now, None);
-        (self.asked_at, self.probes) = (None, 0);
+        self.received_at = now;
+        self.one_way_since = None;
+        self.asked_at = None;
+        self.probes = 0;
     }
 
     /// Records a packet of the peer without an answer.
     #[doc(hidden)]
     pub fn received_one_way(&mut self, now: Time) {
-        // The peer may receive nothing, and then times out. This side must not wait longer.
+        // On a silent path, the peer may receive nothing, and then times out. This side must not wait longer, so the
+        // packet does not extend the idle timeout.
         if self.is_silent() {
             return;
         }
+
         let is_series = now < self.received_at + QUIET_MAX;
         let since = self.one_way_since.filter(|_| is_series).unwrap_or(now);
-        (self.received_at, self.one_way_since) = (now, Some(since));
+        self.received_at = now;
+        self.one_way_since = Some(since);
+
         let patience = if since < self.recent_until {
             QUIET_MAX
         } else {
@@ -132,11 +155,13 @@ impl SilenceWatch {
             return Some(SilenceAction::TimeOut);
         }
         (now >= self.next_probe(rtt)).then(|| {
-            (self.asked_at, self.probes) = (Some(now), self.probes.saturating_add(1));
+            self.asked_at = Some(now);
+            self.probes = self.probes.saturating_add(1);
             SilenceAction::Probe
         })
     }
 
+    /// When the next probe is due, unless an answer arrives before.
     fn next_probe(&self, rtt: Duration) -> Time {
         let answer_time = ANSWER_TIME_MIN.max(rtt.saturating_mul(3) / 2);
         let quiet_at = self.received_at + QUIET_MAX.max(answer_time);
@@ -148,6 +173,7 @@ impl SilenceWatch {
         }
     }
 
+    /// When the connection times out.
     fn deadline(&self, rtt: Duration) -> Time {
         self.received_at + self.idle_timeout.max(rtt.saturating_mul(TIMEOUT_RTTS_MIN))
     }
@@ -172,7 +198,8 @@ mod tests {
             (SilenceWatch::asked, 50, 1_000),
             (SilenceWatch::asked, 600, 3_600),
         ] {
-            let (mut watch, rtt) = (watch(), rtt * MS);
+            let mut watch = watch();
+            let rtt = rtt * MS;
             input(&mut watch, Time::ZERO);
             let mut silent_probes = Vec::new();
             let end = loop {
@@ -184,7 +211,7 @@ mod tests {
             };
             assert_eq!(
                 silent_probes,
-                Vec::from_iter((expected..15_000).step_by(500))
+                (expected..15_000).step_by(500).collect::<Vec<_>>()
             );
             assert_eq!(end, 15_000 * MS);
             watch.received(Time::ZERO + end);

@@ -1,22 +1,31 @@
-//! The lease tracker: whether an agent should dial one more proxy.
+//! The lease tracker, which decides whether an agent should dial one more proxy.
 //!
-//! An agent learns of proxies from the lists of members that they send, and has at most one connection to
-//! each. The tracker counts three things: known proxies (*tracked*), connected proxies (*claimed*), and
-//! leases that have neither reached a proxy nor been released (*in flight*). It decides *whether* to dial.
-//! The pool decides which proxy to dial, and when.
+//! An agent learns of proxies from the lists of members that they send, and has at most one connection to each. A dial
+//! through a load balancer may reach any proxy, so dials must be counted before their proxies are known. Each dial
+//! therefore needs a *lease*, a permission that is bound to a proxy once that proxy has answered.
+//!
+//! The [pool](crate::pool) owns the tracker. The tracker decides *whether* to dial; the pool decides which proxy to
+//! dial, and when.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *tracked* proxy | a known proxy, until its entry expires or it is retired |
+//! | *desired* proxy | a tracked proxy with the highest generation (rollout number) of its group (deployment) |
+//! | *claimed* proxy | a connected proxy: a lease is bound to it |
+//! | lease *in flight* | a lease that has neither claimed a proxy nor been released |
+//! | *wanted* connections | one for each desired proxy, but no more than the connection count, if one is set |
+//! | *principals* | the names under which a proxy may be known, each with or without the suffix `.<cluster>` |
 //!
 //! The rules, which `tests/vectors/tracker/` pins call by call:
 //!
-//! 1. [`Tracker::acquire`] removes expired proxies. It then grants a lease if none is in flight and no proxy
-//!    is claimed or none is tracked, or if more connections are wanted than the sum of claimed desired
+//! 1. [`Tracker::acquire`] removes expired proxies. It then grants a lease in two cases. Either no lease is in flight,
+//!    and no proxy is claimed or none is tracked. Or more connections are wanted than the sum of claimed desired
 //!    proxies and leases in flight.
 //! 2. [`Tracker::track`] adds and renews proxies. A proxy that is missing from a list is not removed.
 //! 3. [`Tracker::claim`] binds a lease to the proxy that it has reached, unless that proxy is claimed.
 //! 4. [`Tracker::release`] releases a lease and its claim.
-//! 5. [`Tracker::retire`] removes a proxy at once but keeps its claim, so that a replacement is wanted before
-//!    the connection is released.
-//!
-//! The *desired* proxies are the tracked ones with the highest generation of their group.
+//! 5. [`Tracker::retire`] removes a proxy at once but keeps its claim, so that a replacement is wanted before the
+//!    connection is released.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +48,7 @@ impl LeaseId {
     }
 }
 
-/// A proxy in a list of members.
+/// An entry of a list of members, which shows that a proxy exists. It is the input of [`Tracker::track`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sighting {
     /// Its name.
@@ -52,6 +61,7 @@ pub struct Sighting {
     pub ttl: Option<Duration>,
 }
 
+/// A tracked proxy.
 #[derive(Debug, Clone)]
 struct Entry {
     group: Arc<str>,
@@ -59,17 +69,28 @@ struct Entry {
     expiry: Time,
 }
 
-/// The tracker of one agent and one cluster. See the module documentation.
+/// Counts the known proxies, the connections and the dials of one agent in one cluster.
+///
+/// Call [`acquire`](Self::acquire) before a dial, [`claim`](Self::claim) when a proxy has answered, and
+/// [`release`](Self::release) when the dial has failed or its connection has ended. [`track`](Self::track) and
+/// [`retire`](Self::retire) may be called at any time. The [module documentation](crate::tracker) has the terms and the
+/// rules.
+///
+/// A lease claims at most one proxy, and each claimed proxy belongs to exactly one lease. A claimed proxy need not be
+/// tracked. The number of a lease is never used for another one.
 #[derive(Debug, Clone)]
 pub struct Tracker {
     /// `.<cluster>`, an optional suffix of principals.
     suffix: Box<str>,
+    /// The time to live of a sighting that has none of its own.
     ttl: Duration,
+    /// The maximum number of connections; 0 is one to each desired proxy.
     count: u32,
     tracked: BTreeMap<Arc<str>, Entry>,
     claimed: BTreeSet<Arc<str>>,
     /// The leases that have not been released, with the proxy that each has claimed.
     leases: BTreeMap<LeaseId, Option<Arc<str>>>,
+    /// The number of the newest lease; 0 before the first one.
     last_lease: u64,
 }
 
@@ -97,12 +118,14 @@ impl Tracker {
     /// Requests a lease for one dial.
     pub fn acquire(&mut self, now: Time) -> Option<LeaseId> {
         self.tracked.retain(|_, entry| entry.expiry >= now);
+
         let inflight = self.inflight();
         let first_contact = inflight == 0 && (self.claimed.is_empty() || self.tracked.is_empty());
         let more_wanted = || self.want() > self.claimed_desired() + inflight;
         if !first_contact && !more_wanted() {
             return None;
         }
+
         self.last_lease += 1;
         let lease = LeaseId(self.last_lease);
         self.leases.insert(lease, None);
@@ -192,13 +215,14 @@ impl Tracker {
         let generations = || self.tracked.values().map(|entry| entry.generation);
         let highest = generations().max();
         let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
-        // Outside a rollout, all have one generation, and an idle agent needs no map.
+        // Outside a rollout, all proxies have the same generation. The map then stays empty, and allocates nothing.
         if generations().min() != highest {
             for entry in self.tracked.values() {
                 let newest = newest.entry(&entry.group).or_default();
                 *newest = entry.generation.max(*newest);
             }
         }
+
         self.tracked.iter().filter_map(move |(name, entry)| {
             let of_group = newest.get(&*entry.group).copied().or(highest);
             (of_group == Some(entry.generation)).then_some(name)
@@ -223,8 +247,10 @@ impl Tracker {
             .count()
     }
 
-    /// The first principal that is the name of a tracked or claimed proxy. Otherwise the first principal,
-    /// without the suffix of the cluster.
+    /// Returns the name under which the proxy with these `principals` is claimed.
+    ///
+    /// That is the first principal that is the name of a tracked or claimed proxy. If there is none, it is the first
+    /// principal, without the suffix of the cluster.
     fn resolve(&self, principals: &[&str]) -> Option<Arc<str>> {
         let known = principals.iter().find_map(|principal| {
             let tracked = self.tracked.get_key_value(*principal).map(|(name, _)| name);

@@ -1,10 +1,17 @@
 //! The choice between UDP and WebSocket: which one an attempt starts with, and when a connection returns to UDP.
 //!
+//! Some networks block UDP, so QUIC packets can also travel in a WebSocket. An *attempt* to connect starts with one
+//! transport, and adds the other one after a *head start*. A node that has fallen back to WebSocket tries to *return*
+//! to UDP from time to time. If a return does not last, the next one waits much longer: this is the *hold-down*.
+//! `node/core/src/link/connect/transports.rs` reports its connections to a [`TransportSelector`], and follows its
+//! plans.
+//!
 //! A crashed or slow proxy is no evidence about the network. UDP therefore counts as blocked only after a proxy has
 //! answered over WebSocket and not over UDP.
 //!
-//! A handshake does not prove that UDP works, because some firewalls cut a flow later. Once that has happened, each
-//! return to UDP begins with a *trial*: a connection without streams, which carries more than the cut flows did.
+//! A handshake does not prove that UDP works, because some firewalls *cut* a flow: they let it begin, and drop its
+//! packets later. Once that has happened, each return to UDP begins with a *trial*: a connection without streams, which
+//! carries more than the cut flows did.
 
 mod cuts;
 
@@ -21,8 +28,9 @@ use crate::time::Time;
 /// How long the preferred transport is tried alone, unless UDP is known to work or to be blocked.
 const HEAD_START: Duration = Duration::from_secs(2);
 
-/// The least such time after a connection over UDP has fallen silent, and how long that applies.
+/// The least head start of UDP after a connection over UDP has fallen silent.
 const HEAD_START_AFTER_SILENCE: Duration = Duration::from_millis(250);
+/// How long after a silence that head start applies.
 const SILENCE_COUNTS_FOR: Duration = Duration::from_secs(10);
 
 /// How long UDP counts as working after its last connection has ended in order.
@@ -77,28 +85,46 @@ pub struct AttemptPlan {
     pub head_start: Duration,
 }
 
-/// The state of UDP, and a schedule for the return to UDP for each proxy.
+/// What one dialer knows about UDP, with a schedule for the return to UDP for each proxy.
+///
+/// Call [`plan`](Self::plan) before each attempt. Report a connection over UDP with [`udp_opened`](Self::udp_opened)
+/// and later [`udp_closed`](Self::udp_closed), and one over WebSocket with
+/// [`websocket_in_use`](Self::websocket_in_use). While a proxy is reached over WebSocket, wait until
+/// [`return_due`](Self::return_due), call [`return_started`](Self::return_started), and try UDP.
 #[derive(Debug, Default)]
 pub struct TransportSelector {
+    /// The last evidence. [`Self::state`] also accounts for its age.
     state: UdpState,
+    /// The number of open connections over UDP.
     udp_connections: usize,
+    /// When a connection over UDP last ended.
     udp_closed_at: Time,
+    /// See [`Self::udp_stalled`].
     is_udp_stalled: bool,
     cuts: CutSeries,
+    /// How much a trial sends; `None` until flows have been cut.
     trial_bytes: Option<u64>,
-    /// Until when the last silence counts, and the head start meanwhile.
-    silence: (Time, Duration),
+    /// Until when the last silence of a connection over UDP counts.
+    silence_counts_until: Time,
+    /// The head start of UDP until `silence_counts_until`.
+    head_start_after_silence: Duration,
     schedules: BTreeMap<NodeName, Schedule>,
 }
 
+/// When to try UDP again for one proxy.
 #[derive(Debug)]
 struct Schedule {
     /// The transport of the newest connection.
     transport: PacketTransport,
+    /// When the next attempt to return is due.
     due: Time,
+    /// The waits between attempts to return.
     waits: Backoff,
+    /// The longer waits, after returns that did not last and between trials.
     hold_downs: Backoff,
+    /// The end of the hold-down. Until then, attempts start with WebSocket.
     held_until: Time,
+    /// When a connection over UDP last replaced one over WebSocket.
     returned_at: Option<Time>,
 }
 
@@ -121,14 +147,16 @@ impl TransportSelector {
             Some(proxy) => self.schedules.get(proxy).is_some_and(is_held),
             None => self.schedules.values().any(is_held),
         };
+
         let short = HEAD_START.min(timeout / 2);
         let (first, head_start) = match self.state(now) {
             _ if is_held || self.is_udp_stalled || self.is_udp_cut() => {
                 (PacketTransport::WebSocket, short)
             }
-            UdpState::Working if now < self.silence.0 => {
-                (PacketTransport::Udp, self.silence.1.min(timeout / 2))
-            }
+            UdpState::Working if now < self.silence_counts_until => (
+                PacketTransport::Udp,
+                self.head_start_after_silence.min(timeout / 2),
+            ),
             UdpState::Unknown => (PacketTransport::Udp, short),
             UdpState::Working => (PacketTransport::Udp, timeout / 2),
             UdpState::Blocked => (PacketTransport::Udp, Duration::ZERO),
@@ -136,15 +164,15 @@ impl TransportSelector {
         AttemptPlan { first, head_start }
     }
 
-    /// A connection over UDP has fallen [silent](crate::silence).
+    /// Records that a connection over UDP has fallen [silent](crate::silence), which changes the head start of UDP for
+    /// a while.
     ///
-    /// A fleet that spreads its dials over `spread` gives UDP half of that. Its proxies may only be busy, and a WebSocket
-    /// beside each handshake would double their work.
+    /// `spread` is the time over which the agents of a fleet distribute their dials, and UDP gets at least half of it,
+    /// within the limit of [`Self::plan`]. The proxies may only be busy, and a WebSocket beside each handshake would
+    /// double their work.
     pub fn udp_silent(&mut self, now: Time, spread: Duration) {
-        self.silence = (
-            now + SILENCE_COUNTS_FOR,
-            HEAD_START_AFTER_SILENCE.max(spread / 2),
-        );
+        self.silence_counts_until = now + SILENCE_COUNTS_FOR;
+        self.head_start_after_silence = HEAD_START_AFTER_SILENCE.max(spread / 2);
     }
 
     /// As [`Self::udp_silent`], for a connection with a socket of its own, which a firewall may have cut.
@@ -171,7 +199,7 @@ impl TransportSelector {
         }
     }
 
-    /// A silent connection over UDP has received an answer, so its flow was not cut.
+    /// Records that a silent connection over UDP has received an answer, so its flow was not cut.
     #[doc(hidden)]
     pub fn udp_flow_answered(&mut self) {
         self.cuts = CutSeries::default();
@@ -192,7 +220,8 @@ impl TransportSelector {
             .or(self.is_udp_stalled.then_some(TRIAL_BYTES_MIN))
     }
 
-    /// A handshake over UDP was not followed by a hello. Some firewalls drop a flow once they have classified it.
+    /// Records that the proxy sent no hello after a handshake over UDP. Some firewalls drop a flow once they have
+    /// classified it. This is no evidence while UDP is known to work.
     pub fn udp_stalled(&mut self, now: Time) {
         self.is_udp_stalled = self.state(now) != UdpState::Working;
     }
@@ -203,21 +232,24 @@ impl TransportSelector {
         self.is_udp_stalled
     }
 
-    /// A proxy has answered over WebSocket and not over UDP. Returns whether this changes the state.
+    /// Records that a proxy has answered over WebSocket and not over UDP. Returns whether this changes the state.
     pub fn udp_blocked(&mut self) -> bool {
         std::mem::replace(&mut self.state, UdpState::Blocked) != UdpState::Blocked
     }
 
-    /// A proxy has accepted a connection over UDP. Returns whether the previous one used WebSocket.
+    /// Records that a proxy has accepted a connection over UDP. Returns whether the previous one used WebSocket.
     pub fn udp_opened(&mut self, now: Time, proxy: &NodeName) -> bool {
         self.state = UdpState::Working;
         self.is_udp_stalled = false;
         self.cuts.opened(now);
         self.udp_connections += 1;
+
+        // UDP works for this proxy, so it is worth trying for the others.
         for schedule in self.schedules.values_mut() {
             schedule.advance(now);
         }
         let schedule = self.schedule(proxy);
+
         let has_returned = schedule.transport == PacketTransport::WebSocket;
         if has_returned {
             schedule.returned_at = Some(now);
@@ -228,7 +260,7 @@ impl TransportSelector {
         has_returned
     }
 
-    /// A connection of [`Self::udp_opened`] has ended.
+    /// Records that a connection of [`Self::udp_opened`] has ended.
     pub fn udp_closed(&mut self, now: Time, timed_out: bool) {
         self.udp_connections = self.udp_connections.saturating_sub(1);
         self.udp_closed_at = now;
@@ -237,7 +269,7 @@ impl TransportSelector {
         }
     }
 
-    /// New streams to a proxy use WebSocket. Returns whether they used UDP before.
+    /// Records that new streams to a proxy use WebSocket. Returns whether they used UDP before.
     pub fn websocket_in_use(
         &mut self,
         now: Time,
@@ -263,7 +295,8 @@ impl TransportSelector {
         is_known
     }
 
-    /// A TCP connection to `proxy` was replaced, so the host may be in another network now.
+    /// Records that the TCP connection of a WebSocket to `proxy` was replaced. The host may be in another network now,
+    /// so UDP is tried as soon as the hold-down allows.
     pub fn tcp_replaced(&mut self, now: Time, proxy: &NodeName) {
         if let Some(schedule) = self.schedules.get_mut(proxy) {
             schedule.advance(now);
@@ -278,7 +311,7 @@ impl TransportSelector {
             .map_or(Time::ZERO, |schedule| schedule.due)
     }
 
-    /// An attempt to return starts. Schedules the next one, in case it fails.
+    /// Records that an attempt to return to UDP starts. Schedules the next one, in case it fails.
     pub fn return_started(&mut self, now: Time, proxy: &NodeName, jitter: &mut dyn JitterSource) {
         if self.is_udp_cut() {
             // A trial costs more than a handshake.
@@ -288,6 +321,7 @@ impl TransportSelector {
         }
     }
 
+    /// The schedule of `proxy`, which is created if necessary.
     fn schedule(&mut self, proxy: &NodeName) -> &mut Schedule {
         if self.schedules.len() >= SCHEDULES_MAX && !self.schedules.contains_key(proxy) {
             let oldest = self
@@ -315,12 +349,14 @@ impl Schedule {
         self.due = self.due.min(now.max(self.held_until));
     }
 
+    /// Starts the next hold-down, with up to 20 % of jitter added.
     fn hold_down(&mut self, now: Time, jitter: &mut dyn JitterSource) {
         let wait = self.hold_downs.next_delay();
         self.held_until = now + wait + jitter.up_to(wait / 5);
         self.due = self.held_until;
     }
 
+    /// Schedules the next attempt after the next ordinary wait, with 20 % of jitter in either direction.
     fn postpone(&mut self, now: Time, jitter: &mut dyn JitterSource) {
         let wait = self.waits.next_delay();
         self.due = now + wait * 4 / 5 + jitter.up_to(wait * 2 / 5);

@@ -1,8 +1,14 @@
-//! A wrapper of foca: its identities, its codec and its runtime.
+//! Adapts foca, the library that implements SWIM, to the types and the wire format of the mesh.
 //!
-//! foca sends and receives only bytes, in a layout of its own that stays inside this module. Its packets are
-//! converted to [`Gossip`]. Received updates are filtered and passed to foca as values; only the header, which
-//! may have been readdressed, is encoded for it.
+//! [`Membership`](super::Membership) calls foca only through [`Engine`]. foca does no I/O: the packets and timers that
+//! it requests are collected in [`Effects`], which the caller processes afterwards.
+//!
+//! foca sends and receives only bytes, in a layout of its own that stays inside this module. Its packets are converted
+//! to [`Gossip`]. Received updates are filtered and passed to foca as values; only the header, which may have been
+//! readdressed, is encoded for it.
+//!
+//! Packets also carry *heads*, the current versions of the members' [routes](crate::routes). foca spreads them as
+//! custom broadcasts.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::sync::Arc;
@@ -118,6 +124,9 @@ impl Runtime<Id> for &mut Effects {
     }
 }
 
+/// foca, with the effects that it has requested.
+///
+/// The methods return no errors, because the caller checks all input first. An error of foca is only counted.
 pub(super) struct Engine {
     foca: Foca<Id, WireCodec, SeededRng, HeadBroadcasts>,
     pub(super) effects: Effects,
@@ -167,10 +176,13 @@ impl Engine {
         self.foca.iter_membership_state()
     }
 
+    /// Whether foca lists no other member as alive or suspected.
     pub(super) fn is_alone(&self) -> bool {
         self.foca.num_members() == 0
     }
 
+    /// Applies updates about members, and queues the new ones for gossip. Without updates, it makes foca resume probing
+    /// if it has stopped.
     pub(super) fn apply(&mut self, updates: impl IntoIterator<Item = Member<Id>>) {
         let result = self
             .foca
@@ -196,6 +208,7 @@ impl Engine {
         self.apply([]);
     }
 
+    /// Introduces this proxy to `to`, which answers with the live members that it knows.
     pub(super) fn announce(&mut self, to: ProfileId) {
         let result = self
             .foca
@@ -218,6 +231,7 @@ impl Engine {
         self.count_fault(&result);
     }
 
+    /// Queues a head, which foca adds to its next packets.
     pub(super) fn broadcast_head(&mut self, head: &MemberHead) {
         let result = encode_part(GOSSIP, head)
             .map_err(|error| foca::Error::Encode(Box::new(error)))
@@ -335,6 +349,8 @@ fn malformed(why: &str) -> WireError {
     }
 }
 
+/// Splits a message of foca into the fields of the wire: its kind, the number of its probe, and the third member of an
+/// indirect probe.
 fn kind(message: &Message<Id>) -> (GossipKind, u8, Option<ProfileId>) {
     let third = |id: &Id| Some(id.key.clone());
     match message {
@@ -364,6 +380,7 @@ fn kind(message: &Message<Id>) -> (GossipKind, u8, Option<ProfileId>) {
     }
 }
 
+/// The inverse of [`kind`].
 fn foca_message(message: &GossipMessage) -> Result<Message<Id>, WireError> {
     let probe_number = message.probe;
     let third = || {

@@ -1,4 +1,7 @@
-//! Pending output for the driver: events first, then datagrams, both bounded.
+//! The output that waits for [`Membership::poll`](super::Membership::poll): events first, then datagrams.
+//!
+//! Both queues are bounded. The oldest datagrams are dropped, and a new event replaces the pending ones that it makes
+//! obsolete.
 
 use std::collections::VecDeque;
 
@@ -48,6 +51,7 @@ impl Outbox {
 }
 
 impl Event {
+    /// Whether this event makes a `pending` one obsolete.
     fn replaces(&self, pending: &Self) -> bool {
         match (self, pending) {
             (Self::Changed(name) | Self::Removed(name), Self::Changed(other))

@@ -1,4 +1,12 @@
-//! Handles incoming gossip. It is checked here first, because foca returns errors for invalid input.
+//! Handles incoming gossip: [`Membership::receive`].
+//!
+//! foca, the SWIM library, returns errors for invalid input, knows nothing of certificates, and does not limit its list
+//! of members. So each datagram is checked here first, and then passed to foca in parts: the sender, the updates about
+//! other members, and at last the message itself, such as a ping.
+//!
+//! An identity consists of a name, an *epoch*, which numbers the starts of a proxy, and a *revision*, which numbers the
+//! profiles of one start. Reports of this proxy's name with another identity are handled here and never reach foca,
+//! because they can show that a second process uses the name.
 
 use std::collections::BTreeSet;
 
@@ -89,6 +97,7 @@ impl Membership {
         if self.silence.is_some() {
             return Ok(());
         }
+
         if !self.view.contains_key(from) && !self.make_room() {
             return Err(GossipError::Full { from: from.clone() });
         }
@@ -96,6 +105,7 @@ impl Membership {
         Ok(())
     }
 
+    /// Checks the header of a message from the proxy whose certificate has the name `from`.
     fn check(&self, from: &NodeName, message: &GossipMessage) -> Result<(), GossipError> {
         let from = from.clone();
         if message.from.name != from {
@@ -121,6 +131,7 @@ impl Membership {
         Ok(())
     }
 
+    /// Applies a datagram that has passed [`Self::check`].
     fn apply_gossip(&mut self, gossip: Gossip) {
         let mut message = gossip.message;
         let from = message.from.id();
@@ -136,6 +147,7 @@ impl Membership {
                 return self.process_effects();
             }
         }
+
         let (about_self, others): (Vec<_>, Vec<_>) = gossip
             .updates
             .into_iter()
@@ -143,13 +155,16 @@ impl Membership {
         let Some(updates) = self.handle_own_updates(&message, about_self) else {
             return;
         };
+
         let sender = Id::with_profile(message.from.clone().into());
         let sender = Member::new(sender, message.incarnation, foca::State::Alive);
         self.engine.apply([sender].into_iter().chain(updates));
         self.process_effects();
+
         let others = self.limit_new_members(others);
         self.engine.apply(others);
         self.process_effects();
+
         self.apply_heads(&from.name, gossip.head, gossip.heads);
         self.redirect_to_current(&mut message);
         self.engine.handle(&message);
@@ -161,14 +176,14 @@ impl Membership {
     /// Converts updates about other members. Skips states of later versions, and new members above the
     /// limit.
     fn limit_new_members(&mut self, updates: Vec<MemberUpdate>) -> Vec<Member<Id>> {
-        let mut room = self.room();
+        let mut free_slots = self.free_slots();
         let mut new = BTreeSet::new();
         let mut accepted = Vec::new();
         for member in updates.into_iter().filter_map(engine::member) {
             let name = &member.id().key.name;
             if !self.view.contains_key(name) && !new.contains(name) {
-                if room > 0 {
-                    room -= 1;
+                if free_slots > 0 {
+                    free_slots -= 1;
                 } else if !self.evict() {
                     continue;
                 }
@@ -188,16 +203,24 @@ impl Membership {
         }
     }
 
-    /// Handles updates about this proxy itself. Returns those that foca must handle, or `None` if this
-    /// proxy has been silenced.
+    /// Handles updates about this proxy itself. Returns those that foca must handle, or `None` if this proxy has
+    /// stopped sending.
+    ///
+    /// | reported identity | reaction |
+    /// |---|---|
+    /// | a higher epoch | stop sending, because a later start has the name |
+    /// | a higher revision, or the own one with another profile | take a revision above it, or yield the name |
+    /// | the own identity and profile | pass it to foca, which refutes a suspicion |
+    /// | an earlier identity | send the current profile to the sender |
     fn handle_own_updates(
         &mut self,
         message: &GossipMessage,
         updates: Vec<MemberUpdate>,
     ) -> Option<Vec<Member<Id>>> {
         let mut for_foca = Vec::new();
-        let mut behind = false;
-        let mut above = None;
+        let mut is_sender_behind = false;
+        let mut competing_revision = None;
+
         let reported = updates.iter().map(|update| update.profile.id());
         for id in reported.chain([message.to.clone()]) {
             if id.epoch > self.own.epoch {
@@ -205,34 +228,37 @@ impl Membership {
                 return None;
             }
             if id.epoch == self.own.epoch && id.revision > self.own.revision {
-                above = above.max(Some(id.revision));
+                competing_revision = competing_revision.max(Some(id.revision));
             }
         }
+
         for update in updates {
             let id = update.profile.id();
             if id != self.own.id() {
-                behind |= id < self.own.id();
+                is_sender_behind |= id < self.own.id();
             } else if update.profile != *self.own {
-                above = above.max(Some(id.revision));
+                competing_revision = competing_revision.max(Some(id.revision));
             } else if let Some(member) = engine::member(update) {
                 for_foca.push(member);
             }
         }
-        if above.is_some() && self.should_yield_name() {
+
+        if competing_revision.is_some() && self.should_yield_name() {
             self.supersede(self.own.epoch);
             return None;
         }
-        if let Some(revision) = above {
+        if let Some(revision) = competing_revision {
             self.renew_above(revision);
             for_foca.clear();
         }
-        if behind && self.silence.is_none() {
+        if is_sender_behind && self.silence.is_none() {
             self.send_updates(message.from.id(), Vec::new());
         }
         self.silence.is_none().then_some(for_foca)
     }
 
-    /// Counts a competing claim to this proxy's name and epoch. Returns whether there were too many.
+    /// Counts a competing claim: a report of this proxy's name and epoch with a revision or profile that is not its
+    /// own. Returns whether there were too many, so that a clone must be running, and this proxy should stop sending.
     pub(super) fn should_yield_name(&mut self) -> bool {
         let (count, since) = self.claims;
         self.claims = if self.now.since(since) > self.settings.remember {
@@ -243,6 +269,8 @@ impl Membership {
         self.claims.0 > self.claims_max
     }
 
+    /// Stores, reports and passes on the new heads of a datagram. A head is the current version of a member's routes.
+    /// `head` is the sender's own, and `heads` are those that the sender passes on.
     fn apply_heads(&mut self, from: &NodeName, head: Option<RoutesHead>, heads: Vec<MemberHead>) {
         let name = from.clone();
         let first = head.map(|head| MemberHead { name, head });

@@ -1,11 +1,17 @@
-//! Sends gossip: foca's packets, and updates for a single member.
+//! Encodes outgoing gossip, and queues it for the driver.
+//!
+//! Most packets come from foca, the SWIM library, and are corrected here before they are sent. [`Membership`] also
+//! creates packets itself, to tell a single member something at once, such as that it is suspected. Each packet gets
+//! the head (the current version) of this proxy's routes.
 
 use super::{Membership, Silence};
 use crate::wire::{Frame, Gossip, GossipKind, GossipMessage, MemberUpdate, Profile, ProfileId};
 
 impl Membership {
-    /// Sends a packet from foca. Removes the update that an earlier revision of this proxy is dead, which
-    /// foca adds after a change of identity.
+    /// Sends a packet from foca, unless another process has superseded this proxy.
+    ///
+    /// A changed profile is a new identity for foca, which then reports the earlier one as dead. Peers must not receive
+    /// that, so updates about this proxy are removed, except the one with which it leaves.
     pub(super) fn send_packet(&mut self, mut gossip: Gossip) {
         if self.superseded_by().is_some() {
             return;
@@ -15,6 +21,7 @@ impl Membership {
         gossip.updates.retain(|update| {
             update.profile.name != own.name || leaving && update.profile.id() == own
         });
+
         self.redirect_to_connected(&mut gossip.message);
         self.incarnation = (gossip.message.from.revision, gossip.message.incarnation);
         self.send(gossip);

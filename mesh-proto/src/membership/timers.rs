@@ -1,4 +1,7 @@
-//! foca's timers, one of each kind: when foca starts a timer, the previous one of that kind is obsolete.
+//! Stores the timers of foca, the SWIM library, which has no clock of its own.
+//!
+//! foca requests a timer, and expects it back when it is due. [`Membership`](super::Membership) keeps it here
+//! meanwhile. One timer of each kind is enough: when foca starts a timer, the previous one of that kind is obsolete.
 
 use std::time::Duration;
 
@@ -7,7 +10,7 @@ use foca::Timer;
 use super::engine::Id;
 use crate::time::Time;
 
-/// The index of a timer.
+/// The kind of a timer, and its index in [`Timers`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Slot {
     // In the order in which foca needs timers that are due at the same time.
@@ -18,11 +21,15 @@ enum Slot {
     AnnounceDown,
 }
 
+/// The pending timer of each [`Slot`], with the time at which it is due.
 #[derive(Debug, Default)]
 pub(super) struct Timers([Option<(Time, Timer<Id>)>; 5]);
 
 impl Timers {
-    /// Stores the timer. Returns it if its kind is not stored here.
+    /// Stores a timer that is due `at` this time.
+    ///
+    /// The timers that concern a single member, for the end of a suspicion and for the removal of a dead member, are
+    /// returned instead. The [view](super::view) keeps those deadlines itself.
     pub(super) fn start(&mut self, at: Time, timer: Timer<Id>) -> Option<Timer<Id>> {
         let slot = match timer {
             Timer::SendIndirectProbe { .. } => Slot::Indirect,
@@ -38,6 +45,7 @@ impl Timers {
         None
     }
 
+    /// When the first timer is due.
     pub(super) fn next(&self) -> Option<Time> {
         self.0.iter().flatten().map(|(at, _)| *at).min()
     }

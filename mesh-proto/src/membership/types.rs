@@ -1,4 +1,8 @@
-//! Settings, results and events of a membership.
+//! The settings that a [`Membership`](super::Membership) takes, and the results and events that it returns to its
+//! driver.
+//!
+//! The [parent module](super) describes the gossip protocol. An *epoch* numbers the starts of a proxy, and a *revision*
+//! the versions of its profile within one start.
 
 use std::time::Duration;
 
@@ -45,7 +49,7 @@ impl Default for Settings {
 /// The result of handling a profile that a peer has sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerAdmission {
-    /// The peer is known with this profile, or a later one.
+    /// The peer is accepted. It is known with this profile, or a later one.
     Taken,
     /// The peer is listed as dead, or its name is used by another process, at this epoch and revision.
     /// Notify the peer, which then raises its revision ([`Membership::taken_for_dead`]).

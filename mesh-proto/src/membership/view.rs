@@ -1,4 +1,12 @@
 //! The view of other members: a copy of foca's list, with suspicions and their deadlines.
+//!
+//! foca, the SWIM library, decides whether a member is alive, suspected or dead. [`Membership::sync_view`] copies its
+//! list, and turns the differences into events. The deadlines are kept here and not in foca's timers, so that they can
+//! be extended: when a suspect still sends packets, and when this process was frozen. This file also admits peers by
+//! their profiles, and removes dead members.
+//!
+//! An identity ([`ProfileId`]) consists of a name, an *epoch*, which numbers the starts of a proxy, and a *revision*,
+//! which numbers the profiles of one start. A member refutes a suspicion by raising its *incarnation*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +29,7 @@ pub struct KnownMember {
     /// When it entered this state.
     pub since: Time,
     incarnation: Incarnation,
+    /// Its state in foca, from which `state` is derived.
     swim: State,
 }
 
@@ -42,8 +51,8 @@ impl KnownMember {
         }
     }
 
-    /// The answer to a hello that does not match this entry. `ahead` is added to the revision: a revision that
-    /// the peer never had shows it that another process uses its name.
+    /// The answer to a peer whose profile is dead or conflicts with this entry. `ahead` is added to the revision: a
+    /// revision that the peer never had shows it that another process uses its name.
     fn dead(&self, ahead: u32) -> PeerAdmission {
         PeerAdmission::Dead {
             epoch: self.profile.epoch,
@@ -51,6 +60,7 @@ impl KnownMember {
         }
     }
 
+    /// The update for foca that puts this member into `state`.
     fn member(&self, state: State) -> Member<Id> {
         Member::new(
             Id::with_profile(Arc::clone(&self.profile)),
@@ -82,19 +92,21 @@ impl Suspicion {
 }
 
 impl Membership {
-    /// Synchronizes the view with foca's list.
+    /// Synchronizes the view with foca's list. Starts and ends suspicions, and reports the members that have changed.
     pub(super) fn sync_view(&mut self) {
         for (index, member) in self.engine.members().enumerate() {
             let Some(profile) = &member.id().profile else {
                 continue;
             };
             let name = &profile.name;
-            let (incarnation, swim) = (member.incarnation(), member.state());
+            let incarnation = member.incarnation();
+            let swim = member.state();
             match self.synced.get_mut(index) {
                 Some(entry) if entry == member => continue,
                 Some(entry) => *entry = member.clone(),
                 None => self.synced.push(member.clone()),
             }
+
             let state = match (swim, profile.draining) {
                 (State::Alive | State::Suspect, true) => MemberState::Draining,
                 (State::Alive, false) => MemberState::Alive,
@@ -103,10 +115,10 @@ impl Membership {
                 (State::Down, false) => MemberState::Down,
             };
             let mut since = self.now;
-            let mut is_visible = true;
+            let mut should_report = true;
             if let Some(known) = self.view.get(name) {
-                let same = known.id() == member.id().key;
-                if same && known.swim == swim && known.incarnation == incarnation {
+                let is_same_identity = known.id() == member.id().key;
+                if is_same_identity && known.swim == swim && known.incarnation == incarnation {
                     continue;
                 }
                 if known.profile.epoch != profile.epoch {
@@ -114,9 +126,10 @@ impl Membership {
                 }
                 if known.state == state {
                     since = known.since;
-                    is_visible = !same;
+                    should_report = !is_same_identity;
                 }
             }
+
             let known = KnownMember {
                 profile: Arc::clone(profile),
                 state,
@@ -130,7 +143,7 @@ impl Membership {
             } else {
                 self.suspicions.remove(name);
             }
-            if is_visible {
+            if should_report {
                 self.out.push_event(Event::Changed(name.clone()));
             }
             self.view.insert(name.clone(), known);
@@ -148,7 +161,7 @@ impl Membership {
         }
     }
 
-    /// Restarts the suspicions, which were cleared when this proxy was silenced.
+    /// Restarts the suspicions, which were cleared when another process superseded this proxy.
     pub(super) fn restart_suspicions(&mut self) {
         let suspects = self
             .view
@@ -159,7 +172,8 @@ impl Membership {
         self.suspicions = suspicions.collect();
     }
 
-    /// Handles a failed probe by foca, whose timer starts the suspicion.
+    /// Handles a timer of foca that concerns one member. The timer for the end of a suspicion shows that this proxy's
+    /// own probe of that member has failed.
     pub(super) fn probe_failed(&mut self, timer: Timer<Id>) {
         if let Timer::ChangeSuspectToDown {
             member_id,
@@ -172,6 +186,10 @@ impl Membership {
         // `RemoveDown` also reaches this function. `remove_expired` removes dead members instead.
     }
 
+    /// Marks a suspicion as this proxy's own, and notifies the suspect.
+    ///
+    /// That shortens the deadline, unless this proxy was frozen or superseded shortly before. It may then be at fault
+    /// itself, and gives the suspect more time.
     fn confirm_suspicion(&mut self, id: &ProfileId, incarnation: Incarnation) {
         let factor = if self.now < self.lenient_until { 3 } else { 1 };
         let deadline = self.now + factor * self.settings.suspicion;
@@ -195,7 +213,8 @@ impl Membership {
         let Some(known) = self.view.get(name).filter(|known| !known.is_dead()) else {
             return;
         };
-        let (id, incarnation) = (known.id(), known.incarnation);
+        let id = known.id();
+        let incarnation = known.incarnation;
         let suspect = known.member(State::Suspect);
         self.engine.apply([suspect]);
         self.process_effects();
@@ -224,8 +243,8 @@ impl Membership {
         }
     }
 
-    /// Handles a profile that a peer has sent, in its `hello` or later.
-    pub(super) fn update_peer(&mut self, peer: Profile, hello: bool) -> PeerAdmission {
+    /// Handles a profile that a peer has sent: in the hello that opens a connection if `is_hello`, or else later.
+    pub(super) fn update_peer(&mut self, peer: Profile, is_hello: bool) -> PeerAdmission {
         if let Err(error) = peer.check() {
             return PeerAdmission::Invalid(error);
         }
@@ -238,6 +257,7 @@ impl Membership {
         if self.silence.is_some() {
             return PeerAdmission::Taken;
         }
+
         let id = peer.id();
         if let Some(known) = self.view.get(&peer.name) {
             if known.profile.epoch > peer.epoch {
@@ -250,10 +270,10 @@ impl Membership {
             }
             // A hello is current. If it has an earlier revision, or the same one with another profile, the
             // sender has lost its state or is a clone. A later message may be older than received gossip.
-            if hello && known.id() > id {
+            if is_hello && known.id() > id {
                 return known.dead(0);
             }
-            if hello && known.id() == id && *known.profile != peer {
+            if is_hello && known.id() == id && *known.profile != peer {
                 return known.dead(1);
             }
             if known.id() > id {
@@ -289,14 +309,14 @@ impl Membership {
     }
 
     /// How many more members fit before a dead one must be removed.
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn free_slots(&self) -> usize {
         let others_max = self.settings.members_max.saturating_sub(1);
         others_max.saturating_sub(self.view.len())
     }
 
     /// Returns whether one more member fits. Removes a dead member if necessary.
     pub(super) fn make_room(&mut self) -> bool {
-        self.room() > 0 || self.evict()
+        self.free_slots() > 0 || self.evict()
     }
 
     /// Removes the member that has been dead the longest. Returns `false` if there is none.
@@ -310,6 +330,7 @@ impl Membership {
         true
     }
 
+    /// Removes the members that have been dead for `Settings::remember`.
     pub(super) fn remove_expired(&mut self) {
         let remember = self.settings.remember;
         let old = self.view.values().filter(|known| known.is_dead());
@@ -322,6 +343,7 @@ impl Membership {
         }
     }
 
+    /// Removes a dead member from the view and from foca, and reports that.
     fn forget(&mut self, name: &NodeName) {
         let Some(known) = self.view.remove(name) else {
             return;
@@ -334,10 +356,12 @@ impl Membership {
         self.out.push_event(Event::Removed(name.clone()));
     }
 
+    /// When the next suspect is declared dead.
     pub(super) fn next_suspicion(&self) -> Option<Time> {
         self.suspicions.values().map(|entry| entry.deadline).min()
     }
 
+    /// When the next dead member is removed.
     pub(super) fn next_removal(&self) -> Option<Time> {
         let dead = self.view.values().filter(|known| known.is_dead());
         let next = dead.map(|known| known.since).min()?;

@@ -1,4 +1,7 @@
-//! Actions for the pool's driver, and the results of dials.
+//! The values that the [pool](super) exchanges with its driver, the code that opens and closes the connections.
+//!
+//! The pool returns an [`Action`]. When a dial is answered, the driver reports the [`ReachedProxy`], and gets a
+//! [`Verdict`]. A *lease* identifies a dial, and later its connection.
 
 use crate::name::{Generation, Group, NodeName};
 use crate::tracker::LeaseId;
@@ -66,8 +69,9 @@ pub enum Verdict {
 /// The numbers of current and wanted connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Wanted connections: the tracker's `want` and the connected proxies that are only cut off from their peers, or one
-    /// while no proxy is known.
+    /// The number of wanted connections, which is at least one. It is the sum of
+    /// [`Tracker::want`](crate::tracker::Tracker::want) and the connected proxies that their peers report as down,
+    /// because those may only be cut off from their peers.
     pub desired: usize,
     /// Desired proxies that are connected.
     pub connected: usize,

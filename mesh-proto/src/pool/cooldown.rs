@@ -1,4 +1,7 @@
 //! Waits after failures: exponential backoff with full jitter.
+//!
+//! The [pool](super) has one [`Cooldown`] for each known proxy, and two for its configured addresses, so that the
+//! failures of one destination do not delay the dials to another.
 
 use std::time::Duration;
 
@@ -19,8 +22,10 @@ pub(super) struct DelayBounds {
 }
 
 impl DelayBounds {
-    /// Raises both bounds to at least twice the spread. If each agent of a fleet draws its waits from zero to
-    /// a bound, twice the fleet's size arrives per bound. Twice the spread gives the rate that proxies asked for.
+    /// Raises both bounds to at least twice `spread`, the time over which the proxies want a fleet's dials to arrive.
+    ///
+    /// A wait from zero to a bound lasts half the bound on average, so each agent dials twice per bound. With a bound
+    /// of twice the spread, it dials once per spread, which is the rate that the proxies asked for.
     pub(super) fn at_least_twice(self, spread: Duration) -> Self {
         let twice = spread.saturating_mul(2);
         Self {

@@ -1,4 +1,19 @@
-//! The choice of the next dial, and the waits before it.
+//! Chooses the next dial of the [pool](super), and starts the waits after failures.
+//!
+//! Each poll calls [`Pool::poll_dial`], which chooses a destination, and then requests a lease from the
+//! [tracker](crate::tracker). The destinations are tried in this order:
+//!
+//! 1. A proxy whose last dial has not failed, at its advertised addresses. This is a *directed* dial. The proxy is a
+//!    *desired* one, of the newest generation, or a *stand-in* of an older generation while a desired one is
+//!    unreachable.
+//! 2. A configured address, which may be a load balancer. It comes first if many proxies are unreachable.
+//! 3. A proxy whose last dial has failed, once its wait has ended.
+//!
+//! An agent that reaches proxies only through a load balancer must dial it until it happens to select a missing proxy.
+//! This is a *discovery*. A dial that reaches no additional proxy is a *duplicate*, or *miss*. Misses are expected
+//! during a discovery, so they do not make the waits grow.
+//!
+//! Most waits depend on the *spread*, the time over which the proxies want the dials of a fleet to arrive.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -12,15 +27,16 @@ use super::cooldown::{DelayBounds, JitterSource};
 use super::member::KnownProxy;
 use super::{Action, DialDestination, Pool, PooledConnection, rendezvous};
 
-/// A discovery ends when a balancer that chooses at random has a lower chance to cause its duplicates.
+/// A discovery ends when its misses in a row are less likely than this, for a load balancer that chooses at random.
 const MISSES_CHANCE_MIN: f64 = 1e-4;
 
-/// The most duplicates of one discovery.
+/// The maximum number of misses in a row of one discovery.
 const MISSES_MAX: u8 = 64;
 
-/// The longest wait for which a discovery keeps the leases from proxies that have failed.
+/// During a discovery, proxies that have failed are not dialled if the load balancer may be dialled within this time.
 const DISCOVERY_WAIT_MAX: Duration = Duration::from_secs(2);
 
+/// A proxy that could be dialled.
 type Candidate<'a> = (&'a NodeName, &'a KnownProxy);
 
 impl Pool {
@@ -29,26 +45,33 @@ impl Pool {
         if now < self.paced_until {
             return None;
         }
-        let whom = self.choose_destination(now)?;
+        let destination = self.choose_destination(now)?;
         let lease = if self.is_dialling_for_move() {
-            // That dial may take long, and must not delay the replacement of a lost connection.
+            // The extra dial to a better proxy holds a lease. It may take long, and must not delay the replacement of a
+            // lost connection.
             self.acquire_one_more(now)?
         } else {
             self.tracker.acquire(now)?
         };
-        Some(self.begin_dial(lease, whom))
+        Some(self.begin_dial(lease, destination))
     }
 
-    /// Returns a configured address that a directed dial should try beside the advertised ones, for any proxy. Only one
-    /// dial has one, while no connection works: the advertised addresses may all be out of reach.
+    /// Returns a *fallback* for the directed dial of `lease`: a configured address to try beside the advertised ones,
+    /// at which any proxy may answer.
+    ///
+    /// The advertised addresses may all be out of reach. A dial gets a fallback only while no connection works, and
+    /// only one dial has one at a time.
     pub fn take_fallback(&mut self, lease: LeaseId) -> Option<String> {
-        let is_taken = self.fallback.is_some_and(|it| self.dials.contains_key(&it));
+        let is_taken = self
+            .fallback
+            .is_some_and(|dial| self.dials.contains_key(&dial));
         if is_taken || self.dials.get(&lease)?.is_none() || self.in_use().next().is_some() {
             return None;
         }
+
         let address = self.addresses.get(self.next_address)?.clone();
         self.next_address = (self.next_address + 1) % self.addresses.len();
-        // Such an address gets dials of its own.
+        // An address that a proxy advertises gets directed dials of its own.
         if self
             .members
             .values()
@@ -56,6 +79,7 @@ impl Pool {
         {
             return None;
         }
+
         self.fallback = Some(lease);
         Some(address)
     }
@@ -69,7 +93,8 @@ impl Pool {
         }
     }
 
-    /// Whether the agent reaches its proxies only through a load balancer, which may well select a missing one next.
+    /// Whether a discovery is in progress: the agent reaches its proxies only through a load balancer, and chance can
+    /// still explain why that has not selected a missing proxy.
     fn is_discovering(&self) -> bool {
         let count = |proxies| f64::from(u32::try_from(proxies).unwrap_or(u32::MAX));
         let miss_chance =
@@ -79,7 +104,8 @@ impl Pool {
         miss_chance > 0.0 && self.misses.is_some_and(is_plausible) && self.search_dials() > 0
     }
 
-    /// Sets whether streams wait for a connection, and would end without one. The waits after failures then do not grow.
+    /// Sets whether streams wait for a connection, and would end without one. While the pool has no connection, the
+    /// waits after failures then do not grow.
     pub fn set_urgent(&mut self, is_urgent: bool) {
         self.is_urgent = is_urgent;
     }
@@ -113,10 +139,13 @@ impl Pool {
         if self.dials.len() >= self.limits.parallel_dials_max {
             return None;
         }
-        let (candidates, stand_ins) = (self.candidates(), self.stand_ins());
+
+        let candidates = self.candidates();
+        let stand_ins = self.stand_ins();
         let best = |is_unreachable| self.best_of(now, &candidates, is_unreachable);
         let stand_in = |is_unreachable| self.best_of(now, &stand_ins, is_unreachable);
-        let waits = self
+
+        let configured_at = self
             .configured_failures
             .until()
             .max(self.duplicates.until());
@@ -124,10 +153,11 @@ impl Pool {
             // One at a time: two dials through one load balancer may reach the same proxy.
             let is_in_progress = self.dials.values().any(Option::is_none);
             let address = self.addresses.get(self.next_address)?;
-            (!is_in_progress && now >= waits).then(|| DialDestination::Configured {
+            (!is_in_progress && now >= configured_at).then(|| DialDestination::Configured {
                 address: address.clone(),
             })
         };
+
         // Proxies that have not failed come first. But if as many proxies are unreachable as may be dialled
         // at a time, the others may be unreachable too, and dialling them all must not delay the configured
         // addresses.
@@ -137,12 +167,14 @@ impl Pool {
             .count();
         let untried = || stand_in(false).or_else(|| best(false));
         let failed = || {
-            // A dial to a private address would hold its lease until the timeout.
-            if waits <= now + DISCOVERY_WAIT_MAX && self.is_discovering() {
+            // Behind a load balancer, the advertised addresses are probably private. A dial to one would hold its lease
+            // until the timeout, and so keep the discovery from dialling.
+            if configured_at <= now + DISCOVERY_WAIT_MAX && self.is_discovering() {
                 return None;
             }
-            // The one that has waited longest, so that neither generation keeps the other from being dialled.
-            let until = |whom: &DialDestination| match whom {
+            // Of the best desired proxy and the best stand-in, choose the one whose wait ended first, so that neither
+            // generation keeps the other from being dialled.
+            let until = |destination: &DialDestination| match destination {
                 DialDestination::Directed { proxy, .. } => {
                     self.members.get(proxy).map(|known| known.cooldown.until())
                 }
@@ -153,6 +185,7 @@ impl Pool {
                 .chain(stand_in(true))
                 .min_by_key(until)
         };
+
         if unreachable >= self.limits.parallel_dials_max {
             configured().or_else(untried).or_else(failed)
         } else {
@@ -197,7 +230,8 @@ impl Pool {
             .collect()
     }
 
-    /// The highest-ranked candidate that may be dialled now, among those whose last dial has or has not failed.
+    /// The best of the `candidates` that may be dialled now. `is_unreachable` selects those whose last dial has failed,
+    /// or else the others.
     fn best_of(
         &self,
         now: Time,
@@ -206,11 +240,13 @@ impl Pool {
     ) -> Option<DialDestination> {
         let is_dialled = |name| self.dials.values().flatten().any(|proxy| proxy == name);
         let tier = |name: &NodeName| self.distances.tier(name);
-        // A whole zone may be lost, and each dial to it would prolong the outage.
-        let is_cut_off = self.in_use().next().is_none();
+
+        // A tier is a set of about equally distant proxies. If no connection is left, a whole zone may be lost, and
+        // each dial to it would prolong the outage. Tiers with a failed proxy therefore come last.
+        let has_no_connection = self.in_use().next().is_none();
         let failed_tiers: BTreeSet<usize> = candidates
             .iter()
-            .filter(|(_, known)| is_cut_off && known.is_unreachable)
+            .filter(|(_, known)| has_no_connection && known.is_unreachable)
             .map(|(name, _)| tier(name))
             .collect();
         let wants_far = candidates.iter().any(|(name, _)| tier(name) > 0) && self.lacks_only_far();
@@ -222,6 +258,7 @@ impl Pool {
                     && !is_dialled(*name)
             })
             .max_by_key(|(name, _)| {
+                // The criteria, the most important first. The name only breaks ties.
                 (
                     !self.is_silent(name),
                     !failed_tiers.contains(&tier(name)),
@@ -268,8 +305,10 @@ impl Pool {
         if let Some(known) = known {
             known.cooldown.fail(now, delays, jitter);
         }
+
         if connection.draining && self.in_use().next().is_none() {
-            // The proxy has refused dials during its drain, and may restart now. Detached streams wait for it.
+            // The proxy has refused dials during its drain, and may restart now. Resumable streams that have lost their
+            // connection wait for it, so those failures must not delay the next dial.
             self.configured_failures.reset();
         }
         if !is_known || (connection.via_configured_address && !connection.settled) {
@@ -305,6 +344,7 @@ impl Pool {
         self.duplicates.fail(now + self.spread, delays, jitter);
     }
 
+    /// The bounds of the wait after a failure. They do not grow while streams wait and no connection is in use.
     fn failure_delays(&self) -> DelayBounds {
         DelayBounds {
             first: self.limits.backoff_first,

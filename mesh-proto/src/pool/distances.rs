@@ -1,10 +1,16 @@
 //! What the agent knows of its distances to proxies, and the *tiers* that follow from them.
 //!
-//! The agent measures few proxies itself. Each of those reports its round trips to its peers, which bound the agent's
-//! distance to the others: a peer close to the measured proxy is as far away as that proxy, and any peer is at least
-//! as far away as the difference of the two round trips. One measurement thus covers a zone.
+//! A pool that [rebalances](super::rebalance) prefers near proxies, but an agent cannot afford to measure the round
+//! trip to each one. It measures few proxies itself, over its connections and with [probes](super::probe). Each of
+//! those reports its round trips to its peers, which bound the agent's distance to the others:
 //!
-//! Tier 0 has the proxies that are [near](is_near), tier 1 those that are near among the rest, and so on.
+//! - A peer close to the measured proxy is as far away as that proxy. The measurement *covers* such a peer, so one
+//!   measurement usually covers a zone.
+//! - Any peer is at least as far away as the difference of the two round trips.
+//!
+//! Tier 0 has the proxies that are [near](is_near), that is, about as near as the nearest one. Tier 1 has those that
+//! are near among the rest, and so on. Each poll of the pool updates the tiers ([`Pool::update_tiers`]), and the choice
+//! of dials and moves reads them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +27,12 @@ const RISE_TIME: Duration = Duration::from_mins(10);
 /// An older measurement is repeated or removed.
 const AGE_MAX: Duration = Duration::from_hours(24);
 
-/// The waits before a doubtful measurement is repeated, by the number of its samples. It may have met a queue.
+/// The waits before a doubtful measurement is repeated, by the number of earlier repeats. Its packets may have waited
+/// in a queue, so that the proxy seems farther than it is.
 const REPEAT_WAITS: [Duration; 2] = [Duration::from_mins(1), Duration::from_mins(10)];
 
-/// The most measured proxies. No probe adds another one, and a connection replaces the oldest.
+/// The maximum number of measured proxies. At the limit, unknown proxies are not probed, and the measurement by a
+/// connection replaces the oldest one.
 const MEASUREMENTS_MAX: usize = 64;
 
 /// A measurement of one proxy.
@@ -33,7 +41,7 @@ const MEASUREMENTS_MAX: usize = 64;
 pub struct RoundTrips {
     /// The shortest round trip between the agent and the proxy.
     pub own: Duration,
-    /// Those between the proxy and its peers.
+    /// The round trips between the proxy and each of its peers.
     pub peers: Vec<(NodeName, Duration)>,
 }
 
@@ -51,6 +59,7 @@ pub struct Failover {
 #[derive(Debug, Clone, Copy)]
 struct Shortest {
     time: Duration,
+    /// Since when all samples have been clearly longer than `time`.
     longer_since: Option<Time>,
 }
 
@@ -62,7 +71,8 @@ impl Shortest {
         }
     }
 
-    /// Returns whether the route has become longer.
+    /// Adds a sample. Returns `true` if it replaces the shortest round trip because samples have been longer for
+    /// [`RISE_TIME`].
     fn add(&mut self, now: Time, sample: Duration) -> bool {
         if is_near(sample, self.time, false) {
             *self = Self::new(self.time.min(sample));
@@ -76,10 +86,14 @@ impl Shortest {
     }
 }
 
+/// The round trips of one measured proxy.
 #[derive(Debug)]
 struct Measurement {
+    /// The round trip between the agent and the proxy.
     own: Shortest,
+    /// The round trips between the proxy and its peers, as the proxy reports them.
     peers: BTreeMap<NodeName, Shortest>,
+    /// When the last sample arrived.
     at: Time,
     /// The number of samples after the first one.
     repeats: usize,
@@ -88,13 +102,15 @@ struct Measurement {
 }
 
 impl Measurement {
-    /// Whether the detour through the measured proxy is about as near as that proxy.
+    /// Whether `peer` counts as equally far away: the path to it through the measured proxy is about as short as the
+    /// path to that proxy.
     fn covers(&self, peer: &NodeName) -> bool {
         let own = self.own.time;
         let hop = self.peers.get(peer);
         hop.is_some_and(|hop| is_near(own.saturating_add(hop.time), own, false))
     }
 
+    /// A lower bound of the agent's distance to `peer`, by the triangle inequality.
     fn at_least(&self, peer: &NodeName) -> Option<Duration> {
         Some(self.peers.get(peer)?.time.abs_diff(self.own.time))
     }
@@ -104,9 +120,10 @@ impl Measurement {
     }
 }
 
+/// The measurements, and the classification of the desired proxies that [`Self::classify`] derives from them.
 #[derive(Debug, Default)]
 pub(super) struct Distances {
-    /// By name, so that they outlast a proxy's restart.
+    /// The measurements by the proxy's name alone, so that they outlast its restart.
     measured: BTreeMap<NodeName, Measurement>,
     tiers: BTreeMap<NodeName, usize>,
     /// The desired proxies that may be near, and that no measurement covers.
@@ -116,13 +133,16 @@ pub(super) struct Distances {
 }
 
 impl Distances {
-    /// A proxy that was never measured counts as near.
+    /// The tier of a proxy. A proxy that has none counts as near, which is tier 0.
     pub(super) fn tier(&self, proxy: &NodeName) -> usize {
         self.tiers.get(proxy).copied().unwrap_or(0)
     }
 
-    /// The proxies that are worth a probe. One that no peer has reported yet has just started, and the next report
-    /// usually covers it, so it is included only if it `is_urgent`.
+    /// The proxies that are worth a probe: those at an unknown distance, and those whose measurements are outdated or
+    /// doubtful.
+    ///
+    /// A proxy that no peer has reported yet has just started, and the next report usually covers it, so it is included
+    /// only if it `is_urgent`.
     pub(super) fn missing(
         &self,
         now: Time,
@@ -132,11 +152,12 @@ impl Distances {
         let unknown = self.unknown.iter();
         let unknown = unknown
             .filter(move |name| has_room && (self.at_least(name).is_some() || is_urgent(name)));
+
         let outdated = self.measured.iter();
-        let outdated = outdated.filter(move |(name, it)| {
-            let wait = REPEAT_WAITS.get(it.repeats);
-            let is_due = wait.is_some_and(|wait| it.at + *wait <= now);
-            it.is_outdated(now) || (is_due && self.doubtful.contains(name))
+        let outdated = outdated.filter(move |(name, measurement)| {
+            let wait = REPEAT_WAITS.get(measurement.repeats);
+            let is_due = wait.is_some_and(|wait| measurement.at + *wait <= now);
+            measurement.is_outdated(now) || (is_due && self.doubtful.contains(name))
         });
         unknown.chain(outdated.map(|(name, _)| name))
     }
@@ -145,28 +166,39 @@ impl Distances {
         self.unknown.contains(proxy)
     }
 
+    /// The shortest round trip among the measurements of `proxy` and those that cover it.
     fn distance(&self, proxy: &NodeName) -> Option<Duration> {
         let all = self.measured.iter();
-        all.filter(|(name, it)| *name == proxy || it.covers(proxy))
-            .map(|(_, it)| it.own.time)
+        all.filter(|(name, measurement)| *name == proxy || measurement.covers(proxy))
+            .map(|(_, measurement)| measurement.own.time)
             .min()
     }
 
+    /// The highest lower bound of the distance to `proxy` that any measurement gives.
     fn at_least(&self, proxy: &NodeName) -> Option<Duration> {
         let all = self.measured.values();
-        all.filter_map(|it| it.at_least(proxy)).max()
+        all.filter_map(|measurement| measurement.at_least(proxy))
+            .max()
     }
 
-    /// The same without probes, which have few samples.
+    /// As [`Self::at_least`], but without the measurements by probes, which have few samples.
     fn surely_at_least(&self, proxy: &NodeName) -> Option<Duration> {
-        let used = self.measured.values().filter(|it| it.used_at.is_some());
-        used.filter_map(|it| it.at_least(proxy)).max()
+        let used = self
+            .measured
+            .values()
+            .filter(|measurement| measurement.used_at.is_some());
+        used.filter_map(|measurement| measurement.at_least(proxy))
+            .max()
     }
 
+    /// Recomputes `tiers`, `unknown` and `doubtful` for the `desired` proxies.
     fn classify(&mut self, desired: &[&NodeName]) {
         let distances: Vec<_> = desired.iter().map(|name| self.distance(name)).collect();
         let nearest = distances.iter().flatten().min().copied();
-        let is_far = |bound: &Duration| nearest.is_some_and(|it| !is_near(*bound, it, false));
+        let is_far =
+            |bound: &Duration| nearest.is_some_and(|nearest| !is_near(*bound, nearest, false));
+
+        // Collect the proxies whose distances are known, or known to be far, each with its earlier tier.
         let mut rest = Vec::new();
         let mut unknown = Vec::new();
         let mut tiers = BTreeMap::new();
@@ -187,9 +219,12 @@ impl Distances {
                 unknown.push(name.clone());
             }
         }
+
+        // Each round moves the nearest of the remaining proxies into the next tier.
         let mut tier = 0;
         while let Some(nearest) = rest.iter().map(|(_, distance, _)| *distance).min() {
-            // The numbers of the tiers change when a zone is lost or returns.
+            // A proxy that was in this tier stays in it within a wider margin. The numbers of the tiers change when a
+            // zone is lost or returns, so the earlier number of this tier is taken from its nearest proxies.
             let earlier_tier = rest
                 .iter()
                 .filter(|(_, distance, _)| is_near(*distance, nearest, false))
@@ -205,7 +240,10 @@ impl Distances {
             });
             tier += 1;
         }
-        (self.tiers, self.unknown, self.doubtful) = (tiers, unknown, doubtful);
+
+        self.tiers = tiers;
+        self.unknown = unknown;
+        self.doubtful = doubtful;
     }
 }
 
@@ -214,25 +252,31 @@ impl Pool {
     /// driver must also call [`Pool::poll_probe`].
     #[doc(hidden)]
     pub fn measured(&mut self, now: Time, lease: LeaseId, round_trips: RoundTrips) {
-        if let Some(proxy) = self.connected_to(lease).map(|it| it.proxy.clone()) {
+        if let Some(proxy) = self
+            .connected_to(lease)
+            .map(|reached| reached.proxy.clone())
+        {
             self.record_round_trips(now, &proxy, round_trips, true);
         }
     }
 
-    /// Returns whether the agent has failed over to far proxies within the last day.
+    /// Returns the failover, if the agent has used a near proxy within the last day, and now uses only far ones.
     #[doc(hidden)]
     #[must_use]
     pub fn failover(&self, now: Time) -> Option<Failover> {
         let used = self.distances.measured.iter();
         let (from, nearest) = used
-            .filter(|(_, it)| it.used_at.is_some_and(|at| now < at + AGE_MAX))
-            .map(|(name, it)| (name, it.own.time))
+            .filter(|(_, measurement)| measurement.used_at.is_some_and(|at| now < at + AGE_MAX))
+            .map(|(name, measurement)| (name, measurement.own.time))
             .min_by_key(|(_, distance)| *distance)?;
         let mut far = Vec::new();
         for (_, connection) in self.in_use() {
             let proxy = &connection.reached.proxy;
             let distance = self.distances.distance(proxy);
-            far.push((distance.filter(|it| !is_near(*it, nearest, true))?, proxy));
+            far.push((
+                distance.filter(|distance| !is_near(*distance, nearest, true))?,
+                proxy,
+            ));
         }
         let (distance, to) = far.into_iter().min()?;
         Some(Failover {
@@ -241,6 +285,8 @@ impl Pool {
         })
     }
 
+    /// Adds a sample to the measurement of `proxy`, and removes outdated measurements that are no longer needed.
+    /// `is_used` is `true` for a sample from a connection, and `false` for one from a probe.
     pub(super) fn record_round_trips(
         &mut self,
         now: Time,
@@ -249,9 +295,10 @@ impl Pool {
         is_used: bool,
     ) {
         let RoundTrips { own, peers } = round_trips;
-        // An agent that connects to all proxies chooses nothing.
+        // An agent that connects to all proxies has no choice to make, and needs no round trips of peers.
         let chooses = self.count() > 0;
         let is_relevant = |peer: &NodeName| chooses && self.members.contains_key(peer);
+
         let covered = self.distances.distance(proxy);
         let measured = &mut self.distances.measured;
         let mut measurement = match measured.remove(proxy) {
@@ -267,6 +314,7 @@ impl Pool {
                 used_at: None,
             },
         };
+
         let before = measurement.own.time;
         if !is_used {
             // Only a connection shows that a longer round trip lasts.
@@ -274,11 +322,12 @@ impl Pool {
         } else if measurement.own.add(now, own)
             && measured
                 .values()
-                .all(|it| is_near(before, it.own.time, true))
+                .all(|other| is_near(before, other.own.time, true))
         {
             // The nearest proxy has become far, so the agent may be in another network.
             measured.clear();
         }
+
         measurement.at = now;
         measurement.used_at = is_used.then_some(now).or(measurement.used_at);
         measurement.peers.retain(|peer, _| is_relevant(peer));
@@ -286,11 +335,12 @@ impl Pool {
             let shortest = measurement.peers.entry(peer).or_insert(Shortest::new(hop));
             shortest.add(now, hop);
         }
-        measured.retain(|name, it| {
-            !it.is_outdated(now) || (is_relevant(name) && !measurement.covers(name))
+
+        measured.retain(|name, other| {
+            !other.is_outdated(now) || (is_relevant(name) && !measurement.covers(name))
         });
         if measured.len() >= MEASUREMENTS_MAX {
-            let oldest = measured.iter().min_by_key(|(_, it)| it.at);
+            let oldest = measured.iter().min_by_key(|(_, other)| other.at);
             if let Some(oldest) = oldest.map(|(name, _)| name.clone()) {
                 measured.remove(&oldest);
             }
@@ -298,6 +348,8 @@ impl Pool {
         measured.insert(proxy.clone(), measurement);
     }
 
+    /// Recomputes the tiers. There are none unless the pool rebalances, has a connection count, and has measured a
+    /// proxy.
     pub(super) fn update_tiers(&mut self) {
         let chooses = self.count() > 0 && (self.rebalances() || self.has_moved());
         let mut desired = Vec::new();
@@ -308,11 +360,15 @@ impl Pool {
         self.distances.classify(&desired);
     }
 
-    /// Reorders `names`, which are in the order of their hashes, by their tiers. With two or more connections, the last
-    /// one is for a far proxy.
+    /// Reorders `names`, which are in the order of their hashes, by their tiers.
     ///
-    /// Near proxies therefore come first only up to the one that has the last connection for them, and far ones follow
-    /// up to the first that is connected. If the best proxy of a kind is unreachable, its place goes to the same kind.
+    /// With two or more wanted connections, the last one is for a far proxy. The order is then:
+    ///
+    /// 1. the near proxies, up to the one that has the last of the near connections;
+    /// 2. the far proxies, up to the first one that is connected;
+    /// 3. the other near proxies, and then the other far ones.
+    ///
+    /// So if the best proxy of a kind is unreachable, its place goes to another one of the same kind.
     pub(super) fn order_by_distance(&self, names: &mut [&NodeName]) {
         if names.iter().all(|name| self.distances.tier(name) == 0) {
             return;
@@ -321,7 +377,9 @@ impl Pool {
         let Some(near_wanted) = self.near_beside_far() else {
             return;
         };
+
         let near = names.partition_point(|name| self.distances.tier(name) == 0);
+        // The length of the shortest prefix with `wanted` connected proxies, or the whole length if there are fewer.
         let end = |names: &[&NodeName], wanted: usize| {
             let all = names.iter().enumerate();
             let mut connected = all.filter(|(_, name)| self.is_connected(name));
@@ -329,21 +387,27 @@ impl Pool {
                 .nth(wanted - 1)
                 .map_or(names.len(), |(index, _)| index + 1)
         };
-        let (first, far) = (end(&names[..near], near_wanted), end(&names[near..], 1));
-        names[first..near + far].rotate_right(far);
+        let near_leading = end(&names[..near], near_wanted);
+        let far_leading = end(&names[near..], 1);
+        names[near_leading..near + far_leading].rotate_right(far_leading);
     }
 
-    /// Whether the next dial is for the far connection.
+    /// Whether the next dial is for the far connection: enough near proxies are connected or being dialled, and no far
+    /// one is.
     pub(super) fn lacks_only_far(&self) -> bool {
         let connected = self.serving().map(|connection| &connection.reached.proxy);
         let (near, far): (Vec<_>, Vec<_>) = connected
             .chain(self.dials.values().flatten())
             .filter(|name| self.is_desired(name))
             .partition(|name| self.distances.tier(name) == 0);
-        far.is_empty() && self.near_beside_far().is_some_and(|it| near.len() >= it)
+        far.is_empty()
+            && self
+                .near_beside_far()
+                .is_some_and(|wanted| near.len() >= wanted)
     }
 
-    /// The number of near connections, if there is a far one too.
+    /// The number of wanted connections to near proxies, which is all but one. `None` if fewer than two connections are
+    /// wanted, because then none is reserved for a far proxy.
     fn near_beside_far(&self) -> Option<usize> {
         self.tracker.want().checked_sub(1).filter(|near| *near > 0)
     }

@@ -1,4 +1,7 @@
-//! Invalid and outdated data in the lists of members that proxies send, which is ignored and counted.
+//! Reasons for which the pool ignores a part of a list of members, and the check of advertised addresses.
+//!
+//! Proxies send the agent lists of all proxies. One invalid or outdated entry must not cost the agent the rest of the
+//! list, so [`Pool::members`](super::Pool::members) skips or corrects it, and returns the counts to its caller.
 
 use std::net::SocketAddr;
 
@@ -13,8 +16,8 @@ labels! {
         OverLimit = "over_limit",
         /// The same list has another entry for the same proxy.
         Duplicate = "duplicate",
-        /// It is older than the known entry: from an earlier start, or with an earlier generation of the same
-        /// start. The latter is still accepted if the proxy sent it itself.
+        /// The entry is older than the known one: it is from an earlier start of the proxy, or has an earlier
+        /// generation of the same start. An earlier generation is still accepted if the proxy sent the entry itself.
         Stale = "stale",
         /// An address that cannot be dialled.
         Address = "address",

@@ -1,10 +1,13 @@
-//! Limits and durations of a pool.
+//! The limits and durations that [`Pool::new`](super::Pool::new) takes.
 
 use std::time::Duration;
 
 use crate::wire::MEMBERS_MAX;
 
 /// Limits and durations of a pool.
+///
+/// A wait after a failure is random, from zero to a *bound* that doubles with each failure. The *spread* is a duration,
+/// announced by the proxies, over which the agents of a fleet distribute their dials.
 #[derive(Debug, Clone)]
 pub struct Limits {
     /// The maximum number of concurrent dials.
@@ -19,16 +22,18 @@ pub struct Limits {
     pub ttl_max: Duration,
     /// The bound of the first wait after a failed dial, or twice the announced spread if that is longer.
     pub backoff_first: Duration,
-    /// The largest bound of those waits, or twice the announced spread if that is longer.
+    /// The largest bound of the waits after failed dials, or twice the announced spread if that is longer.
     pub backoff_max: Duration,
     /// The bound of the first wait after a dial to a configured address has reached a proxy that was
     /// already connected, or is not needed. The wait begins after the announced spread.
     pub duplicate_first: Duration,
-    /// The largest bound of those waits. They begin after the announced spread.
+    /// The largest bound of the waits after such duplicates. They begin after the announced spread.
     pub duplicate_max: Duration,
-    /// A connection is settled after it has been open for this long.
+    /// A connection is *settled* after it has been open for this long. Only then does it reset the waits, or
+    /// replace another connection.
     pub settle: Duration,
-    /// Surplus connections are closed after the view has been unchanged for this long.
+    /// Surplus connections are closed after the known proxies and the number of wanted connections have been
+    /// unchanged for this long.
     pub stable: Duration,
     /// The longest accepted spread.
     pub spread_max: Duration,

@@ -1,8 +1,12 @@
 //! Looks for proxies that the agent has lost, and that no other proxy reports as alive.
 //!
 //! Such a proxy has usually crashed. But it may only be cut off from its peers, and then no list of members names it
-//! again, although it still has visitors. So an agent that wants more connections [probes](super::probe) it, less and
-//! less often. If it answers, it becomes a member again. Until then it is not desired, so no connection counts as missing.
+//! again, although users still connect to it. So an agent that wants more connections sends it a [probe](super::probe),
+//! a short test connection, less and less often. If it answers, it becomes a member again. Until then the pool does not
+//! want a connection to it, so none counts as missing.
+//!
+//! The pool calls [`Pool::record_lost`] when a connection fails, and [`Pool::update_lost`] in each poll. A probe begins
+//! in [`Pool::poll_lost`], and ends in [`Pool::probed_lost`].
 
 use std::time::Duration;
 
@@ -16,25 +20,30 @@ const LOST_MAX: usize = 8;
 /// How long a lost proxy is remembered.
 const MEMORY: Duration = Duration::from_hours(24);
 
-/// The wait before a probe is the time since the loss divided by this, within the next two bounds. The agent's own delay
-/// adds up to as much again.
+/// The wait before a probe is the time since the loss divided by this, but from [`WAIT_MIN`] to [`WAIT_MAX`]. A delay
+/// derived from the agent's name is added: up to as much again, or up to the pool's spread if that is longer.
 const AGE_DIVISOR: u32 = 8;
 const WAIT_MIN: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_mins(10);
 
+/// A proxy whose connection has failed.
 #[derive(Debug)]
 pub(super) struct LostProxy {
-    /// Its last entry.
+    /// Its last entry in the list of members, which is restored if the proxy answers a probe.
     member: Member,
+    /// When the connection failed.
     since: Time,
     search: Search,
 }
 
+/// The state of the search for one lost proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Search {
-    /// It is known as alive, or the agent needs no further connection.
+    /// No probe is scheduled, for example because the proxy is known as alive, or the agent has enough connections.
     Unneeded,
+    /// The next probe is due at this time.
     Due(Time),
+    /// A probe is running.
     Probing,
 }
 
@@ -48,6 +57,7 @@ impl Pool {
         if connection.draining || known.state == MemberState::Draining || self.is_connected(name) {
             return;
         }
+
         let member = Member {
             name: name.clone(),
             group: known.group.clone(),
@@ -57,6 +67,7 @@ impl Pool {
             state: MemberState::Alive,
             ttl: None,
         };
+
         self.forget_lost(name);
         if self.lost.len() == LOST_MAX {
             self.lost.remove(0);
@@ -68,7 +79,7 @@ impl Pool {
         });
     }
 
-    /// Ends the search for a proxy, because it is connected or stops in order.
+    /// Ends the search for a proxy, because it is connected again or is draining.
     pub(super) fn forget_lost(&mut self, name: &NodeName) {
         self.lost.retain(|lost| lost.member.name != *name);
     }
@@ -90,6 +101,9 @@ impl Pool {
     }
 
     /// Whether the agent would connect to this proxy, but has no dial that could find it.
+    ///
+    /// An agent without any connection dials its configured addresses anyway. A proxy that advertises no address can
+    /// only be found through a load balancer, which [`Self::search_dials`] indicates.
     fn needs_lost(&self, lost: &Member) -> bool {
         let count = usize::try_from(self.count()).unwrap_or(usize::MAX);
         let connections = self.in_use().count();
@@ -104,20 +118,22 @@ impl Pool {
             && has_address
     }
 
-    /// Counts the proxies that answer this agent although a peer reports them as down, as far as the agent may have that
-    /// many connections. In a partition, each side reports that of the other.
+    /// Counts the proxies that answer this agent although a peer reports them as down. In a partition, each side
+    /// reports the proxies of the other side as down.
+    ///
+    /// The result is limited, so that these and the wanted connections together do not exceed the connection count.
     pub(super) fn connected_but_reported_down(&self) -> usize {
         let is_reported_down = |connection: &PooledConnection| {
             let known = self.members.get(&connection.reached.proxy);
             !connection.draining && known.is_some_and(|known| known.state == MemberState::Gone)
         };
-        let room = match usize::try_from(self.count()) {
+        let unused_count = match usize::try_from(self.count()) {
             Ok(0) | Err(_) => usize::MAX,
             Ok(count) => count.saturating_sub(self.tracker.want()),
         };
         self.in_use()
             .filter(|(_, connection)| is_reported_down(connection))
-            .take(room)
+            .take(unused_count)
             .count()
     }
 
@@ -155,8 +171,9 @@ impl Pool {
                 found = Some(lost.member.clone());
             }
         }
+
         if let Some(member) = found.filter(|member| self.needs_lost(member)) {
-            // Its failed dials are from the time when it was out of reach.
+            // Drop the old entry with its backoff: those dials failed while the proxy was out of reach.
             self.members.remove(&member.name);
             self.apply_alive_member(now, member, &mut IgnoredCounts::default());
         }

@@ -1,4 +1,14 @@
 //! The pool's view of proxies, built from the lists of members that proxies send.
+//!
+//! Each connected proxy sends its own list, and the lists can be outdated or contradict each other. [`Pool::members`]
+//! merges them by these rules:
+//!
+//! - An entry with a lower epoch, which is from an earlier start of the proxy, is ignored.
+//! - What a connected proxy reports about itself takes precedence over what others report about it.
+//! - A proxy that is missing from a list stays known until its entry expires.
+//!
+//! Live proxies are passed on to the [tracker](crate::tracker), which derives the number of wanted connections from
+//! them. Draining and stopped ones are *retired*: removed from the tracker, so that they are not dialled.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,9 +62,9 @@ pub(super) struct KnownProxy {
     pub(super) addresses: Vec<String>,
     pub(super) expiry: Time,
     pub(super) state: MemberState,
+    /// The wait before the next dial to it, after failures.
     pub(super) cooldown: Cooldown,
-    /// Its failures were reset because other proxies reported a change; they are not reset again before this
-    /// time.
+    /// The earliest time at which a reported restart or return of the proxy may reset `cooldown` again.
     pub(super) next_reset_at: Time,
     /// Whether the last directed dial failed.
     pub(super) is_unreachable: bool,
@@ -103,6 +113,7 @@ impl Pool {
                 first_change = Some(id);
             }
         }
+
         // The first list is new only to this agent. Later changes reach the whole fleet at the same time,
         // and the agents must not all dial the new proxy at once.
         let is_first = self
@@ -139,6 +150,7 @@ impl Pool {
         if member.state != MemberState::Alive {
             return self.apply_leaving_member(now, &member);
         }
+
         let is_downgrade = known.is_some_and(|known| {
             known.epoch == member.epoch && known.generation > member.generation
         });
@@ -160,6 +172,7 @@ impl Pool {
                 return false;
             }
         }
+
         if known.is_none() && self.members.len() >= self.limits.members_max {
             ignored.add(Ignored::OverLimit, 1);
             return false;
@@ -170,6 +183,7 @@ impl Pool {
         self.apply_alive_member(now, member, ignored)
     }
 
+    /// Applies the entry of a draining or stopped proxy. Returns whether its connection now needs a replacement.
     fn apply_leaving_member(&mut self, now: Time, member: &Member) -> bool {
         let was_alive = self
             .members
@@ -185,6 +199,7 @@ impl Pool {
         was_alive && self.is_connected(&member.name)
     }
 
+    /// Adds or renews the entry of a live proxy. Returns whether the proxy is new or has changed, and is not connected.
     pub(super) fn apply_alive_member(
         &mut self,
         now: Time,
@@ -196,24 +211,27 @@ impl Pool {
             .max(self.limits.ttl_min)
             .min(self.limits.ttl_max);
         ignored.add(Ignored::Ttl, usize::from(ttl != advertised_ttl));
+
         let advertised = member.addresses.len();
         member.addresses.retain(|address| is_address(address));
         ignored.add(Ignored::Address, advertised - member.addresses.len());
+
         let reset_interval = self.limits.backoff_max;
         let mut is_new = false;
         let known = self.members.entry(member.name.clone()).or_insert_with(|| {
             is_new = true;
             KnownProxy::new(member.group.clone(), member.generation, member.epoch, now)
         });
+
         let is_back = !known.is_alive();
         let is_restarted = known.epoch != member.epoch;
-        let has_moved = known.addresses != member.addresses;
+        let has_new_addresses = known.addresses != member.addresses;
         let is_changed = is_new
             || is_back
             || is_restarted
             || known.generation != member.generation
             || known.group != member.group;
-        if (is_restarted || (is_back && has_moved)) && known.next_reset_at <= now {
+        if (is_restarted || (is_back && has_new_addresses)) && known.next_reset_at <= now {
             // The earlier failures no longer apply. Changed addresses alone are not sufficient, because two
             // proxies may permanently report different ones. Repeated restarts are ignored for a while, or
             // the reporting proxy could control how often this one is dialled.
@@ -221,6 +239,7 @@ impl Pool {
             known.is_unreachable = false;
             known.next_reset_at = now + reset_interval;
         }
+
         known.group = member.group;
         known.generation = member.generation;
         known.epoch = member.epoch;
@@ -248,14 +267,15 @@ impl Pool {
             return false;
         };
         if known.epoch > reached.epoch {
-            // An earlier start, or a proxy that has lost its epoch. The entry of the newer start expires if no
-            // proxy reports it any more.
+            // An earlier start has answered, or the proxy has lost its epoch. The entry of the newer start expires if
+            // no proxy reports it any more.
             return false;
         }
         let is_restarted = known.epoch < reached.epoch;
         if known.state == MemberState::Draining && !is_restarted {
             return true;
         }
+
         let is_changed = is_restarted
             || !known.is_alive()
             || known.generation != reached.generation
@@ -287,7 +307,7 @@ impl Pool {
         self.tracker.track(now, [sighting]);
     }
 
-    /// Excludes a proxy from further dials. Its connection keeps its claim.
+    /// Excludes a proxy from further dials. Its connection stays open, and still counts as the one to that proxy.
     pub(super) fn retire(&mut self, now: Time, name: &NodeName, state: MemberState) {
         self.tracker.retire(name.as_str());
         if state == MemberState::Draining {

@@ -1,4 +1,15 @@
-//! The outcomes of dials, and the ends of connections.
+//! Handles the driver's reports to the [pool](super): a dial was answered, a dial has failed, or a connection has
+//! ended.
+//!
+//! Each outcome updates the tracker, and starts or ends the wait before the next dial to the same destination. That
+//! destination depends on the kind of the dial:
+//!
+//! | dial | value in `Pool::dials` | waits |
+//! |---|---|---|
+//! | *directed* to one proxy | the proxy's name | the cooldown of that proxy |
+//! | to a configured address, which may lead to any proxy | `None` | `configured_failures` and `duplicates` |
+//!
+//! Either kind can belong to a [move](super::rebalance), which is one extra dial to a better proxy.
 
 use std::time::Duration;
 
@@ -8,7 +19,10 @@ use crate::tracker::LeaseId;
 use super::{JitterSource, Pool, PooledConnection, ReachedProxy, Verdict};
 
 impl Pool {
-    /// Handles the answer of the proxy `reached` to a dial.
+    /// Handles the answer of the proxy `reached` to a dial, and returns whether to keep the connection.
+    ///
+    /// It is not kept if the dial is unknown, or if the proxy is already connected, is not needed, or is not one that
+    /// the dial [accepts](Pool::accepts).
     pub fn connected(
         &mut self,
         now: Time,
@@ -19,10 +33,12 @@ impl Pool {
         let Some(directed) = self.dials.remove(&lease) else {
             return Verdict::Duplicate;
         };
+
         let has_others = self.in_use().next().is_some();
         let proxy = reached.proxy.clone();
         self.supersede(&reached);
-        let (is_move, is_accepted) = (self.is_move(lease), self.accepts(lease, &proxy));
+        let is_move = self.is_move(lease);
+        let is_accepted = self.accepts(lease, &proxy);
         let connection = PooledConnection {
             draining: self.record_reached(now, &reached),
             reached,
@@ -34,6 +50,7 @@ impl Pool {
             is_replaced: false,
             spread: Duration::ZERO,
         };
+
         let is_claimed = is_accepted && self.tracker.claim(lease, &[proxy.as_str()]);
         if is_claimed {
             self.connections.insert(lease, connection);
@@ -53,15 +70,18 @@ impl Pool {
             }
             return Verdict::Duplicate;
         }
+
         self.forget_lost(&proxy);
         if is_move {
             self.move_connected();
         }
         if let Some(known) = self.members.get_mut(&proxy) {
             known.cooldown.lift();
+            // Only a directed dial shows that the advertised addresses work.
             known.is_unreachable &= directed.is_none();
         }
         match directed {
+            // Another proxy has answered at the address of the one that was dialled.
             Some(directed) if directed != proxy => self.cool_down(now, &directed, jitter),
             Some(_) => {}
             None => {
@@ -91,12 +111,15 @@ impl Pool {
         self.ended(now, lease, jitter);
     }
 
-    /// Distinguishes a failed dial from a closed connection by the state of the lease, so that a driver that
-    /// confuses them because of a race neither leaks a lease nor skips a wait.
+    /// Handles the end of a dial or of a connection.
+    ///
+    /// The state of the lease shows which one it was, so that a driver that confuses them because of a race neither
+    /// leaks a lease nor skips a wait.
     fn ended(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
         self.mark_settled(now);
         let was_claimed = self.tracker.claimed_by(lease).is_some();
         self.tracker.release(lease);
+
         match self.dials.remove(&lease) {
             Some(Some(proxy)) => {
                 if let Some(known) = self.members.get_mut(&proxy) {
@@ -104,18 +127,20 @@ impl Pool {
                 }
                 self.cool_down(now, &proxy, jitter);
             }
-            // A search must not delay the dials after a loss.
+            // The failed dial of a move starts no wait, because that would delay the dials after a loss.
             Some(None) if !self.is_move(lease) => self.configured_failed(now, jitter),
             Some(None) | None => {}
         }
         if self.is_move(lease) {
             self.move_failed(now);
         }
+
         if let Some(connection) = self.silent.remove(&lease) {
             self.record_lost(now, &connection);
             let reached = &connection.reached;
             self.record_setback(now, &reached.proxy, reached.generation);
         }
+
         // A connection without a claim was released, or replaced by a newer start: its end is not a loss.
         if let Some(connection) = self.connections.remove(&lease)
             && was_claimed

@@ -1,9 +1,14 @@
-//! Probes: short connections that measure a proxy whose [distance](super::distances) is unknown.
+//! Schedules *probes*: short connections that measure a proxy whose [distance](super::distances) is unknown.
 //!
-//! An agent makes one at a time, and only while it has all its connections. Each covers a zone, so an agent makes at
-//! most one for each zone, and repeats it once a day, or twice more if the result is doubtful.
+//! A pool that prefers near proxies must know the distances of those that it is not connected to. The measurement of
+//! one proxy also holds for the proxies close to it, which are usually its zone. So an agent makes at most one probe
+//! for each zone, and repeats it once a day, or twice more if the result is doubtful. It makes one at a time, and only
+//! while it has all its connections.
 //!
-//! Probes also look for [lost proxies](super::lost). Those never run beside one that measures.
+//! Probes also look for [lost proxies](super::lost). Such a probe never runs beside one that measures.
+//!
+//! Each poll of the pool calls [`Pool::update_probes`]. The driver then takes a probe from [`Pool::poll_probe`], and
+//! reports its end with [`Pool::probed`].
 
 use std::time::Duration;
 
@@ -30,10 +35,12 @@ pub struct Probe {
     pub fallback: Option<String>,
 }
 
+/// The schedule of the probes. It is reset when no proxy remains to be measured.
 #[derive(Debug, Default)]
 pub(super) struct Probing {
     /// The proxy to probe next, and when.
     next: Option<(NodeName, Time)>,
+    /// Whether the driver has taken a probe, and has not reported its end yet.
     is_running: bool,
     /// Whether the running probe looks for a lost proxy.
     is_for_lost: bool,
@@ -41,8 +48,9 @@ pub(super) struct Probing {
     has_unknown: bool,
     /// The end of the wait after the last probe, while proxies remain to be measured.
     resume_at: Option<Time>,
+    /// The number of failed probes in a row.
     failures: u32,
-    /// These proxies wait until the others have been tried.
+    /// The proxies whose probes have failed. They wait until the others have been tried.
     failed: Vec<NodeName>,
 }
 
@@ -51,7 +59,7 @@ impl Probing {
         self.next.as_ref().map(|(_, at)| *at)
     }
 
-    /// Whether moves wait for the result, which may change their destination.
+    /// Whether [moves](super::rebalance) to better proxies wait for a probe, whose result may change their destination.
     pub(super) fn delays_moves(&self) -> bool {
         self.failures == 0 && self.has_unknown
     }
@@ -69,6 +77,7 @@ impl Pool {
             self.probing.is_for_lost = true;
             return Some(probe);
         }
+
         if self.probing.due_at()? > now || !self.is_at_rest(now) {
             return None;
         }
@@ -91,12 +100,15 @@ impl Pool {
         if std::mem::take(&mut self.probing.is_for_lost) {
             return self.probed_lost(now, result.as_ref().map(|(reached, _)| reached));
         }
+
         let mut has_succeeded = false;
         if let Some((reached, round_trips)) = result {
-            // The answer of an earlier version covers no zone, and that proxy logs it, so such probes must be rare too.
+            // A proxy of an earlier version reports no peers, so its answer covers no zone, and it logs the probe. Such
+            // probes must be rare too, so they count as failures.
             has_succeeded = reached == *proxy && !round_trips.peers.is_empty();
             self.record_round_trips(now, &reached, round_trips, false);
         }
+
         if has_succeeded {
             self.probing.failures = 0;
         } else {
@@ -111,7 +123,9 @@ impl Pool {
         if self.probing.is_running {
             return;
         }
-        let (want, desired) = (self.tracker.want(), self.tracker.desired().count());
+
+        let want = self.tracker.want();
+        let desired = self.tracker.desired().count();
         let can_be_probed = |name: &&NodeName| {
             let known = self.members.get(*name);
             known.is_some_and(|known| known.is_alive() && !known.addresses.is_empty())
@@ -122,6 +136,7 @@ impl Pool {
             let all = self.distances.missing(now, |name| self.is_better(name));
             missing.extend(all.filter(can_be_probed).cloned());
         }
+
         let state = &mut self.probing;
         state.failed.retain(|name| missing.contains(name));
         if state.failed.len() == missing.len() {
@@ -132,7 +147,9 @@ impl Pool {
             *state = Probing::default();
             return;
         };
-        // The spread is for the agents of one proxy, but the whole fleet may probe the only proxy of a new zone.
+
+        // The spread is long enough for the dials of one proxy's share of the agents. But the whole fleet may probe the
+        // only proxy of a new zone, so the delay is scaled by the number of shares.
         let shares = u32::try_from(desired.div_ceil(want.max(1))).unwrap_or(u32::MAX);
         let bound = self.spread.saturating_mul(shares);
         let bound = bound.min(self.limits.spread_max).max(DELAY_BOUND_MIN);

@@ -1,15 +1,25 @@
 //! Moves connections to the agent's highest-ranked proxies, so that the shares of a fleet become even again.
 //!
-//! A move is one dial more than the wanted number. When its connection has settled, the lowest-ranked one is
-//! surplus. A move begins when all of this is true:
+//! When a proxy restarts, its agents connect to others, and would stay there. Each agent ranks the proxies by
+//! [distance](super::distances) and by a [hash](super::rendezvous). An unconnected proxy that ranks above a connected
+//! one is a *better* proxy.
 //!
-//! - The proxy has ranked above a connected one for its *hold time*, which grows with its setbacks.
-//! - The view is stable. A proxy that flaps keeps it unstable, so this wait is limited.
-//! - The agent's own delay has passed since then.
-//! - No [probe](super::probe) is pending, unless the last one has failed.
+//! A *move* is one dial more than the wanted number, to a better proxy. When its connection has been open for a few
+//! seconds (has *settled*), the lowest-ranked connection is [released](super::release) as surplus. A move begins when
+//! all of this is true:
 //!
-//! If the advertised addresses fail and the agent has reached all its proxies through a load balancer, it
-//! *searches*: it dials the balancer until that leads to the proxy.
+//! - The proxy has been better for its *hold time*. That time grows with the proxy's *setbacks*: failed moves to it,
+//!   and connections to it that were lost or drained.
+//! - The view, that is, the set of known proxies, is stable. A proxy that flaps keeps it unstable, so this wait is
+//!   limited.
+//! - The agent's own delay has passed since then. It is derived from the agent's name, so that a fleet does not move
+//!   all at once.
+//! - No [probe](super::probe) of an unknown distance is pending, unless the last one has failed.
+//!
+//! If the advertised addresses fail and the agent has reached all its proxies through a load balancer, it *searches*:
+//! it dials the balancer until that leads to the proxy.
+//!
+//! Each poll of the [pool](super) calls [`Pool::update_moves`], and [`Pool::poll_move`] if it has no other action.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -41,7 +51,8 @@ const STABLE_WAIT_MAX: Duration = Duration::from_secs(120);
 /// The bound of an agent's own delay, unless the announced spread is longer.
 const DELAY_BOUND_MIN: Duration = Duration::from_secs(15);
 
-/// The dials of a search for each desired proxy. A balancer that chooses at random misses a proxy in 5 % of them.
+/// The dials of a search for each desired proxy. With a balancer that chooses at random, 5 % of the searches then miss
+/// the proxy.
 const SEARCH_DIALS_PER_PROXY: usize = 3;
 
 /// The most dials of a search.
@@ -60,7 +71,8 @@ pub(super) struct Rebalancing {
     better: BTreeMap<NodeName, BetterProxy>,
     setbacks: BTreeMap<NodeName, Setbacks>,
     step: Step,
-    /// No new move begins. One that has begun is completed, because its proxy may be the one that switches moves off.
+    /// Whether rebalancing was switched off, so that no new move begins. A move that has begun is completed, because
+    /// its new proxy may be the one that switches rebalancing off.
     is_paused: bool,
 }
 
@@ -79,10 +91,13 @@ struct Setbacks {
     last: Time,
 }
 
+/// The progress of the current move. There is at most one move at a time.
 #[derive(Debug, Default)]
 enum Step {
+    /// No move is in progress.
     #[default]
     Idle,
+    /// The dial with this lease is in progress.
     Dialling(LeaseId, Move),
     /// A search continues at this time.
     Waiting(Time, Move),
@@ -90,6 +105,7 @@ enum Step {
     Settling,
 }
 
+/// What a move is looking for.
 #[derive(Debug)]
 struct Move {
     /// The proxies that it accepts.
@@ -108,12 +124,17 @@ impl Pool {
         }
     }
 
+    /// Whether rebalancing is switched on.
     pub(super) fn rebalances(&self) -> bool {
-        self.rebalancing.as_ref().is_some_and(|it| !it.is_paused)
+        self.rebalancing
+            .as_ref()
+            .is_some_and(|state| !state.is_paused)
     }
 
-    /// Whether the dial of `lease` may be for `proxy`. If not, the driver should report it as failed before the
+    /// Whether the dial of `lease` may connect to `proxy`. If not, the driver should report it as failed before the
     /// proxy registers the agent and begins to open streams.
+    ///
+    /// Only the dial of a move rejects proxies: those that it is not looking for, unless a connection is missing.
     #[must_use]
     pub fn accepts(&self, lease: LeaseId, proxy: &NodeName) -> bool {
         match self.step() {
@@ -138,7 +159,7 @@ impl Pool {
         matches!(self.step(), Some(Step::Dialling(..)))
     }
 
-    /// Whether `lease` is that dial.
+    /// Whether `lease` belongs to the dial of a move.
     pub(super) fn is_move(&self, lease: LeaseId) -> bool {
         matches!(self.step(), Some(Step::Dialling(dial, _)) if *dial == lease)
     }
@@ -153,7 +174,8 @@ impl Pool {
         self.replace_step(Step::Settling);
     }
 
-    /// Handles the failure of the dial of a move.
+    /// Handles the failure of the dial of a move. The move continues as a search if it has dials left. Otherwise it
+    /// ends, with a setback for each proxy that it was looking for.
     pub(super) fn move_failed(&mut self, now: Time) {
         let Some(Step::Dialling(_, failed)) = self.replace_step(Step::Idle) else {
             return;
@@ -196,6 +218,7 @@ impl Pool {
         if self.has_moved() && self.tracker.claimed_desired() <= self.tracker.want() {
             self.replace_step(Step::Idle);
         }
+
         let better = self.find_better();
         let Some(state) = &mut self.rebalancing else {
             return;
@@ -224,6 +247,7 @@ impl Pool {
         {
             return Vec::new();
         }
+
         let mut connected = 0;
         self.desired_by_rank()
             .into_iter()
@@ -257,12 +281,16 @@ impl Pool {
     /// When a move to `proxy` may begin; `None` if it is not a better one.
     fn move_time(&self, proxy: &NodeName) -> Option<Time> {
         let state = self.rebalancing.as_ref()?;
-        let (better, known) = (state.better.get(proxy)?, self.members.get(proxy)?);
+        let better = state.better.get(proxy)?;
+        let known = self.members.get(proxy)?;
+
         let setbacks = state.setbacks.get(proxy).filter(|setbacks| {
             setbacks.generation == known.generation && better.since < setbacks.last + SETBACK_MEMORY
         });
-        let (count, last) = setbacks.map_or((0, Time::ZERO), |it| (it.count, it.last));
+        let count = setbacks.map_or(0, |setbacks| setbacks.count);
+        let last = setbacks.map_or(Time::ZERO, |setbacks| setbacks.last);
         let held_until = better.since.max(last) + *HOLD_TIMES.get(count).unwrap_or(&HOLD_TIME_MAX);
+
         let stable_at = self.view_changed + self.limits.stable;
         let delay = rendezvous::own_delay(&self.agent, self.spread.max(DELAY_BOUND_MIN));
         Some(stable_at.clamp(held_until, held_until + STABLE_WAIT_MAX) + delay)
@@ -274,7 +302,10 @@ impl Pool {
             Some(Step::Waiting(next, _)) => Some(*next),
             _ => None,
         };
-        let better = self.rebalancing.iter().flat_map(|it| it.better.keys());
+        let better = self
+            .rebalancing
+            .iter()
+            .flat_map(|state| state.better.keys());
         better.filter_map(|name| self.move_time(name)).chain(search)
     }
 
@@ -288,13 +319,14 @@ impl Pool {
         if !is_due || !self.is_at_rest(now) {
             return None;
         }
-        let (whom, next) = match self.replace_step(Step::Idle)? {
+
+        let (destination, next) = match self.replace_step(Step::Idle)? {
             Step::Waiting(_, earlier) => self.search(now, earlier.search_dials)?,
             Step::Idle | Step::Dialling(..) | Step::Settling => self.begin_move(now)?,
         };
         let lease = self.acquire_one_more(now)?;
         self.replace_step(Step::Dialling(lease, next));
-        Some(self.begin_dial(lease, whom))
+        Some(self.begin_dial(lease, destination))
     }
 
     /// Whether the pool has exactly the wanted connections, and nothing else is changing them.
@@ -308,7 +340,9 @@ impl Pool {
                 .all(|(_, connection)| connection.settled && !connection.draining)
     }
 
-    /// The proxies that are connected when all moves are complete that may begin now, the best first.
+    /// The better proxies to which a move may begin now, the best first.
+    ///
+    /// A proxy is left out if the agent would not keep it once all these moves are complete.
     fn destinations(&self, now: Time, is_usable: impl Fn(&NodeName) -> bool) -> Vec<NodeName> {
         let is_due = |name| self.move_time(name).is_some_and(|time| time <= now);
         self.desired_by_rank()
@@ -320,6 +354,7 @@ impl Pool {
             .collect()
     }
 
+    /// The first dial of a move: to the advertised addresses of the best destination, or a search if it has none.
     fn begin_move(&self, now: Time) -> Option<(DialDestination, Move)> {
         let search_dials = self.search_dials();
         let addresses = |name: &NodeName| {
@@ -332,8 +367,8 @@ impl Pool {
             return self.search(now, search_dials);
         };
         let to = vec![proxy.clone()];
-        let whom = DialDestination::Directed { proxy, addresses };
-        Some((whom, Move { to, search_dials }))
+        let destination = DialDestination::Directed { proxy, addresses };
+        Some((destination, Move { to, search_dials }))
     }
 
     /// The next of the remaining `dials` of a search.
@@ -346,7 +381,10 @@ impl Pool {
         (!next.to.is_empty()).then_some((DialDestination::Configured { address }, next))
     }
 
-    /// The dials of a search: none if the agent reaches a proxy directly, or no address can be a load balancer.
+    /// How many dials a search may make. A result above zero also shows that the agent depends on a load balancer.
+    ///
+    /// It is zero if a connection was made by dialling a proxy directly, or if each configured address is one that a
+    /// proxy advertises, and so is no load balancer.
     pub(super) fn search_dials(&self) -> usize {
         let is_advertised = |address| {
             let mut members = self.members.values();

@@ -1,4 +1,11 @@
-//! The choice of the next connection to release. Its replacement must be open first.
+//! Chooses the next connection to release. Each poll of the [pool](super) tries [`Pool::poll_release`] first.
+//!
+//! A released connection is closed after its last stream. The agent must stay reachable, so a working connection is
+//! released only when its replacement is open. [`ReleaseReason`] lists the cases, in the order in which they are tried.
+//!
+//! A connection is *settled* when it has been open for a few seconds. A proxy is *desired* if it is alive and has the
+//! newest generation of its group. A connection *claims* its proxy in the [tracker](crate::tracker) while it counts as
+//! the one connection to that proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,14 +33,17 @@ labels! {
 }
 
 impl Pool {
+    /// Marks the next connection as released, and returns the action for the driver.
     pub(super) fn poll_release(&mut self, now: Time) -> Option<Action> {
         let (lease, why) = self.find_release(now)?;
         let connection = self.connections.get_mut(&lease)?;
         connection.released = true;
+
         if matches!(why, ReleaseReason::Stale | ReleaseReason::Drained) {
             let reached = connection.reached.clone();
             self.record_setback(now, &reached.proxy, reached.generation);
         }
+
         // Only connections in use claim a proxy. If this proxy is wanted again while the last streams end,
         // the pool dials it again.
         self.tracker.release(lease);
@@ -66,6 +76,8 @@ impl Pool {
                 .is_some_and(|reached| !self.is_desired(&reached.proxy))
     }
 
+    /// Finds a connection that has lost its claim: to a newer start of its proxy, or to another connection while it was
+    /// silent.
     fn find_stale(&self) -> Option<(LeaseId, ReleaseReason)> {
         self.in_use()
             .find(|(lease, _)| self.tracker.claimed_by(*lease).is_none())
@@ -78,6 +90,8 @@ impl Pool {
             })
     }
 
+    /// Finds a connection to a draining proxy that is no longer needed. Desired proxies can replace it, or proxies of
+    /// older generations while those [may stand in](Self::allows_stand_ins).
     fn find_drained(&self) -> Option<(LeaseId, ReleaseReason)> {
         let (lease, _) = self.in_use().find(|(_, connection)| connection.draining)?;
         let has_stand_ins = || {
@@ -87,6 +101,7 @@ impl Pool {
         (self.is_replaced() || has_stand_ins()).then_some((lease, ReleaseReason::Drained))
     }
 
+    /// Finds a connection to a proxy whose generation has been replaced by a newer one.
     fn find_old(&self) -> Option<(LeaseId, ReleaseReason)> {
         self.newest_generations()
             .into_iter()
@@ -102,12 +117,17 @@ impl Pool {
             })
     }
 
+    /// Finds the worst connection, if more desired proxies are connected than wanted.
+    ///
+    /// The known proxies must have been stable for a while, unless a [move](super::rebalance) to a better proxy has
+    /// opened the extra connection.
     fn find_surplus(&self, now: Time) -> Option<(LeaseId, ReleaseReason)> {
         let want = self.tracker.want();
         let is_due = self.has_moved() || now >= self.view_changed + self.limits.stable;
         if !is_due || want == 0 || self.tracker.claimed_desired() <= want {
             return None;
         }
+
         let desired: BTreeSet<&str> = self.tracker.desired().map(|name| &**name).collect();
         let connections = self
             .in_use()
@@ -124,7 +144,7 @@ impl Pool {
         surplus.map(|(lease, _)| (lease, ReleaseReason::Surplus))
     }
 
-    /// Whether enough desired proxies are settled that are not draining.
+    /// Whether all wanted connections exist without the draining ones: settled, and to desired proxies.
     fn is_replaced(&self) -> bool {
         let want = self.tracker.want();
         let settled: BTreeSet<&str> = self
@@ -151,18 +171,21 @@ impl Pool {
     /// with few connections: one connection to a canary equals one to the old generation, but the canary
     /// alone must not serve the whole fleet.
     fn has_taken_over(&self, group: &Group, newest: Generation) -> bool {
-        let (mut settled, mut old) = (0usize, 0usize);
+        let mut new_settled = 0usize;
+        let mut old_connected = 0usize;
         for (_, connection) in self.in_use() {
             if connection.reached.group != *group || connection.draining {
                 continue;
             }
             if connection.reached.generation < newest {
-                old += 1;
+                old_connected += 1;
             } else if connection.settled && connection.reached.generation == newest {
-                settled += 1;
+                new_settled += 1;
             }
         }
-        let (mut new_known, mut old_known) = (0usize, 0usize);
+
+        let mut new_known = 0usize;
+        let mut old_known = 0usize;
         for known in self.members.values() {
             if known.is_alive() && known.group == *group {
                 if known.generation < newest {
@@ -172,9 +195,11 @@ impl Pool {
                 }
             }
         }
-        settled >= old && new_known >= old_known
+
+        new_settled >= old_connected && new_known >= old_known
     }
 
+    /// The highest generation of each group, among the live proxies.
     fn newest_generations(&self) -> BTreeMap<&Group, Generation> {
         let mut newest = BTreeMap::new();
         for known in self.members.values().filter(|known| known.is_alive()) {

@@ -1,6 +1,10 @@
-//! Rendezvous hashing (Thaler and Ravishankar, 1998): each agent ranks all proxies by a hash of both
-//! names. Agents spread evenly without knowing each other, and a proxy that is added or removed changes
-//! the choice of few agents.
+//! Rendezvous hashing (Thaler and Ravishankar, 1998), and other choices that are derived from a hash of names.
+//!
+//! Each agent ranks all proxies by a hash of both names, and the [pool](super) prefers the highest-ranked ones. Agents
+//! spread evenly without knowing each other, and a proxy that is added or removed changes the choice of few agents. A
+//! proxy ranks agents for a client's address in the same way ([`sticky_score`]).
+//!
+//! The same hash gives each agent its own first address and its own delays, so that a fleet does not act in step.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -40,11 +44,13 @@ pub(super) fn delay(agent: &NodeName, proxy: &NodeName, epoch: u64, bound: Durat
     part_of(bound, hash)
 }
 
-/// The delay of `agent`, from zero to `bound`, before it moves connections.
+/// The delay of `agent`, from zero to `bound`, before it moves connections or probes a proxy. It is always the same
+/// fraction of the bound.
 pub(super) fn own_delay(agent: &NodeName, bound: Duration) -> Duration {
     part_of(bound, hash(agent.as_str().bytes().chain([1])))
 }
 
+/// Scales `bound` by the fraction `hash / 2^64`.
 fn part_of(bound: Duration, hash: u64) -> Duration {
     // 32 bits are precise enough, and the multiplication below cannot overflow.
     let part = u32::try_from(hash >> 32).unwrap_or(u32::MAX);

@@ -1,5 +1,10 @@
-//! Connections whose paths are [silent](crate::silence). The pool replaces one as though it were lost, and takes it back
-//! if it answers again.
+//! How the pool handles connections whose paths are [silent](crate::silence): open, but without answers to probes.
+//!
+//! Waiting for the idle timeout would leave the agent unreachable for long. The pool therefore replaces a silent
+//! connection as though it were lost, and takes it back if it answers again.
+//!
+//! A failed proxy silences all its agents at once. Each therefore waits for a random part of the *spread*, the time
+//! over which the proxies want a fleet's dials to arrive. [The pool](super) defines the other terms.
 
 use std::time::Duration;
 
@@ -8,11 +13,13 @@ use crate::name::NodeName;
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
-/// The longest pause of a fleet after its proxy has returned. The rate of reconnects is counted over this time.
+/// The longest time for which all agents stop dialling after their proxy has restarted. The rate of reconnects is
+/// counted over this time.
 const RETURN_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Pool {
-    /// Handles a connection that has become silent.
+    /// Handles a connection that has become [silent](crate::silence). It gives up its claim on its proxy, so that a
+    /// replacement is dialled. Does nothing if the connection has no claim.
     pub fn silent(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
         self.mark_settled(now);
         if self.tracker.claimed_by(lease).is_none() {
@@ -22,6 +29,7 @@ impl Pool {
             return;
         };
         self.tracker.release(lease);
+
         if !connection.settled {
             // Each new connection may fall silent, so the waits must grow.
             self.connection_lost(now, &connection, jitter);
@@ -30,28 +38,30 @@ impl Pool {
         } else if self.tracker.want() < self.tracker.desired().count() {
             self.pace(now, jitter.up_to(self.spread));
         } else {
-            // Only the same proxy is left. Dials to it repeat their packets, and arrive together when it returns.
+            // No other proxy can replace this one. Dials to it retransmit their packets, and would arrive together
+            // when it returns, so they get twice the spread.
             self.pace(now, jitter.up_to(self.spread.saturating_mul(2)));
         }
         self.silent.insert(lease, connection);
     }
 
-    /// Handles a connection that is no longer silent.
+    /// Handles a connection that is no longer silent. It claims its proxy again. If another connection has claimed that
+    /// proxy meanwhile, the next poll releases this one.
     pub fn answered(&mut self, now: Time, lease: LeaseId) {
         if let Some(mut connection) = self.silent.remove(&lease) {
             let proxy = connection.reached.proxy.as_str();
             connection.is_replaced = !self.tracker.reclaim(lease, proxy);
             self.connections.insert(lease, connection);
-            // Its stand-in stays for a while, because the path may fail again.
+            // This delays the release of the connection that has replaced it, because the path may fail again.
             self.view_changed = now;
         }
     }
 
-    /// Handles the reset of a silent connection, which shows that its proxy has started again. Returns dials that the
-    /// driver must abandon.
+    /// Handles the stateless reset of a silent connection, which shows that its proxy has started again. Returns the
+    /// dials that the driver must abandon.
     ///
-    /// The whole fleet learns this at once. Its dials from the outage would all repeat their packets in the next
-    /// seconds, so each agent begins anew, within one spread.
+    /// The whole fleet learns this at once. The dials that it began during the outage would all retransmit their
+    /// packets in the next seconds, so each agent abandons them, and dials anew within one spread.
     pub fn reset_by_proxy(
         &mut self,
         now: Time,
@@ -61,15 +71,17 @@ impl Pool {
         let Some(connection) = self.silent.get(&lease) else {
             return Vec::new();
         };
-        let is_cut_off = self.in_use().next().is_none();
-        if connection.draining && is_cut_off {
-            // The proxy has refused dials during its drain.
+
+        let has_no_connection = self.in_use().next().is_none();
+        if connection.draining && has_no_connection {
+            // The proxy has refused dials during its drain. Those failures say nothing about its new start.
             self.configured_failures.reset();
         }
-        // Waiting streams have a deadline, and so has the replacement of a draining proxy.
-        if (self.is_urgent && is_cut_off) || self.in_use().any(|(_, other)| other.draining) {
+        // Keep the dials if there is a deadline: that of waiting streams, or that of a draining proxy.
+        if (self.is_urgent && has_no_connection) || self.in_use().any(|(_, other)| other.draining) {
             return Vec::new();
         }
+
         let proxy = &connection.reached.proxy;
         let abandoned: Vec<LeaseId> = self
             .dials
@@ -81,12 +93,15 @@ impl Pool {
             self.dials.remove(dial);
             self.tracker.release(*dial);
         }
-        // Dials that have reached the proxy before their agent's reset have used up the rate.
+
+        // Some dials of the fleet have reached the proxy before their agents received the reset. They have used up
+        // the proxy's rate of new connections, so all agents pause first.
         let pause = (self.spread / 4).min(RETURN_PAUSE_MAX);
         self.paced_until = now + pause + jitter.up_to(self.spread);
         abandoned
     }
 
+    /// Whether the pool has a silent connection to `proxy`.
     pub(super) fn is_silent(&self, proxy: &NodeName) -> bool {
         let mut silent = self.silent.values();
         silent.any(|connection| connection.reached.proxy == *proxy)

@@ -1,4 +1,8 @@
-//! Errors for frames of routes.
+//! The errors for frames of [routes](super).
+//!
+//! A proxy, the *owner*, sends the list of its agents (its *rows*) to each peer, the *reader*: first all rows in a
+//! *snapshot*, then each change in a *delta*. The reader's *copy* is *complete* when it equals one state of the owner.
+//! Each error says what it has done to the copy.
 
 use crate::name::AgentName;
 use crate::wire::RoutesPosition;

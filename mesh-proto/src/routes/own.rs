@@ -1,4 +1,12 @@
 //! This proxy's own rows, and the frames that send them to readers.
+//!
+//! A *row* states that this proxy has a connection to one instance of an agent. Each change of the rows produces a new
+//! *state*, with the next sequence number. A *reader* is a peer that keeps a copy. It gets a *delta* with the changes
+//! since its state if the log still has them, and otherwise a *snapshot* of all rows. [The parent module](super)
+//! describes the protocol.
+//!
+//! No frames are queued for a reader. Each has a [`Cursor`], and its next frame is built from the rows and the log when
+//! it is requested, so a slow reader needs no buffer.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -13,11 +21,19 @@ use crate::wire::{
 
 /// The rows of this proxy, which only this proxy writes. There are at most as many as connections, whose number
 /// is limited elsewhere.
+///
+/// Call [`add`](Self::add) and [`remove`](Self::remove) for each connection of an agent. For each reader, create a
+/// [`cursor`](Self::cursor), and call [`next_for`](Self::next_for) until it returns `None`, and again after each
+/// change.
+///
+/// Each addition or removal of a row raises the sequence by one, and is logged. The log holds the newest changes
+/// without a gap, so each state that it covers can be reconstructed.
 #[derive(Debug)]
 pub struct OwnRoutes {
     epoch: u64,
     sequence: u64,
     log_rows_max: usize,
+    /// How many bytes of a frame are available for rows.
     frame_rows_bytes_max: usize,
     /// The number of connections of each row.
     rows: BTreeMap<Row, usize>,
@@ -38,9 +54,11 @@ pub struct Cursor {
     progress: Progress,
     /// The last complete state that was sent.
     sent: Option<RoutesPosition>,
+    /// The latest state that the reader has acknowledged.
     applied: Option<RoutesPosition>,
 }
 
+/// What was sent to a reader, which determines its next frame.
 #[derive(Debug)]
 enum Progress {
     /// The next frame starts a snapshot.
@@ -76,7 +94,7 @@ impl OwnRoutes {
     /// Adds a connection of an agent's instance. Returns the sequence of the state that has the row.
     pub fn add(&mut self, agent: AgentName, instance: [u8; 16]) -> u64 {
         match self.rows.entry(Row { agent, instance }) {
-            Entry::Occupied(mut sessions) => *sessions.get_mut() += 1,
+            Entry::Occupied(mut connections) => *connections.get_mut() += 1,
             Entry::Vacant(row) => {
                 let change = Change {
                     row: row.key().clone(),
@@ -96,10 +114,10 @@ impl OwnRoutes {
             agent: agent.clone(),
             instance: *instance,
         };
-        if let Entry::Occupied(mut sessions) = self.rows.entry(row) {
-            *sessions.get_mut() -= 1;
-            if *sessions.get() == 0 {
-                let (row, _) = sessions.remove_entry();
+        if let Entry::Occupied(mut connections) = self.rows.entry(row) {
+            *connections.get_mut() -= 1;
+            if *connections.get() == 0 {
+                let (row, _) = connections.remove_entry();
                 self.log_change(Change { row, added: false });
             }
         }
@@ -186,7 +204,8 @@ impl OwnRoutes {
         Some(frame)
     }
 
-    /// The difference between the state at `from` and the latest later one for which it fits into a frame.
+    /// The difference between the state at `from` and the latest later one for which it fits into a frame. `None` if
+    /// the log does not cover that state.
     fn delta(&self, from: u64) -> Option<RoutesFrame> {
         let mut to = from;
         let mut bytes = 0;
@@ -206,6 +225,7 @@ impl OwnRoutes {
             }
             to += 1;
         }
+
         let rows = |added: bool| {
             changed
                 .iter()
@@ -223,7 +243,10 @@ impl OwnRoutes {
         }))
     }
 
-    /// The next rows after `after`, of the state at `sequence`.
+    /// The next frame of the snapshot of the state at `sequence`, with the rows after `after`. `None` if the log no
+    /// longer covers that state.
+    ///
+    /// The rows may have changed since the snapshot began, so the logged changes are undone for this frame.
     fn chunk(&self, sequence: u64, after: Option<&Row>) -> Option<RoutesFrame> {
         // Rows that have changed since, and whether they existed before their first change.
         let mut existed: BTreeMap<&Row, bool> = BTreeMap::new();
@@ -232,6 +255,7 @@ impl OwnRoutes {
                 existed.entry(&change.row).or_insert(!change.added);
             }
         }
+
         let mut unchanged = self
             .rows_after(after)
             .filter(|row| existed.is_empty() || !existed.contains_key(row))
@@ -241,10 +265,11 @@ impl OwnRoutes {
             .filter(|(_, existed)| **existed)
             .map(|(row, _)| *row)
             .peekable();
+
         let mut rows = Vec::new();
         let mut bytes = 0;
         let last = loop {
-            // Merge both in ascending order.
+            // Merge the unchanged rows and the changed ones that existed, in ascending order.
             let earlier = changed.next_if(|past| unchanged.peek().is_none_or(|now| past < now));
             let Some(row) = earlier.or_else(|| unchanged.next()) else {
                 break true;

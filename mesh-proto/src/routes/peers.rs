@@ -1,4 +1,8 @@
-//! Copies of the peers' routes.
+//! Copies of the peers' routes, in which a proxy looks up the peers that hold an agent.
+//!
+//! Each peer is the *owner* of its *rows*, one for each connected instance of an agent. It sends them in a *snapshot*
+//! of several frames, and then sends each change as a *delta*. This file checks those frames, and applies them to one
+//! [`Table`] for all owners. [The parent module](super) describes the protocol.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +14,13 @@ use crate::wire::{
 };
 
 /// Copies of the peers' routes, in one table by agent.
+///
+/// Open the stream of an owner with the result of [`have`](Self::have), and pass each of its frames to
+/// [`apply`](Self::apply). Call [`forget`](Self::forget) when the owner is no longer a member. Lookups also return the
+/// rows of a copy that is incomplete.
+///
+/// The numbers of owners and of rows never exceed the [`Limits`] `owners_max` and `rows_max`, and each row in the table
+/// is counted for exactly one owner.
 #[derive(Debug)]
 pub struct PeerRoutes {
     limits: Limits,
@@ -19,12 +30,13 @@ pub struct PeerRoutes {
     table: Table,
 }
 
-/// The copy of one owner's rows.
+/// The state of the copy of one owner's rows. The rows themselves are in the table.
 #[derive(Debug)]
 struct Replica {
     id: OwnerId,
     /// The highest epoch received.
     epoch: u64,
+    /// The number of the owner's rows in the table.
     rows: usize,
     state: State,
 }
@@ -36,8 +48,11 @@ enum State {
     /// A snapshot is being received.
     Reading {
         sequence: u64,
+        /// The number of rows that the first frame has announced.
         announced: u64,
+        /// The number of rows received so far.
         received: u64,
+        /// The last row received, which all further rows must follow.
         after: Option<Row>,
     },
     /// The rows are those of this sequence.
@@ -78,6 +93,7 @@ impl PeerRoutes {
         }))
     }
 
+    /// Handles the first frame of a snapshot. The owner's old rows stay until the following frames replace them.
     fn begin_snapshot(
         &mut self,
         owner: &NodeName,
@@ -90,6 +106,7 @@ impl PeerRoutes {
                 rows_per_owner_max,
             });
         }
+
         let copy = match self.copies.get_mut(owner) {
             Some(copy) => copy,
             None => {
@@ -102,6 +119,7 @@ impl PeerRoutes {
                 })
             }
         };
+
         copy.check_epoch(snapshot.epoch)?;
         copy.epoch = snapshot.epoch;
         copy.state = State::Reading {
@@ -113,6 +131,7 @@ impl PeerRoutes {
         Ok(())
     }
 
+    /// Assigns the lowest free id to a new owner.
     fn new_id(&mut self, owner: &NodeName) -> Result<OwnerId, RoutesError> {
         let too_many = RoutesError::TooManyOwners {
             owners_max: self.limits.owners_max,
@@ -130,6 +149,7 @@ impl PeerRoutes {
         Ok(id)
     }
 
+    /// Applies one frame of a snapshot, which replaces the owner's rows in the range that the frame covers.
     fn apply_rows(&mut self, owner: &NodeName, chunk: RoutesRows) -> Result<(), RoutesError> {
         let copy = self.copies.get_mut(owner).ok_or(RoutesError::NoSnapshot)?;
         let State::Reading {
@@ -141,7 +161,8 @@ impl PeerRoutes {
         else {
             return Err(RoutesError::NoSnapshot);
         };
-        let (sequence, announced) = (*sequence, *announced);
+        let sequence = *sequence;
+        let announced = *announced;
         let received = received.saturating_add(chunk.rows.len() as u64);
         let after = after.take();
         // Any error from here on aborts the snapshot.
@@ -153,6 +174,7 @@ impl PeerRoutes {
                 came: received,
             });
         }
+
         let end = chunk.rows.last().cloned();
         // Remove the owner's rows in the range of this chunk that the snapshot does not have, and after the
         // last chunk all following ones.
@@ -170,6 +192,7 @@ impl PeerRoutes {
             }
             copy.rows += usize::from(self.table.insert(copy.id, row));
         }
+
         if chunk.last {
             copy.state = State::Complete { sequence };
             return Ok(());
@@ -183,6 +206,7 @@ impl PeerRoutes {
         Ok(())
     }
 
+    /// Applies a delta to a complete copy. All checks come first, so that a rejected delta changes no row.
     fn apply_delta(&mut self, owner: &NodeName, delta: RoutesDelta) -> Result<(), RoutesError> {
         let from = RoutesPosition {
             epoch: delta.epoch,
@@ -205,6 +229,7 @@ impl PeerRoutes {
         }
         check_order(None, &delta.added)?;
         check_order(None, &delta.removed)?;
+
         let exists = |row: &&Row| self.table.contains(copy.id, row);
         if let Some(row) = delta.added.iter().find(exists) {
             copy.state = State::Incomplete;
@@ -216,10 +241,11 @@ impl PeerRoutes {
             let agent = row.agent.clone();
             return Err(RoutesError::RowUnknown { agent });
         }
+
         // All rows of `removed` exist, so this cannot be negative.
-        let after = |rows: usize| rows - delta.removed.len() + delta.added.len();
+        let after_delta = |rows: usize| rows - delta.removed.len() + delta.added.len();
         let rows_per_owner_max = self.limits.rows_per_owner_max;
-        let rows = after(copy.rows);
+        let rows = after_delta(copy.rows);
         if rows > rows_per_owner_max {
             return Err(RoutesError::TooManyOfOwner {
                 rows: rows as u64,
@@ -227,9 +253,10 @@ impl PeerRoutes {
             });
         }
         let rows_max = self.limits.rows_max;
-        if after(self.table.len()) > rows_max {
+        if after_delta(self.table.len()) > rows_max {
             return Err(RoutesError::TooMany { rows_max });
         }
+
         for row in &delta.removed {
             self.table.remove(copy.id, row);
         }

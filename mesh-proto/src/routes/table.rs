@@ -1,9 +1,11 @@
-//! The copies of all owners in one table, ordered by agent and optimized for memory.
+//! The rows of all peers in one table, ordered by agent and optimized for memory.
 //!
-//! If each agent is connected to each proxy, the number of rows is that of agents times that of proxies. The
-//! table therefore stores the name of an agent once, each of its instances once (usually there is one), and
-//! each row only as the id of its owner in a list. There is no index by owner, because it would take more memory than
-//! the rows.
+//! A *row* states that a proxy, its *owner*, has a connection to one *instance* (one process) of an agent.
+//! [`PeerRoutes`](super::PeerRoutes) checks the frames of the peers, and stores their rows here.
+//!
+//! If each agent is connected to each proxy, the number of rows is that of agents times that of proxies. The table
+//! therefore stores the name of an agent once, each of its instances once (usually there is one), and each row only as
+//! the id of its owner in a list. There is no index by owner, because it would take more memory than the rows.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -15,16 +17,20 @@ use crate::wire::Row;
 /// The id of an owner in the table.
 pub(super) type OwnerId = u16;
 
+/// A set of rows, stored as agent, then instance, then owners. An agent or instance is removed with its last row.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     agents: BTreeMap<AgentName, Instances>,
+    /// The number of rows, which is the total length of all lists of owners.
     rows: usize,
 }
 
-/// The proxies that hold an agent, by instance. Never empty in the table. A boxed slice has no spare capacity.
+/// The instances of one agent in ascending order, each with its owners. Never empty in the table. A boxed slice has no
+/// spare capacity.
 #[derive(Debug, Default)]
 struct Instances(Box<[InstanceOwners]>);
 
+/// One instance of an agent, and the proxies that have a connection to it.
 #[derive(Debug)]
 struct InstanceOwners {
     instance: [u8; 16],
@@ -85,6 +91,7 @@ impl Table {
         let after = after.map(key);
         let until = until.map(key);
         let mut keep = keep.iter().map(key).peekable();
+
         let mut swept = 0;
         let emptied = self.agents.extract_if(range, |agent, instances| {
             swept += instances.remove_if(owner, |instance| {
@@ -93,6 +100,7 @@ impl Table {
                 {
                     return false;
                 }
+                // The rows are visited in ascending order, so one pass over `keep` is enough.
                 while keep.next_if(|kept| *kept < row).is_some() {}
                 keep.peek() != Some(&row)
             });
