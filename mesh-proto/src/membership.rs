@@ -368,6 +368,7 @@ impl Membership {
         if self.silence.is_none() {
             self.run_due();
         }
+        self.assert_invariants();
         self.out.pop()
     }
 
@@ -484,6 +485,7 @@ impl Membership {
         let is_isolated = self.engine.is_alone() && !self.view.is_empty();
         let next = self.now + self.settings.revive_period;
         self.revive_at = is_isolated.then_some(self.revive_at.unwrap_or(next));
+        self.assert_invariants();
     }
 
     /// Continues with the profile `own`, which must have a higher epoch or revision than the current one.
@@ -530,6 +532,28 @@ impl Membership {
         self.timers.clear();
         self.suspicions.clear();
         self.revive_at = None;
+    }
+
+    /// Runs for each datagram, so it does not iterate over the members.
+    fn assert_invariants(&self) {
+        let identity = &self.engine.identity().key;
+        debug_assert!(
+            identity.epoch == self.own.epoch && identity.revision == self.own.revision,
+            "the own profile differs from foca's identity"
+        );
+        debug_assert!(
+            self.superseded_by()
+                .is_none_or(|epoch| epoch >= self.own.epoch),
+            "an earlier start has superseded this proxy"
+        );
+        debug_assert!(
+            self.suspicions.len() <= self.view.len(),
+            "a suspicion has outlived its member"
+        );
+        debug_assert!(
+            self.heads.len() <= self.view.len(),
+            "a head has outlived its member"
+        );
     }
 }
 

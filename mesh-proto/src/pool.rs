@@ -334,9 +334,12 @@ impl Pool {
         self.update_probes(now);
         self.update_lost(now);
 
-        self.poll_release(now)
+        let action = self
+            .poll_release(now)
             .or_else(|| self.poll_dial(now))
-            .or_else(|| self.poll_move(now))
+            .or_else(|| self.poll_move(now));
+        self.assert_invariants();
+        action
     }
 
     /// When to call [`Pool::poll`] next if there is no other input before.
@@ -466,5 +469,42 @@ impl Pool {
                 }
             }
         }
+    }
+
+    /// Checks that the pool and its tracker agree about each lease, and that the limits hold. The driver polls after
+    /// each input, so [`Pool::poll`] checks the effects of all of them.
+    fn assert_invariants(&self) {
+        let has_claim = |lease: &LeaseId| self.tracker.claimed_by(*lease).is_some();
+        let is_connection = |lease: &LeaseId| self.connections.contains_key(lease);
+
+        debug_assert_eq!(
+            self.dials.len(),
+            self.tracker.inflight(),
+            "each lease in flight belongs to one dial"
+        );
+        debug_assert!(
+            self.dials
+                .keys()
+                .all(|lease| !is_connection(lease) && !self.silent.contains_key(lease)),
+            "a lease belongs to both a dial and a connection"
+        );
+        debug_assert!(
+            !self.silent.keys().any(is_connection),
+            "a connection is listed as both silent and not silent"
+        );
+        debug_assert_eq!(
+            self.in_use().filter(|(lease, _)| has_claim(lease)).count(),
+            self.tracker.claimed().count(),
+            "each claim belongs to a connection that is neither released nor silent"
+        );
+        debug_assert!(
+            self.dial_of_move()
+                .is_none_or(|lease| self.dials.contains_key(&lease)),
+            "a move waits for a dial that has ended"
+        );
+
+        debug_assert!(self.dials.len() <= self.limits.parallel_dials_max);
+        debug_assert!(self.next_address < self.addresses.len().max(1));
+        debug_assert!(self.spread <= self.limits.spread_max);
     }
 }

@@ -163,6 +163,11 @@ impl SilenceWatch {
 
     /// When the next probe is due, unless an answer arrives before.
     fn next_probe(&self, rtt: Duration) -> Time {
+        debug_assert!(
+            self.probes == 0 || self.asked_at.is_some(),
+            "an unanswered probe has no time"
+        );
+
         let answer_time = ANSWER_TIME_MIN.max(rtt.saturating_mul(3) / 2);
         let quiet_at = self.received_at + QUIET_MAX.max(answer_time);
         match self.asked_at {

@@ -129,6 +129,7 @@ impl Tracker {
         self.last_lease += 1;
         let lease = LeaseId(self.last_lease);
         self.leases.insert(lease, None);
+        self.assert_invariants();
         Some(lease)
     }
 
@@ -157,22 +158,30 @@ impl Tracker {
             return false;
         }
         *claim = Some(name);
+        self.assert_invariants();
         true
     }
 
     /// Releases a lease and its claim. Further calls have no effect.
     pub fn release(&mut self, lease: LeaseId) {
         if let Some(Some(name)) = self.leases.remove(&lease) {
-            self.claimed.remove(&name);
+            let was_claimed = self.claimed.remove(&name);
+            debug_assert!(was_claimed, "the lease's proxy was not claimed");
         }
+        self.assert_invariants();
     }
 
     /// Undoes the release of a lease that had claimed `name`. Returns `false` if another one has claimed it since.
     pub(crate) fn reclaim(&mut self, lease: LeaseId, name: &str) -> bool {
+        debug_assert!(
+            !self.leases.contains_key(&lease),
+            "the lease was not released"
+        );
         let is_free = self.claimed.insert(name.into());
         if is_free {
             self.leases.insert(lease, Some(name.into()));
         }
+        self.assert_invariants();
         is_free
     }
 
@@ -261,5 +270,19 @@ impl Tracker {
             let name = first.strip_suffix(&*self.suffix).unwrap_or(first);
             (!name.is_empty()).then(|| name.into())
         })
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert_eq!(
+            self.leases.values().flatten().count(),
+            self.claimed.len(),
+            "each claimed proxy belongs to exactly one lease"
+        );
+        debug_assert!(
+            self.leases
+                .last_key_value()
+                .is_none_or(|(lease, _)| lease.0 <= self.last_lease),
+            "the number of a lease would be used again"
+        );
     }
 }

@@ -332,6 +332,7 @@ impl TransportSelector {
                 self.schedules.remove(&oldest);
             }
         }
+        debug_assert!(self.schedules.len() < SCHEDULES_MAX || self.schedules.contains_key(proxy));
         self.schedules.entry(proxy.clone()).or_insert(Schedule {
             transport: PacketTransport::Udp,
             due: Time::ZERO,

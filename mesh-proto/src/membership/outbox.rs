@@ -35,6 +35,7 @@ impl Outbox {
             self.datagrams.pop_front();
         }
         self.datagrams.push_back((to, datagram));
+        debug_assert!(self.datagrams.len() <= DATAGRAMS_MAX);
     }
 
     pub(super) fn clear_datagrams(&mut self) {

@@ -204,6 +204,7 @@ impl Membership {
                 suspicion.deadline.min(deadline)
             };
             suspicion.latest = suspicion.latest.max(deadline);
+            debug_assert!(suspicion.deadline <= suspicion.latest);
             self.notify_suspect(&id.name);
         }
     }
@@ -348,6 +349,11 @@ impl Membership {
         let Some(known) = self.view.remove(name) else {
             return;
         };
+        debug_assert!(known.is_dead(), "only dead members are removed");
+        debug_assert!(
+            !self.suspicions.contains_key(name),
+            "a dead member is still suspected"
+        );
         self.heads.remove(name);
         // The member may return at the same position before the next synchronization.
         self.synced.clear();

@@ -346,6 +346,7 @@ impl Pool {
             }
         }
         measured.insert(proxy.clone(), measurement);
+        debug_assert!(measured.len() <= MEASUREMENTS_MAX);
     }
 
     /// Recomputes the tiers. There are none unless the pool rebalances, has a connection count, and has measured a

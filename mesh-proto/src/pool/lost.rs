@@ -77,6 +77,7 @@ impl Pool {
             since: now,
             search: Search::Unneeded,
         });
+        debug_assert!(self.lost.len() <= LOST_MAX);
     }
 
     /// Ends the search for a proxy, because it is connected again or is draining.
@@ -147,6 +148,11 @@ impl Pool {
 
     /// Returns a probe that is due.
     pub(super) fn poll_lost(&mut self, now: Time) -> Option<Probe> {
+        debug_assert!(
+            self.lost.iter().all(|lost| lost.search != Search::Probing),
+            "only one probe runs at a time"
+        );
+
         let is_due = |lost: &LostProxy| matches!(lost.search, Search::Due(at) if at <= now);
         let index = self.lost.iter().position(is_due)?;
         let balancer = self.addresses.get(self.next_address);

@@ -68,6 +68,7 @@ impl Pool {
             if is_move {
                 self.move_failed(now);
             }
+            self.assert_invariants();
             return Verdict::Duplicate;
         }
 
@@ -98,6 +99,7 @@ impl Pool {
                 }
             }
         }
+        self.assert_invariants();
         Verdict::Keep
     }
 
@@ -150,6 +152,7 @@ impl Pool {
             let reached = &connection.reached;
             self.record_setback(now, &reached.proxy, reached.generation);
         }
+        self.assert_invariants();
     }
 
     /// Releases the claims of connections to earlier starts of the same proxy, which must be dead.

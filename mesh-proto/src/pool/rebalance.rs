@@ -154,14 +154,22 @@ impl Pool {
         Some(std::mem::replace(&mut state.step, step))
     }
 
+    /// The lease of the dial of a move, while that dial is in progress.
+    pub(super) fn dial_of_move(&self) -> Option<LeaseId> {
+        match self.step()? {
+            Step::Dialling(lease, _) => Some(*lease),
+            Step::Idle | Step::Waiting(..) | Step::Settling => None,
+        }
+    }
+
     /// Whether the dial of a move is in progress.
     pub(super) fn is_dialling_for_move(&self) -> bool {
-        matches!(self.step(), Some(Step::Dialling(..)))
+        self.dial_of_move().is_some()
     }
 
     /// Whether `lease` belongs to the dial of a move.
     pub(super) fn is_move(&self, lease: LeaseId) -> bool {
-        matches!(self.step(), Some(Step::Dialling(dial, _)) if *dial == lease)
+        self.dial_of_move() == Some(lease)
     }
 
     /// Whether a move has opened its connection, and waits for the release of another one.
@@ -171,6 +179,7 @@ impl Pool {
 
     /// Handles the connection of a move.
     pub(super) fn move_connected(&mut self) {
+        debug_assert!(self.is_dialling_for_move());
         self.replace_step(Step::Settling);
     }
 

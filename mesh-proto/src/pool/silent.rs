@@ -43,6 +43,7 @@ impl Pool {
             self.pace(now, jitter.up_to(self.spread.saturating_mul(2)));
         }
         self.silent.insert(lease, connection);
+        self.assert_invariants();
     }
 
     /// Handles a connection that is no longer silent. It claims its proxy again. If another connection has claimed that
@@ -54,6 +55,7 @@ impl Pool {
             self.connections.insert(lease, connection);
             // This delays the release of the connection that has replaced it, because the path may fail again.
             self.view_changed = now;
+            self.assert_invariants();
         }
     }
 
@@ -98,6 +100,7 @@ impl Pool {
         // the proxy's rate of new connections, so all agents pause first.
         let pause = (self.spread / 4).min(RETURN_PAUSE_MAX);
         self.paced_until = now + pause + jitter.up_to(self.spread);
+        self.assert_invariants();
         abandoned
     }
 

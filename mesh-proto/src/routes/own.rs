@@ -130,6 +130,19 @@ impl OwnRoutes {
         if self.log.len() > self.log_rows_max {
             self.log.pop_front();
         }
+        self.assert_invariants();
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert!(self.log.len() <= self.log_rows_max);
+        debug_assert!(self.log.len() as u64 <= self.sequence);
+        // An existing row accounts for one change, and a removed row for two.
+        debug_assert!(
+            self.sequence
+                .checked_sub(self.rows.len() as u64)
+                .is_some_and(|rest| rest.is_multiple_of(2)),
+            "the sequence does not count each change of the rows once"
+        );
     }
 
     /// The current state of the rows, which is published by gossip.
@@ -225,6 +238,10 @@ impl OwnRoutes {
             }
             to += 1;
         }
+        debug_assert!(
+            from < to && to <= self.sequence,
+            "a delta leads to a later state that exists"
+        );
 
         let rows = |added: bool| {
             changed

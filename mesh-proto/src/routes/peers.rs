@@ -81,11 +81,14 @@ impl PeerRoutes {
         owner: &NodeName,
         frame: RoutesFrame,
     ) -> Result<Option<RoutesApplied>, RoutesError> {
-        match frame {
-            RoutesFrame::Snapshot(snapshot) => self.begin_snapshot(owner, &snapshot)?,
-            RoutesFrame::Rows(rows) => self.apply_rows(owner, rows)?,
-            RoutesFrame::Delta(delta) => self.apply_delta(owner, delta)?,
-        }
+        let result = match frame {
+            RoutesFrame::Snapshot(snapshot) => self.begin_snapshot(owner, &snapshot),
+            RoutesFrame::Rows(rows) => self.apply_rows(owner, rows),
+            RoutesFrame::Delta(delta) => self.apply_delta(owner, delta),
+        };
+        self.assert_invariants(owner);
+        result?;
+
         Ok(self.have(owner).map(|head| RoutesApplied {
             epoch: head.epoch,
             sequence: head.sequence,
@@ -194,6 +197,10 @@ impl PeerRoutes {
         }
 
         if chunk.last {
+            debug_assert_eq!(
+                copy.rows as u64, announced,
+                "a complete copy has exactly the rows of its snapshot"
+            );
             copy.state = State::Complete { sequence };
             return Ok(());
         }
@@ -258,10 +265,12 @@ impl PeerRoutes {
         }
 
         for row in &delta.removed {
-            self.table.remove(copy.id, row);
+            let existed = self.table.remove(copy.id, row);
+            debug_assert!(existed);
         }
         for row in delta.added {
-            self.table.insert(copy.id, row);
+            let is_new = self.table.insert(copy.id, row);
+            debug_assert!(is_new);
         }
         copy.rows = rows;
         copy.state = State::Complete { sequence: delta.to };
@@ -322,11 +331,17 @@ impl PeerRoutes {
             return;
         };
         if copy.rows > 0 {
-            self.table.sweep(copy.id, None, None, &[]);
+            let swept = self.table.sweep(copy.id, None, None, &[]);
+            debug_assert_eq!(swept, copy.rows);
         }
         if let Some(slot) = self.owners.get_mut(usize::from(copy.id)) {
             *slot = None;
         }
+        debug_assert_eq!(
+            self.copies.values().map(|other| other.rows).sum::<usize>(),
+            self.table.len(),
+            "each row is counted for exactly one owner"
+        );
     }
 
     /// The number of rows of all owners.
@@ -366,6 +381,24 @@ impl PeerRoutes {
         self.copies
             .iter()
             .map(|(owner, copy)| (owner, copy.rows, copy.head()))
+    }
+
+    /// Checks the limits, and the copy of `owner`. It runs for each frame, so it does not iterate over owners or rows.
+    fn assert_invariants(&self, owner: &NodeName) {
+        debug_assert!(self.copies.len() <= self.limits.owners_max);
+        debug_assert!(self.table.len() <= self.limits.rows_max);
+        debug_assert!(
+            self.copies
+                .get(owner)
+                .is_none_or(|copy| self.owner(copy.id) == Some(owner)),
+            "the id of a copy belongs to another owner"
+        );
+        debug_assert!(
+            self.copies
+                .get(owner)
+                .is_none_or(|copy| copy.rows <= self.table.len()),
+            "a copy counts more rows than the table has"
+        );
     }
 }
 

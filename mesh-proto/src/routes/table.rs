@@ -59,6 +59,7 @@ impl Table {
         let instances = self.agents.entry(row.agent).or_default();
         let new = instances.insert(owner, row.instance);
         self.rows += usize::from(new);
+        self.assert_invariants();
         new
     }
 
@@ -72,6 +73,7 @@ impl Table {
             self.agents.remove(&row.agent);
         }
         self.rows -= removed;
+        self.assert_invariants();
         removed > 0
     }
 
@@ -108,6 +110,7 @@ impl Table {
         });
         emptied.for_each(drop);
         self.rows -= swept;
+        self.assert_invariants();
         swept
     }
 
@@ -162,6 +165,14 @@ impl Table {
         self.agents
             .range::<AgentName, _>(range)
             .map(|(agent, _)| agent)
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert!(self.agents.len() <= self.rows, "an agent has no row");
+        debug_assert!(
+            self.rows == 0 || !self.agents.is_empty(),
+            "rows are counted in an empty table"
+        );
     }
 }
 

@@ -65,6 +65,7 @@ impl CutSeries {
             self.carried_bytes = self.carried_bytes.max(flow.carried_bytes);
         }
         self.replaced_by = now + REPLACED_WITHIN + spread.saturating_mul(2);
+        debug_assert!((1..=SERIES_MIN).contains(&self.length));
     }
 
     /// Records that a connection over UDP has opened. A complete series is shortened by one, so that UDP is used again,
