@@ -15,7 +15,7 @@
 //! early data. A certificate is verified only with the authority of the cluster that it names.
 //!
 //! Functions take the time as an argument. Only [`Validity::days`], [`Credentials::load`] and [`system_time`] read
-//! the system's clock.
+//! the system's clock. This crate must not know connections or settings: it returns configurations, and opens no socket.
 
 #[cfg(any(test, mesh_fuzz))]
 #[macro_use]

@@ -1,6 +1,7 @@
-//! The folders of the larger crates against their tables in `docs/internals/architecture.md`, the log events against
+//! The crates and their folders against `docs/internals/architecture.md`, the log events against
 //! their list, and the limits of the platform layer.
 
+mod crates;
 mod log_events;
 mod platform;
 
@@ -8,14 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The directories of the crates that have layers. The compiler checks the order of the crates.
-const LAYERED: [&str; 4] = ["cli", "proxy", "agent", "core"];
+const ARCHITECTURE: &str = include_str!("../../docs/internals/architecture.md");
+
+/// The directories of the crates that have layers.
+const LAYERED: [&str; 6] = ["cli", "proxy", "agent", "develop", "link", "config"];
+
+/// The row for all files and folders that a table does not name.
+const OTHERS: &str = "*";
 
 /// Returns the row of each folder of a crate, from 0 at the top.
 fn rows(directory: &str) -> BTreeMap<&'static str, usize> {
-    let page = include_str!("../../docs/internals/architecture.md");
     let head = format!("| folder of `mesh-{directory}` | contents |");
-    let table = page.lines().skip_while(|line| *line != head);
+    let table = ARCHITECTURE.lines().skip_while(|line| *line != head);
     let rows = table.skip(2).take_while(|line| line.starts_with('|'));
     let cells = rows.map(|row| row.split('|').nth(1).unwrap());
     cells
@@ -25,6 +30,15 @@ fn rows(directory: &str) -> BTreeMap<&'static str, usize> {
             folders.map(move |folder| (folder.trim_end_matches('/'), row))
         })
         .collect()
+}
+
+/// Returns the name under which a table has a folder, or an item in the root of the crate.
+fn row_name<'a>(rows: &BTreeMap<&str, usize>, name: &'a str) -> &'a str {
+    if rows.contains_key(OTHERS) && !rows.contains_key(name) {
+        OTHERS
+    } else {
+        name
+    }
 }
 
 struct Source {
@@ -121,8 +135,12 @@ fn layered_sources(directory: &str) -> Vec<Source> {
 fn the_tables_have_every_folder() {
     for directory in LAYERED {
         let sources = layered_sources(directory);
-        let found: BTreeSet<&str> = sources.iter().map(|source| &*source.folder).collect();
-        assert_eq!(found, rows(directory).into_keys().collect());
+        let rows = rows(directory);
+        let found: BTreeSet<&str> = sources
+            .iter()
+            .map(|source| row_name(&rows, &source.folder))
+            .collect();
+        assert_eq!(found, rows.keys().copied().collect());
     }
 }
 
@@ -137,10 +155,12 @@ fn no_import_runs_upwards() {
                 let folder = match name {
                     "Proxy" => "start",
                     "Cli" => "help",
-                    _ => name,
+                    _ => row_name(&rows, name),
                 };
                 let fault = match rows.get(folder) {
-                    Some(row) if *row < rows[&*source.folder] => "is in a row above",
+                    Some(row) if *row < rows[row_name(&rows, &source.folder)] => {
+                        "is in a row above"
+                    }
                     Some(_) => continue,
                     None => "is no folder: import the item by the path of its file",
                 };
@@ -188,40 +208,5 @@ fn the_checks_of_a_host_import_no_verb() {
 fn the_command_line_and_the_agent_have_few_modules_at_the_top() {
     for directory in ["cli", "agent"] {
         assert!(rows(directory).len() <= 12, "{directory}");
-    }
-}
-
-#[test]
-fn the_agents_pool_stands_alone() {
-    let mut sources = sources("agent/src");
-    sources.retain(|source| source.folder == "pool");
-    assert!(!sources.is_empty());
-    for source in sources {
-        for name in source.imports() {
-            assert!(
-                matches!(name, "pool" | "metrics"),
-                "{}: reach `{name}` through `PoolOwner`",
-                source.path.display()
-            );
-        }
-    }
-}
-
-#[test]
-fn the_agents_parts_for_sessions_form_no_circle() {
-    // Each may import only the later ones.
-    const PARTS: [&str; 4] = ["workload", "kubernetes", "tap", "intercepts"];
-    let sources = sources("agent/src/develop");
-    for part in PARTS {
-        assert!(sources.iter().any(|source| source.folder == part), "{part}");
-    }
-    for mut source in sources {
-        // Makes the folder the root of all paths.
-        source.code = source.code.replace("develop::", "");
-        let row = PARTS.iter().position(|part| *part == source.folder);
-        let above = &PARTS[..row.unwrap_or(0)];
-        for name in source.imports() {
-            assert!(!above.contains(&name), "{}: {name}", source.path.display());
-        }
     }
 }

@@ -1,4 +1,7 @@
-//! The agent: dials out to proxies, and connects to the targets that they request.
+//! The agent: connects to the targets that proxies request, and renews and signs certificates.
+//!
+//! `mesh-pool` maintains its connections to the proxies, and passes it their streams. `mesh-develop` adds developer
+//! sessions. The agent must not know how a proxy routes, nor the store of tunnels.
 //!
 //! `docs/internals/architecture.md` describes the folders and their order.
 //!

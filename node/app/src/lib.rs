@@ -1,4 +1,8 @@
-//! The composition root: starts a node with its settings, reloads it, and shuts it down in order.
+//! The composition root: starts a node with its settings, reloads it, and shuts it down in order. It also serves
+//! health, metrics and the admin API.
+//!
+//! An embedding program starts its nodes here too, so this crate must not know the process: arguments, signals,
+//! threads and the terminal belong to `mesh-cli`.
 
 #![allow(
     missing_docs,

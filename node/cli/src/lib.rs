@@ -1,4 +1,7 @@
 //! The command line: parses the arguments, and runs their verb. `docs/internals/architecture.md` lists the folders.
+//!
+//! It owns the process: threads, signals, the terminal and the exit code. It must not know how a node routes or serves
+//! dials, because a program that embeds a node does not compile this crate.
 
 #![allow(
     rustdoc::broken_intra_doc_links,

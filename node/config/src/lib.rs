@@ -1,4 +1,7 @@
-//! Loads the configuration from files, environment and flags, and validates it into [`Settings`].
+//! Loads the configuration from files, environment and flags, and validates it into [`Settings`]. [`api`] has the
+//! documents that nodes and tools exchange.
+//!
+//! This crate describes a node, and must not know a running one: it opens no connection, and starts no listener.
 //!
 //! [`load()`] is the only entry point. [`Sources`] describes the layers.
 //!
@@ -28,10 +31,12 @@
 //! | [`join`] | the file that `mesh certs bundle` writes |
 //! | `lifetimes` | the file beside a CA with the lifetimes of its certificates |
 //! | [`setup_layout`] | where `mesh setup` keeps the CA and the join files |
+//! | [`store_url`], [`jws`], `quic_limits` | the URL of a store; the keys of an identity provider; `[quic]` as limits |
+//! | [`compat`] | the released forms of settings |
 //! | [`secret`] | tables of tokens |
 //! | [`units`], `filter`, `role` | `"30s"` and `"4MiB"`, log filters, roles |
 //!
-//! To add a key, declare it with a default in its file of `sections`. Then `BLESS=1 cargo test config::`
+//! To add a key, declare it with a default in its file of `sections`. Then `BLESS=1 cargo test -p mesh-config`
 //! updates `docs/reference/config.md`, the examples that `mesh config init` writes, and the expected errors of the tests.
 //!
 //! This crate is a part of `node`, and only what `node` re-exports is stable.

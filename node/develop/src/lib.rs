@@ -1,5 +1,8 @@
 //! The agent's side of developer sessions, and its access to Kubernetes.
 //!
+//! The agent passes it the streams for the workload API, and queries it for discovered services and for intercepts. It must
+//! not know how the agent serves other dials. The tunnel can be read without this crate.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `workload/` | the API for developer sessions |

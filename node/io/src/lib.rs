@@ -1,5 +1,7 @@
 //! Sockets, the clock and tasks, HTTP, and the copying of bytes.
 //!
+//! These are tools for all roles. They must not know a role, a route or a config file.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `net.rs` | sockets and name resolution, behind the trait `Network` |

@@ -18,6 +18,8 @@
 //! | refuse a dial | [`hooks::Authorizer`] |
 //! | read config files and join files | [`config::load`] |
 //! | issue certificates | [`certs`] |
+//!
+//! This crate knows nothing of the command line. Your program keeps its own threads, signals and log.
 
 mod connector;
 mod exports;

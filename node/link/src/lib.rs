@@ -1,4 +1,8 @@
-//! What all roles need for connections and streams.
+//! What all roles need for connections and streams: connecting to a proxy, requesting and answering dials, and
+//! connecting to targets. It also has the log and the common metrics.
+//!
+//! Proxies, agents and users all use this crate, so it must not know any of them. It neither routes a dial nor decides
+//! which proxy to connect to.
 //!
 //! | file | contents |
 //! |---|---|
@@ -12,9 +16,12 @@
 //! | `revocation.rs` | reports a stream that ends because it is no longer allowed |
 //! | `final_end.rs` | ends connections at the `--until` of a certificate |
 //! | `renewal.rs` | renews the node's certificate |
-//! | `web.rs` | requests to ACME authorities and identity providers |
+//! | `web_client.rs` | requests to ACME authorities and identity providers |
 //! | `instance.rs` | the id of an agent's process, and whether a former one has ended |
-//! | `history.rs` | the peers and the host names that a proxy has had |
+//! | `paths.rs` | opens files and Unix sockets without following a developer's links out of a volume |
+//! | `gateway.rs` | SOCKS5 and HTTP proxy requests |
+//! | `observe.rs` | the log, metrics and problems |
+//! | `store.rs` | the trait of the store for tunnel resources |
 //! | `state_file.rs` | saves a value after each change |
 //! | `hooks.rs` | callbacks of an embedding application |
 //!

@@ -1,4 +1,5 @@
-//! The platform layer: what the other crates need of Linux, macOS and Windows, behind one interface.
+//! The platform layer: what the other crates need of Linux, macOS and Windows, behind one interface. It must not know
+//! the protocol, the roles or their settings.
 //!
 //! Each module describes its interface once, and selects its implementation from the files `linux.rs`, `unix.rs` and
 //! `windows.rs` in its folder. `cfg(linux)` comes from `build.rs`.

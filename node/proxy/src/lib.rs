@@ -1,5 +1,8 @@
 //! The proxy accepts agents and users, and connects users to the targets of agents.
 //!
+//! It knows both only by their frames, so it must not know the code of the agent, of a user's client or of developer
+//! sessions. For its tunnels to other clusters, it runs `mesh-pool` as an agent does.
+//!
 //! `start.rs` creates the parts and connects them, and each struct lists the parts that it uses. The folders form
 //! layers, which docs/internals/architecture.md lists.
 //!

@@ -1,6 +1,8 @@
 //! Developer sessions, on the developer's machine: see docs/guides/sessions.md. Only the verbs of `mesh session` use this
 //! crate, and they show each error to the user.
 //!
+//! A session reaches its agent as a user, through the workload API. It must not know the code of the agent or the proxy.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `session.rs` | starts a session, applies changes of its workload, and ends it |

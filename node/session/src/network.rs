@@ -1,5 +1,5 @@
 //! The network of a session's namespace. The session's process owns sockets inside it, and pasta carries only the
-//! traffic to the host's networks and the internet.
+//! traffic to the host's networks and the internet, because it turns a reset into an end of file.
 //!
 //! | file | contents |
 //! |---|---|

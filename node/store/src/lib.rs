@@ -1,4 +1,6 @@
-//! The store of tunnel resources: one trait with etcd's semantics, and two engines.
+//! The stores in which proxies keep their tunnel resources: two engines for the trait [`Store`].
+//!
+//! A store maps keys to bytes. It must not know what a tunnel is, nor any role. Only proxies use it.
 //!
 //! | module | contents |
 //! |---|---|

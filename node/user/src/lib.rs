@@ -1,5 +1,8 @@
 //! A user's client: maintains one connection to a proxy, and dials over it with the user's identity.
 //!
+//! The command line, developer sessions and an agent that enrols all use it. It must not know any of them, and it prints
+//! nothing: the application receives each [`Event`].
+//!
 //! | file | contents |
 //! |---|---|
 //! | `candidates.rs` | which address to try next |

@@ -1,4 +1,7 @@
 //! `mesh setup`: writes and changes the ordinary files of a node, starts its unit, and checks the result. It has no state besides those files.
+//!
+//! Each verb has a file in `setup/`. It makes a plan (`plan.rs`), which tries the new config in memory. `execute.rs`
+//! then carries the plan out, and `verify.rs` checks the result.
 
 mod agent;
 mod allow;

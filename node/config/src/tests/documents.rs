@@ -75,7 +75,7 @@ fn update(name: &str, generate: impl Fn(&mut Vec<String>)) {
         let may_write = std::env::var_os("BLESS").is_some();
         assert!(
             may_write,
-            "{name} is out of date: run `BLESS=1 cargo test config::`"
+            "{name} is out of date: run `BLESS=1 cargo test -p mesh-config`"
         );
         fs::write(path, new).unwrap();
     }
