@@ -1,14 +1,29 @@
-//! Serves a dial: reads the request, checks it, connects to the target, and forwards.
+//! Serves the dials that proxies send to an agent.
+//!
+//! A *dial* is a request for a connection to a *target*: an address, a host name, a Unix socket or a named service. A
+//! proxy opens one QUIC stream for each dial, on behalf of a *principal*, such as a user or an ingress. The agent's
+//! pool of proxy connections accepts that stream, and [`ServeContext`] spawns a task that runs [`stream`]:
+//!
+//! 1. [`read_request`] reads the first frame.
+//! 2. [`authorize`] checks that this agent serves the principal.
+//! 3. [`connect`] selects and opens the [`Destination`].
+//! 4. The agent answers `Opened` or `Refused`. After `Opened`, it forwards bytes until the stream ends.
+//!
+//! A dial for UDP opens a *flow*, which carries datagrams instead of bytes. A few service names lead to the agent's
+//! *own services*, which it implements itself: the signer of certificates, access to the Kubernetes API, and the
+//! workload API for developer sessions.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `context.rs` | what the streams share, and what the agent announces to its proxies |
-//! | `targets.rs`, `split.rs` | connects to a target; or to the sessions that intercept it |
+//! | `context.rs` | the state that all streams share, and the services that the agent announces to its proxies |
+//! | `targets.rs` | connects to a target that `agent.allow` permits |
+//! | `split.rs` | connects to a service, or to the developer sessions that intercept it |
 //! | `embedded.rs` | the services of an application that embeds the agent |
 //! | `access.rs` | the access log |
 //! | `revocation.rs` | checks open streams and flows again after each reload |
-//! | `resume/` | streams that outlast their path, and requests to resume them |
-//! | `health/`, `service_listener.rs` | health checks of services; the listeners of `service.listen` |
+//! | `resume/` | streams that survive the loss of a proxy or of a QUIC connection |
+//! | `health/` | health checks of services |
+//! | `service_listener.rs` | the listeners of `service.listen`, for clients in the agent's own network |
 //! | `share/` | the agent of `mesh share`, and the requests that it reports or rewrites |
 
 mod access;
@@ -63,6 +78,8 @@ const LOG_TARGET: &str = "node::agent::session";
 const DEADLINE_MAX: Duration = Duration::from_secs(300);
 
 /// Serves one stream that a proxy has opened, until it ends.
+///
+/// A resumable stream must outlive `connection`, so it continues in a task of its own, and this function returns early.
 async fn stream(
     context: Arc<ServeContext>,
     connection: Arc<ProxyConnectionHandle>,
@@ -73,6 +90,7 @@ async fn stream(
     let rtt = connection.quic.rtt();
     context.pool.node_metrics.rtt.observe(rtt.as_secs_f64());
     let mut send = TunnelSend::new(send, meter.clone());
+
     let served = match read_request(&context, &mut send, &mut recv).await {
         Some(Ok(dial)) => Arc::new(dial),
         Some(Err(refused)) => {
@@ -82,6 +100,8 @@ async fn stream(
         None => return,
     };
     meter.set_client(&served);
+
+    // A request to resume continues an existing stream, and connects to no target.
     if let DialKind::Resume(request) = &served.kind {
         let dial = &served.dial;
         return Box::pin(resume::serve(
@@ -94,7 +114,9 @@ async fn stream(
         ))
         .await;
     }
-    let (dial, protocol) = (&served.dial, served.kind.protocol());
+
+    let dial = &served.dial;
+    let protocol = served.kind.protocol();
     let mut access = AccessEntry {
         agent: &context.pool.name,
         cluster: &context.pool.cluster,
@@ -105,6 +127,8 @@ async fn stream(
         started: Instant::now(),
         result: None,
     };
+
+    // A draining agent waits for its TCP streams, and may delay new ones here. It does not wait for flows.
     let work = match protocol {
         IpProtocol::Tcp => Some(context.pool.gate.enter().await),
         IpProtocol::Udp => None,
@@ -115,6 +139,7 @@ async fn stream(
         // The user has disconnected.
         () = send.stopped() => return,
     };
+    // A probe is a test dial of `mesh explain`. It is logged, but does not count in the metrics.
     if !dial.is_probe() {
         let seconds = access.started.elapsed().as_secs_f64();
         context.pool.metrics.dial_duration.observe(seconds);
@@ -125,9 +150,11 @@ async fn stream(
         Ok(destination) => destination,
         Err(refused) => return refuse(&mut send, &mut recv, refused).await,
     };
+
     let peer = destination.peer();
     let destination = match destination.into_resumable(&context, dial) {
         Ok((target, offer)) => {
+            // The task of the resumable stream writes the line of the access log, so this entry must not.
             access.meter = None;
             let stream = NewStream {
                 dial: served.clone(),
@@ -141,6 +168,7 @@ async fn stream(
         }
         Err(destination) => destination,
     };
+
     let opened = match protocol {
         IpProtocol::Tcp => Opened::default().with_report(DialReport {
             connect_time: access.started.elapsed(),
@@ -151,6 +179,7 @@ async fn stream(
     if !answer(&mut send, &Answer::Opened(opened)).await {
         return;
     }
+
     let recv = TunnelRecv::new(recv, meter, &context.pool.budget);
     match destination {
         Destination::Socket(socket) | Destination::Embedded(socket) => {
@@ -162,7 +191,8 @@ async fn stream(
                 },
             }
         }
-        // The others are boxed, so that plain streams do not pay for their state.
+        // The futures of this and the following arms are boxed, so that their state does not enlarge the task of every
+        // plain stream.
         Destination::Split(target) => {
             tokio::select! {
                 biased;
@@ -180,7 +210,8 @@ async fn stream(
             .await;
         }
         Destination::Signer(signer) => {
-            let (principal, stream) = (dial.principal.clone(), TunnelStream::of(send, recv));
+            let principal = dial.principal.clone();
+            let stream = TunnelStream::of(send, recv);
             Box::pin(signer::serve(
                 context.identity.clone(),
                 signer,
@@ -190,11 +221,13 @@ async fn stream(
             .await;
         }
         Destination::Sso(login) => {
-            let (principal, stream) = (dial.principal.clone(), TunnelStream::of(send, recv));
+            let principal = dial.principal.clone();
+            let stream = TunnelStream::of(send, recv);
             Box::pin(login.serve(context.identity.clone(), principal, stream)).await;
         }
         Destination::Kubernetes => {
-            let (user, stream) = (dial.actor(), TunnelStream::of(send, recv));
+            let user = dial.actor();
+            let stream = TunnelStream::of(send, recv);
             let leaving = connection.idle_end().cancelled_owned();
             Box::pin(kubernetes::access::serve(
                 context.develop.clone(),
@@ -217,7 +250,11 @@ async fn stream(
     }
 }
 
-/// The slow reader at an agent is the target, so that each target of a principal counts as a client.
+/// A dial as the agent has received it. `kind` distinguishes a new stream, a new flow and a request to resume.
+///
+/// It is also the stream's [`StreamClient`]: when stalled streams hold too much memory, the client with the most of
+/// them loses some. At an agent, a stream stalls because its target does not read, so each pair of principal and target
+/// counts as a separate client.
 #[derive(Debug)]
 struct ServedDial {
     dial: Dial,
@@ -234,7 +271,7 @@ impl StreamClient for ServedDial {
     }
 }
 
-/// Applies the limit of flows.
+/// Refuses a UDP dial if the limit of flows is reached. Other dials pass unchanged.
 fn admit(
     context: &ServeContext,
     dial: ServedDial,
@@ -246,6 +283,8 @@ fn admit(
     Ok(dial)
 }
 
+/// Relays the datagrams of a flow until it ends or a reload revokes it. While the agent shuts down, the flow ends once
+/// it is quiet, and at the latest when the agent stops accepting dials.
 async fn pass_flow(
     context: &ServeContext,
     dial: &Dial,
@@ -266,6 +305,7 @@ async fn pass_flow(
     .await;
 }
 
+/// Forwards between `stream` and the socket of `target`, and drives the relay behind that socket if there is one.
 async fn forward_split(target: TargetConnection, stream: TunnelStream) {
     if let (Err(error), _) = tokio::join!(
         forward::socket(target.socket, stream),
@@ -277,18 +317,27 @@ async fn forward_split(target: TargetConnection, stream: TunnelStream) {
 
 /// What a dial has reached.
 enum Destination<'a> {
+    /// A direct TCP or Unix connection to the target.
     Socket(Box<dyn Socket>),
+    /// An in-memory connection to a listener of the application that embeds the agent.
     Embedded(Box<dyn Socket>),
-    /// A target that developer sessions may intercept, or whose requests a share rewrites.
+    /// A connection that may lead through an HTTP relay in this process: developer sessions may intercept the target
+    /// (see [`split`]), or `mesh share` rewrites its requests.
     Split(TargetConnection),
+    /// A UDP socket that is connected to the target.
     Flow(Box<TargetEnd>),
+    /// The service that renews certificates, at an agent that has the authority's key.
     Signer(Arc<Signer>),
+    /// The service that issues certificates after a login at an OpenID Connect provider.
     Sso(SsoConnection),
+    /// The service that forwards a user's requests to the Kubernetes API server.
     Kubernetes,
+    /// The API for developer sessions. The permit counts the stream towards the limit of such streams.
     Workloads(SemaphorePermit<'a>),
 }
 
 impl Destination<'_> {
+    /// Returns what the later checks of the open stream need to know about its other end.
     fn peer(&self) -> Reached {
         match self {
             Self::Socket(socket) => Reached::Target(socket.peer_addr()),
@@ -302,7 +351,9 @@ impl Destination<'_> {
         }
     }
 
-    /// Returns the connection and the terms if the stream is to be resumable. The agent's own services end with their path.
+    /// Returns the connection and the accepted offer if the stream is to be resumable, and otherwise `self`.
+    ///
+    /// Flows and streams to the agent's own services are never resumable: they end with their QUIC stream.
     fn into_resumable(
         self,
         context: &ServeContext,
@@ -318,6 +369,8 @@ impl Destination<'_> {
     }
 }
 
+/// Reads the first frame of a stream, and returns its dial or the refusal to send.
+///
 /// Returns `None` if the stream ends before its request.
 async fn read_request(
     context: &ServeContext,
@@ -327,6 +380,7 @@ async fn read_request(
     let mut reader = FrameReader::default();
     let timeout = context.config().common.quic.handshake_timeout;
     let read = tokio::time::timeout(timeout, reader.next(recv)).await;
+
     let request = match read.map(|read| read.map(Opening::into_parts)) {
         Ok(Ok((kind, Open::Dial(dial)))) => admit(context, ServedDial { dial, kind }, send),
         Ok(Ok((_, Open::Control(_)))) => Err(Refused::new(
@@ -361,7 +415,11 @@ async fn read_request(
     Some(request)
 }
 
-/// Makes the checks that do not depend on the kind of target.
+/// Makes the checks that all dials and all requests to resume must pass.
+///
+/// The dial must name this agent, the agent must still accept dials, and the principal must not be on the deny list.
+/// The rules of a share and of aliases follow, and last the authorizer of an embedding application. `agent.allow` is
+/// not checked here, but while connecting, because it depends on the addresses of the target.
 async fn authorize(
     context: &ServeContext,
     dial: &Dial,
@@ -374,6 +432,7 @@ async fn authorize(
         );
         return Err(Refused::new(Reason::NoAgent, &message));
     }
+
     let leave = *context.pool.leaving.borrow();
     if leave.is_some_and(|leave| !leave.accepts_dials) {
         return Err(Refused::new(
@@ -381,13 +440,16 @@ async fn authorize(
             "the agent is about to leave",
         ));
     }
-    // The agent's own services check each request, and respond with the reason in their protocol.
+
+    // The agent's own services check the principal at each request, and return the reason in their own protocol.
     if protocol == IpProtocol::Udp || !is_own_service(context, &dial.target) {
         denied::check_principal(&context.config(), &dial.principal)
             .map_err(|why| Refused::new(Reason::NotAllowed, &why))?;
     }
+
     context.share.check(&dial.target)?;
     targets::refuse_alias(context, dial)?;
+
     let info = || DialInfo {
         agent: dial.agent.clone(),
         target: dial.target.clone(),
@@ -399,13 +461,17 @@ async fn authorize(
     Ok(())
 }
 
+/// Returns whether `target` is the signer, the Kubernetes service or the workload API of this agent.
 fn is_own_service(context: &ServeContext, target: &Target) -> bool {
     (context.identity.signer.is_some() && renewal::is_target(target))
         || kubernetes::access::is_target(&context.develop, target)
         || workload::is_target(&context.develop, target)
 }
 
-/// Connects to the target of `dial`, within its deadline.
+/// Authorizes `dial`, and connects to its target within its deadline.
+///
+/// If several kinds of destination have the name of a TCP target, the first of these applies: a service that the agent
+/// implements itself, a listener of the embedding application, and a configured, discovered or exposed service.
 async fn connect<'a>(
     context: &'a Arc<ServeContext>,
     dial: &Dial,
@@ -414,10 +480,12 @@ async fn connect<'a>(
     let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
     let started = Instant::now();
     authorize(context, dial, protocol).await?;
+
     if protocol == IpProtocol::Udp {
         let target = Box::pin(connect_flow(context, &dial.target, started, deadline)).await?;
         return Ok(Destination::Flow(Box::new(target)));
     }
+
     if let Some(signer) = &context.identity.signer
         && renewal::is_target(&dial.target)
     {
@@ -438,10 +506,13 @@ async fn connect<'a>(
             )
         });
     }
+
     if let Some(socket) = context.embedded.connect(dial)? {
         return Ok(Destination::Embedded(socket));
     }
-    // A probe checks the original, unless there is none.
+
+    // If the config has workloads, a developer session may serve the target. A probe bypasses the sessions and tests
+    // the real service, unless the target is a port that exists only in a session.
     if !context.config().sessions.workloads.is_empty()
         && (!dial.is_probe() || is_exposed(context, &dial.target))
     {
@@ -449,6 +520,7 @@ async fn connect<'a>(
             .await
             .map(Destination::Split);
     }
+
     let socket = connect_target(context, &dial.target, started, deadline)
         .await
         .inspect_err(|refused| context.share.unreachable(refused))?;

@@ -1,5 +1,20 @@
-//! Reads services and workloads from the Kubernetes API, and adds containers to pods. Only a build with the cargo feature `kubernetes` accepts
-//! the config that enables this.
+//! An agent's access to the Kubernetes API. Only a build with the cargo feature `kubernetes` accepts the config that
+//! enables it.
+//!
+//! The agent uses the API for these purposes:
+//!
+//! - **Discovery.** The background task [`run`] watches the Services in the configured namespaces, and selects the
+//!   ports that the agent offers beside the services of its config.
+//! - **Developer sessions.** A session runs a program on a developer's machine as if it were a *workload*: an
+//!   application in the cluster, such as a Deployment. The agent reads the variables and files of the workload's pod
+//!   for it.
+//! - **Containers in pods.** The agent adds containers to running pods, such as a *tap*, which redirects the pod's
+//!   traffic to a session that intercepts it ([`taps`]).
+//! - **Access for users.** [`access`] forwards their requests to the API server.
+//!
+//! This file has the state that these share, [`KubernetesState`], and the function `workload`, which the agent's API
+//! for sessions calls. Open sessions request their workload again and again, to notice changes. The results are
+//! therefore cached, and while the API server is unavailable, sessions get the last result with a warning.
 
 pub mod access;
 mod client;
@@ -52,19 +67,24 @@ pub use self::secret::save as save_in_secret;
 use self::server::{ApiConnector, ApiServer};
 pub use self::services::{DiscoveredService, port_choices};
 
-/// How long the open sessions of a workload share what was read for one of them.
+/// How long the open sessions of a workload reuse the result of one read, before the next request reads it again.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// The time after which an open session learns that its values are old.
+/// The time limit for reading a workload again for an open session. After it, the session gets the previous values,
+/// with a warning that they may be outdated.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The longest wait for a selection that changes the services.
+/// The longest that [`refresh_services`] waits for the services to change.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The most workloads in the cache. With `*`, users choose their names.
+/// The most workloads in the cache. The config does not bound their number: if it has a `[[workload]]` named `*`, users
+/// choose the names.
 const CACHED_WORKLOADS_MAX: usize = 128;
 
-/// An agent's access to the API, and what it has read.
+/// An agent's connection to the API server, and what it has read from there.
+///
+/// An agent has one, even without `[kubernetes]` in its config. The task [`run`] keeps the discovered services up to
+/// date, and stops all connections and watches when it is dropped. Workloads and pods are read on demand.
 pub struct KubernetesState {
     config: Arc<Live<AgentSpec>>,
     server: ApiServer,
@@ -73,54 +93,65 @@ pub struct KubernetesState {
     stopped: CancellationToken,
     clock: WallClock,
     random: Random,
+    /// The ports of Kubernetes Services that the agent currently offers.
     pub services: Live<Vec<DiscoveredService>>,
-    /// The namespaces whose first attempt to list the Services has ended. An entry stays `Ok` after the first success.
+    /// For each namespace, the result of listing its Services. A namespace has no entry until the first attempt has
+    /// ended, and its entry stays `Ok` after the first success.
     listed: Live<BTreeMap<NodeName, Result<(), String>>>,
     workloads: Mutex<WorkloadCache>,
     owners: owners::OwnerCache,
     pods: pod_cache::PodCache,
     pub(super) taps: taps::Taps,
-    /// Ends the pause after a selection of the services.
+    /// Makes [`run`] update `services` at once. That task otherwise pauses between updates, because each change is
+    /// announced to all proxies and sessions.
     select_now: Notify,
 }
 
-/// By namespace and workload.
+/// The latest read of each workload, by its namespace and by the [`Selection`] that identifies it there.
 type WorkloadCache = BTreeMap<(NodeName, Selection), Arc<SharedRead>>;
 
 /// One attempt to read a workload, which concurrent requests share.
+///
+/// The first request performs the read, and the others wait for `result`. An attempt never changes its result:
+/// [`KubernetesState::current_read`] replaces it in the cache with a new attempt.
 #[derive(Default)]
 struct SharedRead {
+    /// The contents from the attempt before this one. They are returned again if the API server is unavailable.
     previous: Option<ReadContents>,
-    /// With the time at which the attempt ended.
+    /// The time at which the attempt ended, and its result. Empty while the attempt is in progress.
     result: OnceCell<(Instant, Result<ReadContents, String>)>,
-    /// Set if the server has postponed the attempt. Open sessions do not repeat it before this time.
+    /// Set if the API server has asked the agent to retry later. Open sessions start no new attempt before this time.
     retry_at: OnceCell<Instant>,
 }
 
+/// The variables and files of a workload's pod, and how current they are.
 #[derive(Clone)]
 struct ReadContents {
     pod: Arc<PodContents>,
-    /// In Unix seconds.
+    /// When `pod` was read, in Unix seconds.
     read_at: i64,
-    /// Why a later read has failed.
+    /// Set if `pod` may be outdated: the error with which a later read has failed.
     failure: Option<String>,
 }
 
 /// The part of a workload that comes from the API.
 #[derive(Default)]
 pub(super) struct DiscoveredWorkload {
-    /// The namespace of the workload's short names.
+    /// The workload's namespace. The Services in it can be addressed by their short names, without a namespace.
     pub(super) namespace: Option<NodeName>,
+    /// The discovered services, under the names by which the workload addresses them.
     pub(super) services: Vec<WorkloadService>,
     /// The names of the Services that select its pods.
     pub(super) selected_by: Vec<ServiceName>,
     pub(super) pod: Arc<PodContents>,
-    /// A warning, if `pod` could not be read again.
+    /// The warning for the developer if `pod` is from an earlier read, because the latest one has failed.
     pub(super) outdated: Option<String>,
 }
 
-/// Returns the services, and the variables and files of the workload `name`, whose table is `table`. All are empty
-/// without `[kubernetes]`. A new session reads `afresh`.
+/// Returns the services, variables and files of the workload `name`. All are empty without `[kubernetes]`.
+///
+/// `table` is the `[[workload]]` table of the config that covers the name. A new session sets `afresh`, which starts a
+/// new read even if the cache has a recent one.
 pub(super) async fn workload(
     kubernetes: &Arc<KubernetesState>,
     name: &WorkloadName,
@@ -140,6 +171,7 @@ pub(super) async fn workload(
             && table.kind.is_none()
             && !lineage::may_name_any_kind(table),
     };
+
     if selection.is_by_pattern
         && server::own_namespace().map_err(|error| error.to_string())? == namespace.as_str()
     {
@@ -147,6 +179,7 @@ pub(super) async fn workload(
             "\"*\" does not cover {namespace}, the agent's own namespace: give the workload a [[workload]] with its name, or move the agent"
         ));
     }
+
     let client = Client {
         kubernetes,
         namespace,
@@ -159,10 +192,12 @@ pub(super) async fn workload(
         read_at,
         failure,
     } = Box::pin(kubernetes.pod(client, &selection, afresh, deadline)).await?;
-    // The config may have changed since the contents were read.
+
+    // The contents may come from the cache, so check that the current config still offers them under this name.
     if let Some(lineage) = &pod.lineage {
         pod::check_name(client, lineage, &selection).map_err(|error| error.to_string())?;
     }
+
     if let Some(why) = &pod.nothing_readable
         && !table.has_sources()
     {
@@ -170,6 +205,7 @@ pub(super) async fn workload(
             "no variable or file of {name} remains, because {why}"
         ));
     }
+
     Ok(DiscoveredWorkload {
         namespace: Some(namespace.clone()),
         services,
@@ -182,7 +218,10 @@ pub(super) async fn workload(
     })
 }
 
-/// Has the services selected without a pause, for a user who names a Service that may be new.
+/// Updates the discovered services at once, for a user who names a Service that may have just been created.
+///
+/// The task [`run`] normally pauses between two updates. This ends the pause, and waits until the services change or
+/// [`REFRESH_TIMEOUT`] has passed.
 pub(super) async fn refresh_services(kubernetes: &KubernetesState) {
     let mut changes = kubernetes.services.changes();
     kubernetes.select_now.notify_one();
@@ -201,12 +240,14 @@ fn own_secret(kubernetes: &KubernetesState) -> Option<String> {
     kubernetes.config().sessions.kubernetes.secret.clone()
 }
 
-/// The first of [`namespaces`], which is the default.
+/// Returns the default namespace, which is the first of [`namespaces`].
 fn namespace(kubernetes: &KubernetesState) -> Option<NodeName> {
     namespaces(kubernetes).into_iter().next()
 }
 
-/// The constant condition lets the compiler leave the client out of a build without the feature.
+/// Returns the namespaces of the config. Without any, the agent discovers no services and reads no workloads.
+///
+/// In a build without the feature `kubernetes`, the result is a constant, which lets the compiler leave out the client.
 fn namespaces(kubernetes: &KubernetesState) -> Vec<NodeName> {
     if !cfg!(feature = "kubernetes") {
         return Vec::new();
@@ -250,12 +291,14 @@ impl KubernetesState {
         self.config.now()
     }
 
-    /// Lengthens a wait by up to a quarter, so that the watches that a server has ended together do not return together.
+    /// Lengthens a wait by up to a quarter, so that watches that the server has ended together do not reconnect
+    /// together.
     fn with_jitter(&self, wait: Duration) -> Duration {
         wait.mul_f64(self.random.generator().random_range(1.0..1.25))
     }
 
-    /// Returns the services of all namespaces for a workload in `namespace`, once that one has been listed.
+    /// Returns the services of all namespaces, as a workload in `namespace` addresses them. It first waits, at most
+    /// until `deadline`, for the Services of that namespace to be listed.
     async fn session_services(
         &self,
         namespace: &NodeName,
@@ -274,7 +317,10 @@ impl KubernetesState {
         }
     }
 
-    /// Returns the previous contents while the API is unavailable, but not after it has denied access.
+    /// Returns the variables and files of a workload's pod, from the cache or from the API server.
+    ///
+    /// While the server is unavailable, it returns the previous contents with `failure` set. Any other error, such as
+    /// denied access, is returned as it is, and discards the previous contents.
     async fn pod(
         &self,
         client: Client<'_>,
@@ -287,16 +333,20 @@ impl KubernetesState {
             .previous
             .as_ref()
             .filter(|_| !afresh)
-            .map(|it| &*it.pod);
-        // After that warning, a slow server gets the whole time.
+            .map(|previous| &*previous.pod);
+
+        // An open session should learn soon that its values may be outdated, so its read gets a shorter deadline. Once
+        // a read has failed, the sessions have that warning. Later reads get the whole time, so that a server that is
+        // only slow can still answer.
         if !afresh
             && shared
                 .previous
                 .as_ref()
-                .is_some_and(|it| it.failure.is_none())
+                .is_some_and(|previous| previous.failure.is_none())
         {
             deadline = deadline.min(Instant::now() + UPDATE_TIMEOUT);
         }
+
         let read = || async {
             let read = timeout_at(deadline, Box::pin(pod::read(client, selection, reused))).await;
             if let Ok(Err(KubernetesError::Postponed(wait))) = &read {
@@ -322,11 +372,14 @@ impl KubernetesState {
         result.clone()
     }
 
-    /// Returns the attempt that is in progress or has recently succeeded, or else a new one. With `afresh` it is always new.
+    /// Returns the attempt whose result a request should use, and puts a new one into the cache if necessary.
+    ///
+    /// The cached attempt is used if it is still in progress, if it has returned contents within [`CACHE_AGE_MAX`], or
+    /// if the server has asked the agent to wait. With `afresh`, the attempt is always a new one.
     fn current_read(&self, key: (NodeName, Selection), afresh: bool) -> Arc<SharedRead> {
         let mut cache = self.workloads.lock();
         if cache.len() >= CACHED_WORKLOADS_MAX && !cache.contains_key(&key) {
-            // Failures go first, then the oldest.
+            // Evict a failed attempt first, then the one that ended longest ago, and one in progress last.
             let least_useful = cache.iter().min_by_key(|(_, shared)| {
                 let result = shared.result.get();
                 (
@@ -338,6 +391,7 @@ impl KubernetesState {
                 cache.remove(&key);
             }
         }
+
         let shared = cache.entry(key).or_default();
         let last = shared.result.get();
         let is_outdated =
@@ -345,7 +399,10 @@ impl KubernetesState {
         let is_postponed = shared.retry_at.get().is_some_and(|at| Instant::now() < *at);
         if afresh || (is_outdated && !is_postponed) {
             *shared = Arc::new(SharedRead {
-                previous: last.map_or_else(|| shared.previous.clone(), |(_, it)| it.clone().ok()),
+                previous: last.map_or_else(
+                    || shared.previous.clone(),
+                    |(_, result)| result.clone().ok(),
+                ),
                 ..SharedRead::default()
             });
         }

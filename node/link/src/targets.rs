@@ -1,7 +1,19 @@
 //! Checks that a target is allowed, resolves it, and connects to it.
 //!
-//! A name is resolved once, and only addresses that passed the check are dialled. A resolver that changes its
-//! answer can therefore not bypass the check.
+//! A *target* is the destination of a dial: an IP address or a host name with a port, a Unix socket, or the name of a
+//! service, which stands for one of the others. This is the last step of a dial. Agents use it with their allow list
+//! `agent.allow`, and proxies use it for the targets that they reach without an agent (`proxy.allow`).
+//!
+//! If a name were resolved once for the check and again for the connection, a resolver could bypass the check by
+//! changing its answer. A name is therefore resolved once, and only addresses that passed the check are dialled.
+//!
+//! | method of [`Targets`] | purpose | resolves host names |
+//! |---|---|---|
+//! | [`connect`](Targets::connect) | opens a TCP or Unix connection | yes |
+//! | [`connect_flow`](Targets::connect_flow) | opens the UDP sockets of a *flow*, which is a dial for UDP | yes |
+//! | [`check`](Targets::check) | checks a target again when its stream is resumed | only without a peer address |
+//! | [`check_open`](Targets::check_open) | checks an open connection after a reload | no |
+//! | [`check_flow`](Targets::check_flow) | checks an open flow after a reload | no |
 
 mod attempts;
 
@@ -30,20 +42,28 @@ use crate::paths;
 const ADDRESSES_MAX: usize = 16;
 
 /// Connects to the targets that an allow list permits.
+///
+/// It only borrows the node's settings, and has no state of its own. The caller builds one for each dial or check, from
+/// the config of that moment.
 #[derive(Debug, Clone, Copy)]
 pub struct Targets<'a> {
     pub network: &'a Arc<dyn Network>,
+    /// Limits the unanswered TCP connection attempts to each address.
     pub attempts: &'a AttemptLimits,
     pub allow: &'a AllowList,
+    /// The services that a [`Target::Service`] can name.
     pub services: &'a [ServiceConfig],
-    /// Their developers may be able to replace a Unix socket with a link.
+    /// The workloads of developer sessions. Developers can write to some of their volumes, and could replace a Unix
+    /// socket there with a symbolic link. A link in such a volume is therefore followed only within the volume.
     pub workloads: &'a [WorkloadConfig],
     /// The role of this node in messages to users: "the agent".
     pub role: &'a str,
+    /// The name of this node in messages to users.
     pub name: &'a NodeName,
     /// The name of the allow list in messages to users.
     pub list: &'a str,
-    /// Whether that list is in an agent's config file that no installer writes.
+    /// Whether the allow list is in an agent's config file that no installer writes. A refusal then marks its remedy as
+    /// a rule that `mesh setup allow` can add.
     pub is_own_config: bool,
     /// Whether refusals may reveal how names that are not allowed resolve. Otherwise, a client without access could
     /// query this host's resolver.
@@ -53,7 +73,9 @@ pub struct Targets<'a> {
 /// Why a target was not connected.
 #[derive(Debug)]
 pub struct TargetError {
+    /// The kind of failure, for programs.
     pub reason: Reason,
+    /// The cause and the remedy, for people.
     pub diagnosis: Diagnosis,
 }
 
@@ -70,6 +92,7 @@ impl From<TargetError> for Refused {
     fn from(error: TargetError) -> Self {
         let refused = Self::of(error.reason, &error.diagnosis);
         if error.reason == Reason::NotAllowed {
+            // An allow list does not depend on who dials, so the target is marked as forbidden for every principal.
             refused.for_everyone()
         } else {
             refused
@@ -78,7 +101,9 @@ impl From<TargetError> for Refused {
 }
 
 impl Targets<'_> {
-    /// Connects to a target. `until` limits the attempts at the addresses of a name; the caller limits the total time.
+    /// Connects to a target over TCP or a Unix socket.
+    ///
+    /// `until` limits only the attempts at the addresses of a host name. The caller must limit the total time.
     ///
     /// # Errors
     /// Returns the refusal to send to the client.
@@ -106,14 +131,18 @@ impl Targets<'_> {
         }
     }
 
-    /// Checks a target without connecting. With the `peer` of an open connection, that address is checked, whatever the
-    /// target means now.
+    /// Checks that a TCP or Unix target is allowed, without connecting.
+    ///
+    /// `peer` is the remote address of a connection that is already open. If it is given, that address is checked,
+    /// whichever address the target has now. Otherwise a host name is resolved, and one of its addresses must be
+    /// allowed.
     pub async fn check(
         &self,
         target: &Target,
         peer: Option<SocketAddr>,
     ) -> Result<(), TargetError> {
-        let (allow, tcp) = (self.allow, IpProtocol::Tcp);
+        let allow = self.allow;
+        let tcp = IpProtocol::Tcp;
         let target = self.resolve_service(tcp, target)?;
         let is_allowed = match (target, peer) {
             (Target::Host { host, .. }, Some(peer)) => allow.permits_resolved(tcp, host, peer),
@@ -128,10 +157,14 @@ impl Targets<'_> {
             .ok_or_else(|| self.not_allowed(target, ""))
     }
 
-    /// Checks the right to an open connection to `target`, which has reached `peer`. It resolves no host name, and a
-    /// service may have moved to another allowed address.
+    /// Checks that an open connection to `target`, whose remote address is `peer`, may stay open. It resolves no host
+    /// name.
+    ///
+    /// It suffices that either the target or `peer` is allowed. A connection to a service therefore survives if the
+    /// service has moved to another allowed address, but not if the service was removed.
     pub fn check_open(&self, target: &Target, peer: Option<SocketAddr>) -> Result<(), String> {
-        let (allow, tcp) = (self.allow, IpProtocol::Tcp);
+        let allow = self.allow;
+        let tcp = IpProtocol::Tcp;
         let text = |error: TargetError| error.diagnosis.to_string();
         let target = self.resolve_service(tcp, target).map_err(text)?;
         let is_allowed = if let Target::Host { host, port } = target {
@@ -148,19 +181,22 @@ impl Targets<'_> {
         Err(text(self.not_allowed(target, "")))
     }
 
-    /// Checks that `target` still means the `addresses` of an open flow, and that these are allowed. It resolves no host name.
+    /// Checks that `target` still means the `addresses` of an open flow, and that these are allowed. It resolves no
+    /// host name.
     pub fn check_flow(&self, target: &Target, addresses: &FlowAddresses) -> Result<(), String> {
         if self.permits_flow(target, addresses) {
             return Ok(());
         }
-        let (target, list) = (IpProtocol::Udp.to(target), self.list);
+        let target = IpProtocol::Udp.to(target);
+        let list = self.list;
         Err(format!(
             "{target} has another address, or is no longer in {list}"
         ))
     }
 
     fn permits_flow(&self, target: &Target, addresses: &FlowAddresses) -> bool {
-        let (udp, remotes) = (IpProtocol::Udp, &addresses.remotes);
+        let udp = IpProtocol::Udp;
+        let remotes = &addresses.remotes;
         match self.resolve_service(udp, target) {
             Ok(target @ Target::Address(address)) => {
                 *remotes == [*address] && self.allow.permits(udp, target)
@@ -175,7 +211,10 @@ impl Targets<'_> {
         }
     }
 
-    /// Connects a UDP socket to a target. The caller limits the time.
+    /// Connects UDP sockets to a target. The caller must limit the time.
+    ///
+    /// UDP has no handshake that shows which address of a host name works. The result therefore has up to two sockets:
+    /// one for the first allowed IPv4 address, and one for the first allowed IPv6 address.
     pub async fn connect_flow(&self, target: &Target) -> Result<TargetEnd, TargetError> {
         let target = IpProtocol::Udp.to(self.resolve_service(IpProtocol::Udp, target)?);
         let (addresses, host) = match &target.target {
@@ -190,24 +229,28 @@ impl Targets<'_> {
                 return Err(self.not_allowed(&target, ""));
             }
         };
+
         // IPv4 comes first: a service on 0.0.0.0 is common, and many hosts never report a closed port.
         let of_family = |is_ipv4| {
             addresses
                 .iter()
                 .find(|address| address.is_ipv4() == is_ipv4)
         };
-        let (mut sockets, mut failure) = (Vec::new(), io::Error::from(io::ErrorKind::NotFound));
         let remotes: Vec<SocketAddr> = [true, false]
             .into_iter()
             .filter_map(of_family)
             .copied()
             .collect();
+
+        let mut sockets = Vec::new();
+        let mut failure = io::Error::from(io::ErrorKind::NotFound);
         for address in &remotes {
             match self.network.connect_flow(*address) {
                 Ok(socket) => sockets.push(socket),
                 Err(error) => failure = error,
             }
         }
+
         let mut sockets = sockets.into_iter();
         let first = sockets
             .next()
@@ -226,6 +269,9 @@ impl Targets<'_> {
     }
 
     /// Returns the address of a service, and other targets unchanged.
+    ///
+    /// # Errors
+    /// If there is no service of that name, or if it does not use `protocol`.
     pub fn resolve_service<'t>(
         &'t self,
         protocol: IpProtocol,
@@ -234,7 +280,8 @@ impl Targets<'_> {
         let Target::Service(name) = target else {
             return Ok(target);
         };
-        let (role, node) = (self.role, self.name);
+        let role = self.role;
+        let node = self.name;
         let diagnosis = match self.services.iter().find(|service| service.name == *name) {
             Some(service) if service.protocol.ip_protocol() == protocol => {
                 return Ok(&service.address);
@@ -254,6 +301,8 @@ impl Targets<'_> {
         Err(TargetError::new(Reason::BadTarget, diagnosis))
     }
 
+    /// Returns the error for a target that the allow list does not permit. `what` is appended to the target in the
+    /// message.
     fn not_allowed(&self, target: &impl fmt::Display, what: &str) -> TargetError {
         let cause = format!("{} {} does not allow {target}{what}", self.role, self.name);
         let remedy = format!("add a rule that covers it to {}", self.list);
@@ -273,6 +322,8 @@ impl Targets<'_> {
             host: host.clone(),
             port,
         });
+
+        // A failed lookup is no secret if the allow list permits the name itself.
         let reveals_dns = self.reveals_dns || self.allow.permits(protocol, &target.target);
         let resolved = match resolved {
             Ok(addresses) if !addresses.is_empty() => addresses,
@@ -280,6 +331,7 @@ impl Targets<'_> {
             Ok(_) => return Err(self.unresolved(host, "it has no address")),
             Err(error) => return Err(self.unresolved(host, &error.to_string())),
         };
+
         let allowed: Vec<SocketAddr> = resolved
             .iter()
             .copied()
@@ -289,6 +341,7 @@ impl Targets<'_> {
         if !allowed.is_empty() {
             return Ok(allowed);
         }
+
         let addresses: Vec<_> = resolved
             .iter()
             .map(|address| address.ip().to_string())
@@ -301,6 +354,8 @@ impl Targets<'_> {
         Err(self.not_allowed(&target, &what))
     }
 
+    /// Resolves `host`, and races connections to its allowed addresses, alternating between the address families. If
+    /// all fail, it returns the last failure.
     async fn connect_host(
         &self,
         target: &Target,
@@ -317,6 +372,7 @@ impl Targets<'_> {
                 .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
                 .map_err(|error| self.failed(&format!("{target} ({address})"), &error))
         };
+
         let failures = match Race::TCP
             .run(&mut addresses, stream::empty(), attempt)
             .await
@@ -334,6 +390,7 @@ impl Targets<'_> {
         TargetError::new(Reason::ResolveFailed, Diagnosis::new(cause, remedy))
     }
 
+    /// Turns the error of a TCP or UDP socket into the reason and the message of a refusal.
     fn failed(&self, target: &str, error: &io::Error) -> TargetError {
         let role = self.role;
         if error.kind() == io::ErrorKind::ConnectionRefused {

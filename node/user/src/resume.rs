@@ -1,9 +1,24 @@
-//! The origin of resumable streams: offers resumption, and forwards on the current path.
+//! The user's end of resumable streams, which survive the loss of a proxy or of a QUIC connection.
+//!
+//! A plain stream ends when a proxy on its way fails, and so does the SSH session or the download inside it. A
+//! resumable stream has two ends that keep their unacknowledged bytes: the agent, and the *origin* in the user's
+//! process, which is this module. The chain of QUIC streams between them is the *path*, and can be replaced.
+//! [`mesh_io::forward::resumable`] copies the bytes; the origin's job is to find paths:
+//!
+//! 1. [`dial()`] sends a dial with an *offer*, which proposes to make the stream resumable and states a timeout.
+//! 2. An agent that accepts the offer answers with a *ticket*, which identifies the stream and the agent's process.
+//!    Without a ticket, the stream is a plain one.
+//! 3. The caller passes its local socket to [`UserStream::forward`], which copies on the current path.
+//! 4. When the path is lost, or the stream should move to another connection, the origin presents the ticket in a
+//!    *request to resume*. The QUIC stream of that request becomes the new path.
+//!
+//! A path usually begins on the client's one connection to a proxy. If that proxy cannot reach the agent, the stream
+//! takes a [*detour*](crate::detour) through another proxy, on an additional, [*spare*](crate::spares) connection.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `search.rs` | finds the next path, after a loss or while the former one still works |
-//! | `pauses.rs` | reports the pauses of all streams together |
+//! | `resume/search.rs` | finds the next path, after a loss or while the former one still works |
+//! | `resume/pauses.rs` | reports to the user that streams wait for a path, for all streams together |
 
 mod pauses;
 mod search;
@@ -32,22 +47,27 @@ use super::ClientContext;
 use super::connection::UserConnection;
 use super::dial::{self, DialError, Purpose, Request, acquire};
 
-/// A stream to a target.
+/// A stream to a target, after a successful dial. [`Self::forward`] connects it to a local socket.
 pub enum UserStream {
-    /// A node on its path is older, or has turned resuming off.
+    /// A stream that ends if its connection or a proxy fails, because this client or a node on the way has turned
+    /// resuming off, or is too old for it.
     Plain(TunnelStream),
+    /// A stream that can continue through another connection or proxy.
     Resumable(Box<AcceptedOffer>),
 }
 
-/// A resumable stream that has no socket yet.
+/// A stream that the agent has agreed to make resumable, and that has no local socket yet.
 pub struct AcceptedOffer {
     origin: Origin,
+    /// The state of the protocol, with the bytes that the local client has sent during the dial.
     stream: ResumableStream,
+    /// The first path.
     tunnel: TunnelStream,
 }
 
 impl UserStream {
-    /// Like [`forward::socket`].
+    /// Copies between `socket` and the stream in both directions until both have ended, like [`forward::socket`]. A
+    /// resumable stream also replaces a lost path meanwhile.
     pub fn forward(
         self,
         socket: Box<dyn Socket>,
@@ -68,6 +88,9 @@ impl UserStream {
     }
 }
 
+/// Dials the target of `request`, with an offer unless the client's timeout for resuming is zero.
+///
+/// `early` collects the first bytes of the local client, which are sent along with the dial to save a round trip.
 pub(super) async fn dial(
     context: &Arc<ClientContext>,
     request: &Request,
@@ -79,14 +102,18 @@ pub(super) async fn dial(
     } else {
         Purpose::Offer(timeout)
     };
+
     let dialled = dial::dial(context, request, purpose, &mut early).await?;
     let Some(ResumeAnswer::Ticket(mut ticket)) = dialled.answer else {
         return Ok(UserStream::Plain(dialled.tunnel));
     };
     ticket.timeout_ms = ticket.timeout_ms.min(whole_ms(timeout));
+
+    // The first bytes belong to the stream: `sent` went out with the dial, and `later` must still be sent.
     let (sent, later) = early.into_parts();
     let mut stream = ResumableStream::origin(sent, Limits::WIRE);
     stream.handle_socket_bytes(later);
+
     let origin = Origin {
         context: context.clone(),
         request: request.clone(),
@@ -103,21 +130,29 @@ pub(super) async fn dial(
     })))
 }
 
-/// What a stream needs to find another path.
+/// What the user's end of one stream needs to find another path.
+///
+/// [`Self::run`] alternates between forwarding and a [`PathSearch`]. The search sends the requests to resume, and
+/// updates the fields that describe the last request.
 struct Origin {
     context: Arc<ClientContext>,
+    /// The agent and the target of the dial, which each request to resume repeats.
     request: Request,
+    /// The agent's answer to the offer. Its timeout is the shorter one of the agent's and the client's.
     ticket: ResumeTicket,
-    /// The number of the last request to resume.
+    /// The number of the last request to resume, or 0 before the first. The agent accepts only rising numbers.
     attempts: u64,
+    /// When the last request to resume was answered or failed. The pause before the next one counts from then.
     attempted_at: Option<Instant>,
-    /// The connection of the last request.
+    /// The connection of the dial or of the last request to resume. A spare connection is recorded only if its request
+    /// has succeeded.
     tried: Weak<UserConnection>,
-    /// Whether that is a spare connection, and carries the stream.
+    /// Whether `tried` is a spare connection that carries the current path.
     is_on_detour: bool,
 }
 
 impl Origin {
+    /// Forwards on one path after another, and returns the result of the stream.
     async fn run(&mut self, relay: &mut Relay) -> Result<(), RelayError> {
         let result = loop {
             let loss = match self.forward(relay).await {
@@ -125,7 +160,8 @@ impl Origin {
                 RelayEvent::Detached(loss) => Some(loss),
                 RelayEvent::MoveRequested => None,
             };
-            // Boxed, so that a stream with a path does not reserve memory for its state.
+            // The search returns a result only if the stream has ended. It is boxed, so that a stream with a path does
+            // not reserve memory for the search's state.
             if let Some(result) = Box::pin(PathSearch::new(self).run(relay, loss)).await {
                 break result;
             }
@@ -133,7 +169,8 @@ impl Origin {
         relay.end(result).await
     }
 
-    /// Forwards until the relay has an event. A new connection of the client counts as a request to move.
+    /// Forwards until the relay has an event. If the stream should leave its connection, that is reported as
+    /// `MoveRequested`, as if the agent had asked for a new path.
     async fn forward(&self, relay: &mut Relay) -> RelayEvent {
         tokio::select! {
             biased;
@@ -142,13 +179,17 @@ impl Origin {
         }
     }
 
-    /// Completes when the client uses another connection than that of the last request, or gives up that of a detour.
+    /// Completes when the stream should try another connection than `tried`.
+    ///
+    /// On a detour, that is when the spare connection is being given up. Otherwise, it is when the client has replaced
+    /// its own connection with a new one.
     async fn has_untried_connection(&self) {
         if self.is_on_detour {
             if let Some(spare) = self.tried.upgrade() {
                 spare.leave_requested().await;
             }
         } else if acquire(&self.context, &self.tried).await.is_err() {
+            // The client has ended or stopped connecting, so no other connection will follow.
             pending::<()>().await;
         }
     }

@@ -1,5 +1,12 @@
-//! Spare connections to the user's other proxies, for [detours](super::detour). They are opened on request, and closed
-//! when they are idle.
+//! Spare connections to the user's other proxies.
+//!
+//! A client has one connection for its dials, called its *own* connection here. A *spare* connection is an additional
+//! one, to another proxy. It carries [detours](super::detour): dials to an agent that the client's own proxy cannot
+//! reach. That is rare, so spare connections are opened only on request, and closed when they are idle.
+//!
+//! A dial that needs a detour calls [`Spares::request`]. The client's background task [`run`] then makes a *round*: it
+//! tries the addresses of the other proxies, all at the same time. The dial takes the new connections from
+//! [`Spares::other_than`] as they become ready. Each connection has a task, [`keep`], that closes it in the end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +29,8 @@ use super::reconnect::{RETIRING_MAX, receive_notice};
 /// The time limit for resolving the proxies, and again for connecting to them.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The least time between two rounds of attempts, while no connection is lost or replaced.
+/// The least time between two rounds. It does not apply after a spare connection was given up, or the client has moved
+/// to another proxy.
 const ROUND_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// A connection without streams is closed if it has answered no dial for this time.
@@ -31,6 +39,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most connections, including those that only wait for the end of their streams.
 const CONNECTIONS_MAX: usize = CANDIDATES_MAX + RETIRING_MAX;
 
+/// The spare connections of one client.
+///
+/// Dials only request and look up connections; [`run`] and its tasks open and close them. At most one round runs at a
+/// time. The state is in a watch channel, so that [`run`] can wait for a request, and dials for the results of a round.
 #[derive(Debug, Default)]
 pub(super) struct Spares(watch::Sender<SparePool>);
 
@@ -38,14 +50,16 @@ pub(super) struct Spares(watch::Sender<SparePool>);
 struct SparePool {
     /// The connections that accept new streams, one for each proxy.
     open: Vec<Arc<UserConnection>>,
-    /// During a round, the client's own connection.
+    /// The client's own connection, from the request for a round until the end of that round. The round skips its
+    /// proxy.
     connecting_beside: Option<Arc<UserConnection>>,
-    /// The end of the last round, and the client's own proxy then.
+    /// When the last round ended, and which proxy was the client's own during it. `None` permits a new round at once.
     last_round: Option<(Instant, NodeName)>,
 }
 
 impl Spares {
-    /// Starts to connect to the proxies other than that of `current`, unless that was just tried.
+    /// Requests a round that connects to the proxies other than that of `current`, the client's own connection. It does
+    /// nothing if a round is running, or if the last one was too recent.
     pub(super) fn request(&self, current: &Arc<UserConnection>) {
         self.0.send_if_modified(|pool| {
             let is_due = pool.connecting_beside.is_none()
@@ -59,23 +73,26 @@ impl Spares {
         });
     }
 
+    /// Returns the spare connection to `proxy`, if there is one that accepts new streams.
     pub(super) fn get(&self, proxy: &NodeName) -> Option<Arc<UserConnection>> {
         self.0
             .borrow()
             .open
             .iter()
-            .find(|it| it.proxy == *proxy)
+            .find(|spare| spare.proxy == *proxy)
             .cloned()
     }
 
-    /// Returns a connection to a proxy that is not in `tried`. During a round, it waits for one.
+    /// Returns a connection to a proxy that is not in `tried`. During a round, it waits until there is one or the round
+    /// has ended.
     pub(super) async fn other_than(&self, tried: &[NodeName]) -> Option<Arc<UserConnection>> {
-        let (mut changes, mut found) = (self.0.subscribe(), None);
+        let mut changes = self.0.subscribe();
+        let mut found = None;
         let is_decided = |pool: &SparePool| {
             found = pool
                 .open
                 .iter()
-                .find(|it| !tried.contains(&it.proxy))
+                .find(|spare| !tried.contains(&spare.proxy))
                 .cloned();
             found.is_some() || pool.connecting_beside.is_none()
         };
@@ -85,7 +102,7 @@ impl Spares {
     }
 }
 
-/// Owns the connections until the client ends.
+/// Makes each requested round, and owns the tasks of the connections until the client ends.
 pub(super) async fn run(context: Arc<ClientContext>) {
     let mut tasks = Tasks::new("spare connection of a user");
     let pool = &context.spares.0;
@@ -104,29 +121,35 @@ pub(super) async fn run(context: Arc<ClientContext>) {
             let _ = changes.changed().await;
         }
     };
+
     context.cut.run_until_cancelled(rounds).await;
     pool.send_replace(SparePool::default());
     tasks.shutdown(CLOSE_GRACE * 2).await;
 }
 
+/// Connects to the proxies that the client has no connection to, and spawns a task in `tasks` for each new connection.
 async fn round(context: &Arc<ClientContext>, current: &UserConnection, tasks: &mut Tasks) {
     let spares = &context.spares;
-    // An attempt that reaches its own limit counts as evidence that UDP is blocked.
+    // A handshake that reaches `handshake_timeout` counts as evidence that UDP is blocked. The round gives up earlier,
+    // so that an unreachable proxy does not count as such evidence.
     let limit = CONNECT_TIMEOUT.min(context.config.quic.handshake_timeout / 2);
     let mut remotes = connect::other_addresses(context, current, limit).await;
     for open in &spares.0.borrow().open {
         remotes.retain(|remote| !remote.has_address_of(&open.candidate));
     }
     remotes.truncate(CANDIDATES_MAX.min(CONNECTIONS_MAX.saturating_sub(tasks.len())));
+
     let mut attempts = FuturesUnordered::new();
     for remote in remotes {
         let attempt = Box::pin(connect::attempt(context, remote, Acceptable::Probed));
         attempts.push(timeout(limit, attempt));
     }
+
     while let Some(result) = attempts.next().await {
         let Ok(Ok((new, control))) = result else {
             continue;
         };
+        // Several addresses can lead to the same proxy, which only the handshake reveals.
         if new.proxy == current.proxy || spares.get(&new.proxy).is_some() {
             tasks.spawn(async move { new.close(false).await });
         } else {
@@ -136,14 +159,16 @@ async fn round(context: &Arc<ClientContext>, current: &UserConnection, tasks: &m
     }
 }
 
-/// Offers a connection while it is of use, and closes it when its streams have ended.
+/// Leaves a spare connection in the pool while it is useful. Then it removes the connection, and closes it once its
+/// streams have ended. It closes the connection at once if the client ends or a certificate finally expires.
 async fn keep(
     context: Arc<ClientContext>,
     connection: Arc<UserConnection>,
     mut control: FrameStream,
 ) {
     let quic = &connection.quic;
-    // This only lets `wait` complete whenever there is no stream.
+    // `streams` is a `TaskTracker`. Closing it prevents no new stream: it only lets `wait` complete whenever there is
+    // none.
     quic.streams.close();
     let serve = async {
         until_useless(&context, &connection, &mut control).await;
@@ -151,7 +176,7 @@ async fn keep(
             pool.open.retain(|open| !Arc::ptr_eq(open, &connection));
             pool.last_round = None;
         });
-        // Resumable streams then look for another path.
+        // This makes the resumable streams on the connection look for another path.
         connection.leave(MoveReason::Draining);
         tokio::select! {
             biased;
@@ -168,6 +193,12 @@ async fn keep(
     connection.close(context.cut.is_cancelled()).await;
 }
 
+/// Completes when a spare connection should get no further streams:
+///
+/// - it has closed, or its proxy has stopped responding;
+/// - its proxy is about to leave, or reports that it reaches none of its peers and agents;
+/// - the user's certificate has changed since the handshake;
+/// - it has been idle for [`IDLE_TIMEOUT`].
 async fn until_useless(
     context: &ClientContext,
     connection: &UserConnection,

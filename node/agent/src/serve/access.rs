@@ -1,4 +1,9 @@
-//! The access log of an agent: one line for each requested dial, when it has ended, and one for each request to resume.
+//! The access log of an agent, which is written to the `tracing` target `access`.
+//!
+//! | `kind` | written | by |
+//! |---|---|---|
+//! | `served` | once for each dial, when it was refused or cancelled, or its stream has ended | [`AccessEntry`] |
+//! | `resume` | once for each answered request to continue a resumable stream on a new path | [`log_resumption`] |
 
 use std::sync::Arc;
 
@@ -10,7 +15,10 @@ use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Dial, Refused};
 use tokio::time::Instant;
 
-/// One dial. With a meter, it is logged when this is dropped, exactly once on every path.
+/// The line of the access log for one dial.
+///
+/// The task of the dial creates it before it connects, and sets `result` when the answer is known. If the entry has a
+/// meter, dropping it writes the line. Each dial is therefore logged exactly once, even if its task is cancelled.
 #[derive(Debug)]
 pub(super) struct AccessEntry<'a> {
     pub(super) agent: &'a NodeName,
@@ -19,10 +27,11 @@ pub(super) struct AccessEntry<'a> {
     pub(super) proxy: &'a NodeName,
     pub(super) dial: &'a Dial,
     pub(super) protocol: IpProtocol,
-    /// `None` for a resumable stream, which calls [`Self::log`] itself.
+    /// Counts the bytes of the stream. `None` for a resumable stream, which outlives the meter of its first QUIC
+    /// stream, and calls [`Self::log`] itself.
     pub(super) meter: Option<Arc<StreamMeter>>,
     pub(super) started: Instant,
-    /// The answer, or `None` if the dial was cancelled before.
+    /// The answer to the dial, or `None` if the dial was cancelled before it had one.
     pub(super) result: Option<Result<(), Refused>>,
 }
 
@@ -35,13 +44,14 @@ impl Drop for AccessEntry<'_> {
 }
 
 impl AccessEntry<'_> {
+    /// Records that the stream ends because a reload no longer allows it.
     pub(super) fn note_revoked(&self) {
         if let Some(meter) = &self.meter {
             meter.note_cut(revocation::CUT);
         }
     }
 
-    /// `resumptions` is the number of later paths of a resumable stream.
+    /// Writes the line. For a resumable stream, `resumptions` is how often it has continued on a new path.
     pub(super) fn log(&self, totals: StreamTotals, resumptions: Option<u64>) {
         let (result, why) = match &self.result {
             Some(Ok(())) => ("ok", None),
@@ -72,7 +82,8 @@ impl AccessEntry<'_> {
     }
 }
 
-/// Logs the answer to a request to resume the stream of the dial `first`.
+/// Logs the answer to `dial`, a request to resume. If the request has succeeded, `first` is the dial that opened the
+/// stream. Otherwise `refused` is set.
 pub(super) fn log_resumption(
     agent: &NodeName,
     cluster: &Cluster,

@@ -1,4 +1,8 @@
-//! The state that the streams of an agent share, and the agent as the owner of its pool.
+//! The state that the streams of an agent share, and its link to the pool of proxy connections.
+//!
+//! The pool (`mesh_pool`) keeps the connections to the proxies, but knows nothing about targets. It calls the agent
+//! through the trait [`PoolOwner`], which is implemented here: to serve each stream that a proxy opens, and to get the
+//! services and the health that it announces to the proxies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,15 +24,25 @@ use super::share::{ShareOptions, ShareState};
 use crate::identity::IdentityContext;
 use crate::identity::signer::sso;
 
+/// Everything that is needed to serve a dial. An agent has one, which the tasks of all its streams share.
+///
+/// It lasts as long as the agent, and is not replaced by a reload: [`Self::config`] returns the current settings.
 #[derive(Debug)]
 pub(crate) struct ServeContext {
     pub(crate) health: Arc<HealthChecks>,
+    /// The open streams that can continue through another proxy connection.
     pub(crate) resumable: ResumableStreams,
+    /// The listeners of an application that embeds the agent.
     pub(super) embedded: EmbeddedServices,
+    /// The rules of `mesh share`. They have no effect in other agents.
     pub(super) share: ShareState,
+    /// Limits the unanswered TCP connection attempts to each target.
     pub(super) attempts: AttemptLimits,
+    /// The agent's certificate, and the signer if this agent is one.
     pub(super) identity: Arc<IdentityContext>,
+    /// Developer sessions, their intercepts, and the services that were discovered in Kubernetes.
     pub(super) develop: Arc<DevelopContext>,
+    /// The proxy connections, and the agent's name, config and metrics.
     pub(super) pool: Arc<PoolContext>,
 }
 
@@ -57,29 +71,44 @@ impl ServeContext {
 }
 
 impl PoolOwner for ServeContext {
-    /// A leaving agent still accepts dials for a while, so [`super::authorize`] decides for each one.
+    /// Spawns a task for every stream, even while the agent shuts down: it still accepts dials for a while then, so
+    /// [`super::authorize`] decides for each dial.
     fn spawn_stream(self: Arc<Self>, stream: IncomingStream<'_>, tasks: &mut Tasks) {
         let task = super::stream(self, stream.connection.clone(), stream.send, stream.recv);
         tasks.spawn_until(stream.cut, task);
     }
 
+    /// Returns at most [`SERVICES_MAX`] services, each name once. If names collide or there are too many, the earlier
+    /// of these kinds win:
+    ///
+    /// 1. the listeners of an embedding application;
+    /// 2. the configured and the discovered services;
+    /// 3. the ports that developer sessions expose, and the service for single sign-on;
+    /// 4. the default ports of Kubernetes Services with several ports, under the name of the Service.
     fn announced_services(&self) -> Vec<Service> {
         let services = self.develop.services();
         let mut exposed = self.develop.intercepts.exposed_names();
         exposed.extend(sso::offered_name(&self.identity).filter(|name| !exposed.contains(name)));
-        // An exposed port whose name or place a reload has taken is about to end.
+        // A reload can give the name of an exposed port, or its place within the limit, to a service. That port is
+        // about to end, so the service is announced instead.
         exposed.retain(|name| services.iter().all(|service| service.name != *name));
+
         let discovered = self.develop.kubernetes.services.now();
         let defaults = discovered.iter().filter_map(DiscoveredService::as_default);
         let aliases: BTreeMap<_, _> = discovered
             .iter()
-            .filter_map(|it| Some((&it.config.name, it.alias.as_ref()?)))
+            .filter_map(|found| Some((&found.config.name, found.alias.as_ref()?)))
             .collect();
+
         let mut seen = BTreeSet::new();
         let embedded = self.embedded.names().into_iter();
         embedded
             .map(|name| (name, Protocol::Tcp))
-            .chain(services.iter().map(|it| (it.name.clone(), it.protocol)))
+            .chain(
+                services
+                    .iter()
+                    .map(|service| (service.name.clone(), service.protocol)),
+            )
             .chain(exposed.into_iter().map(|name| (name, Protocol::Http)))
             .chain(defaults.map(|service| (service.name, service.protocol)))
             .filter(|(name, _)| seen.insert(name.clone()))

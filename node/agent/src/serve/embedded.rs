@@ -1,4 +1,9 @@
-//! Services that an embedding application serves in the agent's own process.
+//! Services that an application serves in its own process, through an agent that it embeds.
+//!
+//! Such a service needs no port. The application gets a [`Listener`] from [`Agent::listen`](crate::Agent::listen), and
+//! the agent announces its name to the proxies. For each dial to that name, `serve.rs` calls
+//! [`EmbeddedServices::connect`], which creates an in-memory pipe. The agent forwards the dial's bytes to one end, and
+//! the application accepts the other end as a [`ServiceStream`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,12 +33,16 @@ const BACKLOG: usize = 1024;
 
 type Accepted = (ServiceStream, Caller);
 
-/// Accepts the connections to one service, as for `axum::serve`. Dropping it withdraws the service.
+/// Accepts the connections to one service of the application. It can be passed to `axum::serve`.
+///
+/// [`Agent::listen`](crate::Agent::listen) creates it. Dropping it withdraws the service.
 #[derive(Debug)]
 pub struct Listener {
     queue: mpsc::Receiver<Accepted>,
+    /// Notified on drop, so that the agent announces its services again.
     changes: Changes,
     agent_ended: CancellationToken,
+    /// The agent itself, which axum receives as the local address.
     agent: Caller,
 }
 
@@ -69,12 +78,15 @@ pub enum ListenError {
 }
 
 impl Listener {
+    /// Registers the service `name`, unless the agent has a service of any kind with that name, or too many services.
     pub(crate) fn open(context: &ServeContext, name: ServiceName) -> Result<Self, ListenError> {
-        let (target, others) = (Target::Service(name.clone()), context.develop.services());
+        let target = Target::Service(name.clone());
+        let others = context.develop.services();
         let is_taken = is_own_service(context, &target)
             || is_exposed(context, &target)
             || sso::find(&context.identity, &target).is_some()
             || others.iter().any(|other| other.name == name);
+
         let mut queues = context.embedded.queues.lock();
         queues.retain(|_, queue| !queue.is_closed());
         if is_taken || queues.contains_key(&name) {
@@ -83,6 +95,7 @@ impl Listener {
         if queues.len() + others.len() >= SERVICES_MAX {
             return Err(ListenError::TooMany);
         }
+
         let (sender, queue) = mpsc::channel(BACKLOG);
         queues.insert(name, sender);
         context.embedded.changes.notify();
@@ -146,10 +159,14 @@ impl AsyncWrite for ServiceStream {
     }
 }
 
-/// The listeners of an agent.
+/// The agent's side of its [`Listener`]s: the accept queue of each service.
+///
+/// A dropped listener only closes its queue. A closed queue counts as absent, and is removed when the next listener
+/// opens.
 #[derive(Debug, Default)]
 pub(super) struct EmbeddedServices {
     queues: Mutex<BTreeMap<ServiceName, mpsc::Sender<Accepted>>>,
+    /// Notified when a listener opens or is dropped.
     pub(super) changes: Changes,
 }
 
@@ -160,7 +177,9 @@ impl EmbeddedServices {
         open.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns `None` if the target has no listener.
+    /// Queues a connection at the listener that `dial` names, and returns the agent's end of it.
+    ///
+    /// Returns `None` if the target has no listener, and a refusal if the listener's queue is full.
     pub(super) fn connect(&self, dial: &Dial) -> Result<Option<Box<dyn Socket>>, Refused> {
         let Target::Service(name) = &dial.target else {
             return Ok(None);
@@ -169,6 +188,7 @@ impl EmbeddedServices {
         let Some(queue) = queues.get(name).filter(|queue| !queue.is_closed()) else {
             return Ok(None);
         };
+
         let (near, socket) = pipe::pair();
         near.set_reset_on_close(true);
         socket.set_reset_on_close(true);

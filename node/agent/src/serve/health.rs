@@ -1,4 +1,10 @@
-//! Health checks of the agent's services. The connections report the results to their proxies.
+//! Health checks of the agent's services.
+//!
+//! Several agents can offer the same service, and proxies prefer those at which it works. An agent therefore tests each
+//! service that has a `check` in its config: it opens a connection, and for an HTTP check also sends a `GET`.
+//!
+//! The agent starts [`run`] as a background task, and [`Schedule`] decides when each check is due. The names of the
+//! failing services are published in [`HealthChecks`], from which the agent's connections report them to their proxies.
 
 mod schedule;
 
@@ -42,18 +48,22 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bytes of a response body that are read.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// The results of the checks, and what they need to run.
+/// The results of the checks, and what the checks need to run.
+///
+/// [`run`] writes each result to `errors` at once, and copies the names to `failing` at most once in each
+/// [`REPORT_INTERVAL`].
 #[derive(Debug)]
 pub(crate) struct HealthChecks {
     /// The errors of the services that fail their health checks.
     pub(crate) errors: Mutex<BTreeMap<ServiceName, String>>,
-    /// Those services, as they are reported to the proxies.
+    /// The names in `errors`, as they were last reported to the proxies.
     pub(super) failing: Live<Vec<ServiceName>>,
     /// The errors of the agent's own services, which check themselves.
     built_in: Arc<Live<BTreeMap<ServiceName, String>>>,
     config: Arc<Live<AgentSpec>>,
     network: Arc<dyn Network>,
-    /// Not those of the agent's dials, so that a check never waits behind a burst.
+    /// Limits the connection attempts of the checks. The agent's dials have separate limits, so that a check never
+    /// waits behind a burst of dials.
     attempts: AttemptLimits,
     metrics: AgentMetrics,
 }
@@ -85,15 +95,19 @@ pub(crate) async fn run(health: Arc<HealthChecks>) {
     let errors = &health.errors;
     let mut next_report = Instant::now();
     loop {
+        // Each round of this loop applies the current config. The inner loop runs the checks until the config or the
+        // errors of the built-in services change.
         config_changes.mark_unchanged();
         let checks = configured_checks(health);
         schedule.set_services(checks.keys(), Instant::now());
         {
-            let (built_in, mut errors) = (health.built_in.now(), errors.lock());
+            let built_in = health.built_in.now();
+            let mut errors = errors.lock();
             errors.retain(|name, _| checks.contains_key(name));
             errors.extend(BTreeMap::clone(&built_in));
         }
         health.metrics.set_checks(checks.keys(), &errors.lock());
+
         loop {
             while let Some(name) = schedule.start_due(Instant::now()) {
                 let Some((service, kind)) = checks.get(&name).cloned() else {
@@ -104,6 +118,7 @@ pub(crate) async fn run(health: Arc<HealthChecks>) {
                     (name, (service, kind), result)
                 });
             }
+
             let has_changed = !health.failing.now().iter().eq(errors.lock().keys());
             tokio::select! {
                 biased;
@@ -116,6 +131,7 @@ pub(crate) async fn run(health: Arc<HealthChecks>) {
                     next_report = Instant::now() + REPORT_INTERVAL;
                 }
                 Some((name, checked, result)) = running.next() => {
+                    // The result counts only if no reload has changed the service or its check meanwhile.
                     if checks.get(&name) == Some(&checked) {
                         schedule.finish(&name, Instant::now());
                         record(health, &name, result);
@@ -129,6 +145,7 @@ pub(crate) async fn run(health: Arc<HealthChecks>) {
     }
 }
 
+/// Returns the services of the current config that have a check.
 fn configured_checks(health: &HealthChecks) -> BTreeMap<ServiceName, (ServiceConfig, HealthCheck)> {
     let config = health.config.now();
     let checks = config.services.iter().filter_map(|service| {
@@ -138,7 +155,7 @@ fn configured_checks(health: &HealthChecks) -> BTreeMap<ServiceName, (ServiceCon
     checks.collect()
 }
 
-/// Stores a result, and logs it if it has changed.
+/// Stores a result, and logs it if the service has begun or ceased to fail.
 fn record(health: &HealthChecks, service: &ServiceName, result: anyhow::Result<()>) {
     let errors = &health.errors;
     if let Err(error) = result {
@@ -155,7 +172,7 @@ fn record(health: &HealthChecks, service: &ServiceName, result: anyhow::Result<(
     }
 }
 
-/// Returns the problem if services fail their checks.
+/// Returns an entry for the agent's list of problems, if any service fails its check.
 pub(crate) fn problem(health: &HealthChecks) -> Option<Problem> {
     let errors = health.errors.lock();
     let failing: Vec<String> = errors
@@ -168,6 +185,7 @@ pub(crate) fn problem(health: &HealthChecks) -> Option<Problem> {
     )
 }
 
+/// Checks one service within [`TIMEOUT`]. Like a dial, it connects only to addresses that `agent.allow` permits.
 async fn check(
     health: &HealthChecks,
     service: &ServiceConfig,
@@ -195,6 +213,7 @@ async fn check(
     let HealthCheck::Http(http) = kind else {
         return Ok(());
     };
+
     let host = match (&http.host, service.address.port()) {
         (Some(host), _) => host.clone(),
         (None, Some(_)) => service.address.to_string(),
@@ -205,11 +224,13 @@ async fn check(
         .header(header::USER_AGENT, "mesh-health-check")
         .header(header::CONNECTION, "close")
         .body(Full::default())?;
+
     let exchange = async {
         if service.protocol != Protocol::Https {
             return anyhow::Ok(fetch::send(socket, request).await?);
         }
-        // The check carries no data of clients, and only the ingress knows the authority of the service.
+        // The certificate is not verified: the check carries no data of clients, and only the proxy's ingress knows the
+        // authority of the service.
         let connector = TlsConnector::from(Arc::new(certs::unauthenticated_client_config()?));
         let tls = connector.connect(server_name(&host)?, socket);
         Ok(fetch::send(tls.await?, request).await?)
@@ -217,6 +238,7 @@ async fn check(
     let (response, _connection) = tokio::time::timeout_at(until, exchange)
         .await
         .with_context(late)??;
+
     let status = response.status();
     // Unread data would reset the connection, which many servers log as an error.
     let _ = tokio::time::timeout_at(until, fetch::read_body(response, BODY_BYTES_MAX)).await;

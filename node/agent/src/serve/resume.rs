@@ -1,7 +1,16 @@
-//! Resumable streams at the agent: accepts offers, and checks requests to resume.
+//! The agent's end of resumable streams, which survive the loss of a proxy or of a QUIC connection.
 //!
-//! A stream has a task of its own (`resume/stream.rs`), because the tasks of a connection end with it. `resume/table.rs`
-//! finds that task for a new path.
+//! The other end is the *origin*, in the user's process. A *path* is the chain of QUIC streams that currently connects
+//! the two ends; [`mesh_io::forward::resumable`] explains how bytes continue on a new one. The agent keeps its
+//! connection to the target meanwhile. `serve.rs` calls this module at two points:
+//!
+//! - A dial contains an *offer* to make its stream resumable. [`accept_offer`] decides on it, and [`begin`] answers
+//!   with a *ticket*, which has the random id of the stream and the id of this process.
+//! - Later, the origin presents that ticket in a *request to resume*, which arrives on a new path. [`serve`] checks the
+//!   request, and passes the path to the stream. The origin numbers these requests, and the number is the *attempt*.
+//!
+//! Each stream has a task of its own (`resume/stream.rs`), because the tasks of a QUIC connection end with that
+//! connection. `resume/table.rs` finds the task for a request.
 
 mod stream;
 mod table;
@@ -31,15 +40,20 @@ const LOG_TARGET: &str = "node::agent::session";
 /// A dial that has reached its target, and whose offer was accepted.
 pub(super) struct NewStream {
     pub(super) dial: Arc<ServedDial>,
+    /// The result of [`accept_offer`].
     pub(super) offer: ResumeOffer,
     pub(super) target: TargetConnection,
+    /// What `target` is connected to. Each request to resume checks that this is still allowed.
     pub(super) peer: Reached,
+    /// When the dial arrived, for the access log.
     pub(super) started: Instant,
     /// Makes a leaving agent wait for the stream.
     pub(super) work: Option<Work>,
 }
 
-/// Returns the offer of `dial` with the agent's limit applied, unless the stream is to be a plain one.
+/// Returns the offer of `dial`, with its timeout limited to `agent.resume_timeout`.
+///
+/// Returns `None` if the dial has no offer or the timeout is zero. The stream is then a plain one.
 pub(super) fn accept_offer(context: &ServeContext, dial: &Dial) -> Option<ResumeOffer> {
     let mut offer = dial.resume_offer()?;
     let timeout_ms_max = context.config().resume_timeout.as_millis();
@@ -70,11 +84,14 @@ pub(super) async fn serve(
     mut send: TunnelSend,
     mut recv: RecvStream,
 ) {
+    // This is no request of the origin, but a *notice*: a proxy reports that it has refused that attempt. Without the
+    // notice, the agent would keep the target's connection until the timeout.
     if let Some(attempt) = dial.refused_attempt() {
         record_refusal(context, dial, request.id, attempt);
         let answer = Refused::new(Reason::BadTarget, "a notice opens no path");
         return refuse(&mut send, &mut recv, answer).await;
     }
+
     let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
     let admitted = tokio::select! {
         biased;
@@ -82,6 +99,7 @@ pub(super) async fn serve(
         () = send.stopped() => return,
         () = tokio::time::sleep(deadline) => Err(timed_out(&dial.target, deadline)),
     };
+
     let report = |first: Option<&Dial>, refused: Option<&Refused>| {
         context.pool.metrics.resumed(refused);
         access::log_resumption(
@@ -103,8 +121,10 @@ pub(super) async fn serve(
             return refuse(&mut send, &mut recv, refused.understood()).await;
         }
     };
+
     send.meter().set_client(&entry.dial);
-    let (first, (outcome, attached)) = (entry.dial.clone(), oneshot::channel());
+    let first = entry.dial.clone();
+    let (outcome, attached) = oneshot::channel();
     entry.offer_path(NewPath {
         tunnel: as_path(context, connection, send, recv),
         connection: connection.clone(),
@@ -112,7 +132,9 @@ pub(super) async fn serve(
         received: request.received,
         outcome,
     });
-    // A path that the task does not take ends with the entry at the latest.
+
+    // If the stream's task never takes the path, the path is dropped with the entry at the latest, which ends the wait
+    // below. This function must therefore not keep the entry alive.
     drop(entry);
     let why = match attached.await {
         Ok(Ok(())) => return report(Some(&first.dial), None),
@@ -122,22 +144,30 @@ pub(super) async fn serve(
     report(None, Some(&Refused::new(Reason::Lost, &why)));
 }
 
-/// Ends the stream of a request that was refused for good, unless it has a path that works.
+/// Records that a request to resume was refused for a reason that a retry does not change.
+///
+/// This ends the stream if it has no path, or loses its path soon. A stream whose path works continues.
 fn record_refusal(context: &ServeContext, dial: &Dial, id: ResumeId, attempt: u64) {
     if let Some(entry) = context.resumable.find(id, dial) {
-        // The origin can notice the loss of a path before the agent does. A path that outlasts this time has worked.
+        // The origin can notice the loss of a path before the agent does. If the agent still has the path after this
+        // time, the path was working, and the refusal no longer counts.
         let detection = 2 * context.config().common.quic.idle_timeout;
         entry.refuse_attempt(attempt, Instant::now() + detection);
     }
 }
 
-/// Applies the checks of a dial again, and finds the stream.
+/// Checks a request to resume like a new dial, and returns the stream that it names.
+///
+/// The reason of a refusal directs the origin: it gives up after `NotAllowed` and `BadTarget`, and tries again after
+/// `NoAgent` and `Lost`.
 async fn admit(
     context: &ServeContext,
     dial: &Dial,
     request: &Resume,
 ) -> Result<Arc<StreamEntry>, Refused> {
     authorize(context, dial, IpProtocol::Tcp).await?;
+
+    // Several processes can run as the same agent, and only the one that issued the ticket has the stream.
     if instance::has_ended(&context.pool.instance, &request.instance) {
         let message = "the process of the agent that held the stream has ended";
         return Err(Refused::new(Reason::BadTarget, message));
@@ -146,13 +176,16 @@ async fn admit(
         let message = format!("this is another process of the agent {}", context.pool.name);
         return Err(Refused::new(Reason::NoAgent, &message));
     }
-    // The same answer for a stream of another principal or target, so that it does not reveal a valid id.
+
+    // A stream of another principal or target gets the same answer as a missing one, so that the answer does not reveal
+    // a valid id.
     let entry = context.resumable.find(request.id, dial).ok_or_else(|| {
         let message =
             "the agent no longer has the stream: it has ended, or its time to resume has passed";
         Refused::new(Reason::BadTarget, message)
     })?;
     check_connected(context, &dial.target, entry.peer).await?;
+
     if !entry.admit_attempt(request.attempt) {
         let message = "a later request has resumed the stream";
         return Err(Refused::new(Reason::Lost, message));
@@ -160,7 +193,10 @@ async fn admit(
     Ok(entry)
 }
 
-/// Returns a tunnel that keeps its connection from closing in order, as the task of a plain stream does.
+/// Turns a QUIC stream into a path.
+///
+/// A connection that the agent leaves stays open until the tasks of its streams have ended. A resumable stream is not
+/// among those tasks, so the path holds a token that keeps the connection open in the same way.
 fn as_path(
     context: &ServeContext,
     connection: &ProxyConnectionHandle,
@@ -168,7 +204,8 @@ fn as_path(
     recv: RecvStream,
 ) -> TunnelStream {
     connection.has_resumable.store(true, Ordering::Relaxed);
-    let (meter, in_use) = (send.meter().clone(), connection.quic.streams.token());
+    let meter = send.meter().clone();
+    let in_use = connection.quic.streams.token();
     meter.on_end(Box::new(move |_| drop(in_use)));
     TunnelStream::of(send, TunnelRecv::new(recv, meter, &context.pool.budget))
 }

@@ -1,4 +1,11 @@
-//! Checks open streams and flows again after each reload. The agent's own services have their own checks.
+//! Ends open streams and UDP flows that a reload of the config no longer allows.
+//!
+//! A dial is checked when it arrives, but its stream can stay open for days. The task of each stream therefore polls
+//! one of the futures here beside its forwarding. The future repeats the checks after each reload, and completes when
+//! one fails. The task then drops the stream.
+//!
+//! TCP streams end in this way only if `agent.end_revoked` is set. Flows always do. The services that the agent
+//! implements itself, such as the signer, have their own checks.
 
 use std::net::SocketAddr;
 
@@ -10,7 +17,8 @@ use mesh_proto::wire::Dial;
 use super::ServeContext;
 use super::targets::{DialSettings, Reached, is_exposed, refuse_alias};
 
-/// Completes when `agent.end_revoked` ends the stream of `dial`, which has reached `peer`.
+/// Completes when `agent.end_revoked` is set and the stream of `dial` is no longer allowed. `peer` is what the stream
+/// is connected to.
 pub(super) fn stream_revoked(
     context: &ServeContext,
     dial: &Dial,
@@ -46,7 +54,10 @@ pub(super) fn local_client_revoked(
     })
 }
 
-/// Completes when the agent would refuse the flow of `dial`, or connect it to other `addresses`.
+/// Completes when the agent would refuse the flow of `dial`, or would connect it to other addresses than `addresses`.
+///
+/// Besides reloads, it follows the services that are discovered in Kubernetes. `agent.end_revoked` only decides whether
+/// the end is logged as a revocation.
 pub(super) async fn flow_revoked(context: &ServeContext, dial: &Dial, addresses: FlowAddresses) {
     let check = || {
         denied::check_principal(&context.config(), &dial.principal)?;
@@ -55,6 +66,7 @@ pub(super) async fn flow_revoked(context: &ServeContext, dial: &Dial, addresses:
             .targets(context)
             .check_flow(&dial.target, &addresses)
     };
+
     let why = tokio::select! {
         biased;
         why = context.pool.config.first_error(check) => why,
@@ -65,6 +77,8 @@ pub(super) async fn flow_revoked(context: &ServeContext, dial: &Dial, addresses:
     }
 }
 
+/// Checks an open TCP connection against the current `agent.allow`. A port that a developer session exposes needs no
+/// rule there.
 fn check_target(
     context: &ServeContext,
     target: &Target,

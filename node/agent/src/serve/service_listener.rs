@@ -1,4 +1,10 @@
 //! The listeners of `service.listen`, which put the agent in front of a service for clients in its own network.
+//!
+//! Developer sessions can intercept only the traffic that passes through the agent, and local clients normally connect
+//! to a service directly. With `service.listen`, they connect to a TCP port of the agent instead. The agent passes each
+//! connection to [`split::connect`], which chooses between the real service and a session. No proxy is involved.
+//!
+//! The agent starts [`ServiceListeners`] once, and drains it when it shuts down.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,18 +45,22 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 /// The listeners of an agent. They follow reloads, and close when a leaving agent stops accepting dials.
 #[derive(Debug)]
 pub(crate) struct ServiceListeners {
+    /// The one task that accepts connections. It owns the tasks of those connections.
     task: Tasks,
+    /// Counts the open connections.
     open: TaskTracker,
 }
 
 impl ServiceListeners {
     pub(crate) fn start(agent: &Arc<ServeContext>, runtime: &Handle) -> Self {
-        let (mut task, open) = (Tasks::new("listeners of services"), TaskTracker::new());
+        let mut task = Tasks::new("listeners of services");
+        let open = TaskTracker::new();
         task.spawn_on(run(agent.clone(), open.clone()), runtime);
         Self { task, open }
     }
 
-    /// Waits for the connections of a leaving agent, and cuts those that are open at `until`. Returns their number.
+    /// Waits for the connections to end while the agent shuts down. Cuts those that are still open at `until`, and
+    /// returns how many it has cut.
     pub(crate) async fn drain(&mut self, until: Instant) -> u64 {
         let _ = timeout_at(until, self.task.join_all()).await;
         let left = self.open.len();
@@ -61,6 +71,8 @@ impl ServiceListeners {
     }
 }
 
+/// Accepts connections until the agent stops accepting dials. Then it closes the listeners, and waits for the open
+/// connections.
 async fn run(agent: Arc<ServeContext>, open: TaskTracker) {
     let mut reloads = agent.pool.config.changes();
     let mut leaving = pin!(agent.pool.refuses_dials());
@@ -68,6 +80,7 @@ async fn run(agent: Arc<ServeContext>, open: TaskTracker) {
     let mut accept_failures = Throttle::every(REMINDER_INTERVAL);
     let mut listeners = BoundListeners::default();
     let mut retry_at = listeners.update(&agent);
+
     loop {
         let has_room = connections.len() < CONNECTIONS_MAX;
         tokio::select! {
@@ -82,6 +95,7 @@ async fn run(agent: Arc<ServeContext>, open: TaskTracker) {
             },
         }
     }
+
     drop(listeners);
     connections.join_all().await;
 }
@@ -97,9 +111,12 @@ async fn pause_after_failure(
     sleep(ACCEPT_PAUSE).await;
 }
 
+/// The listening sockets. Each service with `listen` is in one of the two fields after [`Self::update`].
 #[derive(Default)]
 struct BoundListeners {
+    /// Each listener, with its service and its address as the config states it.
     bound: Vec<(ServiceName, SocketAddr, Box<dyn Listener>)>,
+    /// The services whose address could not be bound, each with the throttle of its log message.
     failures: BTreeMap<ServiceName, Throttle<SocketAddr>>,
 }
 
@@ -112,6 +129,7 @@ impl BoundListeners {
             .retain(|(service, address, _)| wanted.get(service) == Some(address));
         self.failures
             .retain(|service, _| wanted.contains_key(service));
+
         for (service, &address) in wanted {
             if self.bound.iter().any(|(bound, ..)| bound == service) {
                 continue;
@@ -136,6 +154,7 @@ impl BoundListeners {
         (!self.failures.is_empty()).then(|| Instant::now() + BIND_INTERVAL)
     }
 
+    /// Waits for a connection at any listener, and returns it with the name of its service.
     async fn accept(&mut self) -> (ServiceName, io::Result<Box<dyn Socket>>) {
         if self.bound.is_empty() {
             return std::future::pending().await;
@@ -152,13 +171,16 @@ impl BoundListeners {
     }
 }
 
+/// Connects one client to `service`, and forwards until the connection ends or a reload revokes it.
 async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn Socket>) {
     client.set_reset_on_close(true);
+    // A draining agent waits for the connection while this guard exists.
     let _work = tokio::select! {
         biased;
         () = agent.pool.refuses_dials() => return,
         work = agent.pool.gate.enter() => work,
     };
+
     let service = Target::Service(service);
     let target = match Box::pin(split::connect(
         &agent,
@@ -174,6 +196,7 @@ async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn S
             return;
         }
     };
+
     let revoked = local_client_revoked(&agent, &service, target.socket.peer_addr());
     let (forwarded, _) = tokio::select! {
         biased;

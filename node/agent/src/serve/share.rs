@@ -1,4 +1,12 @@
-//! The agent of `mesh share`: it has one target, never replaces another process of its name, and reports its traffic.
+//! The agent of `mesh share`, a command that publishes one local port under a URL of a proxy.
+//!
+//! The command runs an ordinary agent with [`ShareOptions`]. Such an agent is called a *share*, and differs in these
+//! ways:
+//!
+//! - It accepts dials only to the service [`SERVICE`], which leads to the shared port.
+//! - It gives up if another process of its name is connected, instead of replacing that process.
+//! - It reports its URLs and its traffic to the command, as [`ShareEvent`]s.
+//! - It can speak TLS to the shared port (`share/tls.rs`), and replace the host in requests (`share/target_host.rs`).
 
 mod requests;
 mod target_host;
@@ -34,13 +42,13 @@ pub const LOCAL_HOST: &str = "localhost";
 /// The settings that make an agent a share.
 #[derive(Debug)]
 pub struct ShareOptions {
-    /// Events are dropped while the channel is full.
+    /// Receives the events of the share. Events are dropped while the channel is full.
     pub events: mpsc::Sender<ShareEvent>,
     /// The `Host` that the shared port receives. Without it, requests pass unchanged.
     pub target_host: Option<Authority>,
     /// Set if the shared port speaks HTTPS.
     pub tls: Option<ShareTls>,
-    /// Replaces the id of the process. No other living process may have it.
+    /// Replaces the id by which proxies distinguish the processes of one agent. No other running process may have it.
     pub instance: Option<[u8; 16]>,
 }
 
@@ -70,7 +78,10 @@ pub enum ShareEvent {
     },
 }
 
-/// Makes an agent a share. It has no effect without options.
+/// The behaviour of a share. Every agent has this state, but without options it changes nothing.
+///
+/// A dial calls [`Self::check`], [`Self::connect`] and [`Self::wrap`], in this order. The messages of proxies arrive in
+/// [`Self::members`] and [`Self::name_in_use`].
 #[derive(Debug)]
 pub(super) struct ShareState {
     options: Option<ShareOptions>,
@@ -89,6 +100,7 @@ impl ShareState {
         self.options.is_some()
     }
 
+    /// Reports the share's URLs, which a proxy sends along with the members of its cluster.
     pub(super) fn members(&self, members: &Members) {
         if let Some(wait) = members.certificate_wait() {
             self.report(|| ShareEvent::NoCertificate(wait));
@@ -96,6 +108,7 @@ impl ShareState {
         self.report(|| ShareEvent::Urls(members.share_urls()));
     }
 
+    /// Records that a proxy has refused the agent, because another process of its name is connected.
     pub(super) fn name_in_use(&self) {
         self.is_refused.store(self.is_enabled(), Ordering::Relaxed);
         self.report(|| ShareEvent::NameInUse);
@@ -106,6 +119,7 @@ impl ShareState {
         self.is_refused.load(Ordering::Relaxed)
     }
 
+    /// Reports that a connection to the shared port has failed.
     pub(super) fn unreachable(&self, refused: &Refused) {
         self.report(|| ShareEvent::Unreachable(refused.message.clone()));
     }
@@ -142,7 +156,8 @@ impl ShareState {
         .await
     }
 
-    /// For a share, `localhost` is both loopback addresses, as it is for browsers.
+    /// Opens the connection to the shared port. For a share, `localhost` means both `127.0.0.1` and `::1`, as it does
+    /// for browsers.
     async fn connect_port(
         targets: &Targets<'_>,
         target: &Target,
@@ -162,7 +177,8 @@ impl ShareState {
         Ok(targets.connect(target, until).await?)
     }
 
-    /// Makes a connection to `target` report its traffic, and replace the host of its requests if the share does so.
+    /// Wraps `socket`, a connection to `target`, so that it reports its traffic. With TLS or `target_host`, it also
+    /// puts a relay in front of the socket, which rewrites hosts and redirects.
     pub(super) fn wrap(
         &self,
         agent: &Arc<ServeContext>,
@@ -172,6 +188,7 @@ impl ShareState {
         let Some(options) = &self.options else {
             return socket.into();
         };
+
         let has_tls = options.tls.is_some();
         let TargetConnection { socket, relay } = if has_tls || options.target_host.is_some() {
             let server = ServerOrigin {
@@ -190,10 +207,12 @@ impl ShareState {
         } else {
             socket.into()
         };
+
         let socket = observed::observe(socket, RequestLog::new(options.events.clone()));
         TargetConnection { socket, relay }
     }
 
+    /// Sends an event if this agent is a share, and drops it if the channel is full.
     fn report(&self, event: impl FnOnce() -> ShareEvent) {
         if let Some(options) = &self.options {
             let _ = options.events.try_send(event());

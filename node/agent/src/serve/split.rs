@@ -1,4 +1,18 @@
-//! Connects a client to the original of a service, or to the developer sessions that intercept or expose it.
+//! Connects a client to a service whose traffic may be *split* between the real service and developers.
+//!
+//! A developer session can *intercept* a service: it then receives the service's connections, or selected HTTP
+//! requests, on the developer's machine. The real service is called the *original*. A session can also *expose* a port
+//! under a new service name, which has no original. `mesh_develop::intercepts` keeps the registry of both.
+//!
+//! [`connect`] is called for TCP dials if the config has workloads, and for all clients of `service.listen`:
+//!
+//! | target | the client is connected to |
+//! |---|---|
+//! | an exposed port | its session |
+//! | an intercepted HTTP service | a relay in this process, which sends each request to a session or to the original |
+//! | another intercepted service | its session, or the original if the session does not answer |
+//! | a service that may be intercepted later | the original, through an [`UnsplitSocket`] |
+//! | any other target | that target, directly |
 
 use std::io;
 use std::sync::Arc;
@@ -46,6 +60,7 @@ pub(super) async fn connect(
             .await
             .map(Into::into);
     };
+
     if service.is_http && service.is_intercepted() {
         // The relay connects to the original on demand, so that developers get their requests while it is down.
         let (socket, client) = pipe::pair();
@@ -54,6 +69,7 @@ pub(super) async fn connect(
             relay: Some(service.relay(client, None)),
         });
     }
+
     if !service.is_http
         && let Some(intercept) = agent.develop.intercepts.select_tcp(&service.name)
     {
@@ -64,6 +80,11 @@ pub(super) async fn connect(
                 .map(Into::into),
         };
     }
+
+    // No session intercepts the service now, but one may begin to while this connection is open. The `UnsplitSocket`
+    // passes bytes unchanged until then. During an intercept it closes when it is idle, or hands an HTTP/1 connection
+    // over to the relay at its next request. Until it does either, the guard counts it as a connection that bypasses
+    // intercepts.
     let original = connect_target(agent, target, started, deadline).await?;
     let guard = agent.develop.intercepts.unsplit(&service.name);
     let (socket, handover) =
@@ -81,7 +102,7 @@ pub(super) async fn connect(
     })
 }
 
-/// Returns `None` if the session does not answer.
+/// Opens a connection to the developer session of `intercept`. Returns `None` if the session does not answer.
 async fn connect_session(intercept: &Arc<Intercept>) -> Result<Option<TargetConnection>, Refused> {
     match intercept.connect().await {
         Ok(stream) => Ok(Some(TargetConnection {
@@ -93,17 +114,22 @@ async fn connect_session(intercept: &Arc<Intercept>) -> Result<Option<TargetConn
     }
 }
 
-/// A service that a workload permits to intercept.
+/// A configured service that a `[[workload]]` permits developers to intercept.
+///
+/// It has two roles for one connection. As an [`InterceptWatch`], it reports to an [`UnsplitSocket`] when an intercept
+/// begins. As a [`Handler`], it selects the destination of each request of the HTTP relay.
 #[derive(Clone)]
 struct SplitService {
     agent: Arc<ServeContext>,
     name: ServiceName,
+    /// The address of the original.
     address: Target,
     is_http: bool,
 }
 
 impl SplitService {
-    /// Finds a service by name or address. Of several with one address, it prefers an intercepted one.
+    /// Finds the service that `target` names, by its name or its address. If several services have that address, it
+    /// prefers an intercepted one.
     fn find(agent: &Arc<ServeContext>, target: &Target) -> Option<Self> {
         let config = agent.config();
         let workloads = &config.sessions.workloads;
@@ -129,6 +155,8 @@ impl SplitService {
         })
     }
 
+    /// Returns the future that relays the HTTP requests of `client`. Without `original`, the relay connects to the
+    /// original when a request needs it.
     fn relay(
         self,
         client: Box<dyn Socket>,
@@ -145,7 +173,7 @@ impl InterceptWatch for SplitService {
         if self.is_http {
             return intercepts.is_intercepted(&self.name);
         }
-        // A TCP connection may have state, so it is not closed for a session that cannot replace it.
+        // A TCP connection may have state, so it is closed only for a session that is active and can replace it.
         let selected = intercepts.select_tcp(&self.name);
         selected.is_some_and(|intercept| intercepts.is_active(intercept.id))
     }

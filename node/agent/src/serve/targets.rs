@@ -1,4 +1,9 @@
-//! Connects to the targets that `agent.allow` permits.
+//! Connects an agent to the targets that `agent.allow` permits.
+//!
+//! [`Targets`] does the checking, resolving and connecting, for agents and proxies alike. This module supplies it with
+//! the agent's current config and the services that were discovered in Kubernetes ([`DialSettings`]), and enforces the
+//! deadline of the dial. `serve.rs` and the HTTP relays call it for new connections. The checks of open streams use it
+//! too, after a reload and at a request to resume.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,10 +22,13 @@ use tokio::time::{Instant, timeout_at};
 
 use super::ServeContext;
 
-/// A connection to a target, or to the relay in front of it.
+/// A connection to a target, or to an HTTP relay in this process that stands in front of the target.
+///
+/// There is a relay if developer sessions may intercept the target, or if `mesh share` rewrites its requests.
 pub(super) struct TargetConnection {
     pub(super) socket: Box<dyn Socket>,
-    /// Must run while the socket is in use. It completes after the socket is dropped.
+    /// The work of the relay. The owner must poll it while the socket is in use. It completes after the socket is
+    /// dropped.
     pub(super) relay: Option<BoxFuture<'static, ()>>,
 }
 
@@ -33,7 +41,7 @@ impl From<Box<dyn Socket>> for TargetConnection {
     }
 }
 
-/// What an open connection has reached.
+/// What an open connection has reached. It is kept so that the connection can be checked again later.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Reached {
     /// A target, with its network address if it has one.
@@ -49,10 +57,8 @@ pub(super) async fn connect_target(
     started: Instant,
     deadline: Duration,
 ) -> Result<Box<dyn Socket>, Refused> {
-    let (settings, until) = (
-        DialSettings::of_dial(context, IpProtocol::Tcp, target)?,
-        started + deadline,
-    );
+    let settings = DialSettings::of_dial(context, IpProtocol::Tcp, target)?;
+    let until = started + deadline;
     let targets = settings.targets(context);
     timeout_at(until, context.share.connect(&targets, target, until))
         .await
@@ -94,12 +100,16 @@ pub(super) async fn check_connected(
     Ok(settings.targets(context).check(target, peer).await?)
 }
 
-/// Whether `target` is a port of a developer session, which needs no rule in `agent.allow`.
+/// Returns whether `target` is a port on a developer's machine that a session offers as a service of this agent. Such a
+/// port needs no rule in `agent.allow`.
 pub(super) fn is_exposed(context: &ServeContext, target: &Target) -> bool {
     matches!(target, Target::Service(name) if context.develop.intercepts.exposed(name).is_some())
 }
 
-/// Refuses a dial that forbids aliases, if its target is the alias of a discovered TCP port.
+/// Refuses a dial that forbids aliases, if its target is the alias of a TCP port that was discovered in Kubernetes.
+///
+/// An *alias* is a second service name of such a port, for example `db-5432` for the only port of `db`. A proxy forbids
+/// aliases if a visitor of a site could otherwise use one to bypass the login of the site for the first name.
 pub(super) fn refuse_alias(context: &ServeContext, dial: &Dial) -> Result<(), Refused> {
     if !dial.forbids_alias() {
         return Ok(());
@@ -108,7 +118,7 @@ pub(super) fn refuse_alias(context: &ServeContext, dial: &Dial) -> Result<(), Re
         return Ok(());
     };
     let all = context.develop.kubernetes.services.now();
-    let Some(found) = all.iter().find(|it| it.tcp_alias() == Some(name)) else {
+    let Some(found) = all.iter().find(|found| found.tcp_alias() == Some(name)) else {
         return Ok(());
     };
     let message = format!(
@@ -118,29 +128,36 @@ pub(super) fn refuse_alias(context: &ServeContext, dial: &Dial) -> Result<(), Re
     Err(Refused::new(Reason::NotAllowed, &message))
 }
 
+/// Returns the refusal for a dial whose deadline has passed.
 pub(super) fn timed_out(target: &Target, deadline: Duration) -> Refused {
     let message = format!("{target} did not answer the agent within {deadline:?}");
     Refused::new(Reason::Timeout, &message)
 }
 
-/// The settings that apply to one dial, whatever a reload changes meanwhile.
+/// A snapshot of the settings for one dial or check, which a reload during the dial does not change.
+///
+/// It owns the values that the result of [`Self::targets`] borrows.
 pub(super) struct DialSettings {
     config: Arc<AgentSpec>,
-    /// The dialled service, if it was discovered and the config has none of its name.
+    /// The dialled service, if it was discovered in Kubernetes and the config has no service of that name.
     discovered: Option<Box<ServiceConfig>>,
+    /// The refusal for a dial that names a Kubernetes Service with several ports, of which none is the default.
     ambiguous: Option<Box<Refused>>,
 }
 
 impl DialSettings {
+    /// Takes the snapshot for `target`. If several discovered ports have its name, it prefers one with `protocol`.
     pub(super) fn now(context: &ServeContext, protocol: IpProtocol, target: &Target) -> Self {
-        let (config, mut discovered, mut ambiguous) = (context.config(), None, None);
+        let config = context.config();
+        let mut discovered = None;
+        let mut ambiguous = None;
         if let Target::Service(name) = target
             && config.services.iter().all(|own| own.name != *name)
         {
             let all = context.develop.kubernetes.services.now();
             let named = all.iter().filter_map(|found| found.named(name));
             discovered = named
-                .min_by_key(|it| it.protocol.ip_protocol() != protocol)
+                .min_by_key(|service| service.protocol.ip_protocol() != protocol)
                 .map(Box::new);
             if discovered.is_none()
                 && let Some(remedy) = port_choices(&all, name)
@@ -162,7 +179,7 @@ impl DialSettings {
         }
     }
 
-    /// Like [`Self::now`], but refuses the name of a Service that does not select one of its ports.
+    /// Like [`Self::now`], but refuses the name of a Kubernetes Service if it does not select one of the ports.
     fn of_dial(
         context: &ServeContext,
         protocol: IpProtocol,

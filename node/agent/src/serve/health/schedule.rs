@@ -1,5 +1,8 @@
-//! Decides when each service is checked. Checks are spread over their interval, and only a limited number run at once.
-//! Services whose last check was slow have a queue and a limit of their own, so that they do not delay the others.
+//! Decides when the health check of each service runs. The parent module runs the checks.
+//!
+//! An agent can have a thousand services, so their checks are spread evenly over [`INTERVAL`], and only a limited
+//! number run at once. Services that hang could fill that limit and delay all others. Those whose last check was
+//! [`SLOW`] therefore have a queue and a limit of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +13,7 @@ use tokio::time::Instant;
 /// The interval between checks of a service.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time between the checks of two services after the start or a reload.
+/// The time between the first checks of two consecutive services, after the start or a reload.
 const FIRST_SPACING: Duration = Duration::from_millis(2);
 
 /// The least time from the end of a check to the next regular one of the same service.
@@ -22,25 +25,34 @@ const SLOW: Duration = Duration::from_secs(1);
 /// The most running checks of one queue. It suffices for 1,024 services that are not [`SLOW`].
 const RUNNING_MAX: usize = 128;
 
+/// The times of the next checks. It does no I/O, and reads no clock.
+///
+/// The owner calls [`Self::set_services`] at the start and after each reload. It sleeps until [`Self::next_due`],
+/// starts the checks that [`Self::start_due`] returns, and reports the end of each one with [`Self::finish`] or
+/// [`Self::repeat`].
+///
+/// Each service is either waiting or running, in exactly one queue, so it never has two checks at once. A service that
+/// a reload has removed stays among the running ones until the end of its check is reported.
 #[derive(Debug)]
 pub(super) struct Schedule {
     /// The start of the first interval.
     origin: Instant,
     /// The time of each service's check within an interval.
     offsets: BTreeMap<ServiceName, Duration>,
-    /// For quick and for slow services.
+    /// The queue of the quick services at index 0, where new services begin, and that of the slow ones at index 1.
     queues: [Queue; 2],
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// With the times at which they are due.
+    /// The services that wait for their next check, ordered by the time at which it is due.
     waiting: BTreeSet<(Instant, ServiceName)>,
-    /// With the times at which they started.
+    /// The services whose check is running, with the time at which it started.
     running: BTreeMap<ServiceName, Instant>,
 }
 
 impl Queue {
+    /// Returns when the first waiting check is due, or `None` if there is none or the queue is at its limit.
     fn next_due(&self) -> Option<Instant> {
         let (due, _) = self.waiting.first()?;
         (self.running.len() < RUNNING_MAX).then_some(*due)
@@ -56,7 +68,9 @@ impl Schedule {
         }
     }
 
-    /// Replaces the services. All whose check is not running become due soon, and none later than before, so that
+    /// Replaces the services. `names` must be distinct.
+    ///
+    /// Each service whose check is not running becomes due soon. None becomes due later than it was before, so that
     /// frequent reloads starve no service.
     pub(super) fn set_services<'a>(
         &mut self,
@@ -68,12 +82,17 @@ impl Schedule {
             let waiting = std::mem::take(&mut queue.waiting).into_iter();
             before.extend(waiting.map(|(due, name)| (name, (index, due))));
         }
+
         let count = u32::try_from(names.clone().count()).unwrap_or(u32::MAX);
         self.offsets.clear();
         for (position, name) in (0..count).zip(names) {
             self.offsets
                 .insert(name.clone(), INTERVAL * position / count);
-            if self.queues.iter().any(|it| it.running.contains_key(name)) {
+            if self
+                .queues
+                .iter()
+                .any(|queue| queue.running.contains_key(name))
+            {
                 continue;
             }
             let soon = now + FIRST_SPACING * position;
@@ -82,6 +101,7 @@ impl Schedule {
                 .waiting
                 .insert((due.min(soon), name.clone()));
         }
+        self.assert_invariants();
     }
 
     /// Returns when the next check can start, unless a running one must end first.
@@ -96,6 +116,7 @@ impl Schedule {
         let queue = queues.find(|queue| queue.next_due().is_some_and(|due| due <= now))?;
         let (_, name) = queue.waiting.pop_first()?;
         queue.running.insert(name.clone(), now);
+        self.assert_invariants();
         Some(name)
     }
 
@@ -104,27 +125,51 @@ impl Schedule {
         let (Some(started), Some(offset)) = (self.stop(name), self.offsets.get(name)) else {
             return;
         };
-        let (first, earliest) = (self.origin + *offset, now + PAUSE_MIN);
+
+        // The regular times of a service are `first` plus whole intervals. Take the next one from `earliest` on.
+        let first = self.origin + *offset;
+        let earliest = now + PAUSE_MIN;
         let elapsed = earliest.saturating_duration_since(first);
         let intervals = elapsed.as_nanos().div_ceil(INTERVAL.as_nanos());
         let due = first + INTERVAL * u32::try_from(intervals).unwrap_or(u32::MAX);
+
         let is_slow = now - started >= SLOW;
         self.queues[usize::from(is_slow)]
             .waiting
             .insert((due, name.clone()));
+        self.assert_invariants();
     }
 
-    /// Ends a check that a reload has outdated. If the service still has one, it is due now.
+    /// Ends a check whose result a reload has outdated. If the service still has a check, that is due now.
     pub(super) fn repeat(&mut self, name: &ServiceName, now: Instant) {
         if self.stop(name).is_some() && self.offsets.contains_key(name) {
             self.queues[0].waiting.insert((now, name.clone()));
         }
+        self.assert_invariants();
     }
 
+    /// Removes a service from the running ones, and returns when its check started.
     fn stop(&mut self, name: &ServiceName) -> Option<Instant> {
         self.queues
             .iter_mut()
-            .find_map(|it| it.running.remove(name))
+            .find_map(|queue| queue.running.remove(name))
+    }
+
+    fn assert_invariants(&self) {
+        let [quick, slow] = &self.queues;
+        debug_assert!(quick.running.len() <= RUNNING_MAX);
+        debug_assert!(slow.running.len() <= RUNNING_MAX);
+
+        let waiting = quick.waiting.len() + slow.waiting.len();
+        let running = quick.running.len() + slow.running.len();
+        debug_assert!(
+            waiting <= self.offsets.len(),
+            "only current services wait, each once"
+        );
+        debug_assert!(
+            waiting + running >= self.offsets.len(),
+            "each service is waiting or running"
+        );
     }
 }
 

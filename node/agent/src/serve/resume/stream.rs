@@ -1,4 +1,16 @@
-//! The task of one resumable stream: forwards on its current path, and waits for a new one after a loss.
+//! The task of one resumable stream at the agent.
+//!
+//! The task owns the connection to the target, and copies between it and the current *path*: the chain of QUIC streams
+//! to the *origin*, which is the stream's end in the user's process. A [`Relay`] does the copying, and
+//! [`mesh_io::forward::resumable`] explains the protocol. Only the origin opens paths. The parent module checks its
+//! requests to resume, and passes each new path to this task through a [`StreamEntry`].
+//!
+//! | event | reaction of the task |
+//! |---|---|
+//! | a new path arrives | continues on it, whether or not the current one still works |
+//! | the agent leaves the path's proxy connection | sends a *request to move*: asks the origin for another path |
+//! | the path is lost | waits for a new one until the stream's timeout; the stream is *detached* meanwhile |
+//! | a reload revokes the stream | ends it |
 
 use std::ops::ControlFlow;
 use std::pin::pin;
@@ -29,10 +41,14 @@ use crate::serve::ServeContext;
 use crate::serve::access::AccessEntry;
 use crate::serve::revocation::stream_revoked;
 
-/// How long a request to move may wait behind bytes that the origin does not read, while the proxy drains.
+/// How long a request to move may stay unread while the proxy drains.
+///
+/// The request travels on the path, behind the bytes that were sent before it. An origin whose client does not read
+/// never sees it. After this time the agent resets the path, which the origin notices without reading.
 const MOVE_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Starts the task. It sends the ticket first.
+/// Starts the task of a new stream, whose first path is `tunnel`. The task first answers the dial with a ticket, which
+/// the origin must present to resume the stream.
 pub(super) fn spawn(
     context: Arc<ServeContext>,
     connection: Arc<ProxyConnectionHandle>,
@@ -46,7 +62,8 @@ pub(super) fn spawn(
     };
     let client: Weak<dyn StreamClient> = Arc::<_>::downgrade(&new.dial) as _;
     let tasks = context.resumable.tasks.clone();
-    // Boxed, because the state of an async block would contain it twice.
+
+    // Boxed, because the state of the async block below would otherwise contain it twice.
     let mut stream = Box::new(ServedStream {
         relay: Relay::new(
             ResumableStream::agent(new.offer.early_bytes, Limits::WIRE),
@@ -65,35 +82,39 @@ pub(super) fn spawn(
         _work: new.work,
         context,
     });
-    let splitting = new.target.relay;
+
+    // This is the HTTP relay in front of an intercepted or shared target, if there is one.
+    let http_relay = new.target.relay;
     tasks.execute(async move {
         let forwarding = async move {
-            let (context, entry) = (stream.context.clone(), stream.entry.clone());
+            let context = stream.context.clone();
+            let entry = stream.entry.clone();
             tokio::select! {
                 biased;
                 () = stream_revoked(&context, &entry.dial.dial, &entry.peer) => stream.cut = Some(revocation::CUT),
                 () = stream.run() => {}
             }
-            // The relay in front of an intercepted target ends when the socket is dropped.
+            // This drops the socket, which the HTTP relay needs in order to end.
             drop(stream);
         };
-        tokio::join!(forwarding, OptionFuture::from(splitting));
+        tokio::join!(forwarding, OptionFuture::from(http_relay));
     });
 }
 
+/// Encodes the `Opened` frame with which the agent begins each path.
 fn opened(answer: ResumeAnswer) -> Bytes {
     let opened = Answer::Opened(Opened::default().with_resume_answer(answer));
-    // Only a frame above its limit fails.
+    // Encoding fails only for a frame above the size limit, and this one is small.
     frames::encode(&opened).unwrap_or_default().into()
 }
 
-/// Completes when no request can arrive any more. A leaving agent opens no new connection.
+/// Completes when no request to resume can arrive any more: the agent is shutting down, and either refuses dials or has
+/// lost all its proxy connections. It opens no new ones at that stage.
 async fn becomes_unreachable(context: &ServeContext) {
-    let (mut leaving, mut connections) = (
-        context.pool.leaving.subscribe(),
-        context.pool.connections.count(),
-    );
-    // The context owns the senders.
+    let mut leaving = context.pool.leaving.subscribe();
+    let mut connections = context.pool.connections.count();
+
+    // Neither wait can fail, because the context owns the senders.
     let _ = leaving.wait_for(Option::is_some).await;
     tokio::select! {
         biased;
@@ -102,46 +123,63 @@ async fn becomes_unreachable(context: &ServeContext) {
     }
 }
 
-/// Dropping it writes the stream's line of the access log.
+/// The state of one resumable stream, which its task owns.
+///
+/// [`Self::run`] drives it until the stream ends. Dropping it, also when the task is cancelled, removes the stream from
+/// the agent's table and writes its line of the access log.
 struct ServedStream {
     context: Arc<ServeContext>,
     relay: Relay,
     entry: Arc<StreamEntry>,
+    /// How long the stream waits for a new path, as promised in its ticket. A reload can shorten the wait.
     timeout: Duration,
-    /// That of the current path, until the agent leaves it.
+    /// The proxy connection of the current path. `None` while there is no path, and once the agent leaves that
+    /// connection.
     connection: Option<Arc<ProxyConnectionHandle>>,
-    /// The end of [`MOVE_PATIENCE`], and the bytes before the request.
+    /// Set after a request to move away from a draining proxy: when [`MOVE_PATIENCE`] ends, and how many bytes of the
+    /// stream precede the request.
     pending_move: Option<(Instant, u64)>,
+    /// The proxy from which the dial arrived, for the access log.
     first_proxy: NodeName,
     started: Instant,
+    /// The number of paths after the first one.
     resumptions: u64,
+    /// Why the stream was cut off, for the access log.
     cut: Option<&'static str>,
+    /// Makes a draining agent wait for this stream.
     _work: Option<Work>,
 }
 
 /// An event outside the relay that concerns the current path.
 enum PathChange {
+    /// The origin has opened a new path.
     Offered(Box<NewPath>),
-    /// The agent has a better connection, or exits.
+    /// The agent is leaving the path's proxy connection, because it has a better one or is shutting down.
     ConnectionLeft,
-    /// [`MOVE_PATIENCE`] has passed. The origin cannot read the request to move before these bytes.
-    MoveOverdue {
-        bytes_before: u64,
-    },
+    /// [`MOVE_PATIENCE`] has passed. The origin cannot read the request to move until it has read the first
+    /// `bytes_before` bytes of the stream.
+    MoveOverdue { bytes_before: u64 },
 }
 
-/// How the wait for a path has ended: with the path, or with the result of the stream.
+/// How the wait for a path has ended: `Continue` if a new path is attached, or `Break` with the result of the stream.
 type Waited = ControlFlow<Result<(), RelayError>>;
 
 impl ServedStream {
+    /// Forwards on one path after another, until the stream has ended.
     async fn run(&mut self) {
         let result = loop {
-            let (entry, connection) = (&self.entry, &self.connection);
+            debug_assert!(
+                self.pending_move.is_none() || self.connection.is_none(),
+                "a move is pending only after the connection was left"
+            );
+
+            let entry = &self.entry;
+            let connection = &self.connection;
             let patience = self.pending_move.map(|(until, bytes_before)| {
                 Box::pin(tokio::time::sleep_until(until).map(move |()| bytes_before))
             });
             let change = async {
-                let leaving = connection.as_ref().map(|it| it.leaving.cancelled());
+                let leaving = connection.as_ref().map(|handle| handle.leaving.cancelled());
                 tokio::select! {
                     biased;
                     path = entry.next_path() => PathChange::Offered(path),
@@ -149,7 +187,9 @@ impl ServedStream {
                     bytes_before = or_pending(patience) => PathChange::MoveOverdue { bytes_before },
                 }
             };
-            // The relay comes first, so that a path that an operator has ended is not replaced.
+
+            // The relay is polled first: if an operator has ended the current path, the stream must end, and must not
+            // continue on a new path that is already waiting.
             let event = tokio::select! {
                 biased;
                 event = self.relay.next_event() => event,
@@ -168,6 +208,7 @@ impl ServedStream {
                 }
             }
         };
+
         self.context.resumable.remove(&self.entry);
         if let Err(error) = self.relay.end(result).await {
             self.cut = error.cause();
@@ -200,27 +241,29 @@ impl ServedStream {
         }
     }
 
-    /// Requests a move to another connection, unless the agent exits.
+    /// Asks the origin to move the stream to another connection, unless the agent is shutting down.
     fn leave_connection(&mut self) {
         if let Some(connection) = self.connection.take()
             && self.context.pool.leaving.borrow().is_none()
         {
             self.relay.request_move();
-            let pending = (
-                Instant::now() + MOVE_PATIENCE,
-                self.relay.stream().read_bytes(),
-            );
-            self.pending_move = connection.is_draining().then_some(pending);
+            let until = Instant::now() + MOVE_PATIENCE;
+            let bytes_before = self.relay.stream().read_bytes();
+            self.pending_move = connection.is_draining().then_some((until, bytes_before));
         }
     }
 
-    /// Returns `false` for a request that was delayed until its count became outdated.
+    /// Continues on a new path, and reports the outcome to the task that received the request.
+    ///
+    /// Returns `false`, and changes nothing, if the count of received bytes in the request is impossible. That happens
+    /// if the request was delayed, and the origin has acknowledged further bytes since.
     fn attach(&mut self, path: NewPath) -> bool {
         let answer = opened(ResumeAnswer::Received(self.relay.stream().received_count()));
         let attached = self.relay.attach((path.tunnel, answer), path.received);
         let is_attached = attached.is_ok();
         if is_attached {
-            (self.connection, self.pending_move) = (Some(path.connection), None);
+            self.connection = Some(path.connection);
+            self.pending_move = None;
             self.resumptions += 1;
         }
         // Fails if the connection of the request has ended.
@@ -228,21 +271,31 @@ impl ServedStream {
         is_attached
     }
 
+    /// Waits for a new path, after the current one has failed with the error `loss`.
     async fn wait_for_path(&mut self, loss: StreamError) -> Waited {
-        let (context, entry) = (self.context.clone(), self.entry.clone());
+        let context = self.context.clone();
+        let entry = self.entry.clone();
         let give_up = |why: String| Waited::Break(Err(RelayError::NotResumed { loss, why }));
-        (self.connection, self.pending_move) = (None, None);
-        let (principal, config) = (&entry.dial.dial.principal, context.config());
-        let (streams_max, timeout) = (config.common.quic.streams_max, config.resume_timeout);
+        self.connection = None;
+        self.pending_move = None;
+
+        let principal = &entry.dial.dial.principal;
+        let config = context.config();
+        let streams_max = config.common.quic.streams_max;
+        let timeout = config.resume_timeout;
         drop(config);
+
+        // A detached stream uses no QUIC stream, so the limit of QUIC does not count it. It has a limit of its own.
         let Some(_counted) = context.resumable.detach(principal, streams_max) else {
             return give_up(format!(
                 "{principal} has {streams_max} detached streams, which is the agent's quic.streams_max"
             ));
         };
         let _detached = GaugeGuard::new(&context.pool.metrics.detached_streams);
+
         let timeout = self.timeout.min(timeout);
         let until = Instant::now() + timeout + RECONNECT_GRACE;
+        // While this token exists, the pool treats a new proxy connection as urgent.
         let _waiting = context.pool.transports.waiting_streams.token();
         let mut refused = pin!(entry.refused());
         let mut unreachable = pin!(becomes_unreachable(&context));

@@ -1,4 +1,15 @@
-//! The resumable streams of an agent by their ids, and the number of detached ones of each principal.
+//! The table in which a request to resume finds its stream.
+//!
+//! A resumable stream runs in a task of its own (`stream.rs`). When its *path*, the chain of QUIC streams to the user's
+//! process, must be replaced, that process (the *origin*) sends a request to resume on a new path. The request arrives
+//! in another task, and usually on another connection. The parent module looks up the stream's [`StreamEntry`] here,
+//! and leaves the new path in it for the stream's task.
+//!
+//! Requests can overtake each other, so the origin numbers them. That number is the *attempt*, and the highest one
+//! wins.
+//!
+//! A stream without a path is *detached*. It still holds its buffers and its connection to the target, so the table
+//! limits the number of detached streams of each principal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,19 +34,26 @@ use crate::serve::targets::Reached;
 /// The least time between two warnings about the limit of detached streams.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long a stream waits after the loss of its path if a request was refused before. An origin that only tried to
-/// move makes another request then, which may be allowed.
+/// How long a stream still waits after the loss of its path, if a request to resume was refused while it had that path.
+/// The origin may only have tried to move to a better path. After the loss it makes another request, which may be
+/// allowed.
 const REFUSED_GRACE: Duration = Duration::from_secs(3);
 
+/// All resumable streams of an agent.
+///
+/// A stream is in the table from [`Self::insert`], just before its task starts, until that task calls [`Self::remove`].
 #[derive(Debug)]
 pub(crate) struct ResumableStreams {
     by_id: Mutex<BTreeMap<ResumeId, Arc<StreamEntry>>>,
+    /// The number of [`DetachedGuard`]s of each principal.
     detached: Mutex<BTreeMap<Principal, u32>>,
     limit_warnings: Mutex<Throttle>,
+    /// Runs the tasks of the streams.
     pub(super) tasks: TrackedExecutor,
 }
 
 impl ResumableStreams {
+    /// Creates an empty table. Cancelling `cut` ends the tasks of all its streams.
     pub(crate) fn new(cut: CancellationToken) -> Self {
         Self {
             by_id: Mutex::default(),
@@ -68,7 +86,9 @@ impl ResumableStreams {
         entry
     }
 
-    /// Also ends a path that waits for the stream.
+    /// Removes a stream, and drops a new path that its task has not taken yet. It may be called more than once.
+    ///
+    /// A request that has already found the entry fails too, because the entry then has the highest possible attempt.
     pub(super) fn remove(&self, entry: &StreamEntry) {
         self.by_id.lock().remove(&entry.id);
         let ended = NextPath {
@@ -86,7 +106,9 @@ impl ResumableStreams {
         (first.principal == dial.principal && first.target == dial.target).then_some(entry)
     }
 
-    /// Counts a detached stream until the guard is dropped. Warns and returns `None` if the principal has `streams_max`.
+    /// Counts a detached stream until the guard is dropped.
+    ///
+    /// Logs a warning and returns `None` if the principal already has `streams_max` detached streams.
     pub(super) fn detach<'a>(
         &'a self,
         principal: &'a Principal,
@@ -102,6 +124,7 @@ impl ResumableStreams {
             });
         }
         drop(detached);
+
         let due = self.limit_warnings.lock().record((), Instant::now());
         if let Some(suppressed) = due {
             tracing::warn!(
@@ -113,6 +136,7 @@ impl ResumableStreams {
     }
 }
 
+/// Counts one stream as detached while it exists.
 pub(super) struct DetachedGuard<'a> {
     streams: &'a ResumableStreams,
     principal: &'a Principal,
@@ -121,6 +145,10 @@ pub(super) struct DetachedGuard<'a> {
 impl Drop for DetachedGuard<'_> {
     fn drop(&mut self) {
         let mut detached = self.streams.detached.lock();
+        debug_assert!(
+            detached.get(self.principal).is_some_and(|count| *count > 0),
+            "each guard is counted"
+        );
         match detached.get_mut(self.principal) {
             Some(count @ 2..) => *count -= 1,
             Some(_) | None => drop(detached.remove(self.principal)),
@@ -128,41 +156,52 @@ impl Drop for DetachedGuard<'_> {
     }
 }
 
-/// A request to resume that has passed all checks but that of its count, which only the stream's task can make.
+/// The path of a request to resume, on its way to the stream's task.
+///
+/// The request has passed all checks but one: only that task can check whether `received` is a possible count.
 #[derive(Debug)]
 pub(super) struct NewPath {
     pub(super) tunnel: TunnelStream,
     pub(super) connection: Arc<ProxyConnectionHandle>,
     pub(super) attempt: u64,
-    /// The origin's count.
+    /// The number of bytes that the origin has received. The agent sends the later ones again.
     pub(super) received: u64,
-    /// Receives the result of that check.
+    /// Receives the result of the check of `received`.
     pub(super) outcome: oneshot::Sender<Result<(), Violation>>,
 }
 
 /// What a stream's task shares with the requests to resume it.
+///
+/// A request calls [`Self::admit_attempt`] and then [`Self::offer_path`], or [`Self::refuse_attempt`] if it was refused
+/// permanently. The stream's task waits in [`Self::next_path`], and while it is detached also in [`Self::refused`].
 #[derive(Debug)]
 pub(super) struct StreamEntry {
     id: ResumeId,
+    /// The dial that opened the stream.
     pub(super) dial: Arc<ServedDial>,
     /// The address of the target.
     pub(super) peer: Reached,
     next: Mutex<NextPath>,
+    /// Wakes [`Self::next_path`].
     arrived: Notify,
+    /// Wakes [`Self::refused`].
     refusals: Notify,
 }
 
+/// The state of the requests to resume one stream.
 #[derive(Debug, Default)]
 struct NextPath {
-    /// The highest one so far.
+    /// The highest attempt that was admitted: 0 before the first one, and `u64::MAX` after the stream has ended.
     attempt: u64,
+    /// A new path that the stream's task has not taken yet.
     path: Option<Box<NewPath>>,
-    /// An attempt that was refused for good, and until when the loss of the path therefore ends the stream.
+    /// The highest attempt that was refused permanently, and the time until which the loss of the path therefore ends
+    /// the stream.
     refused: Option<(u64, Instant)>,
 }
 
 impl StreamEntry {
-    /// Returns whether `attempt` is higher than all before.
+    /// Records `attempt`, and returns whether it is higher than all that were admitted before.
     pub(super) fn admit_attempt(&self, attempt: u64) -> bool {
         let mut next = self.next.lock();
         let is_higher = attempt > next.attempt;
@@ -170,7 +209,8 @@ impl StreamEntry {
         is_higher
     }
 
-    /// Records that `attempt` was refused for good. This counts before `until`, unless that attempt or a later one is admitted.
+    /// Records that `attempt` was refused permanently. The refusal counts until the time `until`, unless that attempt
+    /// or a later one is admitted.
     pub(super) fn refuse_attempt(&self, attempt: u64, until: Instant) {
         let mut next = self.next.lock();
         next.refused = next.refused.max(Some((attempt, until)));
@@ -178,7 +218,9 @@ impl StreamEntry {
         self.refusals.notify_one();
     }
 
-    /// Completes when a refusal ends a stream that has just lost its path.
+    /// Completes when a stream that has just lost its path should end because of a refusal.
+    ///
+    /// A refusal from before the call does so after [`REFUSED_GRACE`], and a later one at once.
     pub(super) async fn refused(&self) {
         if self.is_refused() {
             return tokio::time::sleep(REFUSED_GRACE).await;
@@ -196,19 +238,22 @@ impl StreamEntry {
 
     /// Passes a path to the task, unless a higher attempt was admitted meanwhile.
     pub(super) fn offer_path(&self, path: NewPath) {
+        let attempt = path.attempt;
         let mut path = Some(Box::new(path));
         let mut next = self.next.lock();
-        if path
-            .as_ref()
-            .is_some_and(|path| path.attempt == next.attempt)
-        {
+        debug_assert!(
+            attempt <= next.attempt,
+            "a path is offered only after its attempt was admitted"
+        );
+        if attempt == next.attempt {
+            // The path that this replaces is dropped after the lock is released.
             std::mem::swap(&mut next.path, &mut path);
         }
         drop(next);
         self.arrived.notify_one();
     }
 
-    /// Cancel safe.
+    /// Waits for a path from [`Self::offer_path`], and takes it. Cancel safe.
     pub(super) async fn next_path(&self) -> Box<NewPath> {
         loop {
             if let Some(path) = self.next.lock().path.take() {

@@ -1,4 +1,8 @@
-//! Reports the HTTP/1 requests of a connection to the shared port, or its bytes if it has none.
+//! Reports the traffic of a connection to the shared port, so that `mesh share` can print it.
+//!
+//! The parent module attaches a [`RequestLog`] to each such connection. It only observes the bytes, and changes none.
+//! It sends one [`ShareEvent::Request`] for each HTTP/1 request. For a connection of another protocol, it sends one
+//! [`ShareEvent::Connection`] with the totals at the end.
 
 use mesh_io::http::exchanges::{ExchangeObserver, RequestHead};
 use mesh_io::net::observed::SocketObserver;
@@ -13,15 +17,20 @@ const PENDING_MAX: usize = 64;
 /// The longest method and path that is reported, in characters.
 const REQUEST_CHARS_MAX: usize = 256;
 
-/// Reports the requests of one connection. Dropping it reports the end of the connection.
+/// Reports the requests of one connection, each when the head of its response arrives.
+///
+/// Dropping it reports the requests that got no response, or the totals of a connection that had bytes but no request.
 #[derive(Debug)]
 pub(super) struct RequestLog {
     events: mpsc::Sender<ShareEvent>,
     opened: Instant,
-    /// Keeps the description and the start of each request.
+    /// Parses both directions, and keeps the description and the start time of each request until its response.
     exchanges: ExchangeObserver<(String, Instant)>,
+    /// The bytes from the client to the shared port.
     received_bytes: u64,
+    /// The bytes from the shared port to the client.
     sent_bytes: u64,
+    /// Whether the client has sent at least one HTTP/1 request.
     is_http: bool,
 }
 
@@ -54,7 +63,7 @@ impl RequestLog {
     }
 }
 
-/// Observes the socket to the target.
+/// The observed socket leads to the target, so it reads what the target sends, and writes what the client sends.
 impl SocketObserver for RequestLog {
     fn on_read(&mut self, bytes: &[u8]) {
         self.target_sent(bytes);

@@ -1,8 +1,21 @@
-//! `mesh share --target-host`: makes each request look as if a browser had sent it to `HOST`. Without that option, only
-//! the redirects of an HTTPS server change, because the site does not know that scheme.
+//! Rewrites the hosts in the requests and redirects of `mesh share`.
 //!
-//! Unlike the `target_host` of a site, it also removes the fields with the public host and scheme. Rails rejects an
-//! unknown name in `X-Forwarded-Host` too, and frameworks compare `Origin` with a URL that they build from those fields.
+//! Visitors reach a shared server through a *site* of a proxy, under a public host name. Many development servers
+//! reject a host that they do not know. With `--target-host HOST`, the agent therefore makes each request look as if a
+//! browser had sent it to `HOST`, and maps redirects back. For `--target-host app` and the site `https://shop.test`:
+//!
+//! | field | arrives as | is passed on as |
+//! |---|---|---|
+//! | `Host` | `shop.test` | `app` |
+//! | `Origin`, `Referer` | `https://shop.test` | `http://app` |
+//! | `Location`, `Content-Location` of a response | `http://app/a` | `https://shop.test/a` |
+//!
+//! Unlike the setting `target_host` of a site, the option also removes the fields with the public host and scheme.
+//! Rails rejects an unknown name in `X-Forwarded-Host` too, and frameworks compare `Origin` with a URL that they build
+//! from those fields.
+//!
+//! Without the option, the parent module uses [`HostRelay`] only for an HTTPS server. Then only redirects change: the
+//! site cannot map them itself, because it does not know that the server uses that scheme.
 
 use std::io;
 use std::sync::Arc;
@@ -36,7 +49,8 @@ const PUBLIC_URL_FIELDS: [&str; 6] = [
     "x-forwarded-ssl",
 ];
 
-/// Relays one connection to the shared port.
+/// The [`Handler`] of an HTTP relay for one connection to the shared port. It applies a [`HostMapping`] to each request
+/// and its response, and connects to `target` again if the relay needs a new connection.
 pub(super) struct HostRelay {
     pub(super) agent: Arc<ServeContext>,
     pub(super) target: Target,
@@ -46,7 +60,7 @@ pub(super) struct HostRelay {
 /// The parts from which the shared server builds its URLs.
 pub(super) struct ServerOrigin {
     pub(super) scheme: &'static str,
-    /// `None` if it receives the `Host` of the site.
+    /// The value of `--target-host`. If it is `None`, the server receives the `Host` that the site sends.
     pub(super) host: Option<Authority>,
     pub(super) port: ListeningPort,
 }
@@ -102,7 +116,7 @@ struct HostMapping<'a> {
     public_scheme: &'static str,
     /// Empty if the request names no host.
     public_host: String,
-    /// It differs from the public host if the site has `target_host`.
+    /// The host in the request as it reaches the agent. It differs from the public host if the site has `target_host`.
     received_host: String,
     server: &'a ServerOrigin,
 }
@@ -126,6 +140,7 @@ impl<'a> HostMapping<'a> {
         }
     }
 
+    /// Rewrites a request for the shared server. It changes nothing without `--target-host`.
     fn to_target<B>(&self, request: &mut Request<B>) -> http::Result<()> {
         let ServerOrigin {
             scheme,
@@ -142,8 +157,11 @@ impl<'a> HostMapping<'a> {
             url.authority = Some(host.clone());
             *request.uri_mut() = Uri::from_parts(url)?;
         }
+
         let headers = request.headers_mut();
         let needs_host = !has_url || headers.contains_key(HOST);
+        // `Origin` and `Referer` are replaced only if they name one of these origins, so that a request from another
+        // website still looks foreign to the server.
         let mut own = [self.public(); 2];
         // A site with `target_host` has already replaced the public origin.
         if !self.received_host.eq_ignore_ascii_case(&self.public_host) {
@@ -152,6 +170,7 @@ impl<'a> HostMapping<'a> {
                 host: &self.received_host,
             };
         }
+
         let host = host.as_str();
         rewrite::host_and_origin(headers, &own, scheme, HeaderValue::from_str(host)?);
         rewrite::referer(headers, &own, WebOrigin { scheme, host }, &|_| None);
@@ -164,6 +183,7 @@ impl<'a> HostMapping<'a> {
         Ok(())
     }
 
+    /// Replaces the server's own URLs in the fields of a response with public ones.
     fn to_client(&self, headers: &mut HeaderMap) {
         for name in [LOCATION, CONTENT_LOCATION] {
             rewrite::field(headers, name, &|url| self.public_url(url));
@@ -177,10 +197,12 @@ impl<'a> HostMapping<'a> {
         }
     }
 
+    /// Returns the public form of `url` if it points to the shared server, and `None` if it must stay unchanged.
     fn public_url(&self, url: &str) -> Option<String> {
         let url = UrlParts::parse(url)?;
         let ServerOrigin { scheme, host, port } = self.server;
-        // A server that reads `X-Forwarded-Proto` may send its visitors to `https://NAME/`, and would do so again.
+        // A server that reads `X-Forwarded-Proto` may redirect its visitors to `https://PUBLIC_HOST/`. If that URL were
+        // mapped back to the scheme of the request, the server would redirect again, without end.
         if host.is_none() && url.authority == self.public_host && !url.authority.contains(':') {
             return None;
         }

@@ -1,4 +1,8 @@
-//! TLS to a shared HTTPS server.
+//! TLS from the agent of `mesh share` to a shared server that speaks HTTPS.
+//!
+//! Requests arrive from the proxy as plain HTTP, so the agent is the TLS client. Development servers usually have
+//! self-signed certificates, which are accepted only at a loopback address, where no third party is on the way. The
+//! parent module calls [`ShareTls::connect`] for each new connection to the shared port.
 
 use std::io;
 use std::pin::Pin;
@@ -17,7 +21,9 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use crate::serve::health::server_name;
 
-/// Accepts any certificate at a loopback address, and only a valid one elsewhere.
+/// The TLS client of a share whose server speaks HTTPS.
+///
+/// It accepts any certificate at a loopback address, and only a valid one elsewhere.
 #[derive(Debug)]
 pub struct ShareTls {
     name: ServerName<'static>,
@@ -38,6 +44,7 @@ impl ShareTls {
         })
     }
 
+    /// Performs the TLS handshake on `socket`, a new connection to the shared port.
     pub(super) async fn connect(
         &self,
         socket: Box<dyn Socket>,
@@ -51,6 +58,7 @@ impl ShareTls {
         } else {
             &self.verified
         };
+
         let stream = TlsConnector::from(config.clone())
             .connect(self.name.clone(), socket)
             .await
@@ -63,10 +71,11 @@ impl ShareTls {
         })
     }
 
+    /// Turns a failed handshake into a refusal with a remedy.
     fn refusal(&self, error: &io::Error) -> Refused {
         let cause = error
             .get_ref()
-            .and_then(|it| it.downcast_ref::<rustls::Error>());
+            .and_then(|inner| inner.downcast_ref::<rustls::Error>());
         let remedy = if matches!(cause, Some(rustls::Error::InvalidCertificate(_))) {
             "use a name of the certificate and set SSL_CERT_FILE to its CA, or share localhost on the server's machine"
         } else {
@@ -80,8 +89,10 @@ impl ShareTls {
     }
 }
 
-/// Accepts an orderly end of TCP without `close_notify`, with which Python's servers end a body that has no length.
-/// No third party can forge that end on loopback. A reset remains an error.
+/// A TLS stream that treats an orderly end of TCP as the end of file, even without `close_notify`.
+///
+/// Python's servers end a body that has no length in this way. No third party can forge that end on loopback. A reset
+/// remains an error.
 #[derive(Debug)]
 struct LoopbackTls {
     socket: Box<dyn Socket>,

@@ -1,4 +1,9 @@
-//! The name of a workload.
+//! The name of a workload: an application whose variables, files and services a developer session takes on.
+//!
+//! Developers write such names on the command line, and operators in the `[[workload]]` tables of an agent's config. In
+//! Kubernetes, a name can also state a namespace and a container. A dot separates the namespace, but a name may contain
+//! dots too, so the text alone is ambiguous: `api.v2` may be `api` in the namespace `v2`, or a workload named `api.v2`.
+//! Only the agent can decide that, because it knows its namespaces (`kubernetes.namespaces`).
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,34 +11,64 @@ use std::str::FromStr;
 use mesh_proto::name::{DNS_NAME_BYTES_MAX, InvalidName, LABEL_BYTES_MAX, NodeName, ServiceName};
 use serde::Deserialize;
 
-/// `NAME` or `NAME.NAMESPACE`, with an optional `:CONTAINER`. As in Kubernetes, a name may contain dots.
+/// `NAME` or `NAME.NAMESPACE`, with an optional `:CONTAINER`. As in Kubernetes, `NAME` may contain dots.
+///
+/// Parsing takes the part after the last dot as the namespace, if that part is a valid name for one. The agent then
+/// calls [`Self::resolved`], which corrects that guess. `Display` writes a parsed name exactly as it was given.
+///
+/// | text | `name` | `namespace` | `container` |
+/// |---|---|---|---|
+/// | `web` | `web` | none | none |
+/// | `web.shop:proxy` | `web` | `shop` | `proxy` |
+/// | `api.v2` | `api` | `v2`, until it is resolved | none |
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
 pub struct WorkloadName {
+    /// The name without namespace and container: lower-case letters and digits, with hyphens or single dots between
+    /// them.
     pub name: String,
-    /// Until the name is [resolved](Self::resolved), this may be its last part.
+    /// The Kubernetes namespace, or `None` for the default one. Until the name is [resolved](Self::resolved), this may
+    /// really be the last part of `name`.
     pub namespace: Option<NodeName>,
+    /// One container of the workload's pods, if the text names one.
     pub container: Option<NodeName>,
 }
 
 impl WorkloadName {
-    /// Reads a last part that is none of `namespaces` as a part of a name in the first of them.
+    /// Completes a name whose last part is not a namespace.
+    ///
+    /// A workload's name may contain dots, so the part after the last dot counts as a namespace only if it is one of
+    /// `namespaces`. Otherwise the first of them applies: `api.v2` becomes `api.v2.default`. A name without a dot stays
+    /// as it is.
     #[must_use]
     pub fn resolved(mut self, namespaces: &[NodeName]) -> Self {
-        if let Some(last) = self.namespace.take_if(|it| !namespaces.contains(it)) {
+        if let Some(last) = self.namespace.take_if(|last| !namespaces.contains(last)) {
             self.name = format!("{}.{last}", self.name);
             self.namespace = namespaces.first().cloned();
         }
         self
     }
 
-    /// Returns the default name of its service.
+    /// Returns the default name of the workload's service.
+    ///
+    /// A service name is a single DNS label, so the name is cut to the length of a label, dots become hyphens, and
+    /// hyphens at the end are removed. Namespace and container are left out: `api.v2.default:proxy` yields `api-v2`.
     pub fn service_name(&self) -> Result<ServiceName, InvalidName> {
         let name = format!("{:.LABEL_BYTES_MAX$}", self.name).replace('.', "-");
         name.trim_end_matches('-').parse()
     }
 
-    /// Returns the name of its table, so that `web` and `web.DEFAULT` are equal. A name with a dot has its namespace.
+    /// Returns the spelling under which the config stores the `[[workload]]` table of this workload.
+    ///
+    /// All spellings of one workload must find the same table. The container is therefore dropped, and so is the
+    /// default namespace, which is the first of `namespaces`. A name with a dot always gets its namespace, because its
+    /// last part could otherwise be taken for one. With the namespaces `shop` and `data`:
+    ///
+    /// | resolved name | result |
+    /// |---|---|
+    /// | `web`, `web.shop`, `web.shop:proxy` | `web` |
+    /// | `web.data` | `web.data` |
+    /// | `api.v2.shop` | `api.v2.shop` |
     pub(crate) fn of_table(&self, namespaces: &[NodeName]) -> Self {
         let namespace = self.namespace.as_ref().or(namespaces.first());
         let is_needed = namespace != namespaces.first() || self.name.contains('.');
@@ -53,9 +88,12 @@ impl FromStr for WorkloadName {
             Some((text, container)) => (text, Some(container.parse()?)),
             None => (text, None),
         };
+
+        // A last part that cannot be a namespace, for example because it is too long, stays a part of the name.
         let split = text.rsplit_once('.');
         let split = split.and_then(|(name, last)| Some((name, Some(last.parse().ok()?))));
         let (name, namespace) = split.unwrap_or((text, None));
+
         let is_valid = |part: &str| {
             !part.is_empty()
                 && part.trim_matches('-') == part
@@ -93,8 +131,10 @@ impl fmt::Display for WorkloadName {
         f.write_str(&self.name)?;
         self.namespace
             .iter()
-            .try_for_each(|it| write!(f, ".{it}"))?;
-        self.container.iter().try_for_each(|it| write!(f, ":{it}"))
+            .try_for_each(|namespace| write!(f, ".{namespace}"))?;
+        self.container
+            .iter()
+            .try_for_each(|container| write!(f, ":{container}"))
     }
 }
 
