@@ -1,44 +1,33 @@
-//! Routes dial requests to connected streams: selects the connections, their order, and the time for each.
+//! Turns a *dial*, the request for a connection to a target, into a connected stream.
+//!
+//! The ingresses, the connections of users, agents and other proxies, and an embedding application all dial through the
+//! [`Router`]. It checks the permission, looks the agent up in the [`AgentDirectory`], and tries the *hops* towards it.
+//! A hop ([`NextHop`]) is a QUIC connection of this proxy: to the agent, or to a *peer*, another proxy of this cluster.
+//! A peer *claims* an agent when it has announced that the agent is connected to it.
 //!
 //! The router tries the agent's live connections at this proxy, newest first; then each peer that claims the agent,
 //! once; then the connections here of processes that are about to leave. If none of these exist, it queries all peers
-//! whether they hold the agent. If a hop was silent, it waits for one that is not, and starts again.
-//! A dial that a peer has forwarded goes only to a connection here: with one hop at
-//! most, no dial can loop. A dial for another cluster goes to a connection of that cluster in the same way, and may
-//! take one more hop there; that cluster does not forward it to a third one.
+//! whether they hold the agent. If a hop was [silent](mesh_proto::silence) (open, but not answering), it waits for one
+//! that is not, and starts again.
 //!
-//! | file | contents |
+//! A dial that a peer has forwarded goes only to a connection here, so no dial can loop. A dial for another cluster
+//! goes to a connection of that cluster in the same way, and may take one more hop there; that cluster does not forward
+//! it to a third one.
+//!
+//! The files, in the order of a dial:
+//!
+//! | file | step |
 //! |---|---|
-//! | `request.rs` | a request to dial, and its errors |
-//! | `extensions.rs` | the private fields of a request that travel to the next node |
-//! | `stream.rs` | the result of a dial |
-//! | `dialer.rs` | the dials of an embedding application |
-//! | `open_streams.rs`, `refusals.rs` | the lists of open and of refused dials |
-//! | `balance.rs` | tries the agents of a backend one after the other |
-//! | `candidates.rs` | the agents that match a pattern, and the choice among them |
-//! | `near.rs` | the distances of those agents |
-//! | `usage.rs` | the load and the pauses of those agents |
-//! | `stalls.rs` | the agents that sticky clients have left after a timeout |
-//! | `destination.rs` | resolves an agent name, and authorizes the dial |
-//! | `revocation.rs` | checks open streams and flows again after each reload |
-//! | `signer.rs` | dials for the renewal of certificates |
-//! | `direct.rs` | targets to which this proxy connects itself |
-//! | `flow.rs` | dials of UDP flows |
-//! | `verdict.rs` | whether the target of a flow runs |
-//! | `search.rs` | tries one hop after the other; the error if all fail |
-//! | `joining.rs` | holds a dial until a starting proxy knows the agents of its peers |
-//! | `hop.rs` | one hop: an agent's connection, or a peer |
-//! | `failover.rs` | when an open stream leaves a silent hop |
-//! | `successor.rs` | whether the process that held a resumable stream has ended |
-//! | `inbound.rs` | streams on which users, agents and other proxies send requests |
-//! | `notice.rs` | notifies an agent that a request to resume was refused |
-//! | `find.rs` | queries all peers whether they hold an agent |
-//! | `record.rs` | the metrics and the access log of dials |
-//! | `journal.rs` | records the hops that a dial tried, for `mesh explain` |
-//! | `stream_route.rs` | the hop of an open stream, and how long data takes to its agent |
-//! | `stream_waits.rs` | the dials that wait for a stream |
-//! | `room.rs` | takes a stream from an address that has most of them |
-//! | `trace.rs` | trace ids, which all nodes on the path of a dial log |
+//! | `inbound.rs`, `dialer.rs`, `signer.rs` | a dial comes from another node, from an application, or for the signer |
+//! | `balance.rs` | for a dial of an ingress, chooses among the agents of the site or port |
+//! | `request.rs`, `extensions.rs` | the request, its errors, and the fields that travel to the next node |
+//! | `destination.rs` | resolves the agent's name, and checks the permission |
+//! | `search.rs` | tries one hop after the other |
+//! | `direct.rs` | connects without a hop, if the target is one of this proxy |
+//! | `stream.rs`, `flow.rs` | the result: a stream or a UDP flow, and what happens while it is open |
+//! | `record.rs` | counts and logs the dial |
+//!
+//! The log target `node::proxy::router` shows the decisions of each dial at the level `trace`.
 
 mod balance;
 mod destination;
@@ -99,15 +88,30 @@ use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
 
 /// The versions of everything that decides whether a dial is allowed and which path it takes.
+///
+/// An HTTP ingress keeps this with each pooled connection, and reuses the connection instead of dialling while
+/// [`Router::is_still_valid`] is true.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct DialVersion {
+    /// The version of the settings of this proxy.
     settings: u64,
     /// The revision of the agent, or that of `proxy.allow` for a target of this proxy.
     destination: u64,
+    /// Changes with the rounds of a drain of this proxy.
     drain_round: u64,
 }
 
 /// Authorizes, connects and records all dials of a proxy.
+///
+/// A proxy has one router, which all its tasks share. It holds caches, limits and statistics; the state of a single
+/// dial is in its [`Search`]. The files below `router/` add the methods for their step.
+///
+/// [`Self::dial`] passes each request through these steps:
+///
+/// 1. [`Self::admit`] resolves the destination, and checks the permission. This comes first, so that a refused client
+///    does not learn which agents exist.
+/// 2. [`Self::route`] opens the stream: through a hop or, for a target of this proxy, on a socket.
+/// 3. [`Self::record`] counts the result, and logs a refusal. A successful dial is logged when its stream ends.
 #[derive(Debug)]
 pub(super) struct Router {
     env: Arc<Environment>,
@@ -116,19 +120,31 @@ pub(super) struct Router {
     directory: Arc<AgentDirectory>,
     membership: Arc<SharedMembership>,
     pub(super) links: Arc<PeerLinks>,
+    /// The limits and cached results of queries to peers.
     lookups: PeerLookups,
+    /// Limits the notices that tell an agent of a refused request to resume a stream.
     notices: NoticeLimits,
+    /// The cached lists of the agents that can serve each site or port.
     chooser: Chooser,
+    /// The cached round-trip times to those agents.
     distances: DistanceCache,
+    /// The load of those agents, and which of them are skipped after a failure.
     usage: Arc<AgentUsage>,
+    /// The agents that single clients avoid because the target has stopped responding.
     stalls: Stalls,
+    /// Limits the memory of streams whose reader has stalled.
     pub(super) budget: Arc<StallBudget>,
+    /// Counts the dials that wait for a free QUIC stream.
     pub(super) stream_waits: Arc<StreamWaits>,
     /// The requests of the sites with `requests_max`, at all ingresses.
     pub(super) site_requests: Slots,
+    /// The ingresses, which can close the connection of one visitor to free a stream for another. They use the router
+    /// themselves, so the reference is weak and is set later.
     pub(super) room: OnceLock<Weak<dyn stream::room::MakeRoom>>,
     pub(super) traces: Traces,
+    /// The recent refusals, for the admin API.
     pub(super) refusals: Refusals,
+    /// The streams that are open.
     pub(super) streams: Arc<Streams>,
 }
 
@@ -206,7 +222,10 @@ impl Router {
         self.directory.changes.subscribe()
     }
 
-    /// Connects a stream to the target of `request` and logs the dial. Counts it unless it is a probe.
+    /// Connects a stream to the target of `request` and logs the dial. Counts it unless it is a probe, which only tests
+    /// the path.
+    ///
+    /// `early` are the client's first bytes. They may be sent right behind the request, which saves a round trip.
     pub(super) async fn dial(
         &self,
         request: &DialRequest,
@@ -226,9 +245,11 @@ impl Router {
     ) -> Result<Stream, FailedDial> {
         let started = Instant::now();
         let gate = &self.lifecycle.gate;
+        // A drain of this proxy waits for the dials that its gate counts, and the gate can delay new ones.
         let _work = match (request.protocol, &request.entry) {
             (IpProtocol::Udp, _) => None,
-            // This proxy serves its peers even after the notice, and HTTP connections have passed the gate themselves.
+            // These dials are counted, but not delayed: this proxy serves its peers even after it has announced its
+            // drain, and HTTP connections have passed the gate themselves.
             (
                 IpProtocol::Tcp,
                 DialEntry::Peer
@@ -238,11 +259,13 @@ impl Router {
             ) => Some(gate.continued()),
             (IpProtocol::Tcp, _) => Some(gate.enter().await),
         };
+
         let version = self.settings.access_changes.version();
         // Boxed because this future takes 4 KB, which the caller's future would otherwise hold for the life of the
         // stream.
         let (path, mut result) = Box::pin(self.route(request, scope, early)).await;
-        // A reload during the dial has found no stream to check.
+
+        // A reload checks the open streams again, but one during this dial could not see the new stream yet.
         if version != self.settings.access_changes.version()
             && self.settings.config().end_revoked
             && let Ok(stream) = &result
@@ -250,6 +273,7 @@ impl Router {
         {
             result = Err(Refusal::new(Reason::NotAllowed, why));
         }
+
         self.record(request, path, started, result)
     }
 
@@ -278,18 +302,21 @@ impl Router {
             let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
             return Err(Refusal::new(Reason::Draining, message));
         }
-        // A peer has checked the dials that it forwards against its own config.
+        // A proxy whose shared config may be outdated admits no one. Renewals are exempt, and so are forwarded dials,
+        // which the peer has checked against its own config.
         if let Some(closure) = self.lifecycle.closure()
             && !matches!(request.entry, DialEntry::Peer)
             && !self.is_renewal(request)
         {
             return Err(Refusal::new(Reason::Draining, closure.to_string()));
         }
+
         let (destination, _) = self.check_access(request)?;
         self.authorize(request).await?;
         Ok(destination)
     }
 
+    /// Admits a dial and opens its stream. Also returns the kind of path that the dial took, for metrics and the log.
     async fn route(
         &self,
         request: &DialRequest,
@@ -300,6 +327,7 @@ impl Router {
             Ok(destination) => destination,
             Err(refusal) => return (Path::None, Err(refusal)),
         };
+
         let Some(name) = destination.name() else {
             if request.resume().is_some() {
                 let message = "only streams to agents can resume";
@@ -308,6 +336,7 @@ impl Router {
             let connected = self.connect_directly(request, early.header()).await;
             return (Path::Local, connected);
         };
+
         match self.search(&name, request, scope, early).await {
             (path, Err(refusal))
                 if request.resume().is_some()
@@ -316,6 +345,8 @@ impl Router {
                         Reason::NoAgent | Reason::Lost | Reason::Timeout
                     ) =>
             {
+                // The agent process that held the stream was not reached. If that process is known to have ended, the
+                // client gets a final refusal and can stop trying.
                 let ended = Box::pin(self.ask_successor(&name, request)).await;
                 (path, Err(ended.unwrap_or(refusal)))
             }
@@ -323,7 +354,7 @@ impl Router {
         }
     }
 
-    /// Sends a request to the agent or cluster `name`. It checks no permission.
+    /// Tries the hops towards the agent or cluster `name`, in several rounds if necessary. It checks no permission.
     async fn search(
         &self,
         name: &AgentName,
@@ -338,7 +369,7 @@ impl Router {
         }
         loop {
             match scope {
-                SearchScope::Here => search.all(self.hops(name, scope)).await,
+                SearchScope::Here => search.try_hops(self.hops(name, scope)).await,
                 SearchScope::Mesh => self.search_mesh(&mut search, name, request).await,
             }
             if !search.next_round().await {
@@ -350,7 +381,8 @@ impl Router {
     /// Returns the known hops towards an agent, in the order in which to try them.
     fn hops(&self, name: &AgentName, scope: SearchScope) -> Vec<NextHop> {
         let connections = &self.directory.connections;
-        let mut hops = Vec::from_iter(connections.live(name).into_iter().map(NextHop::Agent));
+        let live = connections.live(name);
+        let mut hops: Vec<_> = live.into_iter().map(NextHop::Agent).collect();
         if scope == SearchScope::Mesh {
             hops.extend(self.claimants(name).into_iter().map(NextHop::Peer));
         }
@@ -370,10 +402,12 @@ impl Router {
         name: &AgentName,
         request: &DialRequest,
     ) {
-        search.all(self.hops(name, SearchScope::Mesh)).await;
+        search.try_hops(self.hops(name, SearchScope::Mesh)).await;
+
         // A peer does not claim an agent that has just connected or is about to leave.
         while search.is_missing() {
-            let (started, peers) = (Instant::now(), self.links.all().len());
+            let started = Instant::now();
+            let peers = self.links.all().len();
             let found = self.query_peers(name, &search.tried, search.until).await;
             if let Some(journal) = &request.journal {
                 journal.record(JournalEntry::QueriedPeers {
@@ -385,7 +419,7 @@ impl Router {
             let Some(found) = found else {
                 break;
             };
-            search.found(found).await;
+            search.try_found_peer(found).await;
         }
     }
 }

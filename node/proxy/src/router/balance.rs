@@ -1,7 +1,20 @@
-//! Tries the agents of a backend one after the other.
+//! Chooses among the agents of a backend, and fails over from one to the next.
 //!
-//! A caller takes an [`Attempt`] from [`Attempts::next`], dials its request or reuses a connection to its agent, and
-//! reports the result. After a failure, `next` returns another agent or the error.
+//! A [`Backend`] is the destination of a site or port: a target, and the agents through which it can be reached. An
+//! ingress either calls [`Router::dial_backend`] or, if it pools connections as HTTP does, drives [`Attempts`] itself.
+//! Each attempt is an ordinary dial of one agent.
+//!
+//! | word | meaning |
+//! |---|---|
+//! | *main* agents | the agents that the backend names, often by a pattern |
+//! | *standby* | further agents, which serve only when no main agent is healthy |
+//! | *sticky* | the backend sends each client address to the same agent, which keeps the client's session |
+//! | *pause* | the time after a failure during which other agents are preferred for that target |
+//!
+//! - [`candidates`] lists the connected agents of a backend, and chooses one by its condition and load.
+//! - [`near`] narrows the choice to the nearest agents.
+//! - [`usage`] holds the load and the pauses of the agents.
+//! - [`stalls`] lets single sticky clients leave a target that has stopped responding.
 
 pub(super) mod candidates;
 pub(super) mod near;
@@ -36,13 +49,27 @@ const LOG_TARGET: &str = "node::proxy::router::balance";
 /// The maximum number of agents that are tried for one connection or request.
 const ATTEMPTS_MAX: usize = 3;
 
-/// The same with a standby, whose turn comes only after all healthy main agents.
+/// The maximum for a backend with a standby. It is higher, because the turn of the standby comes only after all healthy
+/// main agents.
 const ATTEMPTS_WITH_STANDBY_MAX: usize = 16;
 
-/// The consecutive requests without a response that show a failure of the target, and not of one request.
+/// After this many consecutive requests without a response, the target counts as failed, and not just one request.
 const UNANSWERED_MAX: u32 = 3;
 
 /// The attempts for one connection or request of a client.
+///
+/// Create it with [`Router::attempts`] and the `with_*` methods, and call [`Self::wait_for_candidates`]. Then take an
+/// [`Attempt`] from [`Self::next`], dial its request or reuse a connection to its agent, and report the result:
+///
+/// | result | report with | then |
+/// |---|---|---|
+/// | a connection | [`Self::succeeded`] | done |
+/// | an HTTP response | [`Self::responded`] | done |
+/// | the dial has failed | [`Self::failed`] | `next` returns another agent or the error |
+/// | the target closed without a response | [`Self::dropped`] | the same |
+/// | the response did not begin in time | [`Self::timed_out`] | the same |
+///
+/// No candidate is chosen twice, and the dials of all attempts share one deadline.
 #[derive(Debug)]
 pub(crate) struct Attempts<'a> {
     router: &'a Router,
@@ -62,8 +89,9 @@ pub(crate) struct Attempts<'a> {
     time_left: Duration,
     /// The whole deadline.
     time_max: Duration,
+    /// The candidates that were chosen so far.
     tried: Vec<NodeName>,
-    /// A main agent has failed this client, and still serves others.
+    /// A main agent has failed this client, but still serves others. The standby is then not used.
     has_healthy_main: bool,
     /// The agent that a sticky client has left during this request.
     left: Option<NodeName>,
@@ -78,8 +106,10 @@ pub(crate) struct Attempts<'a> {
 pub(crate) struct Attempt {
     /// The dial to make, unless there is a connection to its agent already.
     pub(crate) request: DialRequest,
+    /// When the attempt began.
     started: Instant,
-    /// `None` if the backend names one agent.
+    /// Counts the attempt as load of its agent. `None` for a probe, and if the agent was not chosen among candidates,
+    /// as when the backend names only one.
     load: Option<LoadGuard>,
 }
 
@@ -213,7 +243,7 @@ impl<'a> Attempts<'a> {
         self
     }
 
-    /// Makes the attempts probes, which are not counted and neither begin nor end a pause.
+    /// Makes the attempts probes, which only test the path: they are not counted, and neither begin nor end a pause.
     pub(crate) fn probing(mut self, deadline_max: Duration) -> Self {
         self.is_probe = true;
         self.time_left = self.time_left.min(deadline_max);
@@ -221,7 +251,8 @@ impl<'a> Attempts<'a> {
         self
     }
 
-    /// Waits while the proxy joins and knows no agent of the backend. Call it before the first attempt.
+    /// Waits while this proxy is starting and has not learned of any main agent of the backend from its peers. Call it
+    /// before the first attempt.
     pub(crate) async fn wait_for_candidates(&mut self) {
         let router = self.router;
         // The search for a single agent waits by itself.
@@ -250,6 +281,7 @@ impl<'a> Attempts<'a> {
         if let Some(agent) = self.choice.only_agent() {
             return Ok(self.attempt(agent.clone()));
         }
+
         let router = self.router;
         let target = self.protocol.to(&self.backend.target);
         let matching = router.matching(self.choice, &target, self.actor);
@@ -258,22 +290,24 @@ impl<'a> Attempts<'a> {
                 (Some(error), ..) => Err(error),
                 // The refusal of this dial names the missing grant.
                 (None, Some(denied), _) => Ok(self.attempt(denied.clone().into())),
-                // A peer may hold it without claiming it.
+                // A peer may hold the agent without having announced it, and the dial queries the peers.
                 (None, None, AgentSelector::One(agent)) => Ok(self.attempt(agent.clone())),
                 (None, None, AgentSelector::Pattern(_)) => Err(self.no_agent()),
             };
         };
+
         if let Some(error) = failure.filter(|_| !self.is_probe) {
             router.env.metrics.failover(error.reason);
         }
         self.tried.push(agent.clone());
         let mut attempt = self.attempt(agent.clone().into());
+
         let attempts_max = match matching.standby.len() {
             0 => ATTEMPTS_MAX,
             _ => ATTEMPTS_WITH_STANDBY_MAX.min(matching.allowed.len() + ATTEMPTS_MAX),
         };
         let mut all = matching.allowed.iter().chain(&matching.standby);
-        if self.tried.len() < attempts_max && all.any(|it| !self.tried.contains(it)) {
+        if self.tried.len() < attempts_max && all.any(|other| !self.tried.contains(other)) {
             attempt.request.has_alternatives = true;
             // A target that drops packets must leave time for the others.
             attempt.request.deadline /= 2;
@@ -289,6 +323,7 @@ impl<'a> Attempts<'a> {
         if candidates.standby.is_empty() || self.has_healthy_main {
             return main;
         }
+
         // After two timeouts, further main agents would leave too little time for any agent.
         let has_time = self.time_left > self.time_max / 3;
         let condition = main
@@ -318,16 +353,19 @@ impl<'a> Attempts<'a> {
         if let Some(client) = self.sticky {
             let left = router.stalls.avoided(client, self.site());
             let is_ready = |agent| router.condition(agent, target) == Condition::Ready;
-            // A slow request at the last agent that works must not send the client back to a frozen one.
+            // `left` begins with the agent that the client has left last. If avoiding them all leaves no ready agent,
+            // the latest ones are allowed again first: a slow request at the last agent that works must not send the
+            // client back to a frozen one.
             let avoided = (0..left.len())
                 .map(|skipped| &left[skipped..])
                 .find(|avoided| {
                     untried
                         .iter()
-                        .any(|it| !avoided.contains(it) && is_ready(it))
+                        .any(|agent| !avoided.contains(agent) && is_ready(agent))
                 });
             untried.retain(|agent| !avoided.unwrap_or_default().contains(agent));
         }
+
         if self.choice.prefer == Preference::Near {
             let list = format!("{label}{}", self.choice);
             let distances = router.distances((list, target.clone(), self.actor.clone()), agents);
@@ -359,17 +397,21 @@ impl<'a> Attempts<'a> {
 
     /// Reports a failure. Call [`Self::next`] afterwards only if the client's bytes may be sent again.
     pub(crate) fn failed(&mut self, attempt: Attempt, error: FailedDial) {
-        let (request, load) = (attempt.request, attempt.load);
+        let request = attempt.request;
+        let load = attempt.load;
         let used = attempt.started.elapsed().min(request.deadline);
         self.time_left = self.time_left.saturating_sub(used);
+
         // A proxy that drains or admits no one refuses the dials itself.
         let lifecycle = &self.router.lifecycle;
         let is_about_proxy = lifecycle.phase() == Phase::Draining
             || (error.reason == Reason::Draining && lifecycle.closure().is_some());
-        // These can depend on the client's protocol or principal, and one client must not pause an agent for all.
+        // These refusals can depend on the client's protocol or principal, and one client must not pause an agent for
+        // all.
         let is_about_client = error.reason == Reason::Unsupported
             || (error.reason == Reason::NotAllowed && !error.is_for_everyone)
             || (self.protocol == IpProtocol::Udp && error.reason == Reason::Overloaded);
+
         if let Some(load) = load.filter(|_| !is_about_proxy && !is_about_client)
             && let Some(pause) = self
                 .router
@@ -381,7 +423,9 @@ impl<'a> Attempts<'a> {
         if is_about_client {
             self.note_healthy_main(&request);
         }
-        // Only its refusal shows that an agent at a peer lacks the service.
+
+        // `bad_target` normally ends the attempts. With a standby, it may only mean that this agent lacks the service,
+        // which for an agent at a peer is not known before its refusal.
         let may_lack_service =
             self.choice.standby.is_some() && matches!(&self.backend.target, Target::Service(_));
         let may_continue = request.has_alternatives
@@ -390,9 +434,13 @@ impl<'a> Attempts<'a> {
         self.failure = Some((error, may_continue));
     }
 
-    /// Reports that the target has closed a new connection without a response. That pauses the agent, unless one
-    /// request that the target drops on purpose could move all clients. [`Self::next`] then returns the agent for a
-    /// repetition, if there is one. A sticky client moves only if that agent [responds](Self::responded).
+    /// Reports that the target has closed a new connection without a response.
+    ///
+    /// That pauses the agent at once, unless the backend is sticky or has a standby. There, one request that the target
+    /// drops on purpose could move all clients, so it only counts as [unanswered](Self::unanswered).
+    ///
+    /// [`Self::next`] then returns the agent for a repetition, if there is one. A sticky client moves only if that
+    /// agent [responds](Self::responded).
     pub(crate) fn dropped(&mut self, attempt: Attempt, error: FailedDial, is_sticky: bool) {
         // A request that two targets drop shows no fault of the second.
         if self.dropped_by.is_some() {
@@ -418,24 +466,30 @@ impl<'a> Attempts<'a> {
         is_sticky: bool,
     ) {
         if let (Some(client), Some(load)) = (self.sticky, &attempt.load) {
-            let (stalls, site) = (&self.router.stalls, self.site());
+            let stalls = &self.router.stalls;
+            let site = self.site();
             // A request that is slow at two agents shows no fault of the first. The client still avoids the second,
             // so that its next repetition reaches a third.
             if let Some(first) = self.left.replace(load.agent().clone()) {
                 stalls.come_back(client, &first, site);
             }
-            // Responses from before a freeze can arrive early in the wait.
+            // The client stays if the target has responded to another request meanwhile. Only the second half of the
+            // wait counts, because responses from before a freeze can arrive early in it.
             let has_left = stalls.leave(client, load.agent(), site, waited / 2);
-            // Another target would not know the session, and might replace its cookie.
+            // A client that stays must not repeat the request elsewhere: another target would not know the session, and
+            // might replace its cookie.
             attempt.request.has_alternatives &= has_left;
         }
         self.unanswered(attempt, error, is_sticky);
     }
 
-    /// Reports a request without a response. Several in a row pause the agent. All its sticky clients would lose their
-    /// sessions, so with those it is paused only if the operator has named a standby.
+    /// Reports a request without a response. [`UNANSWERED_MAX`] in a row pause the agent.
+    ///
+    /// A pause costs all sticky clients of the agent their sessions, so the agent of a sticky backend is paused only if
+    /// the operator has named a standby.
     fn unanswered(&mut self, attempt: Attempt, error: FailedDial, is_sticky: bool) {
-        let (usage, target) = (&self.router.usage, attempt.request.dial_target());
+        let usage = &self.router.usage;
+        let target = attempt.request.dial_target();
         if (self.choice.standby.is_some() || !is_sticky)
             && let Some(load) = &attempt.load
             && usage.count_unanswered(load.agent(), &target) >= UNANSWERED_MAX
@@ -447,20 +501,25 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// The key under which the stalls of sticky clients are recorded: the site, or else the target.
     fn site(&self) -> ApplicationId {
-        self.application
-            .map_or_else(|| ApplicationId::of(&self.backend.target), |it| it.site)
+        self.application.map_or_else(
+            || ApplicationId::of(&self.backend.target),
+            |application| application.site,
+        )
     }
 
     /// Keeps further attempts away from the standby if `request` has failed at a main agent that is still healthy.
     fn note_healthy_main(&mut self, request: &DialRequest) {
-        let (router, own) = (self.router, self.router.cluster());
+        let router = self.router;
+        let own = self.router.cluster();
         let is_ready = |name| router.condition(&name, &request.dial_target()) == Condition::Ready;
         self.has_healthy_main |= self.choice.standby.is_some()
             && !self.choice.is_standby(&request.agent, own)
             && request.agent.local_name(own).is_some_and(is_ready);
     }
 
+    /// Builds the attempt at `agent`, with all the time that is left. All attempts share one trace.
     fn attempt(&mut self, agent: AgentRef) -> Attempt {
         let trace = self.router.traces.continue_trace(self.trace);
         self.trace = Some(trace);
@@ -482,7 +541,8 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Records a refused dial under the name of the cluster, because a pattern is not a name.
+    /// Returns the error for a pattern that matches no agent. The refused dial is recorded under the name of the
+    /// cluster, because a pattern is not a name.
     fn no_agent(&mut self) -> FailedDial {
         let pattern = self.choice;
         let attempt = self.attempt(self.router.cluster().clone().into());

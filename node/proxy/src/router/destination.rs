@@ -1,4 +1,15 @@
-//! Resolves the agent name of a dial, and authorizes the dial.
+//! Resolves the agent name of a dial, and checks that its principal may dial there.
+//!
+//! The router calls [`Router::check_access`] before it looks for any connection, and again for open streams after a
+//! reload. Only the settings decide here, so the answer does not reveal which agents are connected.
+//!
+//! At a proxy of the cluster `eu.example` that trusts the cluster `us.example`, names resolve like this:
+//!
+//! | name | [`Destination`] |
+//! |---|---|
+//! | `a1`, `a1.eu.example` | the agent `a1` |
+//! | `eu.example` | this proxy itself |
+//! | `us.example`, `a1.us.example` | the cluster `us.example`, which resolves the name again |
 
 use std::sync::Arc;
 
@@ -25,16 +36,16 @@ pub(crate) enum Destination {
 pub(crate) enum AllowedBy {
     /// The default of the principal's kind.
     Default,
-    /// The grant at this position.
+    /// The grant at this index of the policy.
     Grant(Arc<Policy>, usize),
     /// The `[[trust]]` of the cluster that dials.
     Trust,
-    /// Renewals need no grant.
+    /// The dial renews a certificate at the signer, which needs no grant.
     Renewal,
 }
 
 impl Destination {
-    /// The subject of the grants, for a dial of the name `written`.
+    /// Returns what the grants must cover for this dial. `written` is the agent's name as the client wrote it.
     pub(crate) fn scope<'a>(&'a self, written: &'a AgentRef) -> DialScope<'a> {
         match self {
             Self::Agent(name) => DialScope::Agent(name),
@@ -103,6 +114,7 @@ impl Router {
         let not_allowed = |why: String| Refusal::new(Reason::NotAllowed, why);
         self.check_principal(&request.principal)
             .map_err(not_allowed)?;
+
         let destination = self.resolve(&request.agent);
         if let Principal::Cluster(cluster) = &request.principal {
             // Checked before an unknown name is reported, so that the answer does not reveal which other clusters are
@@ -122,6 +134,7 @@ impl Router {
             );
             return Err(Refusal::new(Reason::NoAgent, message));
         };
+
         // For targets of this proxy itself, only `[[trust]]` decides what another cluster may reach.
         let by_trust = matches!(
             (&destination, &request.principal),
@@ -133,7 +146,9 @@ impl Router {
         if self.is_renewal(request) {
             return Ok((destination, AllowedBy::Renewal));
         }
-        let (policy, scope) = (self.settings.policy(), destination.scope(&request.agent));
+
+        let policy = self.settings.policy();
+        let scope = destination.scope(&request.agent);
         let grant = policy
             .of(&request.principal, &request.attributes)
             .find_dial_grant(scope, &request.agent, request.protocol, &request.target)

@@ -1,4 +1,7 @@
 //! Dials of an application that embeds the proxy.
+//!
+//! The application gets a [`Dialer`] for one agent from its proxy. Each call builds a [`DialRequest`] and passes it to
+//! the router, so it has the same checks, search and log line as the dial of any other client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +17,8 @@ use super::stream::Stream;
 use super::{DialError, DialRequest, FailedDial, Router, SearchScope};
 
 /// Dials the targets of one agent through a proxy in this process.
+///
+/// It holds no connection: each dial looks for the agent anew, at this proxy and at its peers. Clones are cheap.
 #[derive(Debug, Clone)]
 pub struct Dialer {
     router: Arc<Router>,
@@ -90,7 +95,10 @@ impl Dialer {
 }
 
 impl Router {
-    /// Polls, because each event of the directory would wake the waiters of all agents.
+    /// Completes when a connection that answers leads to `agent`, here or through a peer, or at once if the name is
+    /// that of this cluster.
+    ///
+    /// It polls, because each event of the directory would wake the waiters of all agents.
     pub(crate) async fn wait_for(&self, agent: &AgentRef) {
         let has_hop = |name| {
             let hops = self.hops(&name, SearchScope::Mesh);
@@ -98,7 +106,7 @@ impl Router {
         };
         while !self
             .resolve(agent)
-            .is_some_and(|it| it.name().is_none_or(has_hop))
+            .is_some_and(|destination| destination.name().is_none_or(has_hop))
         {
             tokio::time::sleep(LOOK_INTERVAL).await;
         }

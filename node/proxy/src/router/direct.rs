@@ -1,5 +1,9 @@
-//! Dials that this proxy makes itself, under the name of its cluster, so that services next to a proxy need no
-//! agent.
+//! Dials that this proxy makes itself, so that services next to a proxy need no agent.
+//!
+//! A client requests one by giving the name of the cluster as the agent. After the router has checked the client's
+//! permission, it calls [`Router::connect_directly`] or, for UDP, [`Router::connect_flow_directly`]. They use
+//! [`Targets`], as an agent does, which resolves the target and connects only to allowed addresses. The allow list is
+//! `proxy.allow` or, for a dial from another cluster, the `allow` of that cluster's `[[trust]]`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,7 +26,7 @@ use super::{DialRequest, Environment, Refusal, Router, StreamRoute};
 use crate::context::metrics::Path;
 
 impl Router {
-    /// Connects to the target of `request`, and sends `header` first.
+    /// Connects to the target of `request`, and sends `header` first, which is a PROXY protocol header or empty.
     pub(super) async fn connect_directly(
         &self,
         request: &DialRequest,
@@ -33,6 +37,7 @@ impl Router {
         let until = Instant::now() + request.deadline;
         let connect = async |targets: &Targets<'_>| targets.connect(&request.target, until).await;
         let socket = self.with_targets(request, connect).await?;
+
         let peer = socket.peer_addr();
         let mut stream = DirectStream::new(socket, meter.clone());
         stream.write_all(header).await.map_err(|error| {
@@ -129,7 +134,8 @@ impl Router {
         connect: impl AsyncFnOnce(&Targets<'_>) -> Result<T, TargetError>,
     ) -> Result<T, Refusal> {
         let rules = self.direct_rules(&request.principal);
-        let (targets, name) = (rules.targets(&self.env), &rules.name);
+        let targets = rules.targets(&self.env);
+        let name = &rules.name;
         match tokio::time::timeout(request.deadline, connect(&targets)).await {
             Ok(connected) => connected.map_err(|error| Refusal::new(error.reason, error.diagnosis)),
             Err(_) => {
@@ -147,8 +153,12 @@ impl Router {
 /// The values that the [`Targets`] of one principal borrow.
 struct DirectRules {
     allow: AllowList,
+    /// The name of this proxy.
     name: NodeName,
+    /// Names the setting that `allow` comes from, for error messages.
     list: String,
+    /// Whether refusals may show how names that are not allowed resolve. Another cluster must not be able to query this
+    /// host's resolver in that way.
     reveals_dns: bool,
 }
 

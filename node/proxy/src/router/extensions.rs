@@ -1,6 +1,8 @@
-//! The private fields of a request that travel to the next node, as extensions of its `Dial` frame.
+//! The private fields of a dial request that travel to the next node, as extensions of its [`Dial`] frame.
 //!
-//! Both conversions are here, so that a new field is written and read in one place.
+//! [`DialExtensions::write`] runs when this proxy passes a dial on, and [`DialExtensions::read`] when it receives one.
+//! Not every node may see or set every field, so both depend on the kind of [`Neighbour`]. Both conversions are here,
+//! so that a new field is written and read in one place.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,16 +11,20 @@ use mesh_config::AliasRule;
 use mesh_io::slots::ApplicationId;
 use mesh_proto::wire::Dial;
 
+/// The optional facts about a dial that the next node may need.
 #[derive(Debug, Clone)]
 pub(crate) struct DialExtensions {
+    /// Whether the agent accepts a target that is only an alias, a second name of one of its services.
     pub(crate) aliases: AliasRule,
     /// The address of the ingress's client, which distinguishes clients of one principal.
     pub(crate) client: Option<IpAddr>,
     /// The site or target whose streams are limited together, so that it cannot fill a connection.
     pub(super) application: Option<ApplicationId>,
-    /// The agents and the target, as the ingress of a site counts them.
+    /// Identifies the agents and the target of a site, as its ingress counts them. If one client address holds most
+    /// streams of a backend, a proxy may end one of them for another client (see `stream/room.rs`).
     pub(super) backend: Option<ApplicationId>,
-    /// A probe: its result is logged, but it is not counted, and a refusal is not remembered.
+    /// The dial is a *probe*, which only tests the path, as for `mesh explain`. Its result is logged, but it is not
+    /// counted, and a refusal is not remembered.
     pub(crate) is_probe: bool,
     /// The caller that has requested a probe. Without `is_probe`, this is the claim of another cluster.
     pub(crate) requester: Option<Arc<str>>,

@@ -1,4 +1,10 @@
-//! Dials of UDP flows. They take the same path as streams.
+//! Dials of UDP flows. A *flow* is the exchange of packets between one client and one UDP target.
+//!
+//! The UDP ingress and other nodes request flows through [`Router::dial_flow`]. A flow through an agent is dialled like
+//! a stream, with the same checks and the same search, and its stream is then wrapped as a [`FlowEnd`], which sends and
+//! receives packets. For a target of this proxy, the end is a UDP socket.
+//!
+//! - [`verdict`] finds out whether the target of a flow runs, which its dial does not show.
 
 pub(super) mod verdict;
 
@@ -22,6 +28,7 @@ const LOG_TARGET: &str = "node::proxy::router::flow";
 
 /// A flow whose dial has succeeded.
 pub(crate) struct DialledFlow {
+    /// Sends packets to the target, and receives its answers.
     pub(crate) end: Box<dyn FlowEnd>,
     pub(super) meter: Arc<StreamMeter>,
     pub(super) route: StreamRoute,
@@ -30,7 +37,8 @@ pub(crate) struct DialledFlow {
 }
 
 impl DialledFlow {
-    /// Ends the flow when it has a better path, which its next packet then takes.
+    /// Ends the flow when its path has stopped answering and a better one exists. The client's next packet then dials a
+    /// new flow, which takes that path.
     pub(super) fn movable(
         mut self,
         router: Arc<Router>,
@@ -46,11 +54,14 @@ impl DialledFlow {
         self
     }
 
-    /// With the `load` of an agent that a pattern has chosen, a closed port pauses that agent.
+    /// Lets the flow influence the choice among several agents: a closed port pauses the agent, so that other agents
+    /// are preferred for a while, and an answer ends the pause. `load` is `None` if there was no choice.
     pub(super) fn balanced(mut self, load: Option<LoadGuard>, target: DialTarget) -> Self {
         if let Some(load) = load {
             self.end = on_verdict(self.end, move |verdict| {
-                let (usage, agent, error) = (load.usage(), load.agent(), FlowError::Refused);
+                let usage = load.usage();
+                let agent = load.agent();
+                let error = FlowError::Refused;
                 if verdict == FlowVerdict::Answered {
                     usage.resume(agent, &target);
                 } else if verdict == FlowVerdict::Refused
@@ -83,6 +94,7 @@ impl Router {
             };
             return self.record(request, path, started, result);
         }
+
         let stream = self
             .dial(request, scope, Some(flow::early_bytes(first)))
             .await?;

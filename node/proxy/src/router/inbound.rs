@@ -1,4 +1,13 @@
-//! Streams that users, agents and peers open to this proxy: their request and the answer.
+//! Streams that users, agents and other proxies open to this proxy: their request and the answer.
+//!
+//! Each such QUIC stream begins with one frame, the request, and gets one [`Answer`]. The code that serves the
+//! connection passes the stream to [`Router::accept`], and decides by the request what to do with the
+//! [`InboundStream`]. For a dial, [`InboundStream::dial`] does the rest: it dials through the router, answers, and
+//! forwards bytes or UDP packets until the end.
+//!
+//! A dial can also be a request to *resume*: to give a new path to a resumable stream that has lost its old one.
+//!
+//! - [`notice`] notifies the agent when this proxy refuses such a request.
 
 pub(super) mod notice;
 
@@ -32,6 +41,9 @@ use crate::context::lifecycle::Phase;
 const LOG_TARGET: &str = "node::proxy::inbound";
 
 /// A stream whose first frame has not been answered yet.
+///
+/// Each method that answers consumes it, so a stream is answered at most once: refuse it with [`Self::refuse`], accept
+/// a request that the caller serves itself with [`Self::opened`], or serve a dial with [`Self::dial`].
 pub(crate) struct InboundStream<'a> {
     router: &'a Router,
     send: SendStream,
@@ -47,8 +59,8 @@ pub(crate) struct InboundStream<'a> {
 }
 
 impl Router {
-    /// Reads the request on a stream that `who` has opened. Returns `None` after it has refused or reset the stream. The
-    /// requests for a flow and to resume are returned as dials.
+    /// Reads the request on a stream that `who` has opened. Returns `None` after it has refused or reset the stream.
+    /// The requests for a UDP flow and to resume are returned as dials, and [`InboundStream::kind`] distinguishes them.
     pub(crate) async fn accept(
         &self,
         who: String,
@@ -93,6 +105,7 @@ impl Router {
             }
             Err(_) => Err((Reason::Timeout, "no request arrived on the stream".into())),
         };
+
         let inbound = InboundStream {
             router: self,
             send,
@@ -137,7 +150,8 @@ impl InboundStream<'_> {
     /// Refuses a dial as `not_allowed` because of the user's certificate. If it requests to resume a stream, notifies the
     /// agent.
     pub(crate) async fn refuse_dial(self, dial: Dial, principal: Principal, message: &str) {
-        let (router, kind) = (self.router, self.kind.clone());
+        let router = self.router;
+        let kind = self.kind.clone();
         router.refusals.record_connection(&principal, message);
         self.refuse(Reason::NotAllowed, message).await;
         if let DialKind::Resume(refused) = kind {
@@ -153,7 +167,8 @@ impl InboundStream<'_> {
         }
     }
 
-    /// Passes on the notice of a refusal. Only within this cluster does a peer learn whether it has arrived.
+    /// Passes on towards the agent the notice that another proxy has refused a request to resume. Only a peer that acts
+    /// for a principal of this cluster learns whether the notice has arrived. Any other sender gets `no_agent` at once.
     async fn pass_notice(
         self,
         refused: Resume,
@@ -161,7 +176,8 @@ impl InboundStream<'_> {
         principal: Principal,
         scope: SearchScope,
     ) {
-        let (router, message) = (self.router, "a notice opens no path");
+        let router = self.router;
+        let message = "a notice opens no path";
         let reveals_result =
             scope == SearchScope::Here && !matches!(principal, Principal::Cluster(_));
         let notice = router.notify_refusal(refused, dial.agent, dial.target, principal, scope);
@@ -188,6 +204,7 @@ impl InboundStream<'_> {
 
     /// Dials the target, and forwards bytes until one side ends the stream.
     pub(crate) async fn dial(self, dial: Dial, actor: Actor, scope: SearchScope) {
+        // The notice of a refusal has the form of a request to resume, but opens no stream.
         if let DialKind::Resume(resume) = &self.kind
             && let Some(attempt) = dial.refused_attempt()
         {
@@ -197,6 +214,7 @@ impl InboundStream<'_> {
             };
             return Box::pin(self.pass_notice(refused, dial, actor.principal, scope)).await;
         }
+
         let Self {
             router,
             send,
@@ -209,6 +227,7 @@ impl InboundStream<'_> {
         let deadline =
             Duration::from_millis(dial.deadline_ms).min(router.settings.config().dial_deadline);
         let is_cluster = matches!(actor.principal, Principal::Cluster(_));
+        // The kind of sender decides which extensions of its frame are believed.
         let sender = match scope {
             SearchScope::Here if !is_from_other_cluster => Neighbour::Peer,
             SearchScope::Here => Neighbour::Cluster,
@@ -232,11 +251,13 @@ impl InboundStream<'_> {
             extensions,
             ..DialRequest::of_actor(dial.agent, dial.target, aliases, actor, deadline, trace)
         };
+
         let mut send = TunnelSend::new(send, meter.clone());
         if request.protocol == IpProtocol::Udp {
             // Boxed, so that streams do not pay for its state.
             return Box::pin(router.serve_flow(&request, scope, send, recv)).await;
         }
+
         // The dial ends if the client cancels the stream. Its payload is not read yet, because users repeat a
         // refused dial at another proxy.
         let dialled = tokio::select! {
@@ -249,23 +270,31 @@ impl InboundStream<'_> {
         };
         match dialled {
             Ok(tunnel) => {
-                // Only this answer of the agent is passed on, and none that this version does not know.
-                let (mut opened, is_resumable) =
-                    match request.resumption.as_ref().and_then(|it| it.answer()) {
-                        Some(answer) => (Opened::default().with_resume_answer(answer), true),
-                        None => (Opened::default(), false),
-                    };
+                // Of the agent's answer, only the part about resuming is passed on, and no extension that this version
+                // does not know.
+                let (mut opened, is_resumable) = match request
+                    .resumption
+                    .as_ref()
+                    .and_then(|resumption| resumption.answer())
+                {
+                    Some(answer) => (Opened::default().with_resume_answer(answer), true),
+                    None => (Opened::default(), false),
+                };
                 if sender != Neighbour::Client {
                     opened = opened.with_report(router.route_of(&request, &tunnel).report(&tunnel));
                 }
                 if !answer(&mut send, &Answer::Opened(opened)).await {
                     return;
                 }
+
                 meter.share_client_of(tunnel.meter());
                 let recv = TunnelRecv::new(recv, meter, &router.budget);
                 let client = TunnelStream::of(send, recv);
                 let route = is_resumable.then(|| router.route_of(&request, &tunnel));
                 let revoked = pin!(router.stream_revoked(&request, &tunnel));
+                // Forwarding ends early if a reload revokes the permission. A resumable stream also ends when its path
+                // is silent and a better one exists, and a plain one when its visitor must make room for another
+                // address.
                 let forwarded = match (tunnel, route) {
                     (Stream::Tunnel(tunnel), Some(route)) => {
                         let superseded =
@@ -292,6 +321,7 @@ impl InboundStream<'_> {
             Err(error) => {
                 let mut refused = router.refusal_of(&error);
                 if request.resume().is_some() {
+                    // Shows that this proxy knows the request, so that `unsupported` is about a later node.
                     refused = refused.understood();
                 }
                 refuse(&mut send, &mut recv, refused).await;
@@ -334,7 +364,8 @@ impl Router {
             Ok(target) => target,
             Err(refused) => return refuse(&mut send, &mut recv, refused.understood()).await,
         };
-        // Between proxies, packets take the stream.
+
+        // Between proxies, packets travel in the stream, and not in QUIC datagrams.
         let opened =
             if scope == SearchScope::Mesh && !matches!(request.principal, Principal::Cluster(_)) {
                 flow::opened(&mut send)
@@ -348,6 +379,7 @@ impl Router {
                 send,
                 TunnelRecv::new(recv, meter, &self.budget),
             ));
+
             let leaving = pin!(self.lifecycle.wait_for(|phase| phase == Phase::Draining));
             let route = target.route;
             let revoked = self.flow_revoked(request, target.direct, || Ok(()));
@@ -363,6 +395,7 @@ impl Router {
         }
     }
 
+    /// Converts the error of a dial into the answer for the node that has requested it.
     fn refusal_of(&self, error: &FailedDial) -> Refused {
         let mut refused = Refused::of(error.reason, &error.diagnosis);
         if error.by_other_cluster {

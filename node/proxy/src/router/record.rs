@@ -1,4 +1,12 @@
 //! Counts dials, and writes them to the access log.
+//!
+//! The router passes the result of each dial to [`Router::record`]. A refused dial is logged at once. A successful one
+//! is logged by [`record_end`] when its stream ends, so that the line has its duration and its bytes. A *probe*, a dial
+//! that only tests the path, is logged but not counted.
+//!
+//! - [`refusals`] remembers the recent refusals, for the admin API.
+//! - [`journal`] records the hops that one dial has tried, for `mesh explain`.
+//! - [`trace`](mod@trace) generates the trace ids, which all nodes on the path of a dial log.
 
 pub(super) mod journal;
 pub(crate) mod refusals;
@@ -29,7 +37,8 @@ impl Router {
         Ok(stream)
     }
 
-    /// Requests to resume are counted apart, because origins repeat them, and dashboards watch failed dials.
+    /// Updates the metrics of dials. Requests to resume a stream are counted apart, because clients repeat them until
+    /// one succeeds, and dashboards watch failed dials.
     fn count(&self, request: &DialRequest, path: Path, started: Instant, refused: Option<Reason>) {
         if request.resume().is_some() {
             self.env.metrics.resumed(refused);
@@ -53,16 +62,19 @@ impl Router {
         refusal: Refusal,
     ) -> FailedDial {
         let (reason, diagnosis) = (refusal.reason, refusal.diagnosis);
-        // Otherwise each node of a cluster without a signer would cause a refusal every hour.
+        // A dial of a signer that does not exist is neither counted nor logged. The signer is optional, and each node
+        // of a cluster without one would cause a refusal every hour.
         if self.lacks_signer(request, reason) {
             return request.error(reason, diagnosis);
         }
+
         self.count(request, path, started, Some(reason));
         if !request.extensions.is_probe
             && (request.resume().is_none() || reason == Reason::NotAllowed)
         {
             self.refusals.record(request, reason, &diagnosis);
         }
+
         let totals = StreamTotals::default();
         log_dial(
             request,
@@ -93,6 +105,7 @@ pub(super) fn record_end(open: &StreamGuard, path: Path, totals: &StreamTotals) 
     );
 }
 
+/// Writes the line of a dial to the access log. `own` is this proxy's cluster.
 fn log_dial(
     request: &DialRequest,
     own: &Cluster,

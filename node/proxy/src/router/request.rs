@@ -1,4 +1,13 @@
 //! A request to dial, and its errors.
+//!
+//! Each source of dials builds a [`DialRequest`], and passes it to the router. A failure has three forms on its way
+//! back:
+//!
+//! | type | describes | used by |
+//! |---|---|---|
+//! | [`Refusal`] | why one check or one hop has failed | the steps inside the router |
+//! | [`FailedDial`] | the whole dial, with its agent, target and trace | the rest of the proxy |
+//! | [`DialError`] | the same, with the message as one text | embedding applications |
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -31,10 +40,11 @@ pub(crate) enum SearchScope {
 pub(crate) enum DialEntry {
     /// At this proxy, which dials for itself or for an embedding program.
     Process,
-    /// At a peer, which knows more.
+    /// At a peer, which has forwarded the dial. Only that peer knows the ingress or the client's connection.
     Peer,
     /// Over the connection of a user, an agent or another cluster at this address.
     Node(IpAddr),
+    /// At an ingress of this proxy, a listener for clients without a certificate of the mesh.
     Ingress {
         listen: ListenRange,
         site: Option<Arc<str>>,
@@ -44,6 +54,9 @@ pub(crate) enum DialEntry {
 }
 
 /// A request to dial a target through this proxy.
+///
+/// It names the destination, the identity whose permissions apply, and the time limit. The proxy keeps a copy for the
+/// life of the stream, to log it and to check the permissions again after a reload.
 #[derive(Debug, Clone)]
 pub struct DialRequest {
     /// The agent whose target is dialled.
@@ -63,14 +76,17 @@ pub struct DialRequest {
     /// For UDP, dial with `Router::dial_flow`.
     pub(crate) protocol: IpProtocol,
     pub(crate) entry: DialEntry,
+    /// The optional fields that travel to the next node.
     pub(crate) extensions: DialExtensions,
     /// Records the hops that the dial tries, if the caller needs them.
     pub(crate) journal: Option<Arc<Journal>>,
-    /// An origin's offer of a resumable stream, or its request to resume one.
+    /// Set for a resumable stream, which survives the loss of its path: the client's offer to make the new stream
+    /// resumable, or its request to resume an open one.
     pub(crate) resumption: Option<Arc<Resumption>>,
     /// Whether another agent is tried if this dial fails.
     pub(crate) has_alternatives: bool,
-    /// Held for the life of the stream.
+    /// Makes the stream count as load of its agent, in the choice among several agents. Held for the life of the
+    /// stream.
     pub(super) load: Option<LoadGuard>,
 }
 
@@ -94,8 +110,11 @@ impl DialRequest {
         )
     }
 
-    /// The only place that builds a request. Dials of sites and ports come from [`Router::attempts`](super::Router::attempts),
-    /// which takes `target` and `aliases` from their backend.
+    /// Creates a request for an actor, that is, a principal with its attributes. This is the only place that builds a
+    /// request.
+    ///
+    /// Dials of sites and ports come from [`Router::attempts`](super::Router::attempts), which takes `target` and
+    /// `aliases` from their backend.
     pub(crate) fn of_actor(
         agent: AgentRef,
         target: Target,
@@ -129,7 +148,7 @@ impl DialRequest {
         }
     }
 
-    /// The requester, if this dial is a probe.
+    /// The requester, if this dial is a probe: a dial that only tests the path, and that the metrics do not count.
     pub(crate) fn probe_by(&self) -> Option<&str> {
         let requester = self.extensions.requester.as_deref().unwrap_or_default();
         self.extensions.is_probe.then_some(requester)
@@ -173,7 +192,7 @@ impl DialRequest {
         self.protocol.to(&self.target)
     }
 
-    /// The request, if this dial is for a new path of an open stream.
+    /// The request to resume, if this dial is for a new path of an open resumable stream.
     pub(crate) fn resume(&self) -> Option<&Resume> {
         match &self.resumption.as_ref()?.request {
             ResumeRequest::Resume(resume) => Some(resume),
@@ -222,6 +241,7 @@ pub(crate) struct FailedDial {
     pub(crate) reason: Reason,
     pub(crate) diagnosis: Diagnosis,
     pub(crate) by_other_cluster: bool,
+    /// The agent's `allow` forbids the target, so other principals would be refused too.
     pub(crate) is_for_everyone: bool,
     pub(crate) trace: TraceContext,
 }
@@ -245,7 +265,7 @@ impl FailedDial {
     }
 }
 
-/// Why one hop did not connect the stream.
+/// Why a check of this proxy, or one hop towards the agent, did not connect the stream.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(super) reason: Reason,

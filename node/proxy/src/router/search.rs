@@ -1,4 +1,14 @@
 //! Tries one hop after the other, until one leads to the agent or the deadline has passed.
+//!
+//! A *hop* ([`NextHop`]) is a connection of the agent at this proxy, or a peer that holds such a connection. What the
+//! directory knows of them can be outdated, and a connection can be [silent](mesh_proto::silence): still open, but not
+//! answering. One failed hop therefore need not fail the dial. [`Router::search`] runs a [`Search`] for each dial that
+//! it has admitted. If all hops fail, the search combines their refusals into one error for the user.
+//!
+//! - [`hop`] opens the stream on one hop.
+//! - [`find`] orders the peers that have announced the agent, and queries the others.
+//! - [`joining`] delays a search until a starting proxy knows the agents of its peers.
+//! - [`successor`] finds out whether the process that held a resumable stream has ended.
 
 pub(super) mod find;
 pub(super) mod hop;
@@ -24,7 +34,7 @@ use crate::context::metrics::Path;
 use crate::directory::absent::DisconnectCause;
 use crate::directory::peer_links::PeerLink;
 
-/// The most times that one dial tries the same hops.
+/// The most rounds of one search, and so the most times that one dial tries the same hop.
 const ROUNDS_MAX: u32 = 8;
 
 /// An agent closes a connection that it does not need within this time: the wait for the peers, and a round trip.
@@ -34,21 +44,34 @@ const DUPLICATE_LIFETIME_MAX: Duration = Duration::from_secs(2);
 const MOVE_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// The search of one dial.
+///
+/// It runs in *rounds*, each of which is one pass over the hops. The router calls:
+///
+/// 1. [`Self::try_hops`] with the known hops;
+/// 2. [`Self::try_found_peer`] with each further peer that a query finds, while [`Self::is_missing`] is true;
+/// 3. [`Self::next_round`], and begins again at step 1 if that returns `true`;
+/// 4. [`Self::end`] for the result.
+///
+/// No hop is tried after a stream has opened or a refusal was [final](Self::is_final). In particular, bytes of the
+/// client that may have reached the target are never sent on a second hop.
 pub(super) struct Search<'a, 'e> {
     router: &'a Router,
     agent: &'a AgentName,
     request: &'a DialRequest,
     scope: SearchScope,
+    /// When the search gives up.
     pub(super) until: Instant,
+    /// The client's first bytes, which follow the request without waiting for its answer unless they are deferred.
     early: &'a mut EarlyBytes<'e>,
     /// Peers that were tried. Each is tried once in a round.
     pub(super) tried: BTreeSet<NodeName>,
-    /// The only process of the agent that can serve the dial.
+    /// For a request to resume a stream: the agent process that holds the stream, which alone can serve the dial.
     instance: Option<&'a [u8; 16]>,
-    /// The refusals of the hops that failed.
+    /// The refusals that were not final, from all rounds, oldest first.
     refusals: Vec<(Path, Refusal)>,
+    /// The number of the current round, from 1.
     rounds: u32,
-    /// A hop was silent, or the agent behind it.
+    /// In some round, a hop was silent, or its other end has reported that it lost the agent.
     has_silent_hop: bool,
     /// The deadline passed before all hops were tried.
     is_timed_out: bool,
@@ -64,8 +87,8 @@ impl<'a, 'e> Search<'a, 'e> {
         scope: SearchScope,
         early: &'a mut EarlyBytes<'e>,
     ) -> Self {
-        // Only the last cluster knows the processes. Peers choose for themselves, because their routes lack a process
-        // that is about to leave.
+        // Only the cluster of the agent knows its processes. Peers are not filtered by process, but choose for
+        // themselves, because their routes lack a process that is about to leave.
         let resume = request.resume().filter(|_| !agent.is_cluster());
         Self {
             router,
@@ -95,18 +118,23 @@ impl<'a, 'e> Search<'a, 'e> {
 
     /// Waits for a hop if the agent may only be paused or moving, and begins another round. Returns whether it did.
     pub(super) async fn next_round(&mut self) -> bool {
-        let (router, agent, request) = (self.router, self.agent, self.request);
-        let is_patient =
+        let router = self.router;
+        let agent = self.agent;
+        let request = self.request;
+
+        // With another agent to try, or for a probe, a quick failure is more useful than a wait.
+        let may_wait =
             !request.has_alternatives && !request.extensions.is_probe && self.rounds < ROUNDS_MAX;
-        if self.end.is_some() || !is_patient || !(self.has_silent_hop || self.has_lost_its_proxy())
-        {
+        if self.end.is_some() || !may_wait || !(self.has_silent_hop || self.has_lost_its_proxy()) {
             return false;
         }
+
         let until = match self.scope {
             SearchScope::Mesh => self.until,
             SearchScope::Here => {
+                // Lets the peers know that the agent is silent here.
                 router.directory.changes.notify_silent(agent);
-                // The peer that has forwarded the dial may know other hops.
+                // Leaves half of the time to the peer that has forwarded the dial, which may know other hops.
                 self.until - request.deadline / 2
             }
         };
@@ -118,6 +146,8 @@ impl<'a, 'e> Search<'a, 'e> {
             if !router.usable_hops(agent, request, self.scope).is_empty() {
                 break;
             }
+            // Another proxy can reach the agent, but a forwarded dial must not be forwarded again. The refusal lets the
+            // sender try that proxy.
             if self.scope == SearchScope::Here
                 && !router
                     .usable_hops(agent, request, SearchScope::Mesh)
@@ -126,11 +156,13 @@ impl<'a, 'e> Search<'a, 'e> {
                 return false;
             }
         }
+
         self.rounds += 1;
         self.tried.clear();
         true
     }
 
+    /// Whether the agent has recently disappeared together with the peer that held it, and so will probably reconnect.
     fn has_lost_its_proxy(&self) -> bool {
         let directory = &self.router.directory;
         let last = self
@@ -148,19 +180,21 @@ impl<'a, 'e> Search<'a, 'e> {
         Instant::now() < self.until
     }
 
-    /// Tries a peer that does not claim the agent, but has answered that it holds it.
-    pub(super) async fn found(&mut self, link: Arc<PeerLink>) {
-        self.all(vec![NextHop::Peer(link)]).await;
+    /// Tries a peer that has not announced the agent, but has answered a query for it. The agent may be about to leave,
+    /// so the stream must not be pooled.
+    pub(super) async fn try_found_peer(&mut self, link: Arc<PeerLink>) {
+        self.try_hops(vec![NextHop::Peer(link)]).await;
         if let Some((_, Ok(stream))) = &mut self.end {
             stream.set_single_use();
         }
     }
 
     /// Tries hops in this order, until one has a final result.
-    pub(super) async fn all(&mut self, mut hops: Vec<NextHop>) {
+    pub(super) async fn try_hops(&mut self, mut hops: Vec<NextHop>) {
         if let Some(instance) = self.instance {
             hops.retain(|hop| !matches!(hop, NextHop::Agent(other) if other.instance != *instance));
         }
+
         let count = hops.len();
         for (index, hop) in hops.into_iter().enumerate() {
             if self.end.is_some() {
@@ -175,14 +209,17 @@ impl<'a, 'e> Search<'a, 'e> {
             {
                 continue;
             }
+
             let others = count - index - 1;
-            // Bytes that went to a dead hop could not be sent to another one.
+            // Bytes that went to a dead hop could not be sent to another one. So if this hop may fail, the client's
+            // first bytes wait for its answer.
             if self.has_silent_hop
                 || (others > 0 && hop.is_doubtful())
                 || self.may_be_duplicate(&hop)
             {
                 self.early.defer(true);
             }
+
             let result = hop
                 .open(
                     self.router,
@@ -201,6 +238,7 @@ impl<'a, 'e> Search<'a, 'e> {
             if let Some(journal) = &self.request.journal {
                 journal.hop(&hop, result.as_ref().err());
             }
+
             let path = hop.path();
             match result {
                 Ok(mut stream) => {
@@ -211,7 +249,7 @@ impl<'a, 'e> Search<'a, 'e> {
                     }
                     self.end = Some((path, Ok(stream)));
                 }
-                // The refusals of the earlier rounds have the cause.
+                // The search ends without this timeout, because the refusals of the earlier rounds name the cause.
                 Err(refusal) if self.rounds > 1 && refusal.reason == Reason::Timeout => {
                     self.until = Instant::now();
                 }
@@ -223,7 +261,8 @@ impl<'a, 'e> Search<'a, 'e> {
         }
     }
 
-    /// Whether the hop is a new connection of a process that has other ones. The agent closes it if it does not need it.
+    /// Whether the hop is a new connection of an agent process that has other connections. The agent may close such a
+    /// connection at once, if it does not need it.
     fn may_be_duplicate(&self, hop: &NextHop) -> bool {
         let NextHop::Agent(connection) = hop else {
             return false;
@@ -231,7 +270,9 @@ impl<'a, 'e> Search<'a, 'e> {
         if connection.since.elapsed() >= DUPLICATE_LIFETIME_MAX {
             return false;
         }
-        let (directory, agent) = (&self.router.directory, &connection.agent);
+
+        let directory = &self.router.directory;
+        let agent = &connection.agent;
         let here = directory.connections.of(agent).into_iter();
         let here = here.filter(|other| other.id != connection.id);
         let at_peers = directory.routes_of(agent).instances(agent).into_iter();
@@ -265,12 +306,14 @@ impl<'a, 'e> Search<'a, 'e> {
         }
     }
 
-    /// Returns the result of the dial.
+    /// Returns the result of the dial. Without a final result, builds one error from the refusals of all hops.
     pub(super) fn end(self) -> (Path, Result<Stream, Refusal>) {
-        let (agent, has_time_left) = (self.agent, self.has_time_left());
+        let agent = self.agent;
+        let has_time_left = self.has_time_left();
         if let Some(end) = self.end {
             return end;
         }
+
         let refusals = self.refusals;
         let mut found = refusals
             .iter()
@@ -298,7 +341,9 @@ impl<'a, 'e> Search<'a, 'e> {
                 Err(self::missing(self.router, agent, self.request, self.scope)),
             );
         };
+
         let mut diagnosis = last.diagnosis.clone();
+        // If only connections here were tried, and none of them answered until the deadline, the dial has timed out.
         if self.has_silent_hop
             && !has_time_left
             && refusals
@@ -308,6 +353,7 @@ impl<'a, 'e> Search<'a, 'e> {
             let late = diagnosis.context(&format!("no answer within {:?}", self.request.deadline));
             return (*path, Err(Refusal::new(Reason::Timeout, late)));
         }
+
         let mut seen = vec![&last.diagnosis];
         for (_, refusal) in &refusals {
             if refusal.reason != Reason::NoAgent && !seen.contains(&&refusal.diagnosis) {
@@ -327,6 +373,7 @@ impl<'a, 'e> Search<'a, 'e> {
     }
 }
 
+/// Returns the refusal for an agent or cluster of which no connection was found.
 fn missing(
     router: &Router,
     agent: &AgentName,
@@ -342,6 +389,7 @@ fn missing(
         let message = format!("the {what} {agent} is about to leave");
         return Refusal::new(Reason::Draining, message);
     }
+
     let own = &router.settings.name;
     let peers = router.links.all().len();
     let place = match (scope, peers) {

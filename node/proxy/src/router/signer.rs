@@ -1,4 +1,11 @@
 //! Dials of the signer, which need no grant.
+//!
+//! The *signer* is the agent that `tls.renew` names. It renews certificates, and offers an HTTP API as its target
+//! `service:renew`. Every identity with a certificate must be able to renew it, so the access check of a dial exempts
+//! those for which [`Router::is_renewal`] is true.
+//!
+//! The proxy is also a client of the signer: for its own certificate ([`Router::dial_signer`]), and for the admin API
+//! and single sign-on ([`Router::post_to_signer`]).
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -16,6 +23,7 @@ use super::{Destination, DialEntry, DialRequest, FailedDial, Router, SearchScope
 /// Why a request to the signer has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SignerError {
+    /// No signer is configured, it was not reached, or its answer was not understood.
     #[error("{0}")]
     Unavailable(String),
     /// The signer's own answer.
@@ -61,10 +69,8 @@ impl Router {
         signer: &NodeName,
         entry: DialEntry,
     ) -> Result<Stream, FailedDial> {
-        let (principal, deadline) = (
-            renewal::proxy_principal(),
-            self.settings.config().dial_deadline,
-        );
+        let principal = renewal::proxy_principal();
+        let deadline = self.settings.config().dial_deadline;
         let mut request = DialRequest::new(
             signer.clone().into(),
             renewal::target(),
@@ -104,6 +110,7 @@ impl Router {
         self.settings.config().renewal.signer.clone()
     }
 
+    /// The agent that `request` takes for the signer, if it dials `service:renew` in this cluster with a certificate.
     fn requested_signer(&self, request: &DialRequest) -> Option<NodeName> {
         if !renewal::is_target(&request.target) || !renewal::has_certificate(&request.principal) {
             return None;

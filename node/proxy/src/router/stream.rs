@@ -1,4 +1,15 @@
 //! The result of a dial: a stream through the mesh, or a socket of this proxy.
+//!
+//! The router returns a [`Stream`], and its caller copies the client's bytes to and from it. Both kinds count their
+//! bytes in a [`StreamMeter`], whose end also writes the dial to the access log. The child modules deal with streams
+//! that are open, and with the limit on their number:
+//!
+//! - [`open`] lists the open streams, and counts their traffic.
+//! - [`route`] knows the path of a stream, and how long data takes on it.
+//! - [`failover`] decides when a stream leaves a path that has stopped answering.
+//! - [`revocation`] checks the permissions of open streams again after a reload.
+//! - [`waits`] counts the dials that wait for a free QUIC stream.
+//! - [`room`] takes a stream from a client address that holds most of them.
 
 pub(super) mod failover;
 pub(crate) mod open;
@@ -43,6 +54,7 @@ impl DirectStream {
 }
 
 impl Stream {
+    /// The byte counters of the stream.
     pub(crate) fn meter(&self) -> &Arc<StreamMeter> {
         match self {
             Self::Tunnel(stream) => stream.meter(),

@@ -1,4 +1,9 @@
-//! Finds the agents that match a pattern, and chooses one of them.
+//! Finds the agents that can serve a site or port, and chooses one of them.
+//!
+//! A site or port names its *main* agents, often by a pattern, and may name *standby* agents for the time when no main
+//! agent is healthy. Its *candidates* are those of them that are connected to any proxy of the cluster. For each
+//! attempt, [`Attempts`](super::Attempts) gets the cached list from [`Router::matching`], and lets [`Router::choose`]
+//! pick by [`Condition`] and load. Conditions are not cached.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -23,7 +28,7 @@ const CANDIDATES_MAX: usize = 1024;
 /// The maximum number of cached lists of candidates.
 pub(in crate::router) const LISTS_MAX: usize = 4096;
 
-/// Identifies a list of candidates. The text names its agents.
+/// Identifies a list of candidates: its agents as text, the target, and the client whose grants apply.
 pub(in crate::router) type ListKey = (String, DialTarget, Actor);
 
 /// The connected agents of a site or port, each list ordered by name.
@@ -33,7 +38,8 @@ pub(crate) struct Candidates {
     pub(crate) allowed: Vec<NodeName>,
     /// The standby agents that the grants allow.
     pub(crate) standby: Vec<NodeName>,
-    /// The first of the others.
+    /// The first agent that the grants do not allow. If none is allowed, it is dialled, so that the refusal names the
+    /// missing grant.
     pub(crate) denied: Option<NodeName>,
     /// The main agents that the grants do not allow. Without a standby, only the first.
     pub(in crate::router) denied_main: Vec<NodeName>,
@@ -42,11 +48,17 @@ pub(crate) struct Candidates {
 /// The condition of a candidate, the best first. One is chosen only if no other has a better condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Condition {
+    /// Nothing is known against the agent.
     Ready,
+    /// The agent is about to leave, but still accepts dials.
     Leaving,
+    /// The agent reports that the service's health check fails.
     FailsCheck,
+    /// A recent attempt of this proxy at the target has failed.
     Paused,
+    /// The path to the agent is [silent](mesh_proto::silence) (open, but not answering), or there is none.
     Unreachable,
+    /// The agent does not offer the service.
     LacksService,
 }
 
@@ -56,6 +68,7 @@ pub(in crate::router) struct Chooser(Mutex<ChooserState>);
 
 #[derive(Debug, Default)]
 struct ChooserState {
+    /// The [`Router::candidates_version`] for which `lists` are valid.
     version: u64,
     lists: HashMap<ListKey, Arc<Candidates>>,
     /// Created for the first choice.
@@ -89,6 +102,7 @@ impl Router {
             .clone()
     }
 
+    /// A number that changes whenever the settings or the connected agents change.
     pub(in crate::router) fn candidates_version(&self) -> u64 {
         self.settings.version() + self.directory.changes.version()
     }
@@ -98,7 +112,7 @@ impl Router {
         let mut main = self.selected_agents(choice.agents);
         let mut standby = choice
             .standby
-            .map_or_else(BTreeSet::new, |it| self.selected_agents(it));
+            .map_or_else(BTreeSet::new, |selector| self.selected_agents(selector));
         standby.retain(|name| choice.is_standby(&name.clone().into(), self.cluster()));
         main.retain(|name| !standby.contains(name));
         [main, standby]
@@ -109,7 +123,7 @@ impl Router {
             AgentSelector::Pattern(pattern) => pattern,
             AgentSelector::One(agent) => {
                 let name = agent.local_name(self.cluster());
-                let name = name.filter(|it| self.directory.is_connected(&it.into()));
+                let name = name.filter(|name| self.directory.is_connected(&name.into()));
                 return name.into_iter().collect();
             }
         };
@@ -131,6 +145,7 @@ impl Router {
     ) -> Candidates {
         let policy = self.settings.policy();
         let permissions = policy.of(&actor.principal, &actor.attributes);
+        // Divides agents into those that the grants allow, and at most `denied_max` of the others.
         let split = |names: BTreeSet<NodeName>, denied_max: usize| {
             let (mut allowed, mut denied) = (Vec::new(), Vec::new());
             for name in names {
@@ -146,19 +161,22 @@ impl Router {
             }
             (allowed, denied)
         };
+
         let [main, standby] = self.connected_agents(choice);
         let denied_max = choice.standby.map_or(1, |_| CANDIDATES_MAX);
-        let ((allowed, denied_main), (standby, denied)) =
-            (split(main, denied_max), split(standby, 1));
+        let (allowed, denied_main) = split(main, denied_max);
+        let (standby, denied_standby) = split(standby, 1);
         Candidates {
             allowed,
             standby,
-            denied: denied_main.first().or(denied.first()).cloned(),
+            denied: denied_main.first().or(denied_standby.first()).cloned(),
             denied_main,
         }
     }
 
     /// Whether `agent` may get further requests of a client that is bound to it.
+    ///
+    /// A standby keeps its clients only while no main agent is ready.
     pub(crate) fn may_keep(
         &self,
         choice: AgentChoice<'_>,
@@ -188,9 +206,11 @@ impl Router {
         if let Some(client) = sticky {
             agents.sort_by_cached_key(|agent| Reverse(sticky_score(client, agent)));
         }
+
         let wanted = if sticky.is_some() { 1 } else { 2 };
         let mut drawn = Vec::with_capacity(wanted);
         let mut best = Condition::LacksService;
+        // Without a sticky address, the agents are shuffled one at a time, so that the loop can stop at two ready ones.
         for index in 0..agents.len() {
             if sticky.is_none() {
                 let random = &mut self.chooser.lock().random;
@@ -212,6 +232,7 @@ impl Router {
         drawn.into_iter().min_by_key(|agent| self.usage.load(agent))
     }
 
+    /// The condition of `agent` for `target`, including a pause at this proxy.
     pub(crate) fn condition(&self, agent: &NodeName, target: &DialTarget) -> Condition {
         let condition = self.reported_condition(agent, &target.target);
         if self.usage.is_paused(agent, target) {

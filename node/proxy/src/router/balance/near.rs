@@ -1,4 +1,11 @@
 //! Narrows the candidates of a site or port with `prefer = "near"` to the nearest ones.
+//!
+//! The *distance* of an agent is the shortest round-trip time to it, directly or through a peer. An agent is *near* if
+//! its distance is within a margin of the smallest one ([`is_near`]). The margin is twice as wide for an agent that was
+//! near before, so that jitter does not move traffic back and forth.
+//!
+//! Before it chooses an agent, [`Attempts`](super::Attempts) gets [`Router::distances`] and passes them to
+//! [`Router::keep_near`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,6 +30,7 @@ pub(in crate::router) struct DistanceCache(Mutex<HashMap<ListKey, Measurement>>)
 #[derive(Debug)]
 struct Measurement {
     at: Instant,
+    /// The [`Router::candidates_version`] at the time of the measurement.
     version: u64,
     distances: Arc<Distances>,
 }
@@ -32,19 +40,24 @@ struct Measurement {
 pub(in crate::router) struct Distances(HashMap<NodeName, (Duration, bool)>);
 
 impl Distances {
+    /// Returns the round trip to `agent`, and whether it is near. An agent without a measurement is infinitely far.
     fn of(&self, agent: &NodeName) -> (Duration, bool) {
         self.0.get(agent).copied().unwrap_or((Duration::MAX, false))
     }
 
-    /// Returns the distances that follow these.
+    /// Returns the distances for newly measured `round_trips`. `self` is the previous result, which decides the margin
+    /// of each agent.
     fn updated(&self, round_trips: Vec<(NodeName, Duration)>) -> Self {
-        let Some((first, nearest)) = round_trips.iter().min_by_key(|(_, it)| *it) else {
+        let Some((nearest_agent, nearest)) =
+            round_trips.iter().min_by_key(|(_, round_trip)| *round_trip)
+        else {
             return Self::default();
         };
         // Agents that were near only during the absence of a nearer one do not keep the wider margin.
-        let (nearest, has_memory) = (*nearest, self.of(first).1);
+        let keeps_margins = self.of(nearest_agent).1;
+        let nearest = *nearest;
         let entries = round_trips.into_iter().map(|(agent, round_trip)| {
-            let is_near = is_near(round_trip, nearest, has_memory && self.of(&agent).1);
+            let is_near = is_near(round_trip, nearest, keeps_margins && self.of(&agent).1);
             (agent, (round_trip, is_near))
         });
         Self(entries.collect())
@@ -57,7 +70,10 @@ impl Router {
     pub(crate) fn distance(&self, agent: &NodeName) -> Option<Duration> {
         let name = AgentName::from(agent);
         let here = self.directory.connections.live(&name);
-        if let Some(connection) = here.first().filter(|it| !it.quic.is_silent()) {
+        if let Some(connection) = here
+            .first()
+            .filter(|connection| !connection.quic.is_silent())
+        {
             return Some(connection.quic.min_rtt());
         }
         let holders = self.directory.agent_routes.holders(&name);
@@ -77,10 +93,12 @@ impl Router {
             Some(last) if last.version == version && last.at.elapsed() < MEASUREMENT_AGE_MAX => {
                 return last.distances.clone();
             }
-            last => last.map(|it| it.distances.clone()).unwrap_or_default(),
+            last => last.map(|last| last.distances.clone()).unwrap_or_default(),
         };
+
         let measure = |agent: &NodeName| Some((agent.clone(), self.distance(agent)?));
         let distances = Arc::new(earlier.updated(agents.iter().filter_map(measure).collect()));
+
         if cache.len() > LISTS_MAX {
             cache.clear();
         }
@@ -93,7 +111,8 @@ impl Router {
         distances
     }
 
-    /// Removes the agents that are farther than the nearest one in the best condition.
+    /// Finds the nearest of the agents in the best [`Condition`], and removes those that are farther than the margin
+    /// from it.
     pub(in crate::router) fn keep_near(
         &self,
         agents: &mut Vec<&NodeName>,
@@ -103,6 +122,7 @@ impl Router {
         let mut best = (Condition::LacksService, Duration::MAX);
         for agent in agents.iter() {
             let (round_trip, _) = distances.of(agent);
+            // Looks the condition up only if the agent could beat the best one so far.
             if (Condition::Ready, round_trip) < best {
                 best = best.min((self.condition(agent, target), round_trip));
             }

@@ -1,8 +1,12 @@
 //! Lets sticky clients leave a target that has stopped responding.
 //!
-//! A timeout may be caused by one slow URL, and a client that moves loses its session. Each client therefore moves only
-//! after a timeout of its own, or after another target has answered a request that this one had dropped. It stays away only
-//! while the target responds to no other request for the site.
+//! A *sticky* client is always sent to the same agent, chosen by its address, because the target there holds its
+//! session. A timeout may be caused by one slow URL, and a client that moves loses its session. Each client therefore
+//! moves only after a timeout of its own, or after another target has answered a request that this one had dropped. It
+//! stays away only while the target responds to no other request for the site, and at most for [`ABSENCE_MAX`].
+//!
+//! [`Attempts`](super::Attempts) reports the responses and timeouts, and calls [`Stalls::avoided`] before each choice
+//! of an agent.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -28,8 +32,9 @@ pub(in crate::router) struct Stalls(Mutex<StallTables>);
 
 #[derive(Debug, Default)]
 struct StallTables {
+    /// When the target behind each agent last responded to a request for each site.
     last_responses: HashMap<(NodeName, ApplicationId), Instant>,
-    /// The agents that a client has left, and when.
+    /// For each client and site, the agents that the client has left and when, the latest first.
     left: HashMap<(IpAddr, ApplicationId), Vec<(NodeName, Instant)>>,
 }
 

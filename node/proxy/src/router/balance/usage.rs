@@ -1,4 +1,11 @@
-//! The load and the pauses of agents that were chosen by a pattern.
+//! The load and the pauses of the agents among which a site or port chooses.
+//!
+//! The *load* of an agent is the number of connections and requests that this proxy has open through it. A *pause* is
+//! the time after a failure during which other agents are preferred. It applies to one target of the agent, and doubles
+//! with each further failure until a success.
+//!
+//! [`Attempts`](super::Attempts) and UDP flows record both here, and the choice among the candidates reads them.
+//! Proxies do not share these numbers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,8 +32,8 @@ pub(in crate::router) struct AgentUsage(Mutex<UsageTables>);
 
 #[derive(Debug, Default)]
 struct UsageTables {
-    /// Open connections and requests of clients. Idle streams of a pool do not count: an agent with one more of them
-    /// would not be chosen until they expire.
+    /// The open connections and requests of clients: one for each [`AgentLoad`], with no entry for zero. Idle streams
+    /// of a pool do not count: an agent with one more of them would not be chosen until they expire.
     loads: HashMap<NodeName, usize>,
     /// The end of the last pause, and the lengths of further ones.
     pauses: HashMap<(NodeName, DialTarget), (Instant, Backoff)>,
@@ -107,7 +114,8 @@ impl AgentUsage {
 
     /// Ends a pause and forgets earlier failures.
     pub(in crate::router) fn resume(&self, agent: &NodeName, target: &DialTarget) {
-        let (mut tables, key) = (self.lock(), (agent.clone(), target.clone()));
+        let mut tables = self.lock();
+        let key = (agent.clone(), target.clone());
         tables.pauses.remove(&key);
         if !tables.unanswered.is_empty() {
             tables.unanswered.remove(&key);

@@ -1,4 +1,9 @@
-//! The dial of a UDP flow succeeds whether or not its target runs. Only the flow itself shows that.
+//! Finds out whether the target of a UDP flow runs.
+//!
+//! UDP has no handshake, so the dial of a flow succeeds whether or not its target runs. Only the flow itself shows
+//! that: the target answers, or its host reports a closed port. [`on_verdict`] wraps the target's end of a flow, and
+//! reports what it sees as a [`FlowVerdict`]. The UDP ingress uses it, and so does the choice among several agents, to
+//! avoid one whose target is down.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -14,13 +19,16 @@ const REFUSAL_TIME_MAX: Duration = Duration::from_secs(3);
 /// What a flow has shown about its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FlowVerdict {
+    /// A packet of the target has arrived.
     Answered,
-    /// It has not refused in time. Many targets never answer, such as those of syslog.
+    /// Neither a packet nor a refusal has arrived within [`REFUSAL_TIME_MAX`], or before the flow was closed. This is
+    /// no failure: many targets never answer, such as those of syslog.
     Silent,
+    /// The target's port is closed.
     Refused,
 }
 
-/// Calls `report` at most once for each verdict.
+/// Wraps `end`, and calls `report` with the first verdict and with each change of it.
 pub(crate) fn on_verdict(
     end: Box<dyn FlowEnd>,
     report: impl Fn(FlowVerdict) + Send + 'static,
@@ -33,6 +41,7 @@ pub(crate) fn on_verdict(
     })
 }
 
+/// Passes all calls to `end`, and derives the verdict from what it receives.
 struct JudgedFlow<F> {
     end: Box<dyn FlowEnd>,
     report: F,

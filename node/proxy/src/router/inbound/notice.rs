@@ -1,4 +1,10 @@
-//! Notifies an agent that a request to resume was refused, so that it does not keep the target's connection until its timeout.
+//! Notifies an agent that a request to resume was refused.
+//!
+//! When a resumable stream loses its path, the agent keeps the connection to the target open, and waits for the client
+//! to resume the stream. If a proxy refuses that request, for example because the user has lost the grant, the agent
+//! would wait until its timeout. The proxy therefore sends it a *notice*, which travels like a dial.
+//! [`InboundStream`](super::InboundStream) calls [`Router::notify_refusal`] for its own refusals, and to pass on the
+//! notices of other proxies.
 //!
 //! A notice needs no grant: it opens no path, and affects only a stream of its own principal. It follows the answer to
 //! the client, so that the client learns nothing about the agent.
@@ -29,6 +35,7 @@ const DEADLINE: Duration = Duration::from_secs(3);
 /// The pauses before the user's proxy repeats a notice. After a restart, the user may connect earlier than the agent.
 const PAUSES_SECS: [u64; 6] = [1, 2, 4, 8, 16, 32];
 
+/// The permits for [`PENDING_MAX`] and [`SENDING_MAX`], which all notices of a proxy share.
 #[derive(Debug)]
 pub(in crate::router) struct NoticeLimits {
     pending: Semaphore,
@@ -63,12 +70,15 @@ impl Router {
         let (Some(name), Ok(_pending)) = (name, self.notices.pending.try_acquire()) else {
             return Reason::NoAgent;
         };
+
+        // Only the proxy to which the user is connected repeats the notice.
         let is_first_proxy = scope == SearchScope::Mesh && matches!(principal, Principal::User(_));
         let trace = self.traces.continue_trace(None);
         let mut request = DialRequest::new(agent, target, principal, DEADLINE, trace);
         request.resumption = Some(Arc::new(Resumption::notice(refused)));
-        // A probe tries each hop only once.
+        // Marked as a probe, so that the search tries each hop only once and does not wait for a better one.
         request.extensions.is_probe = true;
+
         let mut reason = self.send_notice(&name, &request, scope).await;
         for pause in PAUSES_SECS.map(Duration::from_secs) {
             if !is_first_proxy || matches!(reason, Reason::BadTarget | Reason::NotAllowed) {

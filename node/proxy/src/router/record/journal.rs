@@ -1,4 +1,8 @@
-//! Records the hops that a dial tries, in order, for callers that set [`crate::router::DialRequest::journal`].
+//! Records the hops that a dial tries, in order, so that `mesh explain` can show its path.
+//!
+//! A hop ([`NextHop`]) is a connection to the agent or to a peer. The caller sets
+//! [`crate::router::DialRequest::journal`], the search adds an entry for each step, and the caller reads them after the
+//! dial. Ordinary dials have no journal.
 
 use std::time::Duration;
 
@@ -33,6 +37,8 @@ pub(crate) enum JournalEntry {
 }
 
 impl Journal {
+    /// Records that `hop` was tried. A refusal that is about the target is no failure of the hop, which has delivered
+    /// the dial.
     pub(in crate::router) fn hop(&self, hop: &NextHop, refusal: Option<&Refusal>) {
         let failure = refusal.filter(|refusal| !is_about_target(refusal));
         self.record(JournalEntry::NextHop {
@@ -51,7 +57,8 @@ impl Journal {
     }
 }
 
-/// Returns `false` if the other end did not answer, has no connection of the agent, or accepts no dials.
+/// Whether the other end of the hop has answered for the target. Returns `false` if it did not answer, has no
+/// connection of the agent, or accepts no dials.
 fn is_about_target(refusal: &Refusal) -> bool {
     match refusal.reason {
         Reason::BadTarget

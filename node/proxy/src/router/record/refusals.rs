@@ -1,4 +1,8 @@
 //! The recently refused dials and connections, for the admin API.
+//!
+//! They let an operator see why a client fails without searching the log. The router records the refusals here. The
+//! proxy's report lists those of dials ([`Refusals::report`]), and `mesh explain` shows those of one principal
+//! ([`Refusals::of`]). They are kept only in memory, and only at this proxy.
 
 use std::time::Duration;
 
@@ -31,7 +35,7 @@ pub(crate) struct RefusalRecord {
     pub(crate) dial: Option<(AgentRef, DialTarget)>,
     principal: Principal,
     reason: Reason,
-    /// That of the last refusal.
+    /// The cause and remedy of the last of these refusals.
     pub(crate) diagnosis: Diagnosis,
     pub(crate) count: u64,
     pub(crate) last: Instant,

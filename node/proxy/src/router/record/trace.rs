@@ -42,8 +42,8 @@ impl Traces {
     }
 
     /// Returns the received trace if it is valid, otherwise a new one.
-    pub(crate) fn continue_trace(&self, brought: Option<TraceContext>) -> TraceContext {
-        brought
+    pub(crate) fn continue_trace(&self, received: Option<TraceContext>) -> TraceContext {
+        received
             .filter(TraceContext::is_valid)
             .unwrap_or_else(|| self.begin())
     }

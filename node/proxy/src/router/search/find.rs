@@ -1,5 +1,11 @@
-//! Finds the peers that hold an agent: those that claim it or, if there are none, those that confirm it when
-//! queried.
+//! Finds the peers that hold a connection of an agent.
+//!
+//! A peer *claims* an agent by announcing it to the other proxies, and [`Router::claimants`] orders those peers for the
+//! search of a dial. But a peer does not claim an agent that has just connected or is about to leave. If the claims
+//! lead nowhere, the search therefore calls [`Router::query_peers`], which sends `Open::Find` to all other peers.
+//!
+//! The same frame can make a peer check that the agent still answers. Open streams use that before they leave a silent
+//! path ([`Router::answers_at`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,16 +24,16 @@ use tokio::time::Instant;
 use crate::directory::peer_links::PeerLink;
 use crate::router::Router;
 
-/// The limit for the answers of all peers to one search.
+/// The time limit for the answers of all peers to one query.
 const FIND_DEADLINE: Duration = Duration::from_secs(1);
 
-/// How long the result of a search is cached, so that frequent dials of one name do not start a search each.
+/// How long the result of a query is cached, so that frequent dials of one name do not start a query each.
 const RESULT_TTL: Duration = Duration::from_secs(1);
 
 /// The maximum number of cached results.
 const RESULTS_MAX: usize = 1024;
 
-/// The maximum number of concurrent searches.
+/// The maximum number of concurrent queries.
 const LOOKUPS_MAX: usize = 64;
 
 /// The maximum number of concurrent checks of paths. All streams of a dead peer need one at the same time.
@@ -36,13 +42,16 @@ const CHECKS_MAX: usize = 256;
 /// Round-trip times within one step count as the same distance, so that peers at one location share the load.
 const DISTANCE_STEP: Duration = Duration::from_millis(10);
 
-/// Searches for agents that no peer claims.
+/// The cache and the limits of the queries for agents that no peer claims. All dials of a proxy share them.
 #[derive(Debug)]
 pub(in crate::router) struct PeerLookups {
-    /// The cached results: the peer that holds the agent, or `None`.
+    /// For each agent, the time of the last query and the peer that holds the agent, or `None` if no peer was found.
     results: Mutex<BTreeMap<AgentName, (Instant, Option<NodeName>)>>,
+    /// One permit for each query of all peers.
     running: Semaphore,
+    /// One permit for each check of a path.
     checking: Semaphore,
+    /// Rotates the order of claimants that are otherwise equal.
     turn: AtomicUsize,
 }
 
@@ -56,6 +65,7 @@ impl PeerLookups {
         }
     }
 
+    /// Returns the cached result unless it has expired. `Some(None)` means that the last query found no peer.
     fn recent(&self, agent: &AgentName) -> Option<Option<NodeName>> {
         let results = self.results.lock();
         let (at, found) = results.get(agent)?;
@@ -112,12 +122,14 @@ impl Router {
             }
             Some(Some(_)) | None => {}
         }
+
         let until = until.min(Instant::now() + FIND_DEADLINE);
-        // A search that got no permit is not cached as a failure: a flood of searches must not hide an agent.
+        // A query that got no permit is not cached as a failure: a flood of queries must not hide an agent.
         let running = tokio::time::timeout_at(until, self.lookups.running.acquire());
         let Ok(Ok(_running)) = running.await else {
             return None;
         };
+
         let query = async {
             let mut answers: FuturesUnordered<_> = self
                 .links
@@ -137,12 +149,14 @@ impl Router {
             None
         };
         let found = tokio::time::timeout_at(until, query).await.ok().flatten();
+
         let peer = found.as_ref().map(|link| link.name.clone());
         self.lookups.record(agent, peer);
         found
     }
 
-    /// Returns whether an agent answers a probe of a peer.
+    /// Makes the peer probe its connection to `agent`, and returns whether the agent has answered. With an `instance`,
+    /// only that process of the agent counts.
     pub(in crate::router) async fn answers_at(
         &self,
         link: &PeerLink,

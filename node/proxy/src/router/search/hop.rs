@@ -1,4 +1,9 @@
 //! The next hop towards an agent: one of its connections here, or a peer that holds it.
+//!
+//! The search of a dial calls [`NextHop::open`] for one hop after the other. That opens a QUIC stream on the hop's
+//! connection, sends the [`Dial`] frame through [`PendingDial`], and waits for the answer. The client's first bytes
+//! ([`EarlyBytes`]) normally follow the frame at once, which saves a round trip. But once they may have reached the
+//! target, the dial cannot be repeated, so on a doubtful hop they are *deferred* until the answer.
 
 use std::fmt;
 use std::pin::pin;
@@ -24,16 +29,21 @@ use crate::router::stream::Stream;
 use crate::router::stream::{open, room};
 use crate::router::{DialRequest, Refusal, Router};
 
-/// The time without an acknowledgement after which the first bytes of a dial wait for the answer, if there are other hops.
+/// A connection without an acknowledgement for this time is doubtful. If there are other hops, the client's first bytes
+/// then wait for the answer.
 const QUIET_MAX: Duration = Duration::from_secs(2);
 
 /// How long before the deadline the answer must be sent, besides one round-trip time.
 const ANSWER_MARGIN: Duration = Duration::from_millis(20);
 
 /// The next hop towards an agent.
+///
+/// A *hop* is the one QUIC connection on which this proxy passes a dial on. The connection can close or become
+/// [silent](mesh_proto::silence) (open, but not answering) at any time after the hop was chosen.
 #[derive(Debug, Clone)]
 pub(crate) enum NextHop {
-    /// A connection of the agent at this proxy.
+    /// A connection of the agent at this proxy. Another cluster is registered like an agent, so the other end can also
+    /// be a proxy of that cluster.
     Agent(Arc<AgentConnection>),
     /// A peer that holds the agent.
     Peer(Arc<PeerLink>),
@@ -60,7 +70,7 @@ impl NextHop {
         }
     }
 
-    /// Its round-trip time.
+    /// The round-trip time of this hop alone.
     pub(crate) fn rtt(&self) -> Duration {
         self.connection().rtt()
     }
@@ -80,6 +90,7 @@ impl NextHop {
         }
     }
 
+    /// Whether its other end is a peer or a proxy of another cluster, and so not the agent itself.
     pub(in crate::router) fn leads_to_proxy(&self) -> bool {
         self.path() == Path::Peer || self.leads_to_cluster()
     }
@@ -119,8 +130,9 @@ impl NextHop {
 
     /// Returns a token that keeps a leaving agent from closing the connection before it has answered a dial.
     ///
-    /// If the agent was released after this hop was chosen, it may close the connection at any time. The `early` bytes
-    /// then wait for the answer, so that the dial can be repeated.
+    /// A leaving agent is *released* when this proxy lets it close the connection. If that has happened after this hop
+    /// was chosen, the agent may close it at any time. The `early` bytes then wait for the answer, so that the dial
+    /// can be repeated.
     fn delay_release(&self, early: &mut EarlyBytes<'_>) -> Option<TaskTrackerToken> {
         let Self::Agent(connection) = self else {
             return None;
@@ -134,6 +146,8 @@ impl NextHop {
     }
 
     /// Tries this hop once. Gives up when it is silent, unless the target may have received bytes.
+    ///
+    /// A stream that opens is listed among the router's open streams until it ends, and is logged then.
     pub(in crate::router) async fn open(
         &self,
         router: &Router,
@@ -146,9 +160,12 @@ impl NextHop {
             early.begin_attempt();
             return Err(DialFailure::Silent);
         }
+
         let connection = self.connection();
         let in_use = connection.streams.token();
-        // `agent` is a cluster if the dial leaves this one, so the name within that cluster counts too.
+
+        // The stream takes a slot in the share of its site and target (see `stream_limit`). `agent` is a cluster if the
+        // dial leaves this one, so the name within that cluster counts too.
         let first_label = request.agent.as_str().split('.').next();
         let application = Application {
             site: request.extensions.application.unwrap_or_default(),
@@ -168,6 +185,7 @@ impl NextHop {
                     .ok_or(DialFailure::ApplicationLimit)?
             }
         };
+
         let _unanswered = self.delay_release(early);
         let opening = PendingDial::open(connection, until, &router.env.node_metrics, early);
         let mut pending = router.stream_waits.during(opening).await?;
@@ -183,6 +201,7 @@ impl NextHop {
         let stream = pending
             .request(dial, until, silence, &router.budget)
             .await?;
+
         let open = router
             .streams
             .add(request, self.stream_path(), &meter, Some(slot));
@@ -194,6 +213,8 @@ impl NextHop {
         Ok(Stream::Tunnel(stream))
     }
 
+    /// Returns the limit under which `request` takes a [slot](mesh_io::slots), a share of the connection's streams. It
+    /// keeps one site or target that hangs from using them all. `wait` is the longest wait for a free slot.
     pub(in crate::router) fn stream_limit(
         &self,
         router: &Router,
@@ -216,6 +237,7 @@ impl NextHop {
         }
     }
 
+    /// Builds the frame that requests the dial from the other end of this hop.
     fn dial_frame(&self, router: &Router, request: &DialRequest, until: Instant) -> Dial {
         let remaining = until.saturating_duration_since(Instant::now());
         // The other end gets an earlier deadline, so that its answer about the target arrives in time.
@@ -231,7 +253,7 @@ impl NextHop {
             trace: Some(request.trace),
             ext: Vec::new(),
         };
-        // Groups are valid only within this cluster.
+        // The user's attributes, such as groups, are valid only within this cluster.
         let dial = if self.leads_to_cluster() {
             dial
         } else {
@@ -249,7 +271,7 @@ impl NextHop {
         }
     }
 
-    /// Describes a failure of [`Self::open`].
+    /// Turns a failure of [`Self::open`] into a refusal whose message names the node that has failed.
     pub(in crate::router) fn refusal(&self, failure: &DialFailure, deadline: Duration) -> Refusal {
         let mut refusal = Refusal::new(failure.reason(), failure.diagnosis(self, deadline));
         if let (DialFailure::TooOld(_), Self::Agent(connection)) = (failure, self)

@@ -1,6 +1,8 @@
 //! Holds a dial while a starting proxy does not know the agents of its peers yet.
 //!
-//! Such a proxy is not ready. But visitors still reach it through DNS, or through a load balancer without health checks.
+//! Such a proxy is *joining*, and reports that it is not ready. But visitors still reach it through DNS, or through a
+//! load balancer without health checks, and their dials would fail although the agent is connected to a peer. The
+//! search for an agent and the choice among several agents therefore both wait here first.
 
 use std::time::Duration;
 
@@ -11,13 +13,14 @@ use crate::router::Router;
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Router {
-    /// Whether the proxy has started, and still waits for its peers. A superseded one does not count.
+    /// Whether the proxy has just started, and still waits for its peers. Only the first `join_deadline` after the
+    /// start counts, and not a later wait, as after another process has taken over this proxy's name.
     pub(in crate::router) fn is_joining(&self) -> bool {
         !self.lifecycle.is_joined()
             && self.lifecycle.started.elapsed() < self.settings.config().join_deadline
     }
 
-    /// Completes when an agent `is_known`, or the proxy has joined. Leaves half of the dial's `deadline`.
+    /// Completes when `is_known` finds the agent, or the proxy has joined. Waits at most half of the dial's `deadline`.
     pub(in crate::router) async fn wait_for_join(
         &self,
         deadline: Duration,

@@ -1,4 +1,9 @@
 //! Asks another process of an agent whether the one that held a resumable stream has ended.
+//!
+//! A resumable stream survives the loss of its path: its *origin*, the client's end, repeats a request to resume until
+//! it reaches the agent process that holds the stream. If that process has ended, the origin would try in vain until
+//! its timeout. A proxy cannot distinguish an ended process from a broken path, but a *successor* can: another process
+//! of the same agent on the same host. [`Router::route`] asks one after a request to resume has found no path.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +18,7 @@ use tokio::time::Instant;
 use crate::router::search::hop::NextHop;
 use crate::router::{DialRequest, Refusal, Router, SearchScope};
 
-/// The longest wait for the answer. The origin repeats its request.
+/// The longest wait for the answer. It can be short, because the origin repeats its request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Router {
@@ -30,10 +35,12 @@ impl Router {
         {
             return None;
         }
+
         let mut connections = self.directory.connections.live(agent).into_iter();
-        let successor =
-            connections.find(|it| instance::is_neighbour(&it.instance, &resume.instance))?;
-        // Only the process that holds a stream learns its id.
+        let successor = connections
+            .find(|connection| instance::is_neighbour(&connection.instance, &resume.instance))?;
+
+        // The id is zero, because only the process that holds a stream may learn its id.
         let question = ResumeRequest::Resume(Resume {
             id: ResumeId([0; 16]),
             ..*resume
@@ -42,12 +49,15 @@ impl Router {
             resumption: Some(Arc::new(Resumption::new(question))),
             ..request.clone()
         };
-        let (hop, mut early) = (NextHop::Agent(successor), EarlyBytes::default());
+
+        let hop = NextHop::Agent(successor);
+        let mut early = EarlyBytes::default();
         let until = Instant::now() + ANSWER_TIMEOUT;
         let failure = hop
             .open(self, &question, until, agent, &mut early)
             .await
             .err()?;
+        // The successor answers `bad_target` if it knows that the process has ended.
         (failure.reason() == Reason::BadTarget).then(|| hop.refusal(&failure, ANSWER_TIMEOUT))
     }
 }

@@ -1,7 +1,12 @@
 //! Decides when an open stream should leave a silent hop.
 //!
-//! That costs a flow its source port, starts the timeout of a resumable stream, and repeats a request. So it happens only
-//! when the agent has just answered on another hop, or another agent that can take over has.
+//! The *hop* ([`NextHop`]) is the connection to the agent or peer that carries the stream. It is
+//! [silent](mesh_proto::silence) when it is open but does not answer, which may be temporary. Leaving it has a price: a
+//! UDP flow loses its source port, a resumable stream starts its timeout, and an HTTP request is repeated. So a stream
+//! leaves only when the agent has just answered on another hop, or another agent that can take over has.
+//!
+//! The task that forwards the flow, stream or request awaits [`Router::superseded`] meanwhile, and gives up the path
+//! when that completes.
 
 use std::future::{pending, ready};
 use std::time::Duration;
@@ -19,15 +24,18 @@ use crate::router::balance::candidates::Condition;
 use crate::router::search::hop::NextHop;
 use crate::router::{DialRequest, FailedDial, Router, SearchScope, StreamRoute};
 
-/// The longest wait for the answers on other hops, after which newer ones are asked too.
+/// The longest wait for the answers on other hops. After it the hops are listed again, so that new ones are asked too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The most other agents of a pattern that are asked.
 const OTHER_AGENTS_MAX: usize = 3;
 
 impl Router {
-    /// Completes when `route` is silent and `request` would find a better one. Returns an error if that leads to one of the
-    /// `others`, and not to the same agent.
+    /// Completes when `route` is silent and a new dial of `request` would find a better one.
+    ///
+    /// Returns `None` if the same agent has answered. If one of the `others`, the further agents of the site or port,
+    /// has answered instead, returns the error with which the attempt at the silent agent has failed. Never completes
+    /// for a route without a hop.
     pub(crate) async fn superseded(
         &self,
         route: &StreamRoute,
@@ -38,10 +46,13 @@ impl Router {
         let Some((hop, agent)) = &route.hop else {
             return pending().await;
         };
-        // A peer to which the agent returns moves flows and resumable streams itself, but cannot repeat a request.
+        // If the agent reconnects to the peer, the peer moves flows and resumable streams to the new connection itself,
+        // but it cannot repeat an HTTP request. Such a request stays stranded after the silence has ended, if the
+        // directory shows a change of the agent.
         let is_request_at_peer = matches!(hop, NextHop::Peer(_))
             && request.protocol == IpProtocol::Tcp
             && request.resumption.is_none();
+
         let revision = || self.directory.changes.revision(agent);
         loop {
             hop.silence(agent).await;
@@ -59,7 +70,8 @@ impl Router {
         }
     }
 
-    /// Probes `agent` and a few `others` on their hops. Takes at least [`LOOK_INTERVAL`] if none answers.
+    /// Probes `agent` and a few `others` on their hops, and returns the first that answers. Takes at least
+    /// [`LOOK_INTERVAL`] if none answers, so that the caller can loop.
     async fn first_to_answer(
         &self,
         agent: &AgentName,
@@ -68,7 +80,7 @@ impl Router {
         others: Option<AgentChoice<'_>>,
     ) -> Option<AgentName> {
         let mut agents = vec![agent.clone()];
-        if let Some(choice) = others.filter(|it| it.only_agent().is_none()) {
+        if let Some(choice) = others.filter(|choice| choice.only_agent().is_none()) {
             let matching = self.matching(choice, &request.dial_target(), &request.actor());
             let is_reachable = |other: &&NodeName| {
                 self.reported_condition(other, &request.target) < Condition::Unreachable
@@ -85,6 +97,7 @@ impl Router {
                     .take(OTHER_AGENTS_MAX),
             );
         }
+
         let answers = FuturesUnordered::new();
         for agent in agents {
             for hop in self.usable_hops(&agent, request, scope) {
@@ -136,7 +149,8 @@ impl Router {
     }
 }
 
-/// Returns the only process that can serve `request`. Only the last cluster knows the processes.
+/// For a resumable stream, returns the agent process that holds it, which alone can serve `request`. Returns `None` for
+/// an agent of another cluster, because only that cluster knows the processes.
 fn instance(agent: &AgentName, request: &DialRequest) -> Option<[u8; 16]> {
     request
         .resumption

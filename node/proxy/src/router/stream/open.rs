@@ -1,4 +1,9 @@
 //! The open streams of dials at this proxy, for the reports of the admin API and the samples of their traffic.
+//!
+//! Each successful dial calls [`Streams::add`], and keeps the [`StreamGuard`] until its stream ends. Forwarding updates
+//! only the stream's own [`StreamMeter`]. The bytes reach the *ledger* ([`TrafficLedger`]), which adds up the traffic
+//! by agent, principal, site and ingress, when the stream is *settled*: at each pass of [`Streams::sample`], and at its
+//! end.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -37,6 +42,8 @@ pub(crate) enum StreamPath {
 }
 
 /// A successful dial whose stream is open.
+///
+/// A report may still hold it after the stream has ended, so it refers to the meter only weakly.
 #[derive(Debug)]
 pub(crate) struct OpenStream {
     pub(crate) request: DialRequest,
@@ -46,6 +53,7 @@ pub(crate) struct OpenStream {
     /// The agent's name in the ledger.
     agent: AgentRef,
     usage: Mutex<StreamUsage>,
+    /// When the next line about this still open stream is due in the access log.
     lines: OpenLines,
 }
 
@@ -53,14 +61,15 @@ pub(crate) struct OpenStream {
 #[derive(Debug)]
 struct StreamUsage {
     site: Option<Arc<str>>,
-    /// Its part of the streams of its QUIC connection. A socket of this proxy has none.
+    /// The stream's place in its site's share of the QUIC connection's streams. A socket of this proxy has none.
     slot: Option<Slot>,
-    /// The bytes that the ledger has.
+    /// The bytes that were already added to the ledger.
     settled: SampledCounts,
     is_closed: bool,
 }
 
 impl OpenStream {
+    /// The accounts of the ledger to which the stream's bytes are added while `site` uses it.
     fn accounts<'a>(&'a self, site: Option<&'a str>) -> StreamAccounts<'a> {
         StreamAccounts {
             agent: &self.agent,
@@ -105,9 +114,13 @@ pub(crate) fn client_name(principal: &Principal, address: Option<IpAddr>) -> Str
 }
 
 /// All open streams, by an increasing id.
+///
+/// A stream is listed exactly as long as its [`StreamGuard`] exists. Each dial takes the lock of the list, so passes
+/// over all streams use [`Self::pages`], which holds it only briefly.
 #[derive(Debug)]
 pub(crate) struct Streams {
     open: Mutex<BTreeMap<u64, Arc<OpenStream>>>,
+    /// The id of the newest stream. Ids begin at 1.
     last: AtomicU64,
     ledger: Arc<TrafficLedger>,
     cluster: Cluster,
@@ -156,6 +169,7 @@ impl Streams {
             }),
             lines: OpenLines::default(),
         });
+
         let counts_as_dial = !request.extensions.is_probe && request.resume().is_none();
         let accounts = stream.accounts(request.ingress_and_site().1);
         self.ledger.open(accounts, counts_as_dial);
@@ -198,6 +212,7 @@ impl Streams {
         {
             return false;
         }
+
         let previous = std::mem::replace(&mut usage.site, request.site().cloned());
         let accounts = stream.accounts(previous.as_deref());
         self.ledger
@@ -205,7 +220,7 @@ impl Streams {
         true
     }
 
-    /// Counts a refused dial. `was_found`: its agent is connected.
+    /// Counts a refused dial in the ledger. `was_found` is whether its agent is connected.
     pub(crate) fn refused(&self, request: &DialRequest, was_found: bool) {
         let agent = self.short_name(&request.agent);
         let is_from_peer = matches!(request.entry, DialEntry::Peer);
@@ -222,7 +237,8 @@ impl Streams {
 
     /// The streams with their ids, oldest first. Those that open meanwhile are left out, so that the pages end.
     pub(crate) fn pages(&self) -> impl Iterator<Item = Vec<(u64, Arc<OpenStream>)>> {
-        let (mut after, until) = (0, self.last.load(Ordering::Relaxed));
+        let mut after = 0;
+        let until = self.last.load(Ordering::Relaxed);
         std::iter::from_fn(move || {
             let page: Vec<_> = self
                 .open()
@@ -259,18 +275,23 @@ impl Streams {
         }
     }
 
+    /// Adds the bytes since the last call to the ledger. With `is_closed`, also counts the end and frees the slot.
     fn settle(&self, stream: &OpenStream, totals: &StreamTotals, is_closed: bool) {
         let usage = &mut *stream.usage.lock();
         let accounts = stream.accounts(usage.site.as_deref());
         self.ledger
             .settle(accounts, &mut usage.settled, totals, is_closed);
         if is_closed {
-            (usage.slot, usage.is_closed) = (None, true);
+            usage.slot = None;
+            usage.is_closed = true;
         }
     }
 
+    /// Writes a line about a long stream to the access log if one is due. Streams from a peer and pooled HTTP
+    /// connections are left out: the peer logs the former, and the requests of the latter have their own lines.
     fn log_open(&self, stream: &OpenStream, now: Instant) {
-        let (request, age) = (&stream.request, now - stream.since);
+        let request = &stream.request;
+        let age = now - stream.since;
         let is_logged_elsewhere = matches!(
             request.entry,
             DialEntry::Peer
@@ -308,6 +329,7 @@ pub(crate) struct StreamGuard {
     streams: Arc<Streams>,
     id: u64,
     stream: Arc<OpenStream>,
+    /// Makes a drain of this proxy wait for the stream. A drain does not wait for UDP flows in this way.
     _work: Option<Work>,
 }
 

@@ -1,5 +1,15 @@
-//! Checks the dials of open streams and flows again: the deny list, trust, grants and this proxy's own allow lists.
-//! The authorizer of an embedding application is not called, because a reload does not change it.
+//! Checks after a reload that open streams and flows are still allowed.
+//!
+//! A dial is authorized once, but its stream can outlive the permission. The checks here repeat those of the dial: the
+//! deny list, trust, grants and this proxy's own allow lists. The authorizer of an embedding application is not called,
+//! because a reload does not change it. A UDP flow that fails them always ends, and a stream only with
+//! `proxy.end_revoked`.
+//!
+//! | what is open | checked by |
+//! |---|---|
+//! | a stream of a user, an agent or another proxy | [`Router::stream_revoked`], which its task awaits |
+//! | a UDP flow | [`Router::flow_revoked`], likewise |
+//! | a connection or request at an ingress | [`Router::check_readmitted`], which the ingress calls |
 
 use std::net::SocketAddr;
 
@@ -14,17 +24,18 @@ use crate::router::stream::Stream;
 use crate::router::stream::open::{OpenStream, StreamPath};
 use crate::router::{Destination, DialEntry, DialRequest, Router};
 
-/// What an ingress would make of a client if it connected again.
+/// The identity and destination that an ingress would give a client if it connected again, under the current config.
 pub(crate) struct Readmission {
     pub(crate) actor: Actor,
-    /// That of the site or port. `None` if the client chooses its target.
+    /// The agents and target of the client's site or port. `None` if the client chooses its target.
     pub(crate) backend: Option<Backend>,
-    /// The rule with which the client would be dialled now.
+    /// Whether a new dial of the client could use an alias, a second name of a service.
     pub(crate) aliases: AliasRule,
 }
 
 impl Router {
-    /// Checks that `request` is still allowed. `direct_peer` is that of its [`Stream`].
+    /// Checks that `request` is still allowed. `direct_peer` is the address of the target if this proxy has connected
+    /// to it itself ([`Stream::direct_peer`]).
     pub(in crate::router) fn check_open(
         &self,
         request: &DialRequest,
@@ -38,8 +49,10 @@ impl Router {
         }
     }
 
-    /// Like [`Self::check_open`], for the client of an ingress. If its site or port has moved, the right to dial the new
-    /// destination is enough, because a narrow grant moves with it.
+    /// Like [`Self::check_open`], for the client of an ingress.
+    ///
+    /// If the reload has *moved* the site or port to another agent or target, the right to dial the new destination is
+    /// enough. A narrow grant moves together with its site, and that should not end the open connections.
     pub(crate) fn check_readmitted(
         &self,
         mut request: DialRequest,
@@ -55,12 +68,15 @@ impl Router {
         let Some(backend) = client.backend.filter(|_| checked.is_err()) else {
             return checked;
         };
+
+        // The old destination is no longer allowed. Finds an agent of the new one, if the site or port has moved.
         let choice = backend.choice();
         let agent = if choice.includes(&request.agent, self.cluster()) {
             (backend.target != request.target).then(|| request.agent.clone())
         } else if let AgentSelector::Pattern(pattern) = choice.agents
             && self.connected_agents(choice)[0].is_empty()
         {
+            // No main agent of the new pattern is connected, so the grants are checked against the pattern itself.
             self.settings.check_principal(&request.principal)?;
             let policy = self.settings.policy();
             let rights = policy.of(&request.principal, &request.attributes);
@@ -77,7 +93,9 @@ impl Router {
         let Some(agent) = agent else {
             return checked;
         };
-        (request.agent, request.target) = (agent, backend.target);
+
+        request.agent = agent;
+        request.target = backend.target;
         self.check_open(&request, None)
     }
 
@@ -109,7 +127,8 @@ impl Router {
         request: &'a DialRequest,
         stream: &Stream,
     ) -> impl Future<Output = ()> + use<'a> {
-        let (meter, direct_peer) = (stream.meter().clone(), stream.direct_peer());
+        let meter = stream.meter().clone();
+        let direct_peer = stream.direct_peer();
         self.settings.access_changes.first_error(move || {
             if !self.settings.config().end_revoked || self.is_left_to_peer(request) {
                 return Ok(());
@@ -121,7 +140,9 @@ impl Router {
         })
     }
 
-    /// Only the peer with the ingress knows whether a site or port has moved together with its grant.
+    /// Whether the peer that has forwarded the dial checks the stream instead of this proxy. Only the peer with the
+    /// ingress knows whether a site or port has moved together with its grant. A principal that may not dial at all any
+    /// more is still checked here.
     fn is_left_to_peer(&self, request: &DialRequest) -> bool {
         matches!(
             (&request.entry, &request.principal),
@@ -133,7 +154,8 @@ impl Router {
             .may(Permission::Dial)
     }
 
-    /// Completes when this proxy would refuse a flow, or `check_port` fails. `direct` is that of its `DialledFlow`.
+    /// Completes when this proxy would refuse a flow, or `check_port` fails. `direct` has the addresses of the flow if
+    /// this proxy sends to the target itself.
     pub(crate) async fn flow_revoked(
         &self,
         request: &DialRequest,

@@ -1,4 +1,11 @@
-//! Gives a visitor a slot of a site whose share another address has taken.
+//! Gives a visitor a stream to a site even if another client address has taken the site's whole share.
+//!
+//! Each site may use only a share of the streams of a QUIC connection, counted in [slots](mesh_io::slots). One address
+//! could take all of them, and lock the other visitors out. To *make room*, the proxy then closes a connection of that
+//! address, which is thereby *displaced*.
+//!
+//! A dial takes its slot with [`take_now`] before it opens its stream. Only the ingresses know which visitor uses which
+//! stream, and the router must not import them, so it reaches them through [`MakeRoom`].
 
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -30,6 +37,7 @@ pub(crate) trait MakeRoom: Debug + Send + Sync {
 }
 
 impl Router {
+    /// Tries to close a connection of another address for the visitor of `request`. Returns whether it did.
     pub(in crate::router) fn free_stream(&self, request: &DialRequest, capacity: usize) -> bool {
         let visit = self.visit(request);
         visit.is_some_and(|(room, backend, client)| room.free_stream(backend, capacity, client))
@@ -48,7 +56,8 @@ impl Router {
         or_pending(visit.map(|(room, backend, client)| room.hold_forwarded(backend, client)))
     }
 
-    /// Returns `None` unless the dial is for the visitor of a site.
+    /// Returns the ingresses, the id of the site's agents and target, and the visitor's address. Returns `None` unless
+    /// the dial is for the visitor of a site.
     fn visit(&self, request: &DialRequest) -> Option<(Arc<dyn MakeRoom>, ApplicationId, IpAddr)> {
         let may_be_of_site = request.site().is_some() || matches!(request.entry, DialEntry::Peer);
         let backend = request.extensions.backend.filter(|_| may_be_of_site)?;
@@ -60,8 +69,10 @@ impl Router {
     }
 }
 
-/// Takes a slot if that needs no wait, or if `make_room` frees one of the capacity that it receives. The caller then
-/// passes the queue, in which the displaced address would get its slot back.
+/// Takes a slot without waiting: a free one, or one that `make_room` frees. `make_room` receives the capacity of the
+/// limit, and returns whether it has closed a connection.
+///
+/// In that case the caller bypasses the limit and its queue, in which the displaced address would get its slot back.
 pub(crate) fn take_now(
     slots: &Slots,
     application: Application,

@@ -1,4 +1,11 @@
 //! The route of an open stream: whether it is silent, and how long data takes between this proxy and the agent.
+//!
+//! A route consists of the first hop ([`NextHop`]), which is a QUIC connection of this proxy, and the *onward* part,
+//! which exists if that hop ends at another proxy. [`Router::route_of`] builds it after the dial. The HTTP ingress
+//! allows for the route in its timeouts, and `failover.rs` watches it for [silence](mesh_proto::silence): a connection
+//! that is open, but does not answer.
+//!
+//! The route also decides whether a pooled HTTP connection can pass from one site to another ([`Router::movable`]).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,8 +30,9 @@ const SMALL_UPLOAD_BYTES: u64 = 16 << 10;
 pub(crate) struct StreamRoute {
     /// The first hop, and the agent. A socket of this proxy has neither.
     pub(in crate::router) hop: Option<(NextHop, AgentName)>,
-    /// `None` if the first hop ends at the agent.
+    /// The round-trip time from the end of the first hop to the agent. `None` if the first hop ends at the agent.
     onward_rtt: Option<Duration>,
+    /// The rate towards the agent that the next proxy has reported, if any.
     onward_bytes_per_second: Option<u32>,
     /// See [`Stream::direct_peer`].
     pub(crate) direct_peer: Option<SocketAddr>,
@@ -33,13 +41,16 @@ pub(crate) struct StreamRoute {
 impl Router {
     /// Returns the route of the stream that `request` has opened.
     pub(crate) fn route_of(&self, request: &DialRequest, stream: &Stream) -> StreamRoute {
-        let agent = self.resolve(&request.agent).and_then(|it| it.name());
+        let agent = self
+            .resolve(&request.agent)
+            .and_then(|destination| destination.name());
         let (Stream::Tunnel(tunnel), Some(agent)) = (stream, agent) else {
             return StreamRoute {
                 direct_peer: stream.direct_peer(),
                 ..StreamRoute::default()
             };
         };
+
         let here = self.directory.connections.of(&agent);
         let peers = std::iter::once_with(|| self.links.including_superfluous()).flatten();
         let hop = here
@@ -47,6 +58,7 @@ impl Router {
             .map(NextHop::Agent)
             .chain(peers.map(NextHop::Peer))
             .find(|hop| tunnel.is_on(hop.connection()));
+
         let (took, report) = stream.meter().dial();
         let to_proxy = hop.as_ref().filter(|hop| hop.leads_to_proxy());
         let onward_rtt = to_proxy.map(|hop| match report.onward {
@@ -60,7 +72,7 @@ impl Router {
             onward_rtt,
             onward_bytes_per_second: report
                 .onward
-                .and_then(|it| it.link.to_agent.bytes_per_second),
+                .and_then(|onward| onward.link.to_agent.bytes_per_second),
         }
     }
 
@@ -90,6 +102,7 @@ impl Router {
 }
 
 impl StreamRoute {
+    /// Whether the first hop is silent, or is a peer that reports the agent as silent.
     pub(crate) fn is_silent(&self) -> bool {
         self.hop
             .as_ref()
@@ -114,7 +127,7 @@ impl StreamRoute {
     /// Whether no packets arrive on the first hop.
     pub(crate) fn is_down(&self) -> bool {
         let connection = self.first_hop().map(NextHop::connection);
-        connection.is_some_and(|it| it.is_silent() || !it.is_open())
+        connection.is_some_and(|connection| connection.is_silent() || !connection.is_open())
     }
 
     /// The time that the slowest hop needs for `bytes`; `None` if its rate is unknown.
@@ -137,7 +150,8 @@ impl StreamRoute {
         Duration::from_secs(bytes).checked_div(rate)
     }
 
-    /// Returns the measurements from this proxy to the target of `stream`, whose route this is.
+    /// Returns the measurements from this proxy to the target of `stream`, whose route this is. A proxy that has
+    /// forwarded the dial receives them with the answer.
     pub(crate) fn report(&self, stream: &Stream) -> DialReport {
         let (_, report) = stream.meter().dial();
         let link = match self.first_hop() {

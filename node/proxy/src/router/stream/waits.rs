@@ -1,4 +1,8 @@
-//! The dials that wait because a connection has reached its `quic.streams_max`. Pools close idle connections for them.
+//! Counts the dials that wait because a connection has reached its `quic.streams_max`.
+//!
+//! An idle connection in the pool of an HTTP ingress occupies a QUIC stream, and so can block a new dial. A dial
+//! therefore waits for its stream inside [`StreamWaits::during`]. The pools watch the count, and close idle connections
+//! while any dial waits.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,9 +16,11 @@ pub(crate) struct StreamWaits {
     began: Changes,
 }
 
+/// Subtracts one dial from the count when dropped, so that a cancelled dial is subtracted too.
 struct Waiting<'a>(&'a AtomicUsize);
 
 impl StreamWaits {
+    /// Whether any dial is waiting.
     pub(crate) fn any(&self) -> bool {
         self.count.load(Ordering::Relaxed) > 0
     }
@@ -26,7 +32,8 @@ impl StreamWaits {
 
     /// Runs `open`, and counts it while it is pending.
     pub(crate) async fn during<F: Future>(&self, open: F) -> F::Output {
-        let (mut open, mut waiting) = (pin!(open), None);
+        let mut open = pin!(open);
+        let mut waiting = None;
         std::future::poll_fn(|cx| {
             let opened = open.as_mut().poll(cx);
             if opened.is_pending() && waiting.is_none() {
