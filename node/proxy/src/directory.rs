@@ -1,4 +1,8 @@
-//! Locates agents: at this proxy, at a peer, or nowhere.
+//! Locates agents: at this proxy, at a peer (another proxy of the cluster), or nowhere.
+//!
+//! A user can ask any proxy for any agent, but an agent is connected to only some of them. The directory holds what
+//! this proxy knows about that. The tasks that serve agents (`clients/`) and peers (`peers/`) write to it. The router
+//! reads it for each dial, and the admin API for its reports.
 //!
 //! | file | contents |
 //! |---|---|
@@ -40,20 +44,27 @@ use crate::context::metrics::ProxyMetrics;
 /// The interval between counts of the missing agents.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The known locations of agents and of other clusters.
+/// The known locations of agents and of other clusters, whose proxies connect as an agent with the cluster's name.
+///
+/// All tasks of a proxy share one directory. Each part has its own lock, so a method that reads several parts does not
+/// see them at one instant. What it knows about peers can lag behind their state.
 #[derive(Debug)]
 pub(super) struct AgentDirectory {
+    /// The agents at this proxy.
     pub(super) connections: Arc<AgentConnections>,
+    /// Which proxy holds which agent: see [`mesh_proto::routes`].
     pub(super) agent_routes: Arc<RouteTable>,
+    /// The same for other clusters.
     cluster_routes: Arc<RouteTable>,
     pub(super) absent: AbsentAgents,
     pub(super) changes: AgentChanges,
-    /// An agent here reports other problems.
+    /// Notified when an agent at this proxy reports a different set of problems.
     pub(super) problem_changes: Changes,
     pub(super) clones: Arc<OwnClones>,
 }
 
 impl AgentDirectory {
+    /// `epoch` is the number of this start of the proxy, with which it labels its routes.
     pub(super) fn new(
         connections: Arc<AgentConnections>,
         epoch: u64,
@@ -77,7 +88,7 @@ impl AgentDirectory {
         }
     }
 
-    /// The routes that can contain a name.
+    /// The table that has the routes to `agent`, which may be the name of a cluster.
     pub(super) fn routes_of(&self, agent: &AgentName) -> &Arc<RouteTable> {
         self.routes(if agent.is_cluster() {
             RouteKind::Clusters
@@ -101,7 +112,7 @@ impl AgentDirectory {
         self.connections.has(agent) || !self.routes_of(agent).holders(agent).is_empty()
     }
 
-    /// The expected agents that no proxy of the cluster holds, as far as this one knows.
+    /// The agents that the config expects and that no proxy of the cluster holds, as far as this one knows.
     pub(super) fn missing_agents(&self) -> Vec<NodeName> {
         let expected = self.absent.expected();
         expected
@@ -111,7 +122,7 @@ impl AgentDirectory {
             .collect()
     }
 
-    /// Removes all routes of a member, and records the disconnects of its agents.
+    /// Removes all routes of the peer `owner`, and records a disconnect for each agent that only this peer held.
     pub(super) fn forget_routes(&self, owner: &NodeName) {
         let orphaned = self.agent_routes.only_at(owner);
         self.agent_routes.forget(owner);

@@ -1,10 +1,16 @@
-//! Binds the UDP endpoints of a proxy, and accepts QUIC connections.
+//! Binds the UDP endpoints of a proxy, and accepts the QUIC connections of agents, users and other proxies.
+//!
+//! One QUIC endpoint is driven by one thread. To use several cores, a proxy runs several *shards*: threads that each
+//! have an endpoint of their own, all on the same UDP address. At its start, the proxy builds its TLS configuration
+//! with [`server_config`] and binds the endpoints with [`listen()`]. An [`accept::QuicAcceptor`] then accepts the
+//! connections of each endpoint.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `accept.rs`, `admission.rs` | authenticates QUIC connections; limits their rate and number |
-//! | `applicants.rs` | enrolling machines and expired agents, which may reach only the signer |
-//! | `websocket.rs` | accepts QUIC connections over TCP |
+//! | `accept.rs` | authenticates QUIC connections, and passes each to the server for its protocol |
+//! | `admission.rs` | limits the rate of handshakes and the number of connections |
+//! | `applicants.rs` | serves clients that may only request a certificate: new machines and expired agents |
+//! | `websocket.rs` | accepts QUIC connections over TCP, for networks that block UDP |
 
 pub(crate) mod accept;
 pub(crate) mod admission;
@@ -35,7 +41,10 @@ const ALPNS: [&[u8]; 3] = [ALPN_AGENT, ALPN_PEER, ALPN_USER];
 /// The delay after a failed accept. The usual cause is a lack of file descriptors.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Binds the endpoints. If the system chooses the port, tries to get one that is free for TCP too.
+/// Binds an endpoint for each shard. Returns their common address and the endpoints.
+///
+/// By default, the WebSocket listener uses the same port number for TCP. If the system chooses the UDP port, this
+/// function therefore tries several times to get one that is free for TCP too.
 pub(super) fn listen(
     env: &Environment,
     settings: &ProxySettings,
@@ -51,6 +60,7 @@ pub(super) fn listen(
             .listen(address)
             .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse)
     };
+
     let mut bound = bind_shards(env, settings, keys, server, shards)?;
     for _ in 1..ATTEMPTS_MAX {
         if !needs_both || !is_in_use(bound.0) {
@@ -76,12 +86,14 @@ fn bind_shards(
     let of = u8::try_from(shards.len()).unwrap_or(u8::MAX);
     if of > 1 {
         // Sockets that share a port would also share it with another proxy of the same user, and take its packets.
+        // Binding one unshared socket first fails if the port is in use.
         address = env
             .network
             .bind_udp(address, 1)
             .and_then(|alone| alone.socket.local_addr())
             .map_err(|error| EndpointError::Bind { address, error })?;
     }
+
     for (number, shard) in (0..of).zip(shards) {
         // The socket and driver of an endpoint stay on the runtime on which they are created.
         let bound = {
@@ -115,7 +127,8 @@ pub(super) fn server_config(
         settings: settings.clone(),
         directory: directory.clone(),
     });
-    let (trust, time) = (settings.trust.clone(), parts.clock.provider());
+    let trust = settings.trust.clone();
+    let time = parts.clock.provider();
     let tls =
         certs::proxy_server_config_admitting(parts.credentials, trust, expired, &ALPNS, time)?;
     endpoint::server_config_with(parts, tls)

@@ -1,4 +1,19 @@
-//! Serves the control stream of one agent, from the hello to the end of the connection.
+//! Serves the connection of one agent, from the hello to its end.
+//!
+//! The *control stream* is the first stream that an agent opens. On it, the two sides exchange hellos. The agent then
+//! reports its services and its state, and the proxy sends the list of proxies and announces its drain. The bytes of
+//! users travel on other streams, which the router opens.
+//!
+//! The acceptor in `listen/accept.rs` calls [`AgentServer::serve`] for each authenticated agent. A proxy of another
+//! cluster connects in the same way, and counts as an agent that has the name of its cluster.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `hello.rs`, `error.rs` | the exchange of hellos, which registers the connection; its errors |
+//! | `registered.rs` | the event loop of a registered connection |
+//! | `members.rs` | the list of proxies that the agent receives |
+//! | `clones.rs` | detects several processes with one agent's identity |
+//! | `share.rs` | the URLs of a *share*, the temporary agent that `mesh share` runs |
 
 mod clones;
 mod error;
@@ -37,29 +52,35 @@ use crate::router::Router;
 
 const LOG_TARGET: &str = "node::proxy::control";
 
+/// The control stream of a registered agent, and what the proxy has sent on it. Only the connection's task uses it.
 struct ControlStream {
     send: SendStream,
     recv: RecvStream,
     reader: FrameReader,
-    /// The members that this agent has received last.
+    /// All proxies of the mesh as of the last list that was sent, ordered by name.
     sent_members: Vec<Member>,
     /// The certificate of this proxy that the agent knows of.
     sent_certificate: Fingerprint,
-    /// The route that announces the agent to peers.
+    /// The route that announces the agent to peers. `None` once the agent has sent `Leaving`.
     route: Option<RouteGuard>,
-    /// The agent has sent a `Leaving` that is answered when its dials are.
+    /// The agent has sent a `Leaving` that stops new dials. The proxy owes it a `Released`, which it sends when the
+    /// agent has answered all earlier dials.
     awaits_release: bool,
     /// The name of the agent, if it is a share.
     share: Option<AgentName>,
-    /// Why the share has not received one of its URLs.
+    /// Why a URL of the share has no certificate yet, as last reported to the agent.
     sent_wait: Option<CertificateWait>,
-    /// A share learns its URL when that has a certificate.
+    /// Changes of the sites' certificates. A share receives an HTTPS URL only once its host has a certificate.
     site_certificates: Watcher,
-    /// Boxed, because few connections have it.
+    /// Set while other processes use this agent's identity. Boxed, because few connections have it.
     cloned: Option<Box<clones::Cloned>>,
 }
 
 /// Serves the connections of agents, and those of the proxies of other clusters.
+///
+/// One server is shared by all connections, and has no state of its own. For each connection, [`Self::serve`] calls
+/// [`Self::greet`], which adds it to the [`AgentDirectory`], and then [`Self::serve_control_stream`] until it ends.
+/// Finally it records the disconnect and removes the connection from the directory.
 #[derive(Debug)]
 pub(crate) struct AgentServer {
     pub(crate) env: Arc<Environment>,
@@ -76,6 +97,7 @@ impl AgentServer {
     pub(crate) async fn serve(&self, quic: Connection, identity: Identity) {
         let agent = self.name_of(&identity);
         let proxy = agent.is_cluster().then(|| identity.name.clone());
+
         let timeout = self.settings.handshake_timeout();
         let hellos = tokio::time::timeout(timeout, self.greet(&quic, &agent, identity))
             .await
@@ -96,6 +118,7 @@ impl AgentServer {
                 return;
             }
         };
+
         let connection = registration.connection.clone();
         match (&proxy, agent.node()) {
             (Some(proxy), _) => {
@@ -121,6 +144,8 @@ impl AgentServer {
         registration.reason = self
             .serve_control_stream(&quic, control, &registration, &mut dials)
             .await;
+
+        // If the certificate's final end (`--until`) or this proxy closed the connection, that is the reason to report.
         if let Some(why) = final_end::close_reason(&quic, &self.env.clock) {
             connection.distrust(&why);
         }
@@ -134,7 +159,8 @@ impl AgentServer {
                 b"protocol error on the control stream",
             );
         }
-        // An agent that leaves a draining proxy has not been shut down.
+
+        // An agent that leaves a draining proxy has not been shut down: it has moved to another proxy.
         let has_moved =
             reason == DisconnectReason::Left && self.lifecycle.phase() == Phase::Draining;
         let cause = if has_moved {
@@ -148,11 +174,13 @@ impl AgentServer {
         drop(registration);
         self.directory.changes.notify(&agent);
         log_disconnect(&connection, reason);
-        // Their streams have ended with the connection.
+
+        // The streams of the agent's own dials have ended with the connection, so their tasks end too.
         dials.join_all().await;
     }
 
-    /// The certificate alone decides the name. The proxies of another cluster share the name of that cluster.
+    /// Returns the name under which a client is registered. The certificate alone decides it. The proxies of another
+    /// cluster share the name of that cluster.
     pub(crate) fn name_of(&self, identity: &Identity) -> AgentName {
         if identity.cluster == self.settings.cluster {
             AgentName::from(&identity.name)
@@ -163,7 +191,8 @@ impl AgentServer {
 }
 
 fn log_disconnect(connection: &AgentConnection, reason: DisconnectReason) {
-    let (agent, proxy) = (&connection.agent, &connection.proxy);
+    let agent = &connection.agent;
+    let proxy = &connection.proxy;
     match reason {
         DisconnectReason::Left | DisconnectReason::Drained => {
             tracing::info!(target: LOG_TARGET, %agent, session = connection.id, reason = reason.as_str(), "agent disconnected");

@@ -1,4 +1,9 @@
-//! Agents without a connection here: those that have disconnected, and expected ones that are missing.
+//! Remembers the agents that have disconnected, and the agents that the config expects.
+//!
+//! An operator needs to know which agents are offline, since when, and why. Each proxy therefore keeps one record for
+//! each agent: its last [`Disconnect`]. The tasks that serve agents and peers write the records, and the admin API
+//! reads them. Peers exchange their records (`report/whole_mesh/offline.rs`), and [`mod@file`] stores them across
+//! restarts.
 
 mod disconnect;
 pub(crate) mod file;
@@ -32,12 +37,18 @@ const EVICTED_AT_ONCE: usize = 1_000;
 pub(crate) type Disconnects = BTreeMap<NodeName, Disconnect>;
 
 /// The last disconnects and the expected agents.
+///
+/// A record is added when a connection ends here ([`Self::ended`]) or at a peer ([`Self::lost`]), and is removed when
+/// the agent connects here ([`Self::connected`]). A record does not prove that its agent is offline: the agent may have
+/// another connection, here or at a peer.
+///
+/// The table has at most [`DISCONNECTS_MAX`] records; [`expendable`] chooses which ones a full table drops.
 #[derive(Debug)]
 pub(crate) struct AbsentAgents {
     disconnects: Mutex<Disconnects>,
     expected: watch::Sender<Arc<BTreeSet<NodeName>>>,
     clock: WallClock,
-    /// The file is outdated.
+    /// Notified when the file of the records must be written again.
     pub(crate) changes: Changes,
 }
 
@@ -74,7 +85,7 @@ impl AbsentAgents {
         }
     }
 
-    /// Records the end of a connection here.
+    /// Records the end of a connection to this proxy, whose name is `own`.
     pub(crate) fn ended(
         &self,
         own: &NodeName,
@@ -90,10 +101,11 @@ impl AbsentAgents {
         }
     }
 
-    /// Records that an agent which is connected to no proxy now has disconnected from a peer.
+    /// Records that an agent has disconnected from the peer `proxy`, and is now connected to no proxy.
     pub(crate) fn lost(&self, agent: NodeName, proxy: &NodeName, cause: DisconnectCause) {
         let mut disconnects = self.disconnects.lock();
-        // Peers report the end of a connection here a little later and with less detail.
+        // An agent that stops leaves all its proxies. Peers report that a little later and with less detail, so their
+        // report must not replace a recent record of a connection here.
         let is_known = disconnects
             .get(&agent)
             .is_some_and(|end| end.connection.is_some() && end.is_within(LATE_REPORT_WINDOW));
@@ -103,8 +115,8 @@ impl AbsentAgents {
         self.changes.notify();
     }
 
-    /// Records an attempt to connect with an expired certificate. Returns `true` unless this process's previous record
-    /// was one, too.
+    /// Records an attempt to connect with a certificate that expired at `not_after`, in Unix seconds. Returns `true` if
+    /// the record is new, and `false` if it repeats the previous one of this process or is not kept.
     pub(crate) fn expired(&self, agent: &NodeName, own: &NodeName, not_after: i64) -> bool {
         let mut end = self.record(DisconnectCause::Expired, own);
         end.certificate_end = Some(not_after);
@@ -113,11 +125,14 @@ impl AbsentAgents {
             known.at.is_some()
                 && (known.cause, known.certificate_end) == (end.cause, end.certificate_end)
         });
-        // The operator needs its host and its last problems to give it a new certificate.
+
+        // The details of the last connection are kept: the operator needs the agent's host and its last problems to
+        // give it a new certificate.
         end.connection = disconnects
             .get(agent)
             .and_then(|known| known.connection.clone());
         insert(&mut disconnects, agent.clone(), end);
+
         let is_new = !was_known && disconnects.contains_key(agent);
         if is_new {
             self.changes.notify();
@@ -130,7 +145,9 @@ impl AbsentAgents {
         self.names(&|end| end.cause == DisconnectCause::Expired && end.is_within(age))
     }
 
-    /// Forgets the last disconnect of an agent. Returns `false` if none was remembered.
+    /// Forgets the last disconnect of an agent, for an operator. Returns `false` if none was remembered.
+    ///
+    /// A marker replaces the record, so that the copy of a peer does not bring it back.
     pub(crate) fn forget(&self, agent: &NodeName) -> bool {
         let mut disconnects = self.disconnects.lock();
         let Some(end) = disconnects.get_mut(agent).filter(|end| !end.is_forgotten()) else {
@@ -163,7 +180,8 @@ impl AbsentAgents {
         self.names(&|end| !end.is_forgotten())
     }
 
-    /// The first records after a name, for the file or for a peer.
+    /// Returns at most `count_max` records that follow the name `after`, for the file or for a peer. Omits the
+    /// temporary agents of `mesh share`.
     pub(crate) fn export(&self, after: Option<&NodeName>, count_max: usize) -> Disconnects {
         let disconnects = self.disconnects.lock();
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -174,8 +192,8 @@ impl AbsentAgents {
             .collect()
     }
 
-    /// Returns the agents whose reason for a disconnect only a peer knows, by peer. Each list has the latest
-    /// `count_max` disconnects.
+    /// Returns the agents that have left a peer for a reason that only this peer knows, grouped by peer. Each list has
+    /// the latest `count_max` disconnects.
     pub(crate) fn unexplained(&self, count_max: usize) -> BTreeMap<NodeName, Vec<NodeName>> {
         let disconnects = self.disconnects.lock();
         let mut unexplained: Vec<_> = disconnects
@@ -183,6 +201,7 @@ impl AbsentAgents {
             .filter(|(_, end)| end.cause == DisconnectCause::AtPeer)
             .collect();
         unexplained.sort_by_key(|(_, end)| std::cmp::Reverse(end.seen));
+
         let mut by_peer = BTreeMap::<NodeName, Vec<NodeName>>::new();
         for (agent, end) in unexplained {
             let agents = by_peer.entry(end.proxy.clone()).or_default();
@@ -202,7 +221,7 @@ impl AbsentAgents {
                 && known.proxy == *peer
                 && end.proxy == *peer
             {
-                // The time stays, because the peer's clock may differ.
+                // This proxy keeps its own time of the disconnect, because the peer's clock may differ.
                 *known = Disconnect {
                     seen: known.seen,
                     at: known.at,
@@ -225,6 +244,7 @@ impl AbsentAgents {
         }
     }
 
+    /// Creates a record with the current time, and does not store it.
     fn record(&self, cause: DisconnectCause, proxy: &NodeName) -> Disconnect {
         Disconnect::new(cause, proxy, self.clock.unix_time())
     }
@@ -236,8 +256,9 @@ impl AbsentAgents {
     }
 }
 
+/// Stores a record, and drops others if the table is full.
 fn insert(disconnects: &mut Disconnects, agent: NodeName, end: Disconnect) {
-    // It never returns, and would displace agents that may.
+    // An agent that enrols under a new name at each start never returns, and would displace agents that may.
     if Enrolment::is_temporary(&agent) {
         return;
     }
@@ -249,9 +270,13 @@ fn insert(disconnects: &mut Disconnects, agent: NodeName, end: Disconnect) {
     }
 }
 
-/// Chooses shares and forgotten agents, and then the oldest among the most numerous names with one prefix. Pods that
-/// enrol under ever new names thus displace each other, and not a machine that has been away for longer.
+/// Chooses `count` records to drop from a full table.
+///
+/// The agents of `mesh share` and forgotten agents go first. The others are grouped by the prefix of their name, up to
+/// its last `-`, and the largest groups lose their oldest records. Pods that enrol under ever new names thus displace
+/// each other, and not a machine that has been away for longer.
 fn expendable(disconnects: &Disconnects, count: usize) -> Vec<NodeName> {
+    // The key `None` holds the records that go first.
     let mut by_prefix = BTreeMap::<Option<&str>, Vec<(i64, &NodeName)>>::new();
     for (agent, end) in disconnects {
         let prefix = agent
@@ -261,7 +286,8 @@ fn expendable(disconnects: &Disconnects, count: usize) -> Vec<NodeName> {
         let key = (!end.is_share && !end.is_forgotten()).then_some(prefix);
         by_prefix.entry(key).or_default().push((end.seen, agent));
     }
-    // The rank of an entry is the number of newer ones with its prefix.
+
+    // The rank of an entry is the number of newer ones with its prefix. The heap returns the highest rank first.
     let mut ranked = BinaryHeap::new();
     for (prefix, mut agents) in by_prefix {
         agents.sort();
@@ -269,6 +295,7 @@ fn expendable(disconnects: &Disconnects, count: usize) -> Vec<NodeName> {
             ranked.push((prefix.is_none(), rank, std::cmp::Reverse(seen), agent));
         }
     }
+
     std::iter::from_fn(|| ranked.pop())
         .take(count)
         .map(|(.., agent)| agent.clone())

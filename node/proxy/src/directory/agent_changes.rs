@@ -1,5 +1,12 @@
-//! Tracks events that can change the result of dialling an agent: a connection of it began or ended, here or at a
-//! peer, or the agent has another config. Pools then close their idle connections through the agent.
+//! Tracks the events that can change the result of a dial to an agent.
+//!
+//! An HTTP ingress keeps idle connections through agents in a pool. It may reuse one only if a new dial would have the
+//! same result. That is in doubt when a connection of the agent begins or ends, here or at a peer, or when the agent's
+//! config changes. The tasks that serve agents and peers report these *changes* here.
+//!
+//! A reader can compare the agent's [revision](AgentChanges::revision) with an earlier one, or
+//! [subscribe](AgentChanges::subscribe) to the changes, as pools do to close their idle connections. Two more channels
+//! feed the reports that this proxy sends to its peers (`peers/reporters.rs`).
 
 use std::hash::BuildHasher as _;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,16 +22,19 @@ const REVISIONS: usize = 1024;
 /// The maximum number of changes that a slow subscriber may lag behind.
 const CHANGES_MAX: usize = 256;
 
-/// Counts the changes of all agents, and notifies those that hold idle connections.
+/// Counts the changes of all agents, and notifies subscribers.
+///
+/// The counters are raised before subscribers are notified, so a subscriber always reads the new revision.
 #[derive(Debug)]
 pub(crate) struct AgentChanges {
+    /// The counters, indexed by a hash of the agent's name.
     revisions: Box<[AtomicU64]>,
     version: AtomicU64,
-    /// `None` means any agent.
+    /// Each agent that changes. `None` means that any agent may have changed.
     changed: broadcast::Sender<Option<AgentName>>,
-    /// Agents at this proxy that have another config. Peers are notified of them.
+    /// Agents at this proxy whose config has changed. Peers are notified of them.
     reconfigured: broadcast::Sender<AgentName>,
-    /// Agents at this proxy that are in use, and may be silent. Peers are notified of them too.
+    /// Agents at this proxy that are in use, and may be [silent](mesh_proto::silence). Peers are notified of them too.
     silent: broadcast::Sender<AgentName>,
 }
 
@@ -45,7 +55,8 @@ impl AgentChanges {
         &self.revisions[(hash >> 32) as usize % REVISIONS]
     }
 
-    /// The current revision of an agent. It differs from an earlier one if the agent has changed in between.
+    /// The *revision* of an agent: a number that increases with each of its changes. It also increases with the changes
+    /// of the few agents that share its counter.
     pub(crate) fn revision(&self, agent: &AgentName) -> u64 {
         self.counter(agent).load(Ordering::Acquire)
     }
@@ -72,7 +83,7 @@ impl AgentChanges {
         let _ = self.changed.send(None);
     }
 
-    /// Records that an agent at this proxy has another config.
+    /// Records a change of an agent at this proxy that peers cannot see in its routes, such as a new config.
     pub(crate) fn notify_reconfigured(&self, agent: &AgentName) {
         self.notify(agent);
         // Fails when there are no peers.

@@ -1,4 +1,16 @@
-//! The connections of agents to this proxy, by the agent's name.
+//! The registry of the agents that are connected to this proxy.
+//!
+//! The task that serves an agent (`clients/control.rs`) registers its connection in [`AgentConnections`], and stores
+//! the agent's reports in the [`AgentConnection`]. The router looks up the connections through which it can dial.
+//!
+//! | state | meaning | dialled |
+//! |---|---|---|
+//! | *live* | the connection is open, and the agent is not leaving | first |
+//! | *last resort* | the agent is about to leave, but still accepts dials | if no other process can serve the dial |
+//! | leaving | the agent accepts no more dials, and finishes its streams | no |
+//! | *replaced* | like leaving, because the agent has opened another connection instead | no |
+//!
+//! In any state, a connection can be [silent](mesh_proto::silence): its packets are not being answered.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -37,6 +49,10 @@ pub(crate) struct AliasedService {
 }
 
 /// One connection of an agent.
+///
+/// An agent can have several connections to one proxy: for example while it replaces one, or while an old and a new
+/// process overlap. `instance` tells its processes apart. The public fields are fixed when the agent's hello arrives,
+/// and the methods return the current state. The value can outlive the connection.
 #[derive(Debug)]
 pub struct AgentConnection {
     /// A number that increases with each connection of an agent to this proxy.
@@ -55,6 +71,7 @@ pub struct AgentConnection {
     pub since: Instant,
     /// The host name that an enrolled agent claims.
     pub(crate) host: Option<Box<str>>,
+    /// The agent is a temporary one that `mesh share` runs.
     pub(crate) is_share: bool,
     /// The agent's `quic.streams_max`, if it reports that.
     pub(crate) streams_max: Option<u32>,
@@ -64,20 +81,22 @@ pub struct AgentConnection {
     failing: Mutex<Vec<(ServiceName, GaugeGuard)>>,
     /// The desired and the open connections of the agent, as it reported last.
     connections: Mutex<Option<(u32, u32)>>,
-    /// The agent has reported that it lost its near proxies.
+    /// The agent has reported that it lost its near proxies, and has failed over to far ones.
     failed_over: AtomicBool,
     problems: Mutex<AgentProblems>,
+    /// The agent's last measurement of the connection, and when it arrived.
     reported_quality: Mutex<Option<(Instant, LinkQuality)>>,
     certificate_lifetime: Mutex<Option<Lifetime>>,
     leaving: AtomicBool,
     /// Each dial holds a token until the agent has answered it. The tracker is closed when the agent leaves and accepts
-    /// no more dials. `Released` is sent only when it is also empty, because the agent may then close the connection.
+    /// no more dials. The proxy sends the frame `Released` only when the tracker is also empty, because the agent may
+    /// then close the connection.
     pub(crate) unanswered_dials: TaskTracker,
     /// The agent has replaced the connection, which only finishes its streams.
     replaced: AtomicBool,
-    /// Another connection has found that the agent has several processes.
+    /// Wakes this connection's task when another connection has found that the agent has several processes.
     pub(crate) clone_suspected: Notify,
-    /// How and why this proxy ended it, if it did.
+    /// How and why this proxy ended the connection, if it did. The first reason is kept.
     ended: OnceLock<(DisconnectReason, String)>,
 }
 
@@ -140,7 +159,7 @@ impl AgentConnection {
         failing.iter().map(|(service, _)| service.clone()).collect()
     }
 
-    /// Replaces these services, and counts them in `gauge` until the registration ends.
+    /// Replaces the list of failing services, and counts them in `gauge` until the registration ends.
     pub(crate) fn set_failing(&self, failing: Vec<ServiceName>, gauge: &IntGauge) {
         let counted = |service| (service, GaugeGuard::new(gauge));
         *self.failing.lock() = failing.into_iter().map(counted).collect();
@@ -168,7 +187,7 @@ impl AgentConnection {
         *self.problems.lock()
     }
 
-    /// Returns whether they have changed.
+    /// Stores the problems that the agent reports. Returns whether they have changed.
     pub(crate) fn set_problems(&self, problems: AgentProblems) -> bool {
         std::mem::replace(&mut *self.problems.lock(), problems) != problems
     }
@@ -177,7 +196,7 @@ impl AgentConnection {
         *self.reported_quality.lock() = Some((Instant::now(), quality));
     }
 
-    /// The recent measurements of both ends.
+    /// The round trip and the quality of the connection in each direction, as its two ends have recently measured them.
     pub(crate) fn link(&self) -> AgentLink {
         let reported = *self.reported_quality.lock();
         let recent = reported.filter(|(at, _)| at.elapsed() < QUALITY_AGE_MAX);
@@ -235,7 +254,7 @@ impl AgentConnection {
         self.quic.close(code.code().into(), why.as_bytes());
     }
 
-    /// How and why this proxy ended it, if it did.
+    /// How and why this proxy ended the connection, if it did.
     pub(crate) fn ended(&self) -> Option<(DisconnectReason, &str)> {
         let (reason, why) = self.ended.get()?;
         Some((*reason, why))
@@ -263,13 +282,18 @@ pub(crate) struct NewAgentConnection {
     pub(crate) quic: mesh_link::quic::Connection,
 }
 
-/// All connections of agents to a proxy.
+/// All connections of agents to a proxy, by the agent's name. The proxies of another cluster are listed under the name
+/// of that cluster.
+///
+/// A connection is listed from [`Self::register`] until its [`Registration`] is dropped. That can be a little after it
+/// has closed, so dials use [`Self::live`] or [`Self::reachable`], which skip closed connections.
 #[derive(Debug)]
 pub(crate) struct AgentConnections {
     by_agent: RwLock<ConnectionMap<AgentName, AgentConnection>>,
     next_id: AtomicU64,
     /// Rotates the connections of another cluster, so that its proxies share the load.
     turn: AtomicUsize,
+    /// The number of registered connections.
     count: watch::Sender<usize>,
     metrics: Arc<ProxyMetrics>,
     node_metrics: NodeMetrics,
@@ -317,6 +341,7 @@ impl AgentConnections {
             clone_suspected: Notify::new(),
             ended: OnceLock::new(),
         });
+
         self.by_agent
             .write()
             .insert(connection.agent.clone(), connection.clone());
@@ -365,6 +390,7 @@ impl AgentConnections {
         self.by_agent.read()
     }
 
+    /// Returns the `wanted` connections of an agent in the order that [`Self::live`] describes.
     fn select(
         &self,
         agent: &AgentName,
@@ -372,7 +398,10 @@ impl AgentConnections {
     ) -> Vec<Arc<AgentConnection>> {
         let by_agent = self.read();
         let all = by_agent.get(agent).iter().rev();
-        let mut live: Vec<_> = all.filter(|it| wanted(it)).cloned().collect();
+        let mut live: Vec<_> = all
+            .filter(|connection| wanted(connection))
+            .cloned()
+            .collect();
         drop(by_agent);
         if agent.is_cluster() && !live.is_empty() {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) % live.len();
@@ -385,7 +414,10 @@ impl AgentConnections {
     /// Whether the agent can be dialled here, but only through silent connections.
     pub(crate) fn is_silent(&self, agent: &AgentName) -> bool {
         let connections = self.reachable(agent);
-        !connections.is_empty() && connections.iter().all(|it| it.quic.is_silent())
+        !connections.is_empty()
+            && connections
+                .iter()
+                .all(|connection| connection.quic.is_silent())
     }
 
     /// Whether the agent is connected and about to leave.
@@ -396,7 +428,7 @@ impl AgentConnections {
             .any(|connection| connection.is_leaving() && !connection.is_replaced())
     }
 
-    /// Whether the agent is connected.
+    /// Whether the agent has a connection here that it has not replaced.
     pub(crate) fn has(&self, agent: &AgentName) -> bool {
         self.read()
             .get(agent)
@@ -468,8 +500,9 @@ impl AgentConnections {
 pub(crate) struct Registration {
     connections: Arc<AgentConnections>,
     pub(crate) connection: Arc<AgentConnection>,
-    /// The reason that is counted.
+    /// The reason that the metrics count on drop. It is a transport error until the owner sets another one.
     pub(crate) reason: DisconnectReason,
+    /// Counts the connection in the metric of the agents' versions.
     _version: Option<GaugeGuard>,
 }
 

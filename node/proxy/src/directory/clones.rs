@@ -1,4 +1,12 @@
-//! The addresses of the processes that share one agent's identity, here and at peers.
+//! The addresses of *clones*: several live processes that use one agent's identity, for example on copies of a disk
+//! image. Each process has a random id, its *instance*.
+//!
+//! The routes of peers show that an agent has several instances, but not their addresses, which an operator needs to
+//! find the machines. Each proxy therefore lists the addresses of its own clones in [`OwnClones`], and reports them to
+//! its peers, which keep a [`CloneList`] for each connection.
+//!
+//! `clients/control/clones.rs` detects clones with [`AgentDirectory::processes`], which combines both lists of
+//! processes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,12 +42,12 @@ impl CloneList {
 
     fn address(&self, agent: &AgentName, instance: [u8; 16]) -> Option<SocketAddr> {
         let by_agent = self.0.lock();
-        let found = by_agent.get(agent)?.iter().find(|it| it.0 == instance);
+        let found = by_agent.get(agent)?.iter().find(|(id, _)| *id == instance);
         found.map(|(_, address)| *address)
     }
 }
 
-/// The cloned agents at this proxy.
+/// The cloned agents at this proxy. The list has one entry for each [`CloneGuard`].
 #[derive(Debug, Default)]
 pub(crate) struct OwnClones {
     list: CloneList,
@@ -49,7 +57,8 @@ pub(crate) struct OwnClones {
 impl OwnClones {
     /// Lists a connection until the guard is dropped.
     pub(crate) fn add(self: &Arc<Self>, connection: &AgentConnection) -> CloneGuard {
-        let (agent, process) = (&connection.agent, (connection.instance, connection.remote));
+        let agent = &connection.agent;
+        let process = (connection.instance, connection.remote);
         let mut by_agent = self.list.0.lock();
         by_agent.entry(agent.clone()).or_default().push(process);
         drop(by_agent);
@@ -74,6 +83,7 @@ impl OwnClones {
     }
 }
 
+/// Keeps a connection in [`OwnClones`] until dropped.
 #[derive(Debug)]
 pub(crate) struct CloneGuard {
     clones: Arc<OwnClones>,
@@ -85,7 +95,10 @@ impl Drop for CloneGuard {
     fn drop(&mut self) {
         let mut by_agent = self.clones.list.0.lock();
         let mut addresses = by_agent.remove(&self.agent).unwrap_or_default();
-        if let Some(index) = addresses.iter().position(|it| *it == self.process) {
+        if let Some(index) = addresses
+            .iter()
+            .position(|process| *process == self.process)
+        {
             addresses.remove(index);
         }
         if !addresses.is_empty() {
@@ -100,9 +113,9 @@ impl Drop for CloneGuard {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) instance: [u8; 16],
-    /// `None` until its peer has reported it, which version 0.3.0 never does.
+    /// `None` until the peer that holds the process has reported its address, which version 0.3.0 never does.
     pub(crate) address: Option<SocketAddr>,
-    /// `None` if it is connected here.
+    /// The peer that holds the process. `None` if it is connected here.
     peer: Option<NodeName>,
 }
 
@@ -122,11 +135,15 @@ impl std::fmt::Display for Process {
 impl AgentDirectory {
     /// The connected processes of an agent, here and at peers.
     pub(crate) fn processes(&self, agent: &AgentName, links: &PeerLinks) -> Vec<Process> {
-        let here = self.connections.live(agent).into_iter().map(|it| Process {
-            instance: it.instance,
-            address: Some(it.remote),
-            peer: None,
-        });
+        let here = self
+            .connections
+            .live(agent)
+            .into_iter()
+            .map(|connection| Process {
+                instance: connection.instance,
+                address: Some(connection.remote),
+                peer: None,
+            });
         let there = self.routes_of(agent).instances(agent).into_iter();
         let there = there.map(|(peer, instance)| Process {
             instance,
@@ -135,11 +152,13 @@ impl AgentDirectory {
                 .and_then(|link| link.clones.address(agent, instance)),
             peer: Some(peer),
         });
+
+        // A process can be connected to several proxies. It is listed once, with an address if any is known.
         let mut processes: Vec<Process> = Vec::new();
         for process in here.chain(there) {
             match processes
                 .iter_mut()
-                .find(|it| it.instance == process.instance)
+                .find(|known| known.instance == process.instance)
             {
                 Some(known) if known.address.is_none() => *known = process,
                 Some(_) => {}

@@ -1,5 +1,12 @@
-//! The members of the mesh, learned by gossip. Drives [`mesh_proto::membership`], and notifies agents and the rest
-//! of the proxy of changes.
+//! The members of the mesh: which proxies exist, and whether they are alive. Proxies learn that by gossip.
+//!
+//! The protocol is the state machine in [`mesh_proto::membership`], which also defines *profile*, *epoch*, *revision*,
+//! *head* and *superseded*. This file connects it to the rest of the proxy:
+//!
+//! - [`SharedMembership`] holds the state machine behind a lock. The tasks of peer connections pass it their events and
+//!   datagrams, and the tasks of agents read the list of proxies from it.
+//! - [`run`] is the *driver*: the one task that runs the timers, sends the datagrams, and applies the events to routes
+//!   and metrics.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,6 +48,7 @@ const ROUTES_GRACE: Duration = Duration::from_secs(2);
 /// One start of this proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Start {
+    /// The number of this start. Later starts of a proxy with the same name have higher epochs.
     pub epoch: u64,
     /// The epoch of a later start of the same name. While it is set, this proxy takes no part in the mesh.
     pub superseded_by: Option<u64>,
@@ -54,22 +62,29 @@ impl Start {
         }
     }
 
+    /// Whether another process uses this proxy's name, so that this one takes no part in the mesh.
     pub fn is_superseded(&self) -> bool {
         self.superseded_by.is_some()
     }
 
-    /// The epoch of the later start that this proxy replaces once that one has ended. Of two starts
-    /// with one epoch, the superseded one needs a restart.
+    /// The epoch of the later start, whose end this proxy awaits to rejoin the mesh.
+    ///
+    /// Returns `None` if this proxy is not superseded, or if both starts have the same epoch. In that case the
+    /// superseded one needs a restart.
     pub(crate) fn waits_for(&self) -> Option<u64> {
         self.superseded_by.filter(|later| *later > self.epoch)
     }
 }
 
-/// The membership, shared between tasks. Its lock is held for one step of the state machine, never across an
-/// await.
+/// The [`Membership`] state machine, shared between tasks.
+///
+/// Any task may pass it an event. Each such call is one *step*: it takes the lock, updates the state machine, and wakes
+/// the driver ([`run`]). Only the driver handles the output, so no datagram is sent unless it runs. The lock is never
+/// held across an await.
 #[derive(Debug)]
 pub(crate) struct SharedMembership {
     core: Mutex<Membership>,
+    /// The zero of the state machine's clock.
     created: Instant,
     /// Wakes the driver after a step.
     driver: Notify,
@@ -79,7 +94,7 @@ pub(crate) struct SharedMembership {
     start: watch::Sender<Start>,
     /// Whether a peer has sent gossip to this proxy.
     is_accepted: AtomicBool,
-    /// When another process of this proxy's name was last connected.
+    /// When another process of this proxy's name, a *namesake*, was last connected.
     met: Mutex<Option<Instant>>,
 }
 
@@ -113,7 +128,8 @@ impl SharedMembership {
         result
     }
 
-    /// Runs one step without waking the driver, which calls this itself.
+    /// Runs one step without waking the driver, and publishes a changed [`Start`]. The driver uses it for its own
+    /// steps.
     fn quiet_step<T>(&self, step: impl FnOnce(&mut Membership, Time) -> T) -> T {
         let mut core = self.lock();
         let result = step(&mut core, self.now());
@@ -150,7 +166,8 @@ impl SharedMembership {
         self.is_accepted.load(Ordering::Relaxed)
     }
 
-    /// Records a connection to another process of this proxy's name, whose start has this epoch.
+    /// Records a connection to another process of this proxy's name, whose start has this epoch. If that start is the
+    /// later one, it supersedes this proxy.
     pub(crate) fn meet_namesake(&self, epoch: u64) {
         *self.met.lock() = Some(Instant::now());
         self.taken_for_dead(epoch, 0);
@@ -193,7 +210,8 @@ impl SharedMembership {
         self.announce_drain(|own| own.draining = true);
     }
 
-    /// Announces the start or the cancellation of this proxy's notice.
+    /// Announces the start or the cancellation of this proxy's *notice*: the first phase of a drain, in which it still
+    /// serves.
     pub(crate) fn set_notice(&self, has_begun: bool) {
         self.announce_drain(|own| own.set_notice(has_begun));
     }
@@ -252,8 +270,9 @@ impl SharedMembership {
         self.lock().member(name).map(|known| known.state)
     }
 
-    /// Whether another proxy serves, and has not begun its notice. Two proxies whose notices end together would
-    /// otherwise each leave the clients to the other.
+    /// Whether another proxy can take over the clients of this one: it serves, and has not begun its
+    /// [notice](Self::set_notice). If such a proxy counted, two proxies whose notices end together would each leave the
+    /// clients to the other.
     pub(crate) fn has_substitute(&self) -> bool {
         let core = self.lock();
         core.members().any(|known| {
@@ -267,7 +286,7 @@ impl SharedMembership {
         self.lock().head(name)
     }
 
-    /// The time since `since`.
+    /// The time that has passed since `since`, a time on the state machine's clock.
     pub(crate) fn age(&self, since: Time) -> Duration {
         self.now().since(since)
     }
@@ -285,6 +304,7 @@ impl SharedMembership {
             })
             .map(|known| member(&known.profile, known.state))
             .collect();
+
         let own = core.own();
         let state = if own.draining {
             MemberState::Draining
@@ -297,6 +317,7 @@ impl SharedMembership {
     }
 }
 
+/// Builds the entry that agents receive about one proxy.
 fn member(profile: &Profile, state: MemberState) -> Member {
     Member {
         name: profile.name.clone(),
@@ -310,7 +331,7 @@ fn member(profile: &Profile, state: MemberState) -> Member {
     }
 }
 
-/// Sends the packets of the membership, and applies its events to routes and metrics.
+/// The parts that [`run`] needs to send the packets of the membership, and to apply its events to routes and metrics.
 #[derive(Debug)]
 pub(crate) struct GossipDriver {
     pub(crate) membership: Arc<SharedMembership>,
@@ -318,6 +339,7 @@ pub(crate) struct GossipDriver {
     pub(crate) directory: Arc<AgentDirectory>,
     pub(crate) settings: Arc<ProxySettings>,
     pub(crate) metrics: Arc<ProxyMetrics>,
+    /// Cancelled at the end of the proxy's drain.
     pub(crate) cut: CancellationToken,
 }
 
@@ -353,12 +375,13 @@ fn measure(driver: &GossipDriver) {
         .set(&membership.own(), &membership.members(), seeds);
 }
 
-/// Handles all pending output. Returns when to call this again.
+/// Handles all pending output, and removes the routes of the `orphaned` members whose [`ROUTES_GRACE`] has passed.
+/// Returns when the state machine's next timer is due.
 fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Option<Time> {
     let membership = &driver.membership;
     let mut changed = false;
     loop {
-        // Without the lock, because handling an output may call the membership again.
+        // The lock is released before the output is handled, because the handler may call the membership again.
         let output = membership.quiet_step(Membership::poll);
         match output {
             None => break,
@@ -368,6 +391,7 @@ fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Optio
             }
         }
     }
+
     let now = Instant::now();
     orphaned.retain(|(name, at)| {
         let is_back = membership.state(name).is_some_and(is_active);
@@ -376,6 +400,7 @@ fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Optio
         }
         !is_back && *at > now
     });
+
     if changed {
         membership.changed();
         measure(driver);
@@ -383,6 +408,7 @@ fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Optio
     membership.lock().next_wake()
 }
 
+/// Applies one event. Returns `true` if the list of members may have changed.
 fn handle(driver: &GossipDriver, event: Event, orphaned: &mut Vec<(NodeName, Instant)>) -> bool {
     let membership = &driver.membership;
     match event {

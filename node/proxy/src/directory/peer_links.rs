@@ -1,4 +1,16 @@
-//! The connections to peers: one per pair, and which one is kept if there are two.
+//! The registry of the connections to peers, the other proxies of the cluster. Such a connection is called a *link*.
+//!
+//! The task that serves a link (`peers/connection.rs`) adds it to [`PeerLinks`], and the peer's reports are stored in
+//! its [`PeerLink`]. The router and the gossip driver look up the link to a peer here.
+//!
+//! Two proxies need only one link, but can have several: both may dial at once, or one may restart. The open link that
+//! ranks highest is used, and the others are *superfluous*. The criteria are, in this order:
+//!
+//! 1. the later start of the peer, that is, the higher [epoch](mesh_proto::membership);
+//! 2. a link that is not [silent](mesh_proto::silence);
+//! 3. UDP rather than a WebSocket;
+//! 4. the link that the proxy with the lower name has dialled;
+//! 5. the newer link.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,6 +50,7 @@ pub(crate) enum PeerDenyList {
     NotSent,
     /// The hello has announced entries, which have not all arrived.
     Announced,
+    /// All entries have arrived.
     Complete(Arc<DenyList>),
 }
 
@@ -54,11 +67,16 @@ impl PeerDenyList {
 pub(crate) struct AnnouncedLists {
     pub(crate) deny_digest: Option<Digest>,
     pub(crate) deny_list: PeerDenyList,
+    /// The peer sends and reads an [`AccessSummary`].
     pub(crate) compares_access: bool,
+    /// The peer will send a [`SnapshotReport`].
     pub(crate) shares_config: bool,
 }
 
-/// A connection to a peer that has sent its hello.
+/// A connection to a peer that has sent its hello, and all that the peer has reported on it.
+///
+/// The reports belong to the connection: a new link to the same peer starts without them. The deny lists, the access
+/// summary and the snapshot report are set through [`PeerLinks`], which notifies the tasks that watch them.
 #[derive(Debug)]
 pub(crate) struct PeerLink {
     /// The peer, as its certificate names it.
@@ -71,32 +89,35 @@ pub(crate) struct PeerLink {
     pub(crate) failing_services: Mutex<FailingServices>,
     pub(crate) round_trips: RoundTrips,
     pub(crate) clones: CloneList,
-    /// Set if this proxy has dialled it.
+    /// The certificates of the handshake, if this proxy has dialled the connection.
     pub(crate) dialled: Option<HandshakeCertificates>,
     /// The digest of the peer's deny list. Earlier versions report none.
     deny_digest: Mutex<Option<Digest>>,
     deny_list: Mutex<PeerDenyList>,
-    /// What the peer has relayed as a source or as a follower: see `peers/adopter.rs`. Version 0.5.0 relays nothing.
+    /// The deny list entries of other proxies that the peer has passed on. Only a proxy that serves its config (a
+    /// *source*) and one that follows it do that: see `peers/adopter.rs`. Version 0.5.0 relays nothing.
     relayed_denials: Mutex<Option<Arc<DenyList>>>,
     /// The digests of the peer's grants and sites. Earlier versions report none.
     config_digests: Mutex<Option<[Digest; 2]>>,
-    /// `None` until the first one has arrived.
+    /// The summary of the peer's access rules. `None` until the first one has arrived.
     access: Mutex<Option<Arc<AccessSummary>>>,
-    /// `None` while the one that the hello has announced has not arrived.
+    /// The peer's report of its last snapshot of the shared config: see `peers/snapshots.rs`. `None` while a report
+    /// that the hello has announced has not arrived.
     snapshot_report: Mutex<Option<Arc<SnapshotReport>>>,
     /// Earlier versions neither send nor read an [`AccessSummary`].
     pub(crate) compares_access: bool,
     /// The peer is too old for the certificates of single sign-on.
     rejects_sso: AtomicBool,
-    /// Whether the proxy with the lower name has dialled it. Of two connections of one transport and the same two starts, both
-    /// sides keep that one without further messages.
+    /// Whether the proxy with the lower name has dialled the connection. Both sides compute the same value, so they
+    /// choose the same of two otherwise equal connections without further messages.
     by_lower_name: bool,
-    /// A sequence number. Of connections of the same rank otherwise, the newest is kept.
+    /// Increases with each new link. Of links that are equal otherwise, the newest is kept.
     number: u64,
 }
 
 impl PeerLink {
-    /// Handles the certificate that the peer reports.
+    /// Compares the certificate that the peer reports with that of the handshake, if this proxy has dialled. A
+    /// difference causes a new handshake.
     pub(crate) fn check_reported(&self, certificate: Option<Fingerprint>) {
         if let Some(certificates) = &self.dialled {
             certificates.check_reported(certificate);
@@ -158,9 +179,13 @@ impl PeerLink {
     }
 }
 
-/// All connections to peers.
+/// All connections to peers, and the last failure to reach each peer.
+///
+/// A link is listed from [`Self::join`] until its [`LinkGuard`] is dropped. The registry only ranks the links: the task
+/// of a superfluous link closes it, with the help of [`Self::is_superfluous`] and [`Self::closes`].
 #[derive(Debug)]
 pub(crate) struct PeerLinks {
+    /// The name of this proxy.
     own: NodeName,
     by_name: Mutex<ConnectionMap<NodeName, PeerLink>>,
     next_number: AtomicU64,
@@ -224,6 +249,7 @@ impl PeerLinks {
             clones: CloneList::default(),
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
         });
+
         let mut by_name = self.lock();
         by_name.insert(link.name.clone(), link.clone());
         self.connected.set(gauge_value(by_name.name_count()));
@@ -369,6 +395,7 @@ fn failure((what, at): &(String, Instant)) -> PeerFailure {
     }
 }
 
+/// Chooses the open link that ranks highest, by the criteria at the top of this file.
 fn best(links: &[Arc<PeerLink>]) -> Option<Arc<PeerLink>> {
     links
         .iter()

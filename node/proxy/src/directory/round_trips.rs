@@ -1,4 +1,8 @@
-//! How far the agents of a peer are from it, and whether that peer wants to know the same of this proxy.
+//! The round trips between one peer and its agents.
+//!
+//! A dial through a peer travels two legs: to the peer, and from there to the agent. This proxy measures only the
+//! first. To choose the nearest path, the router adds the second, which the peer reports on request. Each
+//! [`PeerLink`](super::peer_links::PeerLink) has one [`RoundTrips`], which `peers/updates.rs` writes.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -7,14 +11,15 @@ use mesh_proto::name::AgentName;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The most agents that one peer can list. Further ones count as next to it.
+/// The most agents that one peer can list. Further ones count as having a round trip of zero.
 const AGENTS_MAX: usize = 100_000;
 
-/// What a peer has reported and requested.
+/// The round trips that a peer has reported, and whether it requests those of this proxy.
 #[derive(Debug)]
 pub(crate) struct RoundTrips {
     /// In milliseconds.
     by_agent: Mutex<HashMap<AgentName, u16>>,
+    /// Whether the peer wants the round trips from this proxy to its own agents.
     is_wanted: watch::Sender<bool>,
 }
 
@@ -32,6 +37,7 @@ impl RoundTrips {
         Duration::from_millis(ms.unwrap_or(0).into())
     }
 
+    /// Records a reported round trip in milliseconds. Zero removes the entry.
     pub(crate) fn set(&self, agent: AgentName, ms: u16) {
         let mut by_agent = self.by_agent.lock();
         by_agent.remove(&agent);

@@ -1,5 +1,11 @@
-//! The route tables of [`mesh_proto::routes`], shared between tasks: the agents at this proxy, and copies of the
-//! routes of its peers.
+//! The route tables, shared between tasks: they record which proxy holds which agent.
+//!
+//! The state machines are in [`mesh_proto::routes`], which defines the terms. In short, a *row* states that a proxy,
+//! its *owner*, has a connection to one process of an agent. Each peer is a *reader* of the owner's rows, and keeps a
+//! *copy*.
+//!
+//! The task of an agent's connection adds a row with [`RouteTable::add_route`]. `peers/routes.rs` sends the rows to
+//! each peer, and applies the frames of peers to the copies. The router looks up [`RouteTable::holders`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,6 +37,7 @@ impl RouteKind {
     /// Both kinds.
     pub(crate) const ALL: [Self; 2] = [Self::Agents, Self::Clusters];
 
+    /// The frame that opens a stream for routes of this kind.
     pub(crate) fn open(self, open: OpenRoutes) -> Open {
         match self {
             Self::Agents => Open::Routes(open),
@@ -42,7 +49,7 @@ impl RouteKind {
         agent.is_cluster() == (self == Self::Clusters)
     }
 
-    /// The first row of the other kind.
+    /// Returns the name in the first row that `frame` adds and that belongs to the other kind, if there is one.
     pub(crate) fn wrong_kind(self, frame: &RoutesFrame) -> Option<AgentName> {
         let rows = match frame {
             RoutesFrame::Snapshot(_) => return None,
@@ -54,7 +61,11 @@ impl RouteKind {
     }
 }
 
-/// The own routes, the copies of the peers' routes, and the confirmations of the readers.
+/// The routes of one kind: this proxy's own rows, the copies of its peers' rows, and the confirmations of the readers.
+///
+/// An agent should be reachable through every proxy as soon as it learns that it is connected. So each change of the
+/// own rows has a sequence number, each [`RouteReader`] records the last one that its peer has confirmed, and
+/// [`RouteGuard::confirmed`] waits until all peers have the new row.
 #[derive(Debug)]
 pub(crate) struct RouteTable {
     pub(crate) kind: RouteKind,
@@ -62,13 +73,14 @@ pub(crate) struct RouteTable {
     /// Changes of the own routes.
     pub(crate) changes: Changes,
     copies: RwLock<PeerRoutes>,
-    /// The sequence number of the last own change that each reader has confirmed.
+    /// For the id of each [`RouteReader`], the sequence number of the last own change that it has confirmed.
     confirmed: Mutex<BTreeMap<u64, u64>>,
+    /// Notified when a reader confirms a change or ends.
     confirmations: Changes,
     next_reader: AtomicU64,
-    /// Gossip has announced the state of a peer's routes.
+    /// Notified when gossip announces the state of a peer's routes.
     pub(crate) announcements: Changes,
-    /// The copy of a peer's routes has become complete.
+    /// Notified when the copy of a peer's routes has become complete.
     pub(crate) copied: Changes,
 }
 
@@ -87,7 +99,7 @@ impl RouteTable {
         }
     }
 
-    /// Continues with a higher epoch of this proxy.
+    /// Continues with a higher epoch, the number that tells the starts of this proxy apart.
     pub(crate) fn begin_epoch(&self, epoch: u64) {
         self.own().begin_epoch(epoch);
         self.changes.notify();
@@ -191,6 +203,7 @@ impl RouteTable {
         self.announcements.notify();
     }
 
+    /// Whether the copy of a peer's routes is behind `head`, the state that gossip has announced for them.
     pub(crate) fn is_behind(&self, owner: &NodeName, head: RoutesHead) -> bool {
         let copies = self.copies();
         let head = Head {
@@ -208,6 +221,7 @@ pub(crate) struct RouteGuard {
     routing: Arc<RouteTable>,
     agent: AgentName,
     instance: [u8; 16],
+    /// The sequence number that readers must confirm to have the row.
     sequence: u64,
 }
 
@@ -234,10 +248,12 @@ impl Drop for RouteGuard {
     }
 }
 
-/// A peer that reads the own routes. Registrations of agents wait for its confirmations.
+/// A peer that reads the own routes, for the duration of its stream. Registrations of agents wait for its confirmations
+/// until it is dropped.
 pub(crate) struct RouteReader<'a> {
     pub(crate) routing: &'a RouteTable,
     id: u64,
+    /// The states that were sent to the peer, and that it has acknowledged.
     cursor: Mutex<Cursor>,
 }
 
@@ -256,6 +272,7 @@ impl<'a> RouteReader<'a> {
         self.cursor.lock()
     }
 
+    /// Records that the peer has all own changes up to `sequence`.
     pub(crate) fn confirm(&self, sequence: u64) {
         if let Some(before) = self.routing.confirmed().get_mut(&self.id) {
             *before = sequence.max(*before);

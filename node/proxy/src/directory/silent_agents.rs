@@ -1,4 +1,9 @@
-//! The agents that are silent at a peer. Dials and streams do not wait for them.
+//! The agents that are [silent](mesh_proto::silence) at one peer: their connections there are open, but have stopped
+//! answering.
+//!
+//! Only the peer can observe that. It reports these agents, so that the dials and streams of this proxy need not wait
+//! for them. Each [`PeerLink`](super::peer_links::PeerLink) has one list, which `peers/updates.rs` writes and the
+//! router reads.
 
 use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;
@@ -8,14 +13,15 @@ use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
 use tokio::sync::Notify;
 
-/// The most agents that one peer can list. Dials of further ones wait for its refusal.
+/// The most agents that one peer can list. A dial to a further one waits until the peer refuses it.
 const AGENTS_MAX: usize = 20_000;
 
 /// The agents that a peer has reported as silent.
 #[derive(Debug)]
 pub(crate) struct SilentAgents {
     listed: Mutex<BTreeSet<AgentName>>,
-    /// By the hash of the name, so that an agent wakes few streams of others.
+    /// Wakes the callers of [`Self::until_listed`]. Indexed by a hash of the name, so that a newly listed agent wakes
+    /// few of the tasks that wait for other agents.
     added: [Notify; 256],
 }
 
@@ -45,8 +51,10 @@ impl SilentAgents {
         self.listed.lock().contains(agent)
     }
 
+    /// Completes when the peer reports the agent as silent, or at once if it already has.
     pub(crate) async fn until_listed(&self, agent: &AgentName) {
         loop {
+            // Created before the check, so that a report between the check and the wait is not missed.
             let added = self.added(agent).notified();
             if self.contains(agent) {
                 return;

@@ -1,4 +1,11 @@
-//! Accepts QUIC connections: limits their rate and number, and authenticates the clients.
+//! Accepts QUIC connections, authenticates their clients, and passes each connection to the server for its protocol.
+//!
+//! [`QuicAcceptor::run`] is the accept loop of one UDP endpoint. Connections over TCP arrive in [`super::websocket`],
+//! which calls the other methods of the same acceptor. The limits are kept in [`Admission`].
+//!
+//! The client's ALPN protocol, called its [`Purpose`], selects the server: [`AgentServer`], [`UserServer`], or
+//! [`Peers`] for the other proxies of this cluster. An [`Applicant`], which may only request a certificate, reaches
+//! none of them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,10 +39,20 @@ use crate::peers::Peers;
 
 const LOG_TARGET: &str = "node::proxy::accept";
 
-/// The most denied connections whose hello is awaited. Further ones are closed at once.
+/// The most denied connections whose hello [`QuicAcceptor::end_predecessors`] awaits at once. Further ones are closed
+/// at once.
 pub(crate) const DENIED_HELLOS_MAX: usize = 16;
 
-/// Passes each authenticated connection to the server for its protocol.
+/// Takes a connection from its first packet to the server for its protocol. All endpoints of a proxy share one
+/// acceptor.
+///
+/// A connection passes three steps:
+///
+/// 1. [`admit`](Self::admit) counts it towards `quic.connections_max`.
+/// 2. [`authenticate`](Self::authenticate) completes the handshake, and checks the certificate against the deny list.
+/// 3. [`serve`](Self::serve) counts it towards the limit of its identity, and runs its server.
+///
+/// A connection over a WebSocket takes step 2 before step 1.
 #[derive(Debug)]
 pub(crate) struct QuicAcceptor {
     pub(crate) settings: Arc<ProxySettings>,
@@ -43,6 +60,7 @@ pub(crate) struct QuicAcceptor {
     pub(crate) metrics: Arc<ProxyMetrics>,
     pub(crate) node_metrics: NodeMetrics,
     pub(crate) admission: Arc<Admission>,
+    /// Has [`DENIED_HELLOS_MAX`] permits.
     pub(crate) denied_hellos: Semaphore,
     pub(crate) agents: AgentServer,
     pub(crate) users: Arc<UserServer>,
@@ -56,14 +74,16 @@ pub(crate) struct AuthenticatedClient {
     holder: CertificateHolder,
 }
 
+/// The client, as its certificate describes it.
 enum CertificateHolder {
+    /// An agent, a user or a proxy with a regular certificate.
     Identity(Identity),
-    /// Boxed, because it is rare.
+    /// A client that may only request a certificate. Boxed, because it is rare.
     Applicant(Box<Applicant>),
 }
 
 impl QuicAcceptor {
-    /// Accepts connections of one shard until its endpoint closes; then waits for their tasks.
+    /// Accepts the connections of one endpoint until it closes, and then waits for their tasks.
     pub(crate) async fn run(self: Arc<Self>, endpoint: mesh_link::quic::Endpoint) {
         let mut tasks = Tasks::new("quic connection");
         loop {
@@ -75,18 +95,22 @@ impl QuicAcceptor {
                 },
                 () = tasks.reap() => continue,
             };
+
+            // Above the handshake rate, a client must first prove its address by answering a QUIC Retry.
             let admission = &self.admission;
             if !incoming.remote_address_validated() && !admission.allows_handshake() {
                 self.metrics.handshakes_retried.inc();
                 incoming.retry();
                 continue;
             }
+
             let remote = incoming.remote_address();
             let Some(slot) = self.admit(remote) else {
                 incoming.refuse();
                 continue;
             };
-            // Not awaited here, because one slow handshake would delay the others.
+
+            // The handshake runs in a task of its own, because a slow one would otherwise delay the others.
             let acceptor = self.clone();
             let served = async move {
                 let config = acceptor.settings.config();
@@ -103,7 +127,7 @@ impl QuicAcceptor {
         tasks.join_all().await;
     }
 
-    /// Counts a connection while the result exists. Returns `None` if the proxy is full or drains.
+    /// Counts a connection until the result is dropped. Returns `None` if the proxy is full or drains.
     pub(crate) fn admit(&self, remote: SocketAddr) -> Option<(OwnedSemaphorePermit, GaugeGuard)> {
         let permit = self.admission.try_connect();
         if permit.is_none() {
@@ -120,7 +144,9 @@ impl QuicAcceptor {
         Some((permit, GaugeGuard::new(&self.metrics.connections)))
     }
 
-    /// Completes the handshake. Logs and counts a failure.
+    /// Completes the handshake, and checks that the certificate suits the client's protocol and is not denied.
+    ///
+    /// Returns `None` if the client is refused. The refusal is then already logged and counted.
     pub(crate) async fn authenticate(
         &self,
         connecting: Result<Connecting, ConnectionError>,
@@ -132,7 +158,7 @@ impl QuicAcceptor {
             Err(HandshakeFailure { refusal, why }) => {
                 self.metrics.refused(refusal);
                 match refusal {
-                    // The client has a certificate that its operator believes to be valid, so that an operator must
+                    // These are warnings, because the client's operator believes its certificate to be valid, and must
                     // act.
                     HandshakeRefusal::Expired
                     | HandshakeRefusal::UnknownAuthority
@@ -157,6 +183,7 @@ impl QuicAcceptor {
                 return None;
             }
         };
+
         let own = &self.settings.cluster;
         let holder = match Applicant::of(&connection, own, self.agents.env.clock.unix_time()) {
             Some(applicant) => Ok(CertificateHolder::Applicant(Box::new(applicant))),
@@ -178,6 +205,7 @@ impl QuicAcceptor {
                 return None;
             }
         };
+
         if let Err(why) = self.settings.check_connection(&connection) {
             self.metrics.refused(HandshakeRefusal::Denied);
             tracing::warn!(target: LOG_TARGET, %remote, reason = HandshakeRefusal::Denied.as_str(), why, "refused a connection");
@@ -186,11 +214,13 @@ impl QuicAcceptor {
             }
             // Boxed, so that accepted connections do not hold its memory.
             let ending = Box::pin(self.end_predecessors(&connection, purpose, &holder));
-            // Dropped after the close, so that the client receives the reason before the end of the stream.
+            // The control stream is dropped after the close, so that the client receives the reason before the end of
+            // the stream.
             let _control = tokio::time::timeout(timeout, ending).await;
             connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
             return None;
         }
+
         Some(AuthenticatedClient {
             connection,
             purpose,
@@ -211,8 +241,13 @@ impl QuicAcceptor {
             .record_connection(&principal, why);
     }
 
-    /// Ends the connections that a `denied` one was to replace. Only its hello distinguishes the process from others of
-    /// the same name. Returns the control stream, on which nothing is sent.
+    /// Ends the connections that the `denied` connection was meant to replace.
+    ///
+    /// A node may have connected earlier with another certificate. If the same process now presents a denied one, its
+    /// earlier connections must end too. Several processes can share a name, and only the hello tells them apart, so
+    /// this function reads the hello of the denied client.
+    ///
+    /// Returns the control stream if the client has opened one. Nothing is sent on it.
     async fn end_predecessors(
         &self,
         denied: &Connection,
@@ -222,7 +257,9 @@ impl QuicAcceptor {
         let CertificateHolder::Identity(identity) = holder else {
             return None;
         };
-        let (connections, links) = (&self.agents.directory.connections, &self.peers.links);
+
+        let connections = &self.agents.directory.connections;
+        let links = &self.peers.links;
         let agent = self.agents.name_of(identity);
         let is_connected = match purpose {
             Purpose::Agent => !connections.of(&agent).is_empty(),
@@ -232,6 +269,7 @@ impl QuicAcceptor {
         if !is_connected {
             return None;
         }
+
         let _waiting = self.denied_hellos.try_acquire().ok()?;
         let (send, mut recv) = denied.accept_bi().await.ok()?;
         let mut reader = FrameReader::default();
@@ -261,8 +299,13 @@ impl QuicAcceptor {
             purpose,
             holder,
         } = client;
-        let (remote, own) = (connection.remote_address(), &self.settings.cluster);
+        let remote = connection.remote_address();
+        let own = &self.settings.cluster;
         let _counted = self.node_metrics.count_connection(&connection);
+
+        // A starting proxy holds its clients until it has the deny lists and the shared config of its peers. If it then
+        // has a `closure`, a reason to admit no client, it closes the connection. Peers are not held, because they
+        // deliver those lists.
         if purpose != Purpose::Peer
             && (!self.settings.adoption.is_learned() || self.lifecycle.closure().is_some())
         {
@@ -277,6 +320,7 @@ impl QuicAcceptor {
                 return;
             }
         }
+
         let identity = match holder {
             CertificateHolder::Identity(identity) => identity,
             CertificateHolder::Applicant(applicant) => {
@@ -288,6 +332,7 @@ impl QuicAcceptor {
             span.record("cluster", display(&identity.cluster));
         }
         span.record(identity.kind.as_str(), display(&identity.name));
+
         let Some(_slot) = self.admission.enter(&identity, own) else {
             self.metrics.refused(HandshakeRefusal::Overloaded);
             let connections = self.admission.limit_of(&identity);
@@ -304,6 +349,8 @@ impl QuicAcceptor {
             connection.close(CloseCode::Overloaded.code().into(), why.as_bytes());
             return;
         };
+
+        // A certificate can state a final end (`--until`). Unlike an expiry, it also closes open connections.
         tokio::select! {
             biased;
             never = final_end::enforce(&connection, &self.agents.env.clock) => match never {},
@@ -311,7 +358,7 @@ impl QuicAcceptor {
                 match purpose {
                     Purpose::Agent => self.agents.serve(connection, identity).await,
                     Purpose::User => self.users.serve(connection, identity.name).await,
-                    // Boxed because this future is larger than those of agents, which are the most connections.
+                    // Boxed, because this future is larger than that of an agent, and most clients are agents.
                     Purpose::Peer => Box::pin(self.peers.serve(connection)).await,
                 }
             } => {}
@@ -319,7 +366,7 @@ impl QuicAcceptor {
     }
 }
 
-/// The span of a connection. The handshake adds the identity, so that each log line has it.
+/// Creates the span of a connection. [`QuicAcceptor::serve`] adds the identity, so that each later log line has it.
 pub(crate) fn span(remote: SocketAddr, transport: PacketTransport) -> Span {
     tracing::info_span!(
         target: LOG_TARGET,
@@ -339,6 +386,7 @@ struct HandshakeFailure {
     why: String,
 }
 
+/// Completes the QUIC handshake within `timeout`, and reads the client's purpose from the negotiated ALPN protocol.
 async fn handshake(
     connecting: Result<Connecting, ConnectionError>,
     timeout: Duration,
@@ -348,7 +396,7 @@ async fn handshake(
         why: error.to_string(),
     };
     let connecting = connecting.map_err(protocol_failure)?;
-    // Not `into_0rtt`: before the client's Finished, it is not authenticated, and nothing may be sent to it.
+    // Not `into_0rtt`: until its TLS Finished, the client is not authenticated, and nothing may be sent to it.
     let connection = tokio::time::timeout(timeout, connecting.established())
         .await
         .map_err(|_| HandshakeFailure {
@@ -371,6 +419,7 @@ async fn handshake(
     }
 }
 
+/// Maps the error of a handshake to the reason in logs and metrics.
 fn classify(error: &ConnectionError) -> HandshakeRefusal {
     use CloseReason::{Aborted, AbortedByPeer, Local, Peer, Refused, Reset, TimedOut};
     use rustls::AlertDescription as Alert;

@@ -1,4 +1,12 @@
-//! Limits the rate of handshakes and the number of QUIC connections.
+//! Limits the rate of handshakes and the number of QUIC connections, so that no client can exhaust the proxy.
+//!
+//! [`QuicAcceptor`](super::accept::QuicAcceptor) checks these limits for each new connection:
+//!
+//! | limit | applies to | checked by |
+//! |---|---|---|
+//! | `quic.handshakes_per_second` | UDP clients whose address is not validated | [`Admission::allows_handshake`] |
+//! | `quic.connections_max` | all connections together | [`Admission::try_connect`] |
+//! | `quic.connections_per_identity` | the connections of one agent, user or proxy | [`Admission::enter`] |
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
@@ -13,7 +21,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::context::rate::{Limiter, limiter};
 
-/// One user, or the holders of one enrolment file, get this fraction of `quic.connections_max`: one eighth.
+/// The divisor of `quic.connections_max` for clients that need many connections: one user by default, or all machines
+/// with one enrolment file, get one eighth.
 const SHARE: usize = 8;
 
 /// Limits the handshakes of one transport.
@@ -34,14 +43,19 @@ impl HandshakeRate {
     }
 }
 
-/// The limits of the listener, shared by all shards.
+/// The limits of the listener, shared by all endpoints. They are read from the config once, at the start.
+///
+/// A connection holds two guards while it is open: the permit of [`Self::try_connect`], and, once its certificate is
+/// known, the [`IdentitySlot`] of [`Self::enter`].
 #[derive(Debug)]
 pub(crate) struct Admission {
     rate: HandshakeRate,
     pub(crate) connections_max: usize,
+    /// Has a permit for each further connection that may be opened.
     live: Arc<Semaphore>,
     per_identity_max: usize,
     per_user_max: usize,
+    /// The number of [`IdentitySlot`]s with each key. The last slot of a key removes its entry.
     by_identity: Mutex<HashMap<String, usize>>,
 }
 
@@ -70,6 +84,7 @@ impl Admission {
         self.rate.0.check().is_ok()
     }
 
+    /// Whether `quic.connections_max` is reached.
     pub(crate) fn is_full(&self) -> bool {
         self.live.available_permits() == 0
     }
@@ -99,7 +114,8 @@ impl Admission {
         }
     }
 
-    /// Like [`Self::enter`], for the machines that share an enrolment file.
+    /// Like [`Self::enter`], for the machines that share an enrolment file, with which they request their first
+    /// certificate.
     pub(crate) fn enter_enrolling(&self, enrolment: &Enrolment) -> Option<IdentitySlot<'_>> {
         let key = format!("enrol:{:x?}", enrolment.serial);
         self.count(key, self.connections_max.div_ceil(SHARE))
@@ -135,7 +151,11 @@ impl Drop for IdentitySlot<'_> {
     }
 }
 
-/// Each ssh process has a connection of its own, and Ansible keeps one for each host.
+/// Returns the most connections of one user. `is_key_absent` means that the config does not set
+/// `quic.connections_per_identity`.
+///
+/// By default, a user may get more than a node, because each ssh process has a connection of its own, and Ansible keeps
+/// one for each host.
 fn per_user_max(config: &QuicConfig, is_key_absent: bool) -> usize {
     let limit = config.connections_per_identity;
     // An embedding program can change the value after it has loaded the file.

@@ -1,4 +1,13 @@
-//! Clients that may reach only the signer: machines with an enrolment file, and expired agents within their grace.
+//! Serves *applicants*: clients that may do nothing but request a certificate.
+//!
+//! Certificates are issued by the *signer*, a service that is itself reached through the mesh (`tls.renew`). Two kinds
+//! of clients must reach it although they have no valid identity:
+//!
+//! - a new machine with an *enrolment file*, a credential that many machines share to request their first certificate;
+//! - an agent whose certificate has expired, but is still within its grace period for renewal.
+//!
+//! The TLS configuration accepts both. [`QuicAcceptor`] recognizes them with [`Applicant::of`], and passes them to
+//! [`QuicAcceptor::serve_applicant`], which refuses each dial to another target than the signer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,22 +35,24 @@ use crate::router::SearchScope;
 
 const LOG_TARGET: &str = "node::proxy::applicants";
 
-/// The longest duration of such a connection. A client that still waits for the signer connects again.
+/// The longest duration of an applicant's connection. A client that still waits for the signer connects again.
 const DURATION_MAX: Duration = Duration::from_secs(60);
 
-/// The control stream, a request, and its repetition.
+/// The most concurrent streams of an applicant: the control stream, a request, and its repetition.
 const STREAMS_MAX: u32 = 3;
 
 /// A client whose certificate gives it no right except to request another one.
 #[derive(Debug)]
 pub(crate) enum Applicant {
+    /// A machine with an enrolment file.
     Enrolling(Enrolment),
     /// An agent, with the end of its certificate in Unix seconds.
     Expired(Identity, i64),
 }
 
 impl Applicant {
-    /// Recognizes the clients that [`certs::proxy_server_config_admitting`] accepts beyond the regular ones.
+    /// Recognizes the clients that [`certs::proxy_server_config_admitting`] accepts beyond the regular ones. Returns
+    /// `None` for a regular client. `now` is in Unix seconds.
     pub(crate) fn of(connection: &Connection, own: &Cluster, now: i64) -> Option<Self> {
         let leaf = identity::inspect(connection)?;
         match leaf.subject {
@@ -63,6 +74,7 @@ impl Applicant {
         }
     }
 
+    /// The message for an applicant that attempts anything but a request to the signer.
     fn restriction(&self) -> String {
         match self {
             Self::Enrolling(_) => {
@@ -78,6 +90,9 @@ impl Applicant {
 
 impl QuicAcceptor {
     /// Serves the connection of an applicant until it ends.
+    ///
+    /// An applicant dials the signer with the protocol of users. With any other protocol it is refused, except that an
+    /// enrolling machine may run the connection check of `mesh doctor`.
     pub(crate) async fn serve_applicant(
         &self,
         connection: &Connection,
@@ -103,11 +118,13 @@ impl QuicAcceptor {
                 "this certificate has too many connections here",
             );
         }
+
         if purpose == Purpose::User {
             let _ = tokio::time::timeout(DURATION_MAX, self.serve_requests(connection, applicant))
                 .await;
             return close(CloseCode::Done, "the connection has reached its time limit");
         }
+
         if let (Purpose::Agent, Applicant::Enrolling(_)) = (purpose, applicant)
             && check::serve_if_requested(
                 &self.agents.env,
@@ -118,6 +135,7 @@ impl QuicAcceptor {
         {
             return;
         }
+
         self.metrics.refused(refusal);
         tracing::info!(
             target: LOG_TARGET,
@@ -131,6 +149,7 @@ impl QuicAcceptor {
         close(CloseCode::Untrusted, &applicant.restriction());
     }
 
+    /// Serves the applicant's streams until the connection ends. Checks the deny list again for each stream.
     async fn serve_requests(&self, connection: &Connection, applicant: &Applicant) {
         transport::admit(connection, &self.settings.config().common.quic, STREAMS_MAX);
         let mut streams = FuturesUnordered::new();
@@ -149,15 +168,19 @@ impl QuicAcceptor {
         }
     }
 
+    /// Connects one stream to the signer, or refuses it if it requests anything else.
     async fn serve_request(&self, applicant: &Applicant, send: SendStream, recv: RecvStream) {
-        let (router, principal) = (&self.agents.router, applicant.principal());
+        let router = &self.agents.router;
+        let principal = applicant.principal();
         let Some((inbound, open)) = router.accept(principal.to_string(), send, recv).await else {
             return;
         };
+
         if let Open::Dial(dial) = open
             && inbound.kind == DialKind::New(IpProtocol::Tcp)
             && router.is_signer(&dial.agent, &dial.target)
         {
+            // A machine that reports a denied previous certificate does not get a new one by enrolling again.
             if let Some(previous) = dial.previous_certificate()
                 && let Err(why) = self.settings.check_certificate(&previous.into())
             {
@@ -175,7 +198,8 @@ impl QuicAcceptor {
     }
 }
 
-/// Lists the expired agents that try to connect among the absent ones.
+/// Records the agents that try to connect with an expired certificate in the list of absent agents, so that an operator
+/// sees why they are offline. The TLS verifier calls it during the handshake.
 #[derive(Debug)]
 pub(crate) struct ExpiryRecorder {
     pub(crate) settings: Arc<ProxySettings>,

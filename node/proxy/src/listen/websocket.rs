@@ -1,6 +1,15 @@
-//! Accepts nodes whose QUIC packets travel in a WebSocket: on a TCP port of its own, or on that of an ingress.
+//! Accepts QUIC connections whose packets travel in a WebSocket, for nodes in networks that block UDP.
 //!
-//! The WebSocket authenticates no client. It gives access to one QUIC handshake, as the UDP port does.
+//! The TCP connection arrives on the proxy's own listener, or on an HTTP ingress (a listener for the visitors of
+//! sites), which hands it over after the upgrade. The WebSocket authenticates no client. It gives access to one QUIC
+//! handshake, as the UDP port does, and the same [`QuicAcceptor`] authenticates and serves the connection.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `port.rs` | the proxy's own TCP listener, which yields its port to an ingress |
+//! | `pending.rs` | the limits on connections that are not authenticated yet |
+//! | `request.rs` | the HTTP upgrade request and its response |
+//! | `connection.rs` | the task of one TCP connection |
 
 mod connection;
 mod pending;
@@ -43,7 +52,7 @@ const LOG_TARGET: &str = "node::proxy::websocket";
 /// The most TCP connections whose client is not authenticated. They also get at most a quarter of the open files.
 const PENDING_MAX: usize = 1024;
 
-/// A TCP connection of a node.
+/// An accepted TCP connection, whose client is not authenticated yet.
 #[derive(Debug)]
 pub(crate) struct NodeSocket {
     socket: Box<dyn Socket>,
@@ -52,6 +61,13 @@ pub(crate) struct NodeSocket {
     request: Option<AcceptedRequest>,
 }
 
+/// The server for QUIC over WebSocket.
+///
+/// The proxy creates it with [`Self::new`], calls [`Self::bind`] unless an ingress accepts nodes, and spawns
+/// [`Self::run`]. An ingress calls [`Self::answer`] for a node's request, and [`Self::adopt`] after the upgrade.
+///
+/// Each QUIC connection has an endpoint of its own, and can outlive its WebSocket: the client opens another one, and
+/// names the connection with its [`ConnectionToken`].
 #[derive(Debug)]
 pub(crate) struct WebSocketServer {
     env: Arc<Environment>,
@@ -59,10 +75,12 @@ pub(crate) struct WebSocketServer {
     lifecycle: Arc<Lifecycle>,
     admission: Arc<Admission>,
     pub(crate) port: Arc<WebSocketPort>,
+    /// For the optional TLS around the WebSocket. It authenticates neither side, because QUIC does that.
     tls: Arc<rustls::ServerConfig>,
     quic: Live<ServerConfigs>,
     /// The endpoints of authenticated connections.
     endpoints: Mutex<BTreeMap<ConnectionToken, WebSocketEndpoint>>,
+    /// Passes the connections of [`Self::adopt`] to [`Self::run`].
     from_ingress: mpsc::Sender<NodeSocket>,
 }
 
@@ -131,8 +149,8 @@ impl WebSocketServer {
         }
     }
 
-    /// Assigns connections to the shards in turn, until the proxy ends. It continues during a drain, because open
-    /// connections may have to replace their WebSocket.
+    /// Accepts TCP connections until the proxy ends, and spawns their tasks on the `shards`, the proxy's threads, in
+    /// turn. It continues during a drain, because open connections may have to replace their WebSocket.
     pub(crate) async fn run(
         self: Arc<Self>,
         acceptor: Arc<QuicAcceptor>,
@@ -145,6 +163,7 @@ impl WebSocketServer {
         let rate = self.settings.config().common.quic.handshakes_per_second;
         let pending =
             PendingConnections::new(PENDING_MAX.min(files.unwrap_or(usize::MAX) / 4), rate);
+
         let mut tasks = Tasks::new("WebSocket connection");
         let mut shards = shards.iter().cycle();
         loop {
@@ -155,10 +174,9 @@ impl WebSocketServer {
                 Some(node) = from_ingress.recv() => node,
                 node = next_socket(&self.port, &self.lifecycle) => node,
             };
-            let (span, guard) = (
-                accept::span(node.remote, PacketTransport::WebSocket),
-                pending.insert(node.remote.ip()),
-            );
+
+            let span = accept::span(node.remote, PacketTransport::WebSocket);
+            let guard = pending.insert(node.remote.ip());
             if let Some(shard) = shards.next() {
                 tasks.spawn_on(
                     self.clone()
@@ -170,6 +188,7 @@ impl WebSocketServer {
             // Lets an evicted connection close its socket before the next one is accepted.
             tokio::task::yield_now().await;
         }
+
         self.port.close();
         drop(from_ingress);
         tasks.join_all().await;
@@ -179,6 +198,7 @@ impl WebSocketServer {
         self.env.metrics.websocket_request(result);
     }
 
+    /// Counts and logs a rejected request. `claimed_remote` is its `X-Forwarded-For` header.
     fn reject(&self, result: WebSocketResult, remote: SocketAddr, claimed_remote: Option<&str>) {
         self.count(result);
         tracing::debug!(target: LOG_TARGET, %remote, claimed_remote, result = result.as_str(), "rejected a WebSocket request");
@@ -189,6 +209,7 @@ impl WebSocketServer {
     }
 }
 
+/// Accepts the next connection on the proxy's own listener. Pauses and retries after an error.
 async fn next_socket(port: &WebSocketPort, lifecycle: &Lifecycle) -> NodeSocket {
     loop {
         match port.accept(lifecycle).await {

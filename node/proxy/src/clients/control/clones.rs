@@ -1,4 +1,11 @@
-//! Reports an agent whose identity several processes use.
+//! Detects and reports [clones](crate::directory::clones): several live processes that use one agent's identity.
+//!
+//! Dials reach only one of the clones, which may be the wrong machine. The proxy therefore logs a warning, counts the
+//! connection in its metrics, and sends the addresses of all clones to the agent.
+//!
+//! The event loop in `registered.rs` calls [`AgentServer::check_clones`] once the connection of a dead predecessor
+//! would have timed out, or when another connection has found a clone. While there are clones, it repeats the check
+//! every [`RECHECK_INTERVAL`].
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,14 +25,16 @@ pub(super) const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The state of a connection while its agent has other processes.
 pub(super) struct Cloned {
-    /// That of this connection, and then the known ones of the other processes.
+    /// The remote address of this connection, followed by the known addresses of the other processes.
     pub(super) addresses: Vec<SocketAddr>,
+    /// Keeps the connection in the list of clones that peers receive.
     _listed: CloneGuard,
     _counted: GaugeGuard,
 }
 
 impl AgentServer {
-    /// Updates the state of `control`. Returns whether the agent must be notified.
+    /// Looks for other processes of the agent, here and at peers, and updates `control.cloned`. Returns `true` if the
+    /// result has changed, so that the agent must be notified.
     pub(super) fn check_clones(
         &self,
         connection: &AgentConnection,
@@ -36,13 +45,14 @@ impl AgentServer {
         if processes.len() < 2 || connection.is_leaving() {
             return control.cloned.take().is_some();
         }
-        // This process may have died, and the other one is then its successor.
+        // A process that has stopped answering may have died. The other process is then its successor, and no clone.
         if control.cloned.is_none() && connection.quic.is_silent() {
             return false;
         }
+
         let cloned = control.cloned.get_or_insert_with(|| {
             self.env.metrics.clones.inc();
-            // Earlier connections have passed their own check before this one existed.
+            // Earlier connections of the agent may have passed their check before this one existed, and must repeat it.
             self.directory.suspect_clones(agent);
             Box::new(Cloned {
                 addresses: Vec::new(),
@@ -50,14 +60,16 @@ impl AgentServer {
                 _counted: GaugeGuard::new(&self.env.metrics.cloned),
             })
         });
+
         let others = processes
             .iter()
-            .filter(|it| it.instance != connection.instance);
+            .filter(|process| process.instance != connection.instance);
         let mut addresses = vec![connection.remote];
-        addresses.extend(others.filter_map(|it| it.address));
+        addresses.extend(others.filter_map(|process| process.address));
         if addresses == cloned.addresses {
             return false;
         }
+
         cloned.addresses = addresses;
         tracing::warn!(
             target: LOG_TARGET, agent = %connection.agent, session = connection.id, remote = %connection.remote, instances = processes.len(), addresses = listed(&processes),

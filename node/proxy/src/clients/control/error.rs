@@ -1,4 +1,7 @@
-//! The errors of an agent's hello.
+//! The reasons why the exchange of hellos with an agent ends without a registered connection.
+//!
+//! `hello.rs` returns them. [`AgentServer::serve`](super::AgentServer::serve) logs the error, counts it, and closes the
+//! connection with its text. In these texts, "it" is the agent.
 
 use std::time::Duration;
 
@@ -16,16 +19,21 @@ pub(super) enum HelloError {
     Timeout(Duration),
     #[error("its first stream is not a control stream")]
     NotControl,
+    /// Not a failure: `mesh doctor` has received its answer, and wants no registration.
     #[error("it only checks whether it would be accepted")]
     CheckOnly,
+    /// Not a failure: an agent measures its round trip to this proxy, and wants no registration.
     #[error("it only measures its distance")]
     Probe,
     #[error("another process is connected under its name (proxy.duplicate_names)")]
     Duplicate,
+    /// A share, the temporary agent of `mesh share`, never accepts a second process of its name.
     #[error("it is a share, and another process is connected under its name")]
     DuplicateShare,
+    /// The client is a proxy of another cluster, and the trust in that cluster has changed since the handshake.
     #[error("it is no longer trusted: {0}")]
     Untrusted(String),
+    /// The deny list has an entry for the client. The string is the reason.
     #[error("{0}")]
     Denied(String),
     #[error("its first message is not a hello")]
@@ -45,7 +53,7 @@ impl HelloError {
     pub(super) fn classify(&self) -> (CloseCode, HandshakeRefusal) {
         match self {
             Self::Timeout(_) => (CloseCode::HandshakeTimeout, HandshakeRefusal::Timeout),
-            // Not counted: the caller handles it first.
+            // These are never counted, because the caller handles them before it classifies an error.
             Self::CheckOnly | Self::Probe => (CloseCode::Done, HandshakeRefusal::Abandoned),
             // This proxy closes all connections at the end of its drain.
             Self::Connection(error) if CloseReason::of(error) == CloseReason::Local => {

@@ -1,4 +1,13 @@
-//! Exchanges hellos with an agent, and registers its connection.
+//! Exchanges hellos with an authenticated agent, and registers its connection. [`AgentServer::serve`] calls this first,
+//! within `quic.handshake_timeout`.
+//!
+//! 1. The agent opens the control stream, and sends `Open::Control` and its hello. A client that only checks the
+//!    connection or measures its round trip gets an answer, and is not registered.
+//! 2. The proxy adds the connection to its directory, so that its own dials find the agent.
+//! 3. The proxy announces a [route](mesh_proto::routes) to its peers, and waits briefly for their confirmations.
+//! 4. The proxy answers with `Opened`, its own hello, and the list of all proxies.
+//!
+//! A *share* is the temporary agent that `mesh share` runs. Its name must be unique in the cluster.
 
 use certs::Identity;
 use mesh_config::DuplicateNames;
@@ -30,6 +39,7 @@ impl AgentServer {
         let Open::Control(open) = reader.next(&mut recv).await? else {
             return Err(HelloError::NotControl);
         };
+
         if open.is_probe() {
             let opened = Opened::default().with_round_trips(&self.router.links.round_trips());
             let answer = self.env.hooks.encode(&Answer::Opened(opened))?;
@@ -42,12 +52,15 @@ impl AgentServer {
                 .await?;
             return Err(HelloError::CheckOnly);
         }
+
         let AgentFrame::Hello(hello) = reader.next(&mut recv).await? else {
             return Err(HelloError::NotHello);
         };
         let connections = &self.directory.connections;
+        // If the certificate of this connection is denied, the earlier connections of the same process end too.
         trusted::record_agent_successor(&self.settings, connections, agent, hello.instance, quic);
         self.check_unique(agent, &hello, &mut send).await?;
+
         let share = (hello.is_share() && !agent.is_cluster()).then(|| agent.clone());
         let AgentHello {
             instance,
@@ -66,7 +79,9 @@ impl AgentServer {
             services,
             quic: quic.clone(),
         });
-        // Trust may have changed since the handshake. Later changes find this connection among the registered ones.
+
+        // Trust and the deny list may have changed since the handshake. They are checked after the registration, so
+        // that no change is missed: a later one finds this connection among the registered ones.
         if let Some(cluster) = agent.cluster()
             && let Err(why) = self.settings.trust.verify(&cluster, quic, Side::Client)
         {
@@ -75,24 +90,32 @@ impl AgentServer {
         self.settings
             .check_connection(quic)
             .map_err(HelloError::Denied)?;
+
         self.directory.absent.connected(agent);
-        // Dials go to the newest connection first.
+        // Dials go to the newest connection first, so this one changes their result.
         self.directory.changes.notify(agent);
-        // The other connection of a share may be that of a killed process.
+        // If a share has a second connection, the older one may be that of a killed process.
         let is_restart = share.is_some() && connections.of(agent).len() > 1;
-        if is_restart || connections.of(agent).iter().any(|it| it.quic.is_silent()) {
+        if is_restart
+            || connections
+                .of(agent)
+                .iter()
+                .any(|other| other.quic.is_silent())
+        {
             // The routes do not change, but peers must give up their idle streams on the old connection.
             self.directory.changes.notify_reconfigured(agent);
         }
+
         let route = self
             .directory
             .routes_of(agent)
             .add_route(registration.connection.agent.clone(), instance);
         route.confirmed().await;
         if share.is_some() {
-            // Another share may have passed the first check at the same time, on another shard or at a peer.
+            // Another share may have passed the first check at the same time, on another thread or at a peer.
             self.check_unique(agent, &hello, &mut send).await?;
         }
+
         let config = self.settings.config();
         let sent_members = self.membership.view();
         let mut answer = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
@@ -113,10 +136,14 @@ impl AgentServer {
         let sent_wait = members.certificate_wait();
         answer.extend(self.env.hooks.encode(&ProxyFrame::Members(members))?);
         send.write_all(&answer).await?;
+
+        // The agent is accepted, so the strict limits of a new connection are lifted: those on unknown frames, on
+        // streams and on the receive window.
         reader.skip_without_limit();
         let streams =
             agent_dials::agent_streams(&self.settings.policy(), &config.common.quic, agent);
         transport::admit(quic, &config.common.quic, streams);
+
         let control = ControlStream {
             send,
             recv,
@@ -133,7 +160,8 @@ impl AgentServer {
         Ok((control, registration))
     }
 
-    /// Refuses a second process of one name, if the config or the agent requires that.
+    /// Refuses the agent if another process is connected under its name, here or at a peer. This applies only to
+    /// shares, and to all agents if `proxy.duplicate_names` is `refuse`.
     async fn check_unique(
         &self,
         agent: &AgentName,
@@ -153,6 +181,7 @@ impl AgentServer {
         } else {
             return Ok(());
         };
+
         let instances = self.directory.instances(agent);
         // The proxies of another cluster share one name here.
         if agent.is_cluster() || instances.iter().all(|other| *other == hello.instance) {

@@ -1,4 +1,11 @@
-//! The lists of members that an agent receives.
+//! Builds the `Members` frames, from which an agent learns to which proxies it can connect.
+//!
+//! A *member* is a proxy of the mesh. The agent receives all members with the proxy's hello (`hello.rs`). Afterwards,
+//! the event loop in `registered.rs` sends the members that have changed. Each entry expires at the agent, so the loop
+//! also sends all of them at intervals, which is called a *refresh*.
+//!
+//! The same frame carries the proxy's other information for the agent: settings, the fingerprint of its certificate,
+//! the URLs for `mesh share`, and the addresses of other processes with the agent's identity.
 
 use mesh_link::connect::Fingerprint;
 use mesh_link::quic::Connection;
@@ -24,6 +31,7 @@ impl AgentServer {
         };
         control.sent_members = all;
         control.sent_certificate = self.settings.fingerprint();
+
         let mut members = self.members(
             quic,
             updates,
@@ -40,7 +48,8 @@ impl AgentServer {
         }
     }
 
-    /// Adds the round trips to the peers, unless this proxy is the only one of `all`. Agents then have no choice.
+    /// Adds the round trips from this proxy to its peers, which help an agent to choose proxies. Adds none if this
+    /// proxy is the only one of `all`, because the agent then has no choice.
     pub(super) fn with_round_trips(&self, members: Members, all: &[Member]) -> Members {
         if all.len() > 1 {
             members.with_round_trips(&self.router.links.round_trips())
@@ -49,7 +58,8 @@ impl AgentServer {
         }
     }
 
-    /// Encodes `members` for agents, with the settings that agents receive beside them.
+    /// Builds the frame for `members`, with the settings that agents receive beside them. `share` is the agent's name
+    /// if `mesh share` runs it, and `certificate` is the current one of this proxy.
     pub(super) fn members(
         &self,
         quic: &Connection,
@@ -60,11 +70,15 @@ impl AgentServer {
         let config = self.settings.config();
         let agents = u64::try_from(self.env.metrics.agents.get()).unwrap_or(0);
         let share = share.and_then(AgentName::node);
-        let (urls, wait) = share.map(|it| self.share_urls(&it)).unwrap_or_default();
+        let (urls, wait) = share
+            .map(|agent| self.share_urls(&agent))
+            .unwrap_or_default();
+
         let slowness = u64::from(slowness(quic));
         for member in &mut members {
             member.ttl_ms *= slowness;
         }
+
         let members = Members {
             members,
             agent_connection_count: config.agent_connection_count,
@@ -80,8 +94,10 @@ impl AgentServer {
     }
 }
 
-/// Returns the factor for the interval and the lifetime of the list of members. With slow timers, that list would
-/// otherwise be most of the traffic.
+/// Returns the factor by which the refresh interval and the lifetime of entries are stretched for a connection.
+///
+/// An agent on a metered link can request *slow timers*: a longer keepalive interval and idle timeout. Refreshes would
+/// then be most of its traffic.
 pub(super) fn slowness(quic: &Connection) -> u32 {
     if quic.granted_timers().is_some() {
         10
@@ -90,8 +106,9 @@ pub(super) fn slowness(quic: &Connection) -> u32 {
     }
 }
 
-/// The members of `all` that are missing in `sent_members` or differ from it. Both are ordered by name. Not
-/// quadratic, because each agent of each proxy receives each change.
+/// Returns the members of `all` that are missing in `sent_members` or differ from their entry there.
+///
+/// Both lists are ordered by name. The search is binary, because this runs for each agent after each change.
 fn changed_members(sent_members: &[Member], all: &[Member]) -> Vec<Member> {
     let is_sent = |member: &&Member| {
         let at = sent_members.binary_search_by(|sent| sent.name.cmp(&member.name));

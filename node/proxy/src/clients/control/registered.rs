@@ -1,4 +1,15 @@
-//! Serves a registered connection: the frames and dials of the agent, and the notices for it.
+//! The event loop of an agent's connection after the hellos. [`AgentServer::serve`] runs it until the connection ends.
+//!
+//! | event | reaction |
+//! |---|---|
+//! | the agent reports its services or its state | the report is stored in its [`AgentConnection`] |
+//! | the agent sends `Leaving` | its route is withdrawn; `Released` follows once no dial can be on its way |
+//! | the agent opens a stream | a task serves it as a dial of the agent |
+//! | the connection falls [silent](mesh_proto::silence) while it has streams | peers are notified |
+//! | the proxies of the mesh change, or their refresh is due | the agent receives a `Members` frame |
+//! | this proxy's certificate, or the URLs for `mesh share`, may have changed | the same |
+//! | other processes with the agent's identity (*clones*) appear or end | the same |
+//! | this proxy begins to drain | the agent receives `Draining` |
 
 use std::time::Duration;
 
@@ -26,6 +37,8 @@ const LOG_TARGET: &str = "node::proxy::control";
 const COALESCE_INTERVAL: Duration = Duration::from_millis(200);
 
 impl AgentServer {
+    /// Serves the connection until it ends or must end, and returns the reason. The tasks of the agent's own dials are
+    /// added to `dials`, which the caller joins.
     pub(super) async fn serve_control_stream(
         &self,
         quic: &Connection,
@@ -40,23 +53,29 @@ impl AgentServer {
         let mut changes = self.membership.changes();
         let mut config_changes = self.settings.changes();
         let mut drain_rounds = self.lifecycle.drain_rounds.watch();
-        // A random fraction, so that agents that connected together are not all notified together.
+
+        // The first refresh comes after a random fraction of the interval, so that agents that connected together are
+        // not all notified together.
         let fraction = self.env.random.generator().random_range(0.5..1.0);
         let refresh_interval = REFRESH_INTERVAL * slowness(quic);
         let mut refresh = Instant::now() + refresh_interval.mul_f64(fraction);
+        // When to send a `Members` frame with the changes, if one is due.
         let mut notify_at: Option<Instant> = None;
-        // After this time, the connection of an earlier process of the same name has ended.
+
+        // A restarted agent looks like a clone until the connection of its dead predecessor has timed out. The first
+        // check for clones waits for that.
         let clone_check = {
             let config = self.settings.config();
             let own = &config.common.quic;
             let idle_timeout = quic
                 .granted_timers()
-                .map_or(own.idle_timeout, |it| it.idle_timeout);
+                .map_or(own.idle_timeout, |timers| timers.idle_timeout);
             tokio::time::sleep(idle_timeout + own.keepalive)
         };
         let first_check_at = clone_check.deadline();
         tokio::pin!(clone_check);
         let mut clones_checked = false;
+
         loop {
             if !is_drain_sent && self.lifecycle.phase() == Phase::Draining {
                 is_drain_sent = true;
@@ -65,6 +84,7 @@ impl AgentServer {
                     return write_failure(quic);
                 }
             }
+
             tokio::select! {
                 biased;
                 frame = control.reader.next::<AgentFrame>(&mut control.recv) => {
@@ -80,6 +100,7 @@ impl AgentServer {
                 }
                 stream = quic.accept_bi() => match stream {
                     Ok((send, recv)) => {
+                        // The agent still uses this connection, so reports must list it again.
                         connection.set_replaced(false);
                         dials.spawn_until(&self.lifecycle.cut, agent_dials::serve(self.router.clone(), connection.agent.clone(), send, recv));
                     }
@@ -117,6 +138,8 @@ impl AgentServer {
                         return write_failure(quic);
                     }
                 }
+                // The drain of a mesh's only proxy closes idle connections to targets in rounds. The agent is asked to
+                // close its idle streams in each round.
                 () = drain_rounds.changed() => if connection.streams() > 0 {
                     let members = self.next_members(quic, &mut control, false).closing_idle_streams();
                     if self.send(&mut control.send, &ProxyFrame::Members(members)).await.is_err() {
@@ -131,6 +154,7 @@ impl AgentServer {
                     if self.check_clones(connection, &mut control) {
                         notify_at = Some(Instant::now());
                     }
+                    // A check that another connection has caused early does not replace the first regular one.
                     clones_checked = control.cloned.is_none() && Instant::now() >= first_check_at;
                     let next = match control.cloned {
                         Some(_) => Instant::now() + RECHECK_INTERVAL,
@@ -138,6 +162,7 @@ impl AgentServer {
                     };
                     clone_check.as_mut().reset(next);
                 }
+                // Only wakes the loop, which sends the notice at its top.
                 () = drain_begun.changed(), if !is_drain_sent => {}
             }
         }
@@ -196,14 +221,17 @@ impl AgentServer {
         Ok(())
     }
 
-    /// Withdraws the route.
+    /// Handles the agent's announcement that it will close this connection, and withdraws its route from the peers.
+    ///
+    /// An agent whose process stops sends `Leaving` twice: it still accepts dials after the first, and none after the
+    /// second. An agent that has replaced the connection with another one accepts no dials on it, and sets no deadline.
     fn receive_leaving(
         &self,
         connection: &AgentConnection,
         control: &mut ControlStream,
         leaving: &Leaving,
     ) {
-        // Reports omit a replaced connection, so that one in use must not count as such.
+        // Reports omit a replaced connection, so one that still accepts dials must not count as replaced.
         let is_replaced = leaving.deadline_ms == u64::MAX && !leaving.accepts_dials();
         if is_replaced && !connection.is_leaving() {
             connection.set_replaced(true);
@@ -211,6 +239,7 @@ impl AgentServer {
         } else if !connection.is_leaving() {
             tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, deadline_ms = leaving.deadline_ms, "agent leaves");
         }
+
         connection.set_leaving(leaving.accepts_dials());
         control.awaits_release |= !leaving.accepts_dials();
         control.route = None;
@@ -223,8 +252,8 @@ impl AgentServer {
     }
 }
 
-/// The disconnect reason after a failed write to the control stream: that of the connection, or a protocol error if only the
-/// stream was closed.
+/// Returns the disconnect reason after a failed write to the control stream: the close reason of the connection, or a
+/// protocol error if only the stream was closed.
 fn write_failure(quic: &Connection) -> DisconnectReason {
     quic.close_reason()
         .map_or(DisconnectReason::ProtocolError, |reason| {

@@ -1,4 +1,8 @@
-//! What a proxy knows about the last connection of an agent. Its JSON is in `agents.json`, and passes between peers.
+//! The record of an agent's last disconnect: when it happened, at which proxy, and why.
+//!
+//! [`AbsentAgents`](super::AbsentAgents) keeps one record for each agent. Its JSON is stored in `agents.json` and
+//! passes between peers, so other versions of the program read it. Several proxies can record the same disconnect with
+//! more or less detail; [`Disconnect::merge`] decides which record is kept.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,10 +15,11 @@ use tokio::time::Instant;
 use crate::context::disconnect::DisconnectReason;
 use crate::directory::agent_connection::AgentConnection;
 
-/// Two proxies that record an end within this time have probably seen the same one.
+/// Two proxies that record a disconnect of one agent within this time have probably seen the same event.
 pub(super) const LATE_REPORT_WINDOW: Duration = Duration::from_secs(60);
 
-/// How often the time of connected agents is stored. After a crash, it is too early by at most this.
+/// How often the file is written to update the time at which connected agents were last seen. After a crash, the stored
+/// time is too early by at most this.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Why an agent is no longer connected.
@@ -27,11 +32,11 @@ pub(crate) enum DisconnectCause {
     AtPeer,
     /// The peer that held it has left or is down.
     WithPeer,
-    /// It has tried to connect with an expired certificate.
+    /// The agent has tried to connect with an expired certificate.
     Expired,
-    /// It was still connected when the proxy that made the record stopped.
+    /// The agent was still connected when the proxy that made the record stopped.
     ProxyStopped,
-    /// An operator has removed it. The record keeps a peer from bringing it back.
+    /// An operator has removed the agent from the list. This record keeps a peer's copy from bringing it back.
     Forgotten,
 }
 
@@ -55,7 +60,8 @@ impl From<DisconnectCause> for &'static str {
     }
 }
 
-/// The cause of a later version does not invalidate its record.
+/// An unknown cause, which a later version may write, becomes [`DisconnectCause::AtPeer`], so that its record stays
+/// valid.
 impl From<String> for DisconnectCause {
     fn from(name: String) -> Self {
         [
@@ -74,21 +80,21 @@ impl From<String> for DisconnectCause {
 /// The last disconnect of an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Disconnect {
-    /// In Unix seconds.
+    /// When the agent was last seen, in Unix seconds.
     pub(crate) seen: i64,
-    /// The same time, if this process has made the record.
+    /// The same time on the monotonic clock, if this process has made the record.
     #[serde(skip)]
     pub(crate) at: Option<Instant>,
     pub(crate) cause: DisconnectCause,
-    /// The proxy to which it was connected.
+    /// The proxy to which the agent was connected.
     pub(crate) proxy: NodeName,
-    /// In Unix seconds.
+    /// When the agent's certificate expires, in Unix seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) certificate_end: Option<i64>,
     /// Details, if `proxy` has made the record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) connection: Option<EndedConnection>,
-    /// A share ends with its command, so its record stays in this process.
+    /// The agent was run by `mesh share`, and ends with that command. Its record is neither stored nor sent to peers.
     #[serde(skip)]
     pub(super) is_share: bool,
 }
@@ -118,27 +124,30 @@ impl Disconnect {
         }
     }
 
+    /// Adds the details that only the proxy with the connection knows.
     pub(super) fn with_connection(self, connection: &AgentConnection) -> Self {
-        // The record cannot show whether the cluster had a signer.
+        // An unreachable signer is left out, because the record cannot show whether the cluster had a signer at all.
         let problems = connection
             .problems()
             .kinds()
             .filter(|kind| *kind != AgentProblem::SignerUnreachable);
         Self {
-            certificate_end: connection.certificate_lifetime().map(|it| it.not_after),
+            certificate_end: connection
+                .certificate_lifetime()
+                .map(|lifetime| lifetime.not_after),
             connection: Some(EndedConnection {
                 remote: connection.remote,
                 version: connection.version.clone(),
                 host: connection.host.clone(),
                 lasted_ms: mesh_io::clock::whole_ms(connection.since.elapsed()),
-                problems: AgentProblems::from_iter(problems).names(),
+                problems: problems.collect::<AgentProblems>().names(),
             }),
             is_share: connection.is_share,
             ..self
         }
     }
 
-    /// `now` is in Unix seconds.
+    /// The time since the disconnect. `now` is in Unix seconds, and is used only for a record of another process.
     pub(crate) fn age(&self, now: i64) -> Duration {
         let by_clock = u64::try_from(now.saturating_sub(self.seen)).unwrap_or(0);
         self.at
@@ -154,7 +163,13 @@ impl Disconnect {
         self.cause == DisconnectCause::Forgotten
     }
 
-    /// Combines the records of two proxies. The later one is valid, unless both describe one end and the other knows more.
+    /// Combines two records of one agent. The later record wins, except where both probably describe the same
+    /// disconnect:
+    ///
+    /// - The earlier record has the details of the connection, and the later one is *hearsay*: its proxy only saw the
+    ///   agent at a peer. The earlier record wins.
+    /// - The earlier record is an operator's removal, and the later one follows within [`LATE_REPORT_WINDOW`]. The
+    ///   removal wins.
     pub(super) fn merge(self, other: Self) -> Self {
         let gap = Duration::from_secs(self.seen.abs_diff(other.seen));
         let (earlier, later) = if other.seen <= self.seen {
@@ -162,8 +177,10 @@ impl Disconnect {
         } else {
             (self, other)
         };
+
         let is_hearsay = later.certificate_end.is_none() && !later.is_forgotten();
         let knows_more = is_hearsay && earlier.connection.is_some();
+        // The time of a `ProxyStopped` record can be early by `REFRESH_INTERVAL`, so the later time is used.
         if knows_more
             && earlier.cause == DisconnectCause::ProxyStopped
             && gap < REFRESH_INTERVAL + LATE_REPORT_WINDOW

@@ -1,5 +1,8 @@
-//! `agents.json` in `proxy.state_dir`: the last disconnects. It has the connected agents too, because they may go
-//! offline while this proxy is stopped.
+//! Stores the last disconnect of each agent in `agents.json` in `proxy.state_dir`, so that a restarted proxy still
+//! knows which agents are offline.
+//!
+//! The file lists the connected agents too, with the cause [`DisconnectCause::ProxyStopped`], because they may go
+//! offline while this proxy is stopped. The records in memory are those of [`AbsentAgents`](super::AbsentAgents).
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -33,7 +36,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a stopping proxy waits for its disk.
 const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The routes that are read under one lock, which delays new routes.
+/// How many agents at peers are read from the route table at once. Its lock is held meanwhile, which delays new routes.
 const ROUTES_PER_PAGE: usize = 1_000;
 
 #[derive(Serialize, Deserialize)]
@@ -42,6 +45,9 @@ struct Content {
 }
 
 /// The file of one proxy.
+///
+/// The proxy calls [`Self::open`] at its start, runs [`Self::maintain`] in a task, and calls [`Self::flush`] when it
+/// stops. Each write replaces the whole file.
 #[derive(Debug, Clone)]
 pub(crate) struct AgentsFile {
     path: PathBuf,
@@ -93,7 +99,8 @@ impl AgentsFile {
         }
     }
 
-    /// Returns the pause before the next write. Blocks, also while it collects the records of a large fleet.
+    /// Writes the file, and returns the pause before the next write. Blocks, also while it collects the records of a
+    /// large fleet.
     fn write(&self, path: &Path) -> io::Result<Duration> {
         let content = Content {
             agents: self.records(),
@@ -102,6 +109,8 @@ impl AgentsFile {
         Ok(PAUSE_PER_RECORD.mul_f64(content.agents.len() as f64))
     }
 
+    /// Collects the content of the file: the recorded disconnects, overridden by the agents that are connected to
+    /// peers, and those in turn by the agents that are connected here.
     fn records(&self) -> Disconnects {
         let AgentDirectory {
             absent,
@@ -112,6 +121,7 @@ impl AgentsFile {
         let mut records = absent.export(None, DISCONNECTS_MAX);
         let mut add = |agent: &AgentName, end: Disconnect| {
             let Some(agent) = agent.node() else { return };
+            // The agents of `mesh share`, and those that enrol under a new name at each start, never return.
             if end.is_share || Enrolment::is_temporary(&agent) {
                 records.remove(&agent);
             } else if records.len() < DISCONNECTS_MAX || records.contains_key(&agent) {
@@ -119,6 +129,7 @@ impl AgentsFile {
             }
         };
         let connected_to = |proxy: &NodeName| absent.record(DisconnectCause::ProxyStopped, proxy);
+
         let mut page = agent_routes.holders_after(None, ROUTES_PER_PAGE);
         while let Some((last, _)) = page.last() {
             for (agent, holders) in &page {
@@ -128,6 +139,7 @@ impl AgentsFile {
             }
             page = agent_routes.holders_after(Some(last), ROUTES_PER_PAGE);
         }
+
         for connection in connections.all() {
             add(
                 &connection.agent,

@@ -1,4 +1,14 @@
-//! One TCP connection of a node: TLS, the HTTP upgrade, the QUIC handshake, and then its QUIC connection.
+//! The task of one TCP connection that carries QUIC in a WebSocket. [`WebSocketServer::run`] spawns it.
+//!
+//! 1. The task serves TLS, if the client starts it, and the HTTP upgrade. An ingress that hands over a connection has
+//!    already done both.
+//! 2. If the request has the [`ConnectionToken`] of an open QUIC connection, the new WebSocket replaces the old one of
+//!    that connection, and the task ends.
+//! 3. Otherwise the task creates a QUIC endpoint on the WebSocket, and [`QuicAcceptor`] authenticates the client.
+//! 4. The acceptor serves the QUIC connection until it ends.
+//!
+//! Steps 1 to 3 must complete within `quic.handshake_timeout`. During them the connection is [pending](super::pending),
+//! and can be evicted to make room for another one.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -29,6 +39,7 @@ use crate::listen::accept::{AuthenticatedClient, QuicAcceptor};
 struct EndpointGuard<'a> {
     server: &'a WebSocketServer,
     token: ConnectionToken,
+    /// The QUIC endpoint, together with the WebSocket that carries its packets.
     carrier: WebSocketEndpoint,
 }
 
@@ -40,7 +51,7 @@ impl Drop for EndpointGuard<'_> {
 }
 
 impl EndpointGuard<'_> {
-    /// Waits until the client is notified of the end of its connection.
+    /// Closes the connection, and waits at most [`CLOSE_GRACE`] for the client to be notified.
     async fn close(self) {
         self.carrier
             .endpoint
@@ -50,13 +61,15 @@ impl EndpointGuard<'_> {
 }
 
 impl WebSocketServer {
+    /// Serves one TCP connection, and the QUIC connection that it starts, if any.
     pub(super) async fn serve(
         self: Arc<Self>,
         acceptor: Arc<QuicAcceptor>,
         node: NodeSocket,
         pending: PendingGuard,
     ) {
-        let (remote, evicted) = (node.remote, pending.evicted.clone());
+        let remote = node.remote;
+        let evicted = pending.evicted.clone();
         // Boxed, so that the task does not keep the memory of the handshakes.
         let establish = Box::pin(self.establish(&acceptor, node, pending));
         let established = tokio::select! {
@@ -72,7 +85,9 @@ impl WebSocketServer {
             Ok(None) => return,
             Err(result) => return self.reject(result, remote, None),
         };
-        // Counted only now, so that unauthenticated TCP clients cannot use up the connections of UDP.
+
+        // The connection counts towards `quic.connections_max` only now, so that unauthenticated TCP clients cannot use
+        // up the limit that they share with UDP clients.
         if let Some(_slot) = acceptor.admit(remote) {
             self.count(WebSocketResult::Opened);
             guard.carrier.await_replacements(&client.connection);
@@ -93,7 +108,10 @@ impl WebSocketServer {
         guard.close().await;
     }
 
-    /// Returns `None` if the request starts no QUIC connection, and was counted.
+    /// Runs the handshakes, up to an authenticated QUIC connection.
+    ///
+    /// Returns `Ok(None)` if there is nothing more to serve or to count: the client sent nothing, its request was
+    /// rejected, or it resumed another connection. The caller counts an error.
     async fn establish(
         &self,
         acceptor: &QuicAcceptor,
@@ -109,6 +127,7 @@ impl WebSocketServer {
         let Some((request, socket)) = upgraded else {
             return Ok(None);
         };
+
         Span::current().record("claimed_remote", request.claimed_remote);
         socket.tune_for_quic();
         let websocket = WebSocket::new(socket, Role::Server);
@@ -117,11 +136,10 @@ impl WebSocketServer {
             self.count(WebSocketResult::Resumed);
             return Ok(None);
         }
+
         pending.take_turn().await;
-        let (config, runtime) = (
-            ServerConfigs::clone(&self.quic.now()),
-            self.env.network.quic_runtime(),
-        );
+        let config = ServerConfigs::clone(&self.quic.now());
+        let runtime = self.env.network.quic_runtime();
         let carrier = WebSocketEndpoint::new(
             websocket,
             node.remote,
@@ -134,6 +152,7 @@ impl WebSocketServer {
             token: request.token,
             carrier: carrier.map_err(|_| WebSocketResult::Protocol)?,
         };
+
         let connecting = guard
             .carrier
             .accept()
@@ -154,10 +173,13 @@ impl WebSocketServer {
         remote: SocketAddr,
         pending: &mut PendingGuard,
     ) -> std::io::Result<Option<(AcceptedRequest, Box<dyn Socket>)>> {
+        // Moves the socket from the runtime that accepted it to the runtime of this task.
         let mut socket = socket.rehome()?;
         let Ok(first) = socket.read_u8().await else {
             return Ok(None);
         };
+        // The first byte shows whether the client speaks TLS or plain HTTP. `Rewound` returns it again to the next
+        // read.
         socket = Box::new(Rewound::new(vec![first], socket));
         if first == HANDSHAKE_RECORD {
             pending.take_turn().await;
@@ -165,13 +187,14 @@ impl WebSocketServer {
                 TlsAcceptor::from(self.tls.clone()).accept(socket).await?,
             ));
         }
+
         let answered = OnceLock::new();
         let service = service_fn(|mut request| {
             let (response, accepted) = self.answer(&mut request, remote);
             answered.get_or_init(|| accepted);
             std::future::ready(Ok::<_, Infallible>(response))
         });
-        // A failure leaves no answer, or fails the upgrade.
+        // The error is not needed: after a failure, either `answered` is empty, or the upgrade below fails.
         let _ = http1::Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)
             .max_header_size(HEAD_BYTES_MAX)
@@ -185,6 +208,7 @@ impl WebSocketServer {
         else {
             return Ok(None);
         };
+
         let upgraded = (&mut request.upgrade)
             .await
             .map_err(std::io::Error::other)?;

@@ -1,5 +1,14 @@
-//! Limits the number and the handshake rate of TCP connections whose client is not authenticated yet. Both limits
-//! affect the source with the most connections first, so that a flood does not block agents at other addresses.
+//! Limits the number and the handshake rate of *pending* connections: TCP connections whose client is not authenticated
+//! yet.
+//!
+//! Any host can open such connections, and each costs a file descriptor and a handshake. A plain limit would let a
+//! flood block all agents. Both limits therefore affect the *source* with the most connections first. A source is an
+//! IPv4 address or an IPv6 /64.
+//!
+//! - At the limit on the number, a new connection evicts one of the source that has the most.
+//! - At the limit on the rate, the sources take turns to start a handshake.
+//!
+//! The accept loop in [`super`] adds each connection, and the connection's task holds the [`PendingGuard`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,6 +30,11 @@ const LOG_TARGET: &str = "node::proxy::websocket::pending";
 /// The least time between two warnings about evictions.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// All pending connections of a proxy.
+///
+/// [`Self::insert`] adds a connection and never refuses it. The connection then calls [`PendingGuard::take_turn`]
+/// before its handshakes, closes if [`PendingGuard::evicted`] is cancelled, and drops the guard once it is
+/// authenticated.
 #[derive(Debug)]
 pub(super) struct PendingConnections {
     connections_max: usize,
@@ -32,7 +46,9 @@ pub(super) struct PendingConnections {
 
 #[derive(Debug)]
 struct Table {
+    /// Each source has at least one connection.
     sources: BTreeMap<IpAddr, Source>,
+    /// The number of connections of all sources.
     connections: usize,
     next_number: u64,
     warnings: Throttle<()>,
@@ -40,14 +56,17 @@ struct Table {
 
 #[derive(Debug)]
 struct Source {
+    /// Has one permit, whose holder may enter the queue of [`PendingConnections`].
     queue: Arc<Semaphore>,
+    /// The token that evicts each connection.
     connections: BTreeMap<Rank, CancellationToken>,
 }
 
-/// The order of eviction.
+/// The order of eviction, lowest first: connections that have not started a handshake, and among them the oldest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     has_started: bool,
+    /// Increases with each new connection.
     number: u64,
 }
 
@@ -84,6 +103,7 @@ impl PendingConnections {
         if table.connections >= self.connections_max {
             table.evict();
         }
+
         table.connections += 1;
         table.next_number += 1;
         let rank = Rank {
@@ -111,6 +131,7 @@ impl PendingConnections {
 }
 
 impl Table {
+    /// Evicts the connection with the lowest rank among the sources that have the most connections.
     fn evict(&mut self) {
         let candidates = self.sources.iter().filter_map(|(address, source)| {
             let (rank, _) = source.connections.first_key_value()?;
@@ -126,6 +147,7 @@ impl Table {
         }
     }
 
+    /// Removes a connection. Returns `None` if it was already evicted.
     fn remove(&mut self, address: IpAddr, rank: Rank) -> Option<CancellationToken> {
         let source = self.sources.get_mut(&address)?;
         let removed = source.connections.remove(&rank)?;
@@ -146,6 +168,8 @@ impl PendingGuard {
         let _first_of_source = self.source_queue.acquire().await;
         let _first = self.all.queue.acquire().await;
         self.all.rate.wait().await;
+
+        // The new rank protects the work of the handshake: waiting connections of the source are evicted first.
         if let Some(source) = self.all.table().sources.get_mut(&self.source)
             && let Some(connection) = source.connections.remove(&self.rank)
         {

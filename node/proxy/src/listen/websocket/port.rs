@@ -1,4 +1,11 @@
-//! The TCP port for nodes. An ingress takes precedence over the proxy's own listener there, also in a reload.
+//! The TCP port on which the proxy accepts the WebSockets of nodes.
+//!
+//! By default it has the number of the QUIC port. An operator may want the same port for an *ingress*, a listener for
+//! users, and can add or remove one in a reload. The ingress takes precedence: the proxy closes its own listener for
+//! it, and binds that listener again when the ingress has left the port.
+//!
+//! The accept loop in [`super`] calls [`WebSocketPort::accept`]. Ingresses bind their ports through
+//! [`WebSocketPort::bind_ingress`].
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -18,6 +25,7 @@ const LOG_TARGET: &str = "node::proxy::websocket::port";
 
 type AcceptResult = io::Result<Box<dyn Socket>>;
 
+/// The proxy's own listener for WebSockets, which is bound only while no ingress needs its port.
 pub(crate) struct WebSocketPort {
     /// `None` if the proxy accepts no WebSockets.
     pub(crate) address: Option<SocketAddr>,
@@ -29,10 +37,11 @@ pub(crate) struct WebSocketPort {
 struct PortState {
     /// A stream, so that a reload can close the listener while an accept waits.
     listener: Option<BoxStream<'static, AcceptResult>>,
-    /// The listener was closed for an ingress.
+    /// The listener was closed for an ingress, and [`WebSocketPort::ingresses_replaced`] has not handled that yet.
     is_displaced: bool,
-    /// An ingress has closed its listener on this port.
+    /// An ingress has closed its listener on this port, so the next accept tries to bind the port.
     is_vacated: bool,
+    /// Wakes the task in [`WebSocketPort::accept`] when the port is vacated.
     acceptor: Option<Waker>,
 }
 
@@ -54,12 +63,13 @@ impl WebSocketPort {
         self.state().listener = None;
     }
 
-    /// Accepts a connection on the proxy's own listener, which it binds when an ingress has left the port. Cancel safe.
+    /// Accepts a connection on the proxy's own listener, and waits while there is no listener. Binds the listener when
+    /// an ingress has left the port. Cancel safe.
     pub(super) async fn accept(&self, lifecycle: &Lifecycle) -> AcceptResult {
         poll_fn(|cx| {
             let mut state = self.state();
             state.acceptor = Some(cx.waker().clone());
-            // A drain closes the ports of users, so that they connect to another proxy.
+            // A drain closes the ports of ingresses so that users connect to another proxy. They must stay closed.
             if std::mem::take(&mut state.is_vacated)
                 && state.listener.is_none()
                 && lifecycle.phase() != Phase::Draining
@@ -67,7 +77,11 @@ impl WebSocketPort {
             {
                 self.warn_unbound(&error);
             }
-            match state.listener.as_mut().map(|it| it.poll_next_unpin(cx)) {
+            match state
+                .listener
+                .as_mut()
+                .map(|listener| listener.poll_next_unpin(cx))
+            {
                 Some(Poll::Ready(Some(accepted))) => Poll::Ready(accepted),
                 _ => Poll::Pending,
             }
@@ -75,8 +89,8 @@ impl WebSocketPort {
         .await
     }
 
-    /// Binds the listener of an ingress. If the proxy's own listener conflicts with it, that one is closed until the
-    /// result is dropped.
+    /// Binds the listener of an ingress. If the proxy's own listener conflicts with it, the proxy's listener is closed
+    /// until the returned one is dropped.
     pub(crate) fn bind_ingress(
         self: &Arc<Self>,
         address: SocketAddr,
@@ -84,7 +98,8 @@ impl WebSocketPort {
         if !self.address.is_some_and(|own| may_conflict(own, address)) {
             return self.network.listen(address);
         }
-        // Declared before the lock, which its drop needs.
+
+        // The guard takes the lock when it is dropped. It is declared first, so that an error releases the lock before.
         let guard = VacateGuard(self.clone());
         let mut state = self.state();
         let listener = match self.network.listen(address) {
@@ -143,16 +158,18 @@ impl fmt::Debug for WebSocketPort {
     }
 }
 
-/// The families are not compared, because `[::]` can include IPv4.
+/// Whether listeners on the two addresses can conflict. The families are not compared, because `[::]` can include IPv4.
 fn may_conflict(a: SocketAddr, b: SocketAddr) -> bool {
-    let ips = [a, b].map(|address| address.ip().to_canonical());
-    a.port() == b.port() && (ips[0] == ips[1] || ips[0].is_unspecified() || ips[1].is_unspecified())
+    let ip_a = a.ip().to_canonical();
+    let ip_b = b.ip().to_canonical();
+    a.port() == b.port() && (ip_a == ip_b || ip_a.is_unspecified() || ip_b.is_unspecified())
 }
 
+/// The listener of an ingress that may occupy the port for WebSockets.
 #[derive(Debug)]
 struct IngressListener {
     listener: Box<dyn Listener>,
-    /// Declared last, so that the port is free when it is dropped.
+    /// Declared last, so that `listener` has freed the port when the guard is dropped.
     _guard: VacateGuard,
 }
 

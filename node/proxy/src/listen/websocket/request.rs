@@ -1,4 +1,17 @@
-//! The HTTP request with which a node opens a WebSocket, and its response.
+//! Checks the HTTP request with which a node opens a WebSocket for QUIC, and builds the response.
+//!
+//! The proxy's own listener and the HTTP ingresses both call [`WebSocketServer::answer`]. The first matching row
+//! applies:
+//!
+//! | request | status |
+//! |---|---|
+//! | has an `Origin` header, so it comes from a browser | 403 |
+//! | has another path | 404 |
+//! | is not an upgrade to the mesh's subprotocol | 426 |
+//! | has the [`ConnectionToken`] of an open QUIC connection | 101; the WebSocket continues that connection |
+//! | has an unknown token | 410, with the name of this proxy |
+//! | arrives while the proxy drains or is full | 503 |
+//! | any other | 101, with a new token |
 
 use std::net::SocketAddr;
 
@@ -14,7 +27,9 @@ use crate::context::lifecycle::Phase;
 /// The most characters of `X-Forwarded-For` in the log.
 const CLAIMED_CHARS_MAX: usize = 80;
 
-/// Names one QUIC connection. It is a secret: its holder can interrupt the connection.
+/// Names one QUIC connection, so that a client whose WebSocket broke can continue the connection on a new one.
+///
+/// It is random and secret: its holder can interrupt the connection by replacing the WebSocket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ConnectionToken(u128);
 
@@ -43,7 +58,7 @@ pub(crate) fn is_from_node<B>(request: &Request<B>) -> bool {
 }
 
 impl WebSocketServer {
-    /// Answers a request. Counts it if it is rejected.
+    /// Returns the response to a request, and the [`AcceptedRequest`] if its status is 101. Counts a rejected request.
     pub(crate) fn answer<B>(
         &self,
         request: &mut Request<B>,
@@ -57,6 +72,7 @@ impl WebSocketServer {
                 .map(char::from)
                 .collect::<String>()
         });
+
         match self.check(request) {
             Ok((token, resumes)) => {
                 let key = request
@@ -125,6 +141,8 @@ impl WebSocketServer {
         }
     }
 
+    /// Returns the token of the QUIC connection, and its endpoint if the request continues an open one. The error is
+    /// the status and the body of the response.
     fn check<B>(
         &self,
         request: &Request<B>,
@@ -139,6 +157,7 @@ impl WebSocketServer {
         if !request.uri().path().ends_with(PATH) {
             return Err((StatusCode::NOT_FOUND, "not found"));
         }
+
         let is_upgrade = request.method() == Method::GET
             && request.version() == Version::HTTP_11
             && lists(request, header::CONNECTION, "upgrade")
@@ -152,6 +171,8 @@ impl WebSocketServer {
                 "upgrade to the WebSocket subprotocol mesh-transport.1",
             ));
         }
+
+        // An open connection may replace its WebSocket even while the proxy drains or is full.
         if let Some(token) = headers.get(TOKEN_HEADER) {
             let token = token
                 .to_str()
@@ -162,6 +183,7 @@ impl WebSocketServer {
                 token.and_then(|token| Some((token, Some(self.endpoints().get(&token)?.clone()))));
             return known.ok_or((StatusCode::GONE, "unknown connection"));
         }
+
         if self.lifecycle.phase() == Phase::Draining || self.admission.is_full() {
             return Err((
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -175,6 +197,7 @@ impl WebSocketServer {
     }
 }
 
+/// Whether the comma-separated values of the header `name` include `word`, ignoring case.
 fn lists<B>(request: &Request<B>, name: HeaderName, word: &str) -> bool {
     let values = request
         .headers()
