@@ -87,6 +87,8 @@ use crate::directory::AgentDirectory;
 use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
 
+const LOG_TARGET: &str = "node::proxy::router";
+
 /// The versions of everything that decides whether a dial is allowed and which path it takes.
 ///
 /// An HTTP ingress keeps this with each pooled connection, and reuses the connection instead of dialling while
@@ -325,8 +327,12 @@ impl Router {
     ) -> (Path, Result<Stream, Refusal>) {
         let destination = match self.admit(request, scope).await {
             Ok(destination) => destination,
-            Err(refusal) => return (Path::None, Err(refusal)),
+            Err(refusal) => {
+                tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %request.agent, reason = %refusal.reason, "did not admit a dial");
+                return (Path::None, Err(refusal));
+            }
         };
+        tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %request.agent, ?destination, ?scope, "admitted a dial");
 
         let Some(name) = destination.name() else {
             if request.resume().is_some() {
@@ -364,6 +370,7 @@ impl Router {
     ) -> (Path, Result<Stream, Refusal>) {
         let mut search = Search::new(self, name, request, scope, early);
         if scope == SearchScope::Mesh && !request.extensions.is_probe && self.is_joining() {
+            tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %name, "still joining; waiting until the agent is known");
             let is_known = || self.directory.is_connected(name);
             Box::pin(self.wait_for_join(request.deadline, is_known)).await;
         }
@@ -409,6 +416,7 @@ impl Router {
             let started = Instant::now();
             let peers = self.links.all().len();
             let found = self.query_peers(name, &search.tried, search.until).await;
+            tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %name, holder = found.as_ref().map(|link| link.name.as_str()), "looked for a peer that holds the agent");
             if let Some(journal) = &request.journal {
                 journal.record(JournalEntry::QueriedPeers {
                     peers: peers.saturating_sub(search.tried.len()),

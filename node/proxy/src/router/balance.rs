@@ -114,7 +114,8 @@ pub(crate) struct Attempt {
 }
 
 impl Router {
-    /// Begins the attempts at the agents of `backend`. Each dial of a site or a port is built from its backend in this way.
+    /// Begins the attempts at the agents of `backend`. Each dial of a site or a port is built from its backend in this
+    /// way.
     pub(crate) fn attempts<'a>(&'a self, backend: &'a Backend, actor: &'a Actor) -> Attempts<'a> {
         let time_max = self.settings.config().dial_deadline;
         Attempts {
@@ -175,7 +176,8 @@ impl Router {
         }
     }
 
-    /// Like [`Self::dial_backend`], for a UDP flow. Sends its `first` packet. Also returns the request that has succeeded.
+    /// Like [`Self::dial_backend`], for a UDP flow. Sends its `first` packet. Also returns the request that has
+    /// succeeded.
     pub(crate) async fn dial_backend_flow(
         self: &Arc<Self>,
         backend: &Backend,
@@ -299,6 +301,7 @@ impl<'a> Attempts<'a> {
         if let Some(error) = failure.filter(|_| !self.is_probe) {
             router.env.metrics.failover(error.reason);
         }
+        debug_assert!(!self.tried.contains(agent), "an agent was chosen twice");
         self.tried.push(agent.clone());
         let mut attempt = self.attempt(agent.clone().into());
 
@@ -313,6 +316,7 @@ impl<'a> Attempts<'a> {
             attempt.request.deadline /= 2;
         }
         attempt.load = (!self.is_probe).then(|| router.usage.add_load(agent));
+        tracing::trace!(target: LOG_TARGET, trace = %attempt.request.trace.id(), %agent, attempt = self.tried.len(), main_agents = matching.allowed.len(), standby_agents = matching.standby.len(), is_standby = matching.standby.contains(agent), is_sticky = self.sticky.is_some(), has_alternatives = attempt.request.has_alternatives, "chose an agent");
         Ok(attempt)
     }
 
@@ -383,7 +387,8 @@ impl<'a> Attempts<'a> {
         Some(load)
     }
 
-    /// Like [`Self::succeeded`], for an HTTP response. A connection proves less, because a frozen target accepts those too.
+    /// Like [`Self::succeeded`], for an HTTP response. A connection proves less, because a frozen target accepts those
+    /// too.
     pub(crate) fn responded(&self, attempt: Attempt) -> Option<LoadGuard> {
         if let (Some(client), Some(load)) = (self.sticky, &attempt.load) {
             let stalls = &self.router.stalls;
@@ -431,6 +436,7 @@ impl<'a> Attempts<'a> {
         let may_continue = request.has_alternatives
             && !is_about_proxy
             && (error.reason != Reason::BadTarget || may_lack_service);
+        tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %request.agent, reason = %error.reason, is_about_proxy, is_about_client, may_continue, "the attempt at an agent failed");
         self.failure = Some((error, may_continue));
     }
 
@@ -496,6 +502,7 @@ impl<'a> Attempts<'a> {
         {
             self.failed(attempt, error);
         } else {
+            tracing::trace!(target: LOG_TARGET, trace = %attempt.request.trace.id(), agent = %attempt.request.agent, may_continue = attempt.request.has_alternatives, "a request got no response; not pausing the agent");
             self.note_healthy_main(&attempt.request);
             self.failure = Some((error, attempt.request.has_alternatives));
         }
@@ -521,6 +528,8 @@ impl<'a> Attempts<'a> {
 
     /// Builds the attempt at `agent`, with all the time that is left. All attempts share one trace.
     fn attempt(&mut self, agent: AgentRef) -> Attempt {
+        debug_assert!(self.time_left <= self.time_max);
+
         let trace = self.router.traces.continue_trace(self.trace);
         self.trace = Some(trace);
         let target = self.backend.target.clone();

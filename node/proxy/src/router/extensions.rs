@@ -75,8 +75,8 @@ impl DialExtensions {
         read
     }
 
-    /// Adds the extensions that `receiver` needs. `makes_room` returns whether a peer may end other streams of the backend
-    /// for this client.
+    /// Adds the extensions that `receiver` needs. `makes_room` returns whether a peer may end other streams of the
+    /// backend for this client.
     pub(super) fn write(
         &self,
         mut dial: Dial,

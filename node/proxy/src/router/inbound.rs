@@ -147,8 +147,8 @@ impl InboundStream<'_> {
         let _ = self.recv.stop(ResetCode::Refused.code().into());
     }
 
-    /// Refuses a dial as `not_allowed` because of the user's certificate. If it requests to resume a stream, notifies the
-    /// agent.
+    /// Refuses a dial as `not_allowed` because of the user's certificate. If it requests to resume a stream, notifies
+    /// the agent.
     pub(crate) async fn refuse_dial(self, dial: Dial, principal: Principal, message: &str) {
         let router = self.router;
         let kind = self.kind.clone();

@@ -34,6 +34,8 @@ use crate::context::metrics::Path;
 use crate::directory::absent::DisconnectCause;
 use crate::directory::peer_links::PeerLink;
 
+const LOG_TARGET: &str = "node::proxy::router";
+
 /// The most rounds of one search, and so the most times that one dial tries the same hop.
 const ROUNDS_MAX: u32 = 8;
 
@@ -126,8 +128,12 @@ impl<'a, 'e> Search<'a, 'e> {
         let may_wait =
             !request.has_alternatives && !request.extensions.is_probe && self.rounds < ROUNDS_MAX;
         if self.end.is_some() || !may_wait || !(self.has_silent_hop || self.has_lost_its_proxy()) {
+            if self.end.is_none() {
+                tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, may_wait, round = self.rounds, "not waiting for another hop; ending the search");
+            }
             return false;
         }
+        tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, has_silent_hop = self.has_silent_hop, round = self.rounds, "waiting for a usable hop");
 
         let until = match self.scope {
             SearchScope::Mesh => self.until,
@@ -141,6 +147,7 @@ impl<'a, 'e> Search<'a, 'e> {
         loop {
             tokio::time::sleep_until(until.min(Instant::now() + LOOK_INTERVAL)).await;
             if Instant::now() >= until {
+                tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, "no hop became usable in time; ending the search");
                 return false;
             }
             if !router.usable_hops(agent, request, self.scope).is_empty() {
@@ -153,13 +160,23 @@ impl<'a, 'e> Search<'a, 'e> {
                     .usable_hops(agent, request, SearchScope::Mesh)
                     .is_empty()
             {
+                tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, "only a peer has a usable hop; returning the forwarded dial");
                 return false;
             }
         }
 
         self.rounds += 1;
         self.tried.clear();
+        self.assert_invariants();
         true
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert!((1..=ROUNDS_MAX).contains(&self.rounds));
+        debug_assert!(
+            self.scope == SearchScope::Mesh || self.tried.is_empty(),
+            "a forwarded dial must not go to another peer"
+        );
     }
 
     /// Whether the agent has recently disappeared together with the peer that held it, and so will probably reconnect.
@@ -196,11 +213,14 @@ impl<'a, 'e> Search<'a, 'e> {
         }
 
         let count = hops.len();
+        tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), agent = %self.agent, hops = count, round = self.rounds, "found hops");
+
         for (index, hop) in hops.into_iter().enumerate() {
             if self.end.is_some() {
                 return;
             }
             if !self.has_time_left() {
+                tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), untried = count - index, "the deadline has passed; ending the search");
                 self.is_timed_out = true;
                 return;
             }
@@ -209,6 +229,8 @@ impl<'a, 'e> Search<'a, 'e> {
             {
                 continue;
             }
+
+            self.assert_invariants();
 
             let others = count - index - 1;
             // Bytes that went to a dead hop could not be sent to another one. So if this hop may fail, the client's
@@ -242,6 +264,8 @@ impl<'a, 'e> Search<'a, 'e> {
             let path = hop.path();
             match result {
                 Ok(mut stream) => {
+                    tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), %hop, path = path.as_str(), "the hop opened the stream");
+
                     if let NextHop::Agent(connection) = &hop
                         && connection.is_leaving()
                     {
@@ -251,12 +275,17 @@ impl<'a, 'e> Search<'a, 'e> {
                 }
                 // The search ends without this timeout, because the refusals of the earlier rounds name the cause.
                 Err(refusal) if self.rounds > 1 && refusal.reason == Reason::Timeout => {
+                    tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), %hop, round = self.rounds, "the hop timed out in a later round; ending the search");
                     self.until = Instant::now();
                 }
                 Err(refusal) if self.is_final(path, &refusal) => {
+                    tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), %hop, reason = %refusal.reason, sent_early_bytes = self.early.were_sent(), "the refusal is final; ending the search");
                     self.end = Some((path, Err(refusal)));
                 }
-                Err(refusal) => self.refusals.push((path, refusal)),
+                Err(refusal) => {
+                    tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), %hop, reason = %refusal.reason, hops_left = others, "the hop failed; continuing the search");
+                    self.refusals.push((path, refusal));
+                }
             }
         }
     }

@@ -195,8 +195,8 @@ impl Router {
         agents.iter().any(is_ready)
     }
 
-    /// Chooses among the agents in the best condition: the less loaded of two random ones, or the one that ranks highest
-    /// for the `sticky` address. Reorders `agents`.
+    /// Chooses among the agents in the best condition: the less loaded of two random ones, or the one that ranks
+    /// highest for the `sticky` address. Reorders `agents`.
     pub(in crate::router) fn choose<'a>(
         &self,
         agents: &mut [&'a NodeName],

@@ -67,6 +67,7 @@ impl Stalls {
         left.retain(|(other, _)| other != agent);
         left.truncate(AVOIDED_MAX - 1);
         left.insert(0, (agent.clone(), Instant::now()));
+        debug_assert!(left.len() <= AVOIDED_MAX);
         true
     }
 

@@ -136,6 +136,10 @@ impl AgentLoad {
 impl Drop for AgentLoad {
     fn drop(&mut self) {
         let loads = &mut self.usage.lock().loads;
+        debug_assert!(
+            loads.get(&self.agent).is_some_and(|load| *load > 0),
+            "a load must be counted until it is dropped"
+        );
         match loads.get_mut(&self.agent) {
             Some(load) if *load > 1 => *load -= 1,
             Some(_) | None => drop(loads.remove(&self.agent)),

@@ -17,11 +17,12 @@ use tokio::time::Instant;
 
 use crate::router::DialRequest;
 
-/// The maximum number of remembered refusals. Repeated ones count as one, so that a client that retries does not displace the
-/// others.
+/// The maximum number of remembered refusals. Repeated ones count as one, so that a client that retries does not
+/// displace the others.
 const REMEMBERED_MAX: usize = 100;
 
-/// The recent refusals. Dials and connections have separate lists, so that a flood of one kind does not displace the other.
+/// The recent refusals. Dials and connections have separate lists, so that a flood of one kind does not displace the
+/// other.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     dials: RecentRefusals,
@@ -121,6 +122,7 @@ impl RecentRefusals {
             count: 1,
             last: now,
         });
+        debug_assert!(recent.len() <= REMEMBERED_MAX);
     }
 
     fn latest_first(&self) -> Vec<RefusalRecord> {

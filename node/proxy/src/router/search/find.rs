@@ -80,6 +80,7 @@ impl PeerLookups {
         if results.len() < RESULTS_MAX {
             results.insert(agent.clone(), (Instant::now(), found));
         }
+        debug_assert!(results.len() <= RESULTS_MAX);
     }
 }
 

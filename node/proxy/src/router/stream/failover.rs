@@ -24,6 +24,8 @@ use crate::router::balance::candidates::Condition;
 use crate::router::search::hop::NextHop;
 use crate::router::{DialRequest, FailedDial, Router, SearchScope, StreamRoute};
 
+const LOG_TARGET: &str = "node::proxy::router";
+
 /// The longest wait for the answers on other hops. After it the hops are listed again, so that new ones are asked too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -56,12 +58,15 @@ impl Router {
         let revision = || self.directory.changes.revision(agent);
         loop {
             hop.silence(agent).await;
+            tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, %hop, "the hop of an open stream is silent; probing other hops");
+
             let before = revision();
             let is_stranded = || route.is_silent() || (is_request_at_peer && revision() != before);
             while is_stranded() {
                 // Boxed, so that streams on a working path do not reserve memory for its state.
                 let answering = Box::pin(self.first_to_answer(agent, request, scope, others)).await;
                 if let Some(answering) = answering.filter(|_| is_stranded()) {
+                    tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, %hop, %answering, "an agent answered on another hop; failing over");
                     let refusal = hop.refusal(&DialFailure::Silent, request.deadline);
                     return (answering != *agent)
                         .then(|| request.error(refusal.reason, refusal.diagnosis));

@@ -354,6 +354,7 @@ impl Deref for StreamGuard {
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
-        self.streams.open().remove(&self.id);
+        let removed = self.streams.open().remove(&self.id);
+        debug_assert!(removed.is_some(), "only its guard removes a stream");
     }
 }
