@@ -268,6 +268,7 @@ fn insert(disconnects: &mut Disconnects, agent: NodeName, end: Disconnect) {
             disconnects.remove(&agent);
         }
     }
+    debug_assert!(disconnects.len() <= DISCONNECTS_MAX);
 }
 
 /// Chooses `count` records to drop from a full table.

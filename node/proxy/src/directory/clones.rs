@@ -5,8 +5,8 @@
 //! find the machines. Each proxy therefore lists the addresses of its own clones in [`OwnClones`], and reports them to
 //! its peers, which keep a [`CloneList`] for each connection.
 //!
-//! `clients/control/clones.rs` detects clones with [`AgentDirectory::processes`], which combines both lists of
-//! processes.
+//! `clients/control/clones.rs` detects clones with [`AgentDirectory::processes`], which lists the processes here
+//! and at peers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -95,6 +95,7 @@ impl Drop for CloneGuard {
     fn drop(&mut self) {
         let mut by_agent = self.clones.list.0.lock();
         let mut addresses = by_agent.remove(&self.agent).unwrap_or_default();
+        debug_assert!(addresses.contains(&self.process), "each guard has an entry");
         if let Some(index) = addresses
             .iter()
             .position(|process| *process == self.process)

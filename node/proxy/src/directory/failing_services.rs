@@ -31,6 +31,12 @@ impl FailingServices {
             self.count += services.len();
             self.by_agent.insert(agent, services);
         }
+
+        debug_assert!(self.count <= SERVICES_MAX);
+        debug_assert!(
+            self.by_agent.len() <= self.count,
+            "no agent has an empty list"
+        );
     }
 
     pub(crate) fn contains(&self, agent: &AgentName, service: &ServiceName) -> bool {

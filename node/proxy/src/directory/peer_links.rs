@@ -294,6 +294,7 @@ impl PeerLinks {
             failures.pop_first();
         }
         failures.insert(peer_or_address.to_owned(), (why, Instant::now()));
+        debug_assert!(failures.len() <= FAILURES_MAX);
     }
 
     /// Removes the failure of a peer or address that has been reached, or is no longer dialled.

@@ -283,7 +283,8 @@ impl<'a> RouteReader<'a> {
 
 impl Drop for RouteReader<'_> {
     fn drop(&mut self) {
-        self.routing.confirmed().remove(&self.id);
+        let removed = self.routing.confirmed().remove(&self.id);
+        debug_assert!(removed.is_some(), "each reader has an entry");
         self.routing.confirmations.notify();
     }
 }

@@ -142,6 +142,7 @@ impl Admission {
 impl Drop for IdentitySlot<'_> {
     fn drop(&mut self) {
         let mut by_identity = self.admission.by_identity();
+        debug_assert!(by_identity.contains_key(&self.key), "each slot is counted");
         if let Some(connections) = by_identity.get_mut(&self.key) {
             *connections -= 1;
             if *connections == 0 {

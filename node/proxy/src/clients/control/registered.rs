@@ -77,6 +77,11 @@ impl AgentServer {
         let mut clones_checked = false;
 
         loop {
+            // The agent is announced to peers until it leaves.
+            debug_assert_eq!(control.route.is_none(), connection.is_leaving());
+            // Waiting for an open tracker would never complete, and `Released` would never be sent.
+            debug_assert!(!control.awaits_release || connection.unanswered_dials.is_closed());
+
             if !is_drain_sent && self.lifecycle.phase() == Phase::Draining {
                 is_drain_sent = true;
                 let notice = self.lifecycle.draining_frame(Duration::ZERO);

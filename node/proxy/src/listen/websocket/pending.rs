@@ -116,10 +116,14 @@ impl PendingConnections {
         });
         let evicted = CancellationToken::new();
         entry.connections.insert(rank, evicted.clone());
+        let source_queue = entry.queue.clone();
+        table.assert_invariants();
+        debug_assert!(table.connections <= self.connections_max.max(1));
+
         PendingGuard {
             all: self.clone(),
             source,
-            source_queue: entry.queue.clone(),
+            source_queue,
             rank,
             evicted,
         }
@@ -155,7 +159,14 @@ impl Table {
             self.sources.remove(&address);
         }
         self.connections -= 1;
+        self.assert_invariants();
         Some(removed)
+    }
+
+    fn assert_invariants(&self) {
+        // Each source has a connection, and each connection has a source.
+        debug_assert!(self.sources.len() <= self.connections);
+        debug_assert_eq!(self.sources.is_empty(), self.connections == 0);
     }
 }
 

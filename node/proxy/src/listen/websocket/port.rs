@@ -68,6 +68,10 @@ impl WebSocketPort {
     pub(super) async fn accept(&self, lifecycle: &Lifecycle) -> AcceptResult {
         poll_fn(|cx| {
             let mut state = self.state();
+            debug_assert!(
+                !state.is_displaced || state.listener.is_none(),
+                "a displaced listener is closed"
+            );
             state.acceptor = Some(cx.waker().clone());
             // A drain closes the ports of ingresses so that users connect to another proxy. They must stay closed.
             if std::mem::take(&mut state.is_vacated)
