@@ -1,4 +1,24 @@
-//! Connections between the proxies of a cluster: one per pair. They carry gossip, routes and dials.
+//! The connections between the proxies of a cluster, which are each other's *peers*.
+//!
+//! A user may reach one proxy while the agent is connected to another. Each pair of proxies therefore keeps one QUIC
+//! connection. It carries gossip about which proxies are alive, the routes that show which proxy holds which agent, and
+//! forwarded dials. `start/tasks.rs` spawns [`Peers::run`], which dials, and `listen/accept.rs` passes the connections
+//! that peers have dialled to [`Peers::serve`].
+//!
+//! # Terms
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *member* | a proxy that gossip knows, whether or not it is connected to this one |
+//! | *link* | a connection to a peer after both hellos: [`PeerLink`](crate::directory::peer_links::PeerLink) |
+//! | *best* link | the one of several links to a peer that gets new streams |
+//! | *superfluous* link | any other link to that peer |
+//! | *start* | one lifetime of a proxy's process, identified by its epoch |
+//!
+//! [`mesh_proto::membership`] defines *profile*, *epoch*, *revision* and *superseded*, [`mesh_proto::silence`] defines
+//! *silent*, and [`snapshots`] defines *source* and *follower*.
+//!
+//! # Files
 //!
 //! | file | contents |
 //! |---|---|
@@ -8,11 +28,11 @@
 //! | `hello.rs` | the hellos at the start of a connection |
 //! | `connection.rs` | the control stream, gossip and streams of an open connection |
 //! | `updates.rs` | sends the changes of this proxy to a peer, and applies those of the peer |
-//! | `reporters.rs` | what a peer must learn about the agents here |
+//! | `reporters.rs` | reports the silence, health, distance and clones of this proxy's agents |
 //! | `lists.rs` | sends and receives deny lists and summaries of access rules |
 //! | `comparison.rs` | detects peers that admit other clients |
 //! | `adopter.rs` | decides which entries of the peers' deny lists this proxy enforces |
-//! | `history.rs` | records the peers and the entrances that this proxy has had |
+//! | `history.rs` | records the peers, host names and ports that this proxy has had |
 //! | `snapshots.rs` | the config that a source shares with its followers |
 //! | `join.rs` | delays readiness until this proxy knows the agents of its peers |
 //! | `streams.rs` | the requests of a peer, one per stream |
@@ -20,9 +40,15 @@
 //! | `routes.rs` | sends and receives routes |
 //! | `epoch.rs` | handles reports of another start of this proxy |
 //!
-//! The proxy with the lower name dials, and the other one only if no connection arrives within a second. If both have
-//! dialled, the connection of the lower name is kept; the other one gets no new streams, and is closed when it is idle.
-//! The dialer of a connection replaces it in the same way: to return to UDP, and when either proxy has a new certificate.
+//! # One connection per pair
+//!
+//! The proxy with the lower name dials, and the other one only if no connection arrives within a second. If there are
+//! two links, both proxies choose the best one without further messages. They prefer, in this order: the later start of
+//! the peer, a link that is not silent, UDP over WebSocket, the link that the lower name has dialled, and the newer
+//! link. The superfluous link gets no new streams, and is closed when it is idle.
+//!
+//! The dialer of a connection replaces it by opening a second one: to return from WebSocket to UDP, when either proxy
+//! has a new certificate, and when the connection is silent.
 //!
 //! Gossip is sent in datagrams, which can be lost. A proxy therefore also sends changes of its own profile on the control
 //! stream, and the end of a connection starts a suspicion at once.
@@ -70,6 +96,12 @@ use crate::router::Router;
 const LOG_TARGET: &str = "node::proxy::peers";
 
 /// Opens and serves the connections to peers.
+///
+/// All tasks of this module share one instance, and most files add methods to it. It only holds handles to parts of the
+/// proxy; the open connections are registered in `links`.
+///
+/// A connection begins with the hellos: [`Self::greet`] on the side that has dialled, and [`Self::answer`] on the
+/// other. Both sides then run [`Self::serve_link`] until the connection ends, and [`Self::close`] sends the reason.
 #[derive(Debug)]
 pub(super) struct Peers {
     pub(super) env: Arc<Environment>,
@@ -88,7 +120,7 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// Serves a connection that a peer has dialled.
+    /// Serves a connection that a peer has dialled, from the hellos until its end.
     pub(super) async fn serve(self: &Arc<Self>, connection: Connection) {
         let timeout = self.settings.handshake_timeout();
         let hellos = tokio::time::timeout(timeout, self.answer(&connection))
@@ -99,6 +131,7 @@ impl Peers {
             Err(PeerError::CheckOnly) => return check::keep_open(&connection).await,
             Err(error) => error.or_close_reason(&connection),
         };
+
         let remote = connection.remote_address();
         if error.is_normal_close() {
             tracing::debug!(target: LOG_TARGET, %remote, %error, "a peer disconnected");

@@ -1,4 +1,8 @@
-//! Decides which entries of other proxies' deny lists this proxy adopts.
+//! Decides which entries of other proxies' deny lists this proxy *adopts*, that is, enforces in addition to its own.
+//!
+//! One proxy that lacks an entry admits the revoked certificate to the whole cluster, so proxies send each other their
+//! lists. [`super::comparison`] calls [`adopt`] after each change. The result depends on whether this proxy is a
+//! *source*, which shares its config, or a *follower*, which copies that config (see [`super::snapshots`]):
 //!
 //! | this proxy | adopts |
 //! |---|---|
@@ -6,9 +10,10 @@
 //! | is a source | the entries that its followers have besides its own |
 //! | is a follower | the entries that its source has adopted from other proxies |
 //!
-//! A source and a follower *relay* these last two kinds to each other, apart from their deny lists. Neither relays an
-//! entry that it has only from the other. A follower that was stopped thus cannot bring a lifted entry back, although its
-//! deny list still includes that of its last snapshot.
+//! A source and a follower *relay* these last two kinds of entries: they send them to each other in a list that is
+//! separate from their deny lists. Neither relays an entry that it has only from the other. A follower that was stopped
+//! thus cannot bring back an entry that the source has removed meanwhile, although the follower's deny list still
+//! includes that of its last snapshot.
 
 use std::sync::Arc;
 
@@ -23,9 +28,12 @@ use crate::directory::peer_links::{PeerDenyList, PeerLink};
 /// Puts the entries of the connected peers in force. `lists` has the deny list of each of the `links`.
 pub(super) fn adopt(settings: &ProxySettings, links: &[Arc<PeerLink>], lists: &[PeerDenyList]) {
     let config = settings.config();
-    // This comes first, so that a new source has the entries of each follower for which it drops these.
+
+    // Decide on the entries from the source first. A follower that has become the source drops them once the other
+    // followers have turned to it, and the loop below then adopts the entries of each of those followers.
     let before = settings.adoption.denials.now().of_source().clone();
     let from_source = from_source(&config, links, &before).unwrap_or(before);
+
     let mut connected = PeerLists::new();
     for (link, list) in links.iter().zip(lists) {
         let adopted = list
@@ -37,7 +45,8 @@ pub(super) fn adopt(settings: &ProxySettings, links: &[Arc<PeerLink>], lists: &[
     settings.adopt(&connected, from_source);
 }
 
-/// Returns `None` while a source does not know whether the peer follows it.
+/// Returns the entries to adopt from a peer whose deny list is `list`. Returns `None` while this proxy is a source and
+/// does not know yet whether the peer follows it.
 fn from_peer(config: &ProxySpec, link: &PeerLink, list: Arc<DenyList>) -> Option<AdoptedList> {
     let is_source = config.serve_config.is_some();
     if is_source && link.snapshot_report()?.source.as_ref() == Some(&config.common.name) {
@@ -53,7 +62,10 @@ fn from_peer(config: &ProxySpec, link: &PeerLink, list: Arc<DenyList>) -> Option
     })
 }
 
-/// A follower of version 0.5.0 relays nothing. Its whole `list` may have entries that the source has lifted since.
+/// Returns the entries that a source adopts from a follower: those that the follower relays and the source lacks.
+///
+/// A follower of version 0.5.0 relays nothing, so its whole deny `list` is used. That list may have entries that the
+/// source has removed since, so the source does not relay them.
 pub(super) fn from_follower(config: &ProxySpec, link: &PeerLink, list: &DenyList) -> AdoptedList {
     let relayed = link.relayed_denials();
     let entries = &relayed.as_deref().unwrap_or(list).entries;
@@ -86,13 +98,18 @@ fn from_source(
         let awaits_followers = config.serve_config.is_some() && links.iter().any(follows_another);
         return (!awaits_followers).then(Arc::default);
     };
+
     let link = links.iter().find(|link| link.name == *source)?;
-    // The entries precede the offer on the control stream.
+
+    // The relayed entries precede the offer of a snapshot on the control stream, so they have arrived if the offer has.
     if !link.snapshot_report()?.is_offer_of(source) {
         return None;
     }
+
     let mut relayed = link.relayed_denials().unwrap_or_default();
-    // A source stops relaying an entry when it has that entry itself, but its snapshot arrives later.
+
+    // A source stops relaying an entry when it adds that entry to its own deny list, but the snapshot with that list
+    // arrives later. Keep the entry meanwhile.
     let listed = link.deny_list().complete()?;
     for entry in before.entries.iter().filter(|entry| listed.includes(entry)) {
         Arc::make_mut(&mut relayed).entries.insert(entry.clone());

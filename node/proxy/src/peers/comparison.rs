@@ -1,5 +1,12 @@
-//! Reports the peers that admit other clients than this proxy, by their deny lists or their access rules. Also adopts
-//! the entries of their deny lists.
+//! Detects peers that admit other clients than this proxy, because their deny lists or their access rules differ.
+//!
+//! Each proxy checks clients by its own files, so access that was removed still works at a proxy with outdated files.
+//! [`Comparison`] compares the lists that peers have sent (see [`super::lists`]) with those of this proxy, and
+//! `report/problems.rs` shows lasting differences to the operator. The same task calls [`adopt`], which enforces
+//! entries of the peers' deny lists here.
+//!
+//! A *subject* is the text that names one thing in which two proxies differ: an entry of a deny list, or an access
+//! rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,17 +31,21 @@ pub(super) const TOLERANCE: Duration = Duration::from_secs(60);
 /// The longest subject that a problem quotes, in characters.
 const SUBJECT_CHARS_MAX: usize = 200;
 
-/// The subjects in which a peer differs. Each has its own start, so that a series of quick changes is no problem.
+/// The subjects in which a peer differs, each with the time at which it began to differ. Separate times ensure that a
+/// series of quick changes is not reported as one long difference.
 #[derive(Debug, Clone, Default)]
 struct Differences(Arc<BTreeMap<Arc<str>, Instant>>);
 
 impl Differences {
+    /// Replaces the subjects. Those that differed before keep their time.
     fn update(&mut self, subjects: &[Arc<str>]) {
         let now = Instant::now();
-        let since = |it: &Arc<str>| (it.clone(), self.0.get(it).copied().unwrap_or(now));
+        let since =
+            |subject: &Arc<str>| (subject.clone(), self.0.get(subject).copied().unwrap_or(now));
         self.0 = Arc::new(subjects.iter().map(since).collect());
     }
 
+    /// The subjects that have differed for at least [`TOLERANCE`].
     fn lasting(&self) -> impl Iterator<Item = &str> {
         let lasting = self
             .0
@@ -44,25 +55,35 @@ impl Differences {
     }
 }
 
-/// The summaries of this proxy and of a peer, and the subjects in which they differ.
-type AccessResult = ([Arc<AccessSummary>; 2], Vec<Arc<str>>);
+/// The summaries of the access rules of this proxy and of a peer, and the subjects in which they differ. Peers with the
+/// same summary share one result.
+#[derive(Debug)]
+struct AccessResult {
+    own: Arc<AccessSummary>,
+    theirs: Arc<AccessSummary>,
+    subjects: Vec<Arc<str>>,
+}
 
 /// The result for one peer.
 #[derive(Debug, Clone, Default)]
 struct Compared {
     denials: Differences,
-    /// Since the peer has connected, it has had entries that this proxy does not enforce. This proxy has then missed a
-    /// change, so that waiting does not help.
+    /// Whether the peer has had entries that this proxy does not enforce ever since it connected. This proxy has then
+    /// missed a change, and waiting does not help, so the problem is reported without [`TOLERANCE`].
     has_missed_entries: bool,
     access: Differences,
-    /// The start of the peer and the result from which `access` comes.
+    /// The epoch of the peer, which identifies its start, and the result from which `access` was computed.
     source: Option<(u64, Arc<AccessResult>)>,
 }
 
 /// Compares this proxy with its connected peers.
+///
+/// One task executes [`Self::run`], which is the only writer. The other methods read the result of the last comparison.
+/// That result has no entry for a peer that was disconnected, or whose first deny list was still arriving.
 #[derive(Debug, Default)]
 pub(crate) struct Comparison {
-    /// By name, so that the replacement of a connection does not restart the time.
+    /// The results by the peer's name, so that the replacement of a connection does not restart the times of
+    /// differences.
     peers: Mutex<BTreeMap<NodeName, Compared>>,
     /// Changes after each comparison.
     pub(crate) compared: Changes,
@@ -71,12 +92,14 @@ pub(crate) struct Comparison {
 impl Comparison {
     /// Adopts and compares after each change on either side. Never completes.
     pub(crate) async fn run(self: Arc<Self>, settings: Arc<ProxySettings>, links: Arc<PeerLinks>) {
-        let (mut own_changes, mut peer_changes) = (settings.changes(), links.changes());
+        let mut own_changes = settings.changes();
+        let mut peer_changes = links.changes();
         let mut summaries = settings.access_summary.changes();
         loop {
             let connected = links.all();
             let lists: Vec<_> = connected.iter().map(|link| link.deny_list()).collect();
-            // This comes first, because `has_compared` promises that a list is in force.
+
+            // Adopt before comparing, because `has_compared` promises that the peer's list is in force.
             adopt(&settings, &connected, &lists);
             self.compare(&settings, &connected, lists, &settings.access_summary.now());
             tokio::select! {
@@ -93,23 +116,26 @@ impl Comparison {
         self.peers.lock().contains_key(peer)
     }
 
+    /// Returns a problem if the deny list of a peer has differed for [`TOLERANCE`], or if this proxy has missed
+    /// entries.
     pub(crate) fn deny_problem(&self) -> Option<Problem> {
         let peers = self.peers.lock().clone();
         let select = |is_selected: fn(&Compared) -> bool| {
-            let selected = peers.iter().filter(|(_, it)| is_selected(it));
+            let selected = peers.iter().filter(|(_, compared)| is_selected(compared));
             let (names, results): (Vec<_>, Vec<_>) = selected.unzip();
             let entries = results
                 .iter()
-                .flat_map(|it| it.denials.0.keys())
-                .map(|it| &**it);
+                .flat_map(|compared| compared.denials.0.keys())
+                .map(|subject| &**subject);
             Some((listed(&names)?, describe(entries)?))
         };
-        let what = match select(|it| it.denials.lasting().next().is_some()) {
+
+        let what = match select(|compared| compared.denials.lasting().next().is_some()) {
             Some((peers, entries)) => format!(
                 "the deny list of this proxy has differed for over a minute from that of {peers}: {entries}"
             ),
             None => {
-                let (peers, entries) = select(|it| it.has_missed_entries)?;
+                let (peers, entries) = select(|compared| compared.has_missed_entries)?;
                 format!(
                     "the deny list of this proxy lacks entries that are in that of {peers}: {entries}"
                 )
@@ -125,19 +151,20 @@ impl Comparison {
         ))
     }
 
-    /// Leaves out the peers that `is_leaving`, because a rollout replaces them.
+    /// Returns a problem if the access rules of a peer have differed for [`TOLERANCE`]. Leaves out the peers for which
+    /// `is_leaving` is true, because a rollout replaces them.
     pub(crate) fn access_problem(&self, is_leaving: impl Fn(&NodeName) -> bool) -> Option<Problem> {
         let peers = self.peers.lock().clone();
-        let differing = peers
-            .iter()
-            .filter(|(name, it)| it.access.lasting().next().is_some() && !is_leaving(name));
+        let differing = peers.iter().filter(|(name, compared)| {
+            compared.access.lasting().next().is_some() && !is_leaving(name)
+        });
         let (names, results): (Vec<_>, Vec<_>) = differing.unzip();
         Some(Problem::new(
             KnownKind::AccessDiffers,
             format!(
                 "access at this proxy has differed for over a minute from that at {}: {}",
                 listed(&names)?,
-                describe(results.iter().flat_map(|it| it.access.lasting()))?
+                describe(results.iter().flat_map(|compared| compared.access.lasting()))?
             ),
             "give all proxies the same files, because removed access still works at a proxy with the old ones; \
              `mesh status` at each proxy shows whether it has rejected them; \
@@ -146,7 +173,8 @@ impl Comparison {
         ))
     }
 
-    /// `lists` has the deny list of each of the `links`.
+    /// Replaces the results for all peers. `lists` has the deny list of each of the `links`, and `own` summarizes the
+    /// access rules of this proxy.
     fn compare(
         &self,
         settings: &ProxySettings,
@@ -158,19 +186,29 @@ impl Comparison {
         let digest = settings.deny_digest();
         let before = self.peers.lock().clone();
         let mut after = BTreeMap::new();
-        // Most peers have the same lists, and most calls change none.
-        let mut results =
-            Vec::from_iter(before.values().filter_map(|it| Some(it.source.clone()?.1)));
+
+        // Most peers have the same lists, and most calls change none. Equal lists share one `Arc`, so `results` and
+        // `denials` cache the differences by pointer.
+        let mut results: Vec<_> = before
+            .values()
+            .filter_map(|compared| Some(compared.source.clone()?.1))
+            .collect();
         let mut denials = BTreeMap::new();
+
         for (link, list) in links.iter().zip(lists) {
             let before = before.get(&link.name).cloned();
             if matches!(list, PeerDenyList::Announced) {
+                // The peer's list is still arriving, so keep the previous result.
                 after.extend(before.map(|before| (link.name.clone(), before)));
                 continue;
             }
-            let may_have_missed = before.as_ref().is_none_or(|it| it.has_missed_entries);
-            let (mut compared, list) = (before.unwrap_or_default(), list.complete());
-            let entries: &[_] = match link.deny_digest().filter(|it| *it != digest) {
+
+            let may_have_missed = before
+                .as_ref()
+                .is_none_or(|compared| compared.has_missed_entries);
+            let mut compared = before.unwrap_or_default();
+            let list = list.complete();
+            let entries: &[_] = match link.deny_digest().filter(|theirs| *theirs != digest) {
                 Some(_) => denials
                     .entry(list.as_ref().map(Arc::as_ptr))
                     .or_insert_with(|| differing_entries(&config.deny, list.as_deref())),
@@ -179,15 +217,19 @@ impl Comparison {
             compared.denials.update(entries);
             compared.has_missed_entries =
                 may_have_missed && !entries.is_empty() && lacks_entries(&config, list.as_deref());
+
             compared.compare_access(own, link, &mut results);
             after.insert(link.name.clone(), compared);
         }
+
         *self.peers.lock() = after;
         self.compared.notify();
     }
 }
 
 impl Compared {
+    /// Updates `access` for the peer of `link`. Reuses one of the `results` if it is for the same two summaries, and
+    /// adds a new one otherwise.
     fn compare_access(
         &mut self,
         own: &Arc<AccessSummary>,
@@ -198,49 +240,57 @@ impl Compared {
             .source
             .take()
             .filter(|(epoch, _)| *epoch == link.epoch)
-            .map(|(_, it)| it);
+            .map(|(_, result)| result);
         // A connection that replaces another has no summary at first.
         let Some(theirs) = link
             .access()
-            .or_else(|| Some(before.as_ref()?.0[1].clone()))
+            .or_else(|| Some(before.as_ref()?.theirs.clone()))
         else {
             self.access = Differences::default();
             return;
         };
+
         let known = results
             .iter()
-            .find(|it| Arc::ptr_eq(&it.0[0], own) && Arc::ptr_eq(&it.0[1], &theirs));
+            .find(|result| Arc::ptr_eq(&result.own, own) && Arc::ptr_eq(&result.theirs, &theirs));
         let result = known.cloned().unwrap_or_else(|| {
             let subjects = own
                 .differences(&theirs)
                 .into_iter()
                 .map(Arc::from)
                 .collect();
-            let result = Arc::new(([own.clone(), theirs], subjects));
+            let result = Arc::new(AccessResult {
+                own: own.clone(),
+                theirs,
+                subjects,
+            });
             results.push(result.clone());
             result
         });
+
         if before.is_none_or(|before| !Arc::ptr_eq(&before, &result)) {
-            self.access.update(&result.1);
+            self.access.update(&result.subjects);
         }
         self.source = Some((link.epoch, result));
     }
 }
 
-/// For a peer with another digest. Earlier versions send no `list`.
+/// Returns the entries that only one side denies, for a peer whose deny list has another digest. Earlier versions send
+/// only the digest, and no `list`.
 fn differing_entries(own: &DenyList, list: Option<&DenyList>) -> Vec<Arc<str>> {
     let Some(list) = list else {
         return vec!["unknown entries".into()];
     };
     let differing = own.entries.symmetric_difference(&list.entries);
-    let differing = differing.filter(|it| !own.includes(it) || !list.includes(it));
-    differing.map(|it| it.to_string().into()).collect()
+    let differing = differing.filter(|entry| !own.includes(entry) || !list.includes(entry));
+    differing.map(|entry| entry.to_string().into()).collect()
 }
 
 /// Whether a peer with another digest has entries that this proxy does not enforce.
 fn lacks_entries(config: &ProxySpec, list: Option<&DenyList>) -> bool {
-    let is_enforced =
-        |it: &DenyEntry| config.adopt_denials && !it.names_proxy() || config.deny.includes(it);
+    let is_enforced = |entry: &DenyEntry| {
+        config.adopt_denials && !entry.names_proxy() || config.deny.includes(entry)
+    };
     match list {
         Some(list) => !list
             .entries
@@ -253,8 +303,9 @@ fn lacks_entries(config: &ProxySpec, list: Option<&DenyList>) -> bool {
 
 /// Lists the distinct subjects, whose texts may come from a peer.
 fn describe<'a>(subjects: impl Iterator<Item = &'a str>) -> Option<String> {
-    let printable = |it: &str| truncated(it, SUBJECT_CHARS_MAX).replace(char::is_control, " ");
-    listed(&Vec::from_iter(
-        BTreeSet::from_iter(subjects).into_iter().map(printable),
-    ))
+    let printable =
+        |subject: &str| truncated(subject, SUBJECT_CHARS_MAX).replace(char::is_control, " ");
+    let distinct: BTreeSet<_> = subjects.collect();
+    let texts: Vec<_> = distinct.into_iter().map(printable).collect();
+    listed(&texts)
 }

@@ -1,4 +1,20 @@
-//! Serves an open connection between two proxies: the control stream, gossip and requests.
+//! Serves a connection between two proxies, from the end of the hellos until it closes.
+//!
+//! Both sides run [`Peers::serve_link`], whichever has dialled. It registers the connection as a *link*, and divides
+//! the work:
+//!
+//! | work | where |
+//! |---|---|
+//! | receive the control stream and gossip datagrams, and accept streams | the calling task |
+//! | send on the control stream | one task, in [`super::updates`] |
+//! | read the peer's routes | one task for each kind of route, in [`super::routes`] |
+//! | serve the peer's requests | one task for each stream, in [`super::streams`] |
+//!
+//! Of several links to one peer, the *best* one gets new streams, and the others are *superfluous* ([`crate::peers`]
+//! has the ranking). This file closes a superfluous link when it is idle.
+//!
+//! A link belongs to one *start* of each proxy, which is identified by its epoch. The link ends when either proxy has a
+//! later start, or when this proxy is *superseded* by another process of its name (see [`mesh_proto::membership`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +51,9 @@ const END_GRACE: Duration = Duration::from_secs(1);
 /// forgotten it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The epoch and revision of the peer that this proxy considers dead, and must report to the peer.
+/// The epoch and revision that this proxy must report to the peer as `TakenForDead`. They are those of the peer if it
+/// is considered dead, or those of a later start of its name. The receiving task sets the value, and the sending task
+/// sends it.
 pub(super) type DeadReport = Option<(u64, u32)>;
 
 impl Peers {
@@ -58,10 +76,15 @@ impl Peers {
         if let Some(later) = self.membership.start().waits_for() {
             return self.query_later_start(later, control).await;
         }
-        let (name, epoch) = (peer.name.clone(), peer.epoch);
-        // Other deployments and other rollouts may differ on purpose.
+
+        let name = peer.name.clone();
+        let epoch = peer.epoch;
+
+        // Access rules are compared only within one group and generation, because those of other deployments and other
+        // rollouts may differ on purpose.
         let is_compared = reported.lists.compares_access
             && (&peer.group, peer.generation) == (&sent_profile.group, sent_profile.generation);
+
         let dead = watch::Sender::new(None);
         // Subscribed before the first change, because a new receiver counts the current value as seen.
         let dead_changes = dead.subscribe();
@@ -74,6 +97,7 @@ impl Peers {
             }
             return error;
         }
+
         let guard = self.links.join(
             name.clone(),
             epoch,
@@ -88,9 +112,11 @@ impl Peers {
         // The list of denied identities may have changed since the hello. Later changes find this connection among the
         // links.
         trusted::enforce_denial(&self.settings, connection);
+
         let FrameStream { send, recv, reader } = control;
         let mut tasks = Tasks::new("stream of a peer");
-        // A task of its own, because reading must not wait for a peer that reads nothing.
+
+        // Sending has a task of its own, because receiving must not wait for a peer that reads nothing.
         let own_epoch = sent_profile.epoch;
         tasks.spawn(self.clone().send_updates(
             guard.link.clone(),
@@ -103,20 +129,24 @@ impl Peers {
         for kind in route_tables::RouteKind::ALL {
             tasks.spawn(self.clone().follow_routes(guard.link.clone(), kind));
         }
+
         let receiving = self.receive_all(&guard, own_epoch, recv, reader, &dead, &mut tasks);
         let error = receiving.await;
+
         guard.link.connection.count_packets(&self.env.node_metrics);
         if guard.remove() {
             self.membership.closed(&name);
         }
         tracing::info!(target: LOG_TARGET, peer = %name, epoch, %error, "disconnected from a peer");
-        // Their streams end with the connection.
+
+        // Close first: the streams of the tasks end with the connection.
         self.close(connection, &error);
         tasks.shutdown(END_GRACE).await;
         error
     }
 
-    /// Asks the peer whether the `later` start is still running. A superseded proxy takes no part in the mesh.
+    /// Waits for the peer to report whether the start with the epoch `later`, which has superseded this proxy, is still
+    /// running. The connection has no other use, because a superseded proxy takes no part in the mesh.
     async fn query_later_start(&self, later: u64, mut control: FrameStream) -> PeerError {
         let report = async {
             loop {
@@ -151,6 +181,8 @@ impl Peers {
         let _ = tokio::time::timeout(END_GRACE, sending).await;
     }
 
+    /// Returns an error if the membership has rejected the peer's profile. A peer that is listed as dead stays
+    /// connected, and is notified through `dead`, so that it can rejoin.
     fn check_admission(
         &self,
         name: NodeName,
@@ -184,6 +216,8 @@ impl Peers {
         let connection = &link.connection;
         let mut starts = self.membership.starts();
         let mut links = self.links.changes();
+
+        // When the grace period before closing this link began.
         let mut superfluous_since: Option<Instant> = None;
         let mut is_silent = false;
         let mut parts = ReceivedParts::default();
@@ -212,6 +246,7 @@ impl Peers {
                     return PeerError::Superfluous;
                 }
             }
+
             tokio::select! {
                 biased;
                 () = self.lifecycle.cut.cancelled() => return PeerError::Left,

@@ -1,4 +1,17 @@
-//! Connects to the address of a peer and exchanges hellos. Replaces such a connection when necessary.
+//! Opens a connection to a peer, and replaces it when necessary.
+//!
+//! [`super::maintain`] and [`super::source_dial`] decide whom to dial and when. They call [`Peers::dial`] or
+//! [`Peers::connect`] for the QUIC handshake and the hellos, and pass the result to [`Peers::serve_dialled`].
+//!
+//! The proxy that has dialled a connection also opens its *successor*, a second connection that replaces it:
+//!
+//! | the connection | reason for the successor |
+//! |---|---|
+//! | uses WebSocket | [`ReplaceReason::ReturnToUdp`] |
+//! | has a certificate that either proxy has renewed since | [`ReplaceReason::Certificate`] |
+//! | is [silent](mesh_proto::silence): probes get no answer | `None`, as for a first connection |
+//!
+//! The old connection stays open for its streams, and [`super::connection`] closes it when it is idle.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -57,18 +70,18 @@ impl Peers {
     /// Connects to the first peer that answers at one of `addresses`. With `name`, accepts only the proxy of that name.
     pub(super) async fn dial(
         &self,
-        source: &DialEndpoints,
+        endpoints: &DialEndpoints,
         addresses: &[(String, AddressUse)],
         name: Option<&NodeName>,
     ) -> Result<DialledPeer, PeerError> {
-        self.dial_for(None, source, addresses, name).await
+        self.dial_for(None, endpoints, addresses, name).await
     }
 
     /// Like [`Self::dial`]. With a `reason`, the connection replaces an open one.
     async fn dial_for(
         &self,
         reason: Option<ReplaceReason>,
-        source: &DialEndpoints,
+        endpoints: &DialEndpoints,
         addresses: &[(String, AddressUse)],
         name: Option<&NodeName>,
     ) -> Result<DialledPeer, PeerError> {
@@ -77,6 +90,7 @@ impl Peers {
         let end = addresses
             .iter()
             .fold(Instant::now() + timeout, |end, _| end + timeout);
+
         let names: FuturesUnordered<_> = addresses
             .iter()
             .map(|(address, usage)| async move {
@@ -85,9 +99,10 @@ impl Peers {
             .collect();
         let handshake = |remote| {
             let until = end.min(Instant::now() + timeout);
-            Box::pin(self.handshake(source, remote, name, false, until))
+            Box::pin(self.handshake(endpoints, remote, name, false, until))
         };
         let greet = |pending| self.greet_if_new(pending, reason);
+
         let greeted = race_then_greet(names, handshake, greet).await;
         greeted.map_err(|errors| {
             // An answer explains more than the silence of another address, which is noticed last.
@@ -102,26 +117,30 @@ impl Peers {
         })
     }
 
-    /// Connects to one configured address and exchanges hellos. With `fresh`, dials from a new port.
+    /// Connects to one resolved address of `proxy.peers`, and exchanges hellos. With `fresh`, dials from a new port
+    /// instead of the listening one, so that a load balancer may choose another proxy.
     pub(super) async fn connect(
         &self,
-        source: &DialEndpoints,
+        endpoints: &DialEndpoints,
         remote: Remote,
         fresh: bool,
     ) -> Result<DialledPeer, PeerError> {
         let until = Instant::now() + self.settings.handshake_timeout();
-        let pending = Box::pin(self.handshake(source, remote, None, fresh, until)).await?;
+        let pending = Box::pin(self.handshake(endpoints, remote, None, fresh, until)).await?;
         self.greet_if_new(pending, None).await
     }
 
-    /// Serves a connection to `address`, and those that replace it, until all have ended.
+    /// Serves a connection to `address`, and those that replace it, until all have ended. Returns why the last one
+    /// ended.
     pub(super) async fn serve_dialled(
         self: &Arc<Self>,
-        source: &DialEndpoints,
+        endpoints: &DialEndpoints,
         address: &str,
         peer: DialledPeer,
     ) -> PeerError {
         let name = peer.hellos.peer.name.clone();
+
+        // The open connections, oldest first. Only the newest one gets a successor.
         let mut open = vec![(peer.hellos.connection.clone(), peer.certificates.clone())];
         let mut serving = FuturesUnordered::new();
         serving.push(self.serve_connection(peer));
@@ -131,7 +150,7 @@ impl Peers {
             let newest = open.last().cloned();
             let mut successor = pin!(or_pending(newest.as_ref().map(
                 |(connection, certificates)| {
-                    self.successor(source, address, &name, connection, certificates)
+                    self.successor(endpoints, address, &name, connection, certificates)
                 }
             )));
             loop {
@@ -158,16 +177,18 @@ impl Peers {
     /// Completes with the connection that replaces `connection`, which was dialled at `address`.
     async fn successor(
         &self,
-        source: &DialEndpoints,
+        endpoints: &DialEndpoints,
         address: &str,
         name: &NodeName,
         connection: &Connection,
         certificates: &HandshakeCertificates,
     ) -> DialledPeer {
+        // Completes when a certificate of the handshake is outdated, and this proxy is the one to replace the
+        // connection.
         let outdated = async {
             certificates.outdated(|| Duration::ZERO).await;
             let mut links = self.links.changes();
-            // If the peer has dialled the connection in use, the peer replaces it.
+            // Wait while this proxy drains, or while the peer has dialled the connection in use and must replace it.
             while self.lifecycle.phase() == Phase::Draining
                 || self
                     .links
@@ -177,8 +198,9 @@ impl Peers {
                 links.changed().await;
             }
         };
+
         let transport = connection.transport();
-        let attempt = |reason| self.dial_again(source, address, name, transport, Some(reason));
+        let attempt = |reason| self.dial_again(endpoints, address, name, transport, Some(reason));
         let replaced =
             self.transports
                 .replace(name, transport, outdated, || Duration::ZERO, attempt);
@@ -188,14 +210,14 @@ impl Peers {
                 log_replacement(name, &peer.hellos.connection, reason);
                 peer
             }
-            peer = self.dial_while_silent(source, address, name, connection) => peer,
+            peer = self.dial_while_silent(endpoints, address, name, connection) => peer,
         }
     }
 
-    /// Completes with a new connection to a peer while all others are silent.
+    /// Dials the peer while `connection` and all other connections to it are silent. Completes with the new connection.
     async fn dial_while_silent(
         &self,
-        source: &DialEndpoints,
+        endpoints: &DialEndpoints,
         address: &str,
         name: &NodeName,
         connection: &Connection,
@@ -204,9 +226,14 @@ impl Peers {
             connection.until_silence_is(true).await;
             self.transports.silent(connection, Duration::ZERO);
             if self.links.answering(name).is_none()
-                && let Ok(peer) =
-                    Box::pin(self.dial_again(source, address, name, connection.transport(), None))
-                        .await
+                && let Ok(peer) = Box::pin(self.dial_again(
+                    endpoints,
+                    address,
+                    name,
+                    connection.transport(),
+                    None,
+                ))
+                .await
             {
                 return peer;
             }
@@ -214,7 +241,7 @@ impl Peers {
         }
     }
 
-    /// Each log line has the peer's address and name.
+    /// Serves one connection until it ends, in a span that adds the peer's address and name to each log line.
     async fn serve_connection(self: &Arc<Self>, peer: DialledPeer) -> PeerError {
         let DialledPeer {
             hellos,
@@ -237,11 +264,11 @@ impl Peers {
         error
     }
 
-    /// Dials a peer that is connected over `transport`: at the addresses that it advertises, and at the one that was
-    /// `dialled`. Without a `reason`, that connection is silent.
+    /// Dials a peer that is already connected over `transport`: at the addresses that it advertises, and at the one
+    /// that was `dialled` before. `reason` is `None` if the existing connection is silent.
     async fn dial_again(
         &self,
-        source: &DialEndpoints,
+        endpoints: &DialEndpoints,
         dialled: &str,
         name: &NodeName,
         transport: PacketTransport,
@@ -254,10 +281,11 @@ impl Peers {
         let mut addresses = peer_addresses(&member.profile).to_vec();
         addresses.retain(|address| address != dialled);
         addresses.push(dialled.to_owned());
+
         let with_usage = |address| {
-            // Both proxies prefer UDP, so that a WebSocket cannot replace it while it answers.
-            let usage = if reason.is_some_and(|it| {
-                it == ReplaceReason::ReturnToUdp || transport == PacketTransport::Udp
+            // Both proxies prefer UDP, so a WebSocket could not replace a UDP connection that still answers.
+            let usage = if reason.is_some_and(|reason| {
+                reason == ReplaceReason::ReturnToUdp || transport == PacketTransport::Udp
             }) {
                 AddressUse::ReturnToUdp
             } else if self.settings.config().peers.contains(&address) {
@@ -268,14 +296,16 @@ impl Peers {
             (address, usage)
         };
         let addresses: Vec<_> = addresses.into_iter().map(with_usage).collect();
-        self.dial_for(reason, source, &addresses, Some(name))
+        self.dial_for(reason, endpoints, &addresses, Some(name))
             .await
             .map_err(|error| format!("{}: {error}", list(&addresses)))
     }
 
+    /// Performs the QUIC handshake with one address, by the deadline `until`. With `name`, accepts only the proxy of
+    /// that name. With `fresh`, dials from a new port.
     async fn handshake(
         &self,
-        source: &DialEndpoints,
+        endpoints: &DialEndpoints,
         remote: Remote,
         name: Option<&NodeName>,
         fresh: bool,
@@ -283,10 +313,10 @@ impl Peers {
     ) -> Result<PendingPeer, PeerError> {
         let authority = remote.authority.clone();
         let config = self.settings.config();
-        let parts = self.env.endpoint_parts(&config.common, &source.keys);
+        let parts = self.env.endpoint_parts(&config.common, &endpoints.keys);
         let mut connector = Connector::new(&self.transports, parts, ClientRole::Peer, remote);
         connector.proxy = name;
-        connector.listener = (!fresh).then_some(&source.endpoint);
+        connector.listener = (!fresh).then_some(&endpoints.endpoint);
         let dialled = connector.connect(until).await?;
         let own = fingerprint(&config.common.credentials);
         let certificates = HandshakeCertificates::new(own, &dialled.connection);
@@ -298,6 +328,14 @@ impl Peers {
         })
     }
 
+    /// Exchanges hellos, unless another connection to the same peer makes this one unnecessary.
+    ///
+    /// Only the certificate shows which proxy is behind an address, so this check follows the QUIC handshake. An
+    /// existing connection that is not silent suffices if:
+    ///
+    /// - there is no `reason` to replace it;
+    /// - the reason is to return to UDP, and it already uses UDP;
+    /// - the reason is a new certificate, and the peer has dialled it, and will therefore replace it.
     async fn greet_if_new(
         &self,
         pending: PendingPeer,
@@ -311,7 +349,8 @@ impl Peers {
         } = pending;
         let connection = &dialled.connection;
         let certified = identity::identity(connection)?.name;
-        // Before the peer is notified of this connection.
+
+        // Check before the hello, after which the peer would register this connection.
         if self
             .links
             .answering(&certified)
@@ -327,6 +366,7 @@ impl Peers {
             self.close(connection, &PeerError::Superfluous);
             return Err(PeerError::Superfluous);
         }
+
         let Ok(greeted) = timeout_at(until, self.greet(connection)).await else {
             self.transports.stalled(connection);
             return Err(PeerError::Timeout(self.settings.handshake_timeout()));

@@ -1,4 +1,11 @@
-//! Raises the epoch of this proxy above that of an earlier start.
+//! Handles reports that peers know another start of this proxy, or consider this one dead.
+//!
+//! The *epoch* numbers the starts of a proxy, and peers reject a start whose epoch is lower than one that they remember
+//! (see [`mesh_proto::epoch`]). If the clock was wrong or the stored epoch was lost, an earlier start can have a higher
+//! epoch than the running one, which must then raise its own. If the other start is still running, this proxy is
+//! *superseded* instead: it takes no part in the mesh until that start has ended.
+//!
+//! [`super::connection`] receives the reports on the control stream, and calls this file.
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -15,8 +22,10 @@ const LOG_TARGET: &str = "node::proxy::epoch";
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Peers {
-    /// A peer marked this proxy dead, or reports a later start of its name: this proxy renews itself,
-    /// replaces the later start, or takes no part in the mesh while that one runs.
+    /// Handles a peer's report that it has marked this proxy dead, or that it knows a later start of this proxy's name.
+    ///
+    /// If this proxy can replace the reported start, it continues with a higher epoch. Otherwise the membership handles
+    /// the report: it raises the revision to refute the death, or marks this proxy as superseded.
     pub(super) fn taken_for_dead(&self, taken: &TakenForDead) {
         let membership = &self.membership;
         let own = membership.own();
@@ -25,7 +34,8 @@ impl Peers {
             epoch: taken.epoch,
             state: taken.state(),
         };
-        let above = match taken.epoch.cmp(&own.epoch) {
+
+        let new_epoch = match taken.epoch.cmp(&own.epoch) {
             Ordering::Less => None,
             // Only another start in the same second announces a revision that this one has not had.
             Ordering::Equal if taken.revision > own.revision => {
@@ -38,14 +48,14 @@ impl Peers {
                 now: self.env.clock.unix_seconds(),
             }),
         };
-        match above {
+        match new_epoch {
             Some(epoch) => self.resume(epoch),
             None => membership.taken_for_dead(taken.epoch, taken.revision),
         }
     }
 
-    /// Handles a peer that does not know the later start by which this proxy was superseded. That start ended long
-    /// ago, unless this proxy was connected to it recently.
+    /// Handles a peer that does not know the start with the epoch `later`, which has superseded this proxy. That start
+    /// must have ended long ago, so this proxy replaces it, unless the two were connected within [`DUPLICATE_TIMEOUT`].
     pub(super) fn unknown_to_peer(&self, later: u64) {
         if self
             .membership

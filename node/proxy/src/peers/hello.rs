@@ -1,4 +1,16 @@
 //! The start of a connection between two proxies: a control stream, and a hello in each direction.
+//!
+//! After the QUIC handshake, the dialer calls [`Peers::greet`] and the other proxy calls [`Peers::answer`]:
+//!
+//! 1. The dialer opens the control stream, and sends `Open::Control` and its hello.
+//! 2. The other proxy checks that hello against the certificate, and sends `Opened` and its own hello.
+//! 3. The dialer makes the same checks. Both sides pass the [`PeerHandshake`] to [`Peers::serve_link`].
+//!
+//! A hello has the sender's [`Profile`], such as its name, its addresses and the epoch that identifies its start. It
+//! also has digests of the sender's certificate and config, and announces the lists that will follow (see
+//! [`super::lists`]).
+//!
+//! This file also defines [`PeerError`], which describes the end of a connection at any stage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +30,7 @@ use super::Peers;
 use crate::clients::{check, trusted};
 use crate::directory::peer_links::{AnnouncedLists, PeerDenyList};
 
-/// Why a connection to a peer failed or ended.
+/// Why a connection to a peer failed or ended. In the messages, "it" is the peer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error("`{0}` has no address")]
@@ -32,6 +44,7 @@ pub(crate) enum PeerError {
     },
     #[error("it is this proxy itself")]
     Itself,
+    /// The other side only tests its certificate and the path, and sends no hello.
     #[error("it only checks whether it would be accepted")]
     CheckOnly,
     #[error("this proxy is leaving")]
@@ -42,10 +55,13 @@ pub(crate) enum PeerError {
         "another proxy has this proxy's name, {0}: give each its own name, certificate and proxy.state_dir"
     )]
     SameName(NodeName),
+    /// Another process uses this proxy's name, so this one takes no part in the mesh.
     #[error("peers know a later start of this proxy")]
     Superseded,
+    /// This proxy has raised its epoch, and a connection belongs to one epoch.
     #[error("this proxy has a higher epoch now")]
     OldEpoch,
+    /// The peer is an earlier start of its name than the one with `epoch`.
     #[error("a later start of {name} is known, with epoch {epoch}")]
     Older { name: NodeName, epoch: u64 },
     #[error("the mesh has reached its maximum number of proxies")]
@@ -61,6 +77,7 @@ pub(crate) enum PeerError {
          check both certificates with `mesh certs show`: the same cluster, the same authority, kind proxy, not expired"
     )]
     Untrusted(ConnectionError),
+    /// This proxy's settings reject the peer's certificate, for example by the deny list.
     #[error("{0}")]
     Denied(String),
     #[error(transparent)]
@@ -167,9 +184,10 @@ pub(super) struct PeerHandshake {
 pub(super) struct OwnDigests {
     pub(super) certificate: Fingerprint,
     pub(super) deny_list: Digest,
-    /// Those of the grants and the sites.
+    /// The digests of the grants and of the sites, in this order.
     pub(super) config: [Digest; 2],
-    /// Whether a report about its snapshot follows the hello.
+    /// Whether this proxy is a source or a follower of [shared config](super::snapshots). A report about its snapshot
+    /// then follows the hello.
     pub(super) shares_config: bool,
 }
 
@@ -185,7 +203,9 @@ pub(super) struct PeerDigests {
     /// The certificate may be newer than that of the handshake.
     pub(super) certificate: Option<Fingerprint>,
     pub(super) lists: AnnouncedLists,
+    /// The digests of the grants and of the sites, in this order.
     pub(super) config: Option<[Digest; 2]>,
+    /// Whether the peer's version accepts the certificates of single sign-on.
     pub(super) accepts_sso: bool,
 }
 
@@ -201,7 +221,8 @@ impl Peers {
 
     /// Sends the first hello on a connection that this proxy has dialled.
     pub(super) async fn greet(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
-        let (sent_profile, sent_digests) = (self.membership.own(), self.own_digests());
+        let sent_profile = self.membership.own();
+        let sent_digests = self.own_digests();
         let mut bytes = self
             .env
             .hooks
@@ -215,6 +236,7 @@ impl Peers {
         if let Answer::Refused(refused) = answer {
             return Err(PeerError::Refused(refused.message));
         }
+
         let (peer, reported) = self.read_hello(connection, &mut control).await?;
         self.admit(connection);
         Ok(PeerHandshake {
@@ -244,8 +266,10 @@ impl Peers {
                 .await?;
             return Err(PeerError::CheckOnly);
         }
+
         let (peer, reported) = self.read_hello(connection, &mut control).await?;
-        let (sent_profile, sent_digests) = (self.membership.own(), self.own_digests());
+        let sent_profile = self.membership.own();
+        let sent_digests = self.own_digests();
         let mut bytes = self.env.hooks.encode(&Answer::Opened(Opened::default()))?;
         bytes.extend(
             self.env
@@ -271,6 +295,8 @@ impl Peers {
         transport::admit(connection, quic, quic.streams_max);
     }
 
+    /// Reads the peer's hello. Fails if the peer is denied, if the name in the hello is not that of the certificate, or
+    /// if it is this proxy's own name.
     async fn read_hello(
         &self,
         connection: &Connection,
@@ -294,12 +320,14 @@ impl Peers {
             config: hello.config_digests(),
             accepts_sso: hello.accepts_sso(),
         };
+
         let profile = hello.profile;
         control.reader.skip_without_limit();
         trusted::record_peer_successor(&self.settings, &self.links, &profile, connection);
         self.settings
             .check_connection(connection)
             .map_err(PeerError::Denied)?;
+
         let certified = identity::identity(connection)?.name;
         if profile.name != certified {
             return Err(PeerError::NameMismatch {
@@ -307,11 +335,13 @@ impl Peers {
                 certified,
             });
         }
+
         if profile.name == self.settings.name {
             return Err(if profile.epoch == self.membership.start().epoch {
                 PeerError::Itself
             } else {
-                // The later start continues. The earlier one learns of it here.
+                // Two processes have one name. The later start continues, and the earlier one learns here that it is
+                // superseded.
                 self.membership.meet_namesake(profile.epoch);
                 PeerError::SameName(profile.name)
             });
@@ -320,6 +350,8 @@ impl Peers {
     }
 }
 
+/// Creates the hello of this proxy. The empty parts and the empty report announce what will follow on the control
+/// stream.
 fn hello(profile: Profile, digests: OwnDigests) -> PeerFrame {
     let hello = PeerHello {
         profile,

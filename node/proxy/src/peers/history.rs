@@ -1,4 +1,12 @@
-//! Keeps the [`ProxyHistory`] current and stores it.
+//! Remembers the peers and the entrances that this proxy has had, also across restarts.
+//!
+//! Gossip forgets a stopped proxy after minutes, and the config does not show a removed site, but either can bring
+//! removed access back. An *entrance* is something that one proxy may have alone, such as a host name or a published
+//! port. The comparison of access rules uses the former entrances to distinguish a site that this proxy has removed
+//! from one that it never had. The former peers show which proxies a report lacks, and where [`super::source_dial`] can
+//! dial them.
+//!
+//! This file keeps the [`ProxyHistory`] current and stores it.
 
 mod file;
 
@@ -25,6 +33,10 @@ const WRITE_DELAY: Duration = Duration::from_millis(500);
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The [`ProxyHistory`] of the running proxy.
+///
+/// Create it with [`Self::open`]. `start/tasks.rs` then spawns [`Self::record`], and [`Self::store`] if the proxy has a
+/// state directory.
 #[derive(Debug)]
 pub(crate) struct History {
     known: Mutex<ProxyHistory>,
@@ -32,7 +44,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Blocks.
+    /// Reads the stored history, or begins an empty one if that fails. Blocks on the disk.
     pub(crate) fn open(state_dir: Option<&Path>) -> Self {
         let stored = state_dir.and_then(|dir| {
             let warn = |error: &io::Error| {
@@ -52,7 +64,7 @@ impl History {
         self.known.lock().peers.clone()
     }
 
-    /// Returns whether the peer was known.
+    /// Removes a peer that the operator has retired. Returns whether the peer was known.
     pub(crate) fn forget(&self, name: &NodeName) -> bool {
         let mut known = self.known.lock();
         let count = known.peers.len();
@@ -68,8 +80,9 @@ impl History {
         membership: Arc<SharedMembership>,
         links: Arc<PeerLinks>,
     ) {
-        let (mut config, mut members, mut connections) =
-            (settings.changes(), membership.changes(), links.changes());
+        let mut config = settings.changes();
+        let mut members = membership.changes();
+        let mut connections = links.changes();
         self.record_entrances(&settings);
         loop {
             self.record_peers(&settings, &membership, &links);
@@ -82,13 +95,17 @@ impl History {
         }
     }
 
+    /// Records the entrances of the current config, and updates the summary of the access rules that peers receive,
+    /// which includes the former entrances.
     fn record_entrances(&self, settings: &ProxySettings) {
-        let (rules, mut known) = (settings.access_rules.now(), self.known.lock());
+        let rules = settings.access_rules.now();
+        let mut known = self.known.lock();
         let before = known.entrances.clone();
         known.record_entrances(&rules.entrances());
         if known.entrances != before {
             self.changes.notify();
         }
+
         let summary = match settings.config().compare_access {
             true => rules.summary(&known.entrances),
             false => AccessSummary::default(),
@@ -98,6 +115,7 @@ impl History {
         }
     }
 
+    /// Records the active members of the mesh, and removes the peers that the deny list names.
     fn record_peers(
         &self,
         settings: &ProxySettings,
@@ -108,20 +126,24 @@ impl History {
         let members = membership
             .members()
             .into_iter()
-            .filter(|it| is_active(it.state))
-            .map(|it| it.profile);
-        let current = Vec::from_iter(members.map(|profile| {
-            PastPeer {
-                appends_denials: match links.best(&profile.name) {
-                    Some(link) => !link.compares_access,
-                    None => before
-                        .iter()
-                        .any(|it| it.appends_denials && it.name == profile.name),
-                },
-                addresses: peer_addresses(&profile).to_vec(),
-                name: profile.name.clone(),
-            }
-        }));
+            .filter(|member| is_active(member.state))
+            .map(|member| member.profile);
+        let current: Vec<_> = members
+            .map(|profile| {
+                PastPeer {
+                    appends_denials: match links.best(&profile.name) {
+                        // The versions that append denials are those that do not compare access rules.
+                        Some(link) => !link.compares_access,
+                        None => before
+                            .iter()
+                            .any(|peer| peer.appends_denials && peer.name == profile.name),
+                    },
+                    addresses: peer_addresses(&profile).to_vec(),
+                    name: profile.name.clone(),
+                }
+            })
+            .collect();
+
         let mut known = self.known.lock();
         known.record_peers(current);
         known

@@ -1,5 +1,10 @@
-//! Joining: a proxy is not ready until it knows the agents of its peers, because it would refuse dials of agents
-//! that exist, and until it has their deny lists. This applies after its start, and after it was superseded.
+//! Delays the readiness of a proxy until it has *joined* the mesh, that is, knows the agents and the deny lists of its
+//! peers.
+//!
+//! Before that, the proxy would refuse dials of agents that exist, and could admit revoked certificates. A proxy joins
+//! after its start, and again after it was *superseded* by another process of its name (see
+//! [`mesh_proto::membership`]). It waits for at most `proxy.join_deadline`. `start/tasks.rs` spawns
+//! [`JoinMonitor::run`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +44,7 @@ impl JoinMonitor {
                     () = self.join() => {}
                 }
             }
-            // Cannot fail: `self.mesh` owns the sender.
+            // Cannot fail: `self.membership` owns the sender.
             let _ = starts.wait_for(Start::is_superseded).await;
             self.lifecycle.set_joined(false);
             let _ = starts.wait_for(|start| !start.is_superseded()).await;
@@ -52,6 +57,7 @@ impl JoinMonitor {
         let config = self.settings.config();
         let deadline = config.join_deadline;
         let joined = tokio::time::timeout(deadline, self.all_known()).await;
+
         let missing = self.missing();
         if config.adopt_denials && missing.as_ref().is_none_or(|peers| !peers.is_empty()) {
             tracing::warn!(
@@ -61,6 +67,7 @@ impl JoinMonitor {
                 "not all deny lists of peers have arrived within proxy.join_deadline: this proxy serves, and may admit revoked certificates until they do"
             );
         }
+
         self.settings.adoption.set_learned();
         if self.lifecycle.set_joined(true) && joined.is_err() {
             match missing {
@@ -110,16 +117,16 @@ impl JoinMonitor {
 
     /// The live peers whose agents or deny lists are not known; `None` if no peer is known.
     fn missing(&self) -> Option<Vec<String>> {
-        let mut known = false;
+        let mut knows_a_peer = false;
         let mut missing = Vec::new();
         for member in self.membership.members() {
             let name = &member.profile.name;
             let has_routes = self.routes.copy_head(name).is_some();
-            known |= has_routes || is_active(member.state);
+            knows_a_peer |= has_routes || is_active(member.state);
             if is_active(member.state) && !(has_routes && self.deny_lists.has_compared(name)) {
                 missing.push(name.to_string());
             }
         }
-        known.then_some(missing)
+        knows_a_peer.then_some(missing)
     }
 }

@@ -1,6 +1,14 @@
-//! Sends lists to a peer, and receives those of the peer: the deny list, the relayed deny entries, and the summary
-//! of the access rules. Each can exceed a frame, so it travels in parts on the control stream. The hello announces the
-//! deny list and the summary with a first part without lines.
+//! Sends lists to a peer on the control stream, and receives those of the peer.
+//!
+//! | list | purpose |
+//! |---|---|
+//! | the deny list | the peer compares it with its own, and may enforce its entries |
+//! | the relayed deny entries | those that a source of shared config and a follower pass on: see [`super::adopter`] |
+//! | the summary of the access rules | the peer compares it with its own: see [`super::comparison`] |
+//!
+//! A list can exceed a frame, so it is sent in *parts* of whole lines, and as a whole again after each change. The
+//! hello announces the deny list and the summary with a first part without lines. [`super::updates`] calls
+//! [`ListSender`] for the parts to send, and [`Peers::receive_part`] for each part that arrives.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,16 +30,21 @@ const ENTRIES_MAX: usize = 1 << 17;
 /// The most bytes that are kept of one summary. The rules beyond them count as missing.
 const SUMMARY_BYTES_MAX: usize = 32 << 20;
 
-/// Tracks which lists the peer of a connection has.
+/// Remembers the lists that were sent on one connection, so that only changed ones are sent again.
+///
+/// Each method counts the updates that it returns as sent, so the caller must send them or end the connection.
 pub(super) struct ListSender {
     /// `None` while the peer waits for the parts that the hello has announced.
     deny: Option<Arc<DenyList>>,
     relayed: Option<DenyList>,
     access: Option<Arc<AccessSummary>>,
+    /// The last report about this proxy's [shared config](super::snapshots). It is sent in one frame.
     snapshot: Option<Arc<SnapshotReport>>,
 }
 
 impl ListSender {
+    /// Starts with what the hello implies: if it has announced no deny entries or no report, the peer assumes empty
+    /// ones.
     pub(super) fn after_hello(announced: OwnDigests) -> Self {
         Self {
             deny: (!announced.has_denials()).then(Arc::default),
@@ -79,6 +92,7 @@ impl ListSender {
     }
 }
 
+/// Splits `text` into parts at the ends of lines. An empty text has one empty part.
 fn parts(list: PeerList, text: &str) -> Vec<PeerUpdate> {
     let part = |lines, has_more| PeerUpdate::ListPart {
         list,
@@ -106,7 +120,8 @@ pub(super) struct ReceivedParts {
 }
 
 impl Peers {
-    /// Adds a part to those `received`. Only a complete list replaces the previous one of the peer.
+    /// Adds a part to those `received`. `part` has the lines, and whether more parts follow. Only a complete list
+    /// replaces the previous one of the peer.
     pub(super) fn receive_part(
         &self,
         link: &PeerLink,
@@ -133,12 +148,14 @@ impl Peers {
         if has_more {
             return;
         }
+
+        // Equal summaries share their memory, which also lets the comparison reuse its result.
         let summary = Arc::new(AccessSummary(std::mem::take(received)));
         let links = self.links.all();
         let others = links.iter().filter_map(|link| link.access());
         let equal = others
             .chain([self.settings.access_summary.now()])
-            .find(|it| *it == summary);
+            .find(|known| *known == summary);
         self.links.set_access(link, equal.unwrap_or(summary));
     }
 
@@ -186,7 +203,7 @@ impl Peers {
         received: &mut BTreeSet<DenyEntry>,
         (lines, has_more): (&str, bool),
     ) -> Option<BTreeSet<DenyEntry>> {
-        // Later versions may have other kinds of entries.
+        // Skip lines that cannot be parsed, because later versions may have other kinds of entries.
         let entries = lines
             .lines()
             .filter_map(|line| DenyEntry::parse(line, &self.settings.cluster).ok());

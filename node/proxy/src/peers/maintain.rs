@@ -1,4 +1,18 @@
-//! Maintains a connection to each peer, from the config and from gossip.
+//! Decides which peers to dial and when, so that this proxy has a connection to each.
+//!
+//! A proxy that starts knows only its *seeds*, the addresses in `proxy.peers`. A seed may lead to several proxies,
+//! through DNS or a load balancer, or to this proxy itself. After the first connection, gossip supplies the names and
+//! addresses of the other proxies, the *members*. [`Peers::run`] spawns these tasks, which connect through
+//! [`super::dial`]:
+//!
+//! | task | when it dials |
+//! |---|---|
+//! | one for each seed | at once, and then at growing intervals to find further proxies |
+//! | one for each member | while that member has no connection, with backoff |
+//! | [`Peers::poll_while_superseded`] | while this proxy is superseded, when the other tasks pause |
+//! | [`super::source_dial`] | while the proxy that shares its config and one that copies it are apart |
+//!
+//! A proxy is *superseded* while another process uses its name: see [`mesh_proto::membership`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,14 +42,16 @@ pub(super) const LOG_TARGET: &str = "node::proxy::peers::keep";
 /// The upper bound of the first wait after a failed connection attempt.
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
 
-/// The maximum of that bound, so that proxies reconnect within this time after a network failure.
+/// The upper bound of any wait after a failed attempt, so that proxies reconnect within this time after a network
+/// failure.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// How often the addresses of the config are resolved and dialled again while their proxies are connected, because
 /// they may lead to other proxies by now.
 const SEED_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The first such interval, and the next one after a new proxy was found. It doubles up to [`SEED_INTERVAL`].
+/// The first interval between dials of a seed, and the next one after a new proxy was found. It doubles up to
+/// [`SEED_INTERVAL`].
 const SEED_INTERVAL_FIRST: Duration = Duration::from_secs(1);
 
 /// How long the proxy with the higher name waits for the other one to dial.
@@ -45,7 +61,7 @@ const DIAL_DELAY: Duration = Duration::from_secs(1);
 /// It doubles up to [`SEED_INTERVAL`].
 const POLL_INTERVAL_FIRST: Duration = Duration::from_secs(3);
 
-/// The most addresses that a superseded proxy races for one such question.
+/// The most addresses that a superseded proxy dials concurrently when it asks for the later start.
 const POLL_ADDRESSES_MAX: usize = 4;
 
 /// The maximum number of resolved addresses per configured name whose proxies are remembered.
@@ -54,21 +70,26 @@ const KNOWN_MAX: usize = 256;
 impl Peers {
     /// Maintains the connections until the proxy ends.
     pub(crate) async fn run(self: Arc<Self>, endpoint: Endpoint) {
-        let source = Arc::new(DialEndpoints {
+        let endpoints = Arc::new(DialEndpoints {
             endpoint,
             keys: EndpointKeys::random(&mut self.env.random.generator()),
         });
         let mut tasks = Tasks::new("connection to a peer");
         let mut config = self.settings.changes();
         let mut seeds = BTreeMap::new();
-        self.update_seeds(&source, &mut seeds, &mut tasks);
-        tasks.spawn(self.clone().maintain_source_and_followers(source.clone()));
+        self.update_seeds(&endpoints, &mut seeds, &mut tasks);
+        tasks.spawn(
+            self.clone()
+                .maintain_source_and_followers(endpoints.clone()),
+        );
         tasks.spawn_until(
             &self.lifecycle.cut,
-            self.clone().poll_while_superseded(source.clone()),
+            self.clone().poll_while_superseded(endpoints.clone()),
         );
+
         let mut changes = self.membership.changes();
-        // Each member has a task while the mesh knows it.
+
+        // The members that have a task. Each has one for as long as the mesh knows it.
         let mut maintained = BTreeSet::new();
         loop {
             changes.mark_unchanged();
@@ -77,13 +98,13 @@ impl Peers {
             for known in members {
                 let name = known.profile.name.clone();
                 if maintained.insert(name.clone()) {
-                    tasks.spawn(self.clone().maintain_member(source.clone(), name));
+                    tasks.spawn(self.clone().maintain_member(endpoints.clone(), name));
                 }
             }
             tokio::select! {
                 biased;
                 () = self.lifecycle.cut.cancelled() => break,
-                () = config.changed() => self.update_seeds(&source, &mut seeds, &mut tasks),
+                () = config.changed() => self.update_seeds(&endpoints, &mut seeds, &mut tasks),
                 () = changes.changed() => {}
                 () = tasks.reap() => {}
             }
@@ -94,7 +115,7 @@ impl Peers {
     /// Starts a task for each new address of `proxy.peers`, and ends the dials of each removed one.
     fn update_seeds(
         self: &Arc<Self>,
-        source: &Arc<DialEndpoints>,
+        endpoints: &Arc<DialEndpoints>,
         seeds: &mut BTreeMap<String, CancellationToken>,
         tasks: &mut Tasks,
     ) {
@@ -111,10 +132,12 @@ impl Peers {
             }
             let removed = CancellationToken::new();
             seeds.insert(address.clone(), removed.clone());
-            let (peers, source, address) = (self.clone(), source.clone(), address.clone());
+            let peers = self.clone();
+            let endpoints = endpoints.clone();
+            let address = address.clone();
             tasks.spawn(async move {
                 let mut connections = Tasks::new("connection to a peer");
-                let dials = Box::pin(peers.maintain_seed(&source, &address, &mut connections));
+                let dials = Box::pin(peers.maintain_seed(&endpoints, &address, &mut connections));
                 removed.run_until_cancelled(dials).await;
                 peers.links.clear_failure(&address);
                 // The proxies at a removed address remain members.
@@ -135,7 +158,7 @@ impl Peers {
 
     /// While this proxy is superseded, connects to one peer after the other. Each reports whether the later start is
     /// still running.
-    async fn poll_while_superseded(self: Arc<Self>, source: Arc<DialEndpoints>) {
+    async fn poll_while_superseded(self: Arc<Self>, endpoints: Arc<DialEndpoints>) {
         let mut starts = self.membership.starts();
         let mut interval = Backoff::new(POLL_INTERVAL_FIRST, SEED_INTERVAL);
         let mut turn = 0_usize;
@@ -148,23 +171,27 @@ impl Peers {
                 }
             }
             tokio::time::sleep(interval.next_delay()).await;
+
             let configured = self.settings.config().peers.clone().into_iter();
-            let mut addresses: Vec<_> = configured.map(|it| (it, AddressUse::Configured)).collect();
+            let mut addresses: Vec<_> = configured
+                .map(|address| (address, AddressUse::Configured))
+                .collect();
             for known in self.membership.members() {
                 if is_active(known.state) {
                     addresses.extend(advertised(&known.profile));
                 }
             }
+
             turn = turn.wrapping_add(1);
             let Some(at) = turn.checked_rem(addresses.len()) else {
                 continue;
             };
             addresses.rotate_left(at);
             addresses.truncate(POLL_ADDRESSES_MAX);
-            match self.dial(&source, &addresses, None).await {
+            match self.dial(&endpoints, &addresses, None).await {
                 Ok(peer) => {
                     let address = peer.authority.clone();
-                    self.serve_dialled(&source, &address, peer).await;
+                    self.serve_dialled(&endpoints, &address, peer).await;
                 }
                 Err(error) => {
                     tracing::debug!(target: LOG_TARGET, address = list(&addresses), %error, "a peer cannot be reached");
@@ -174,11 +201,14 @@ impl Peers {
     }
 
     /// Maintains the connection to a member, at its current addresses, while the mesh knows it.
-    async fn maintain_member(self: Arc<Self>, source: Arc<DialEndpoints>, name: NodeName) {
+    async fn maintain_member(self: Arc<Self>, endpoints: Arc<DialEndpoints>, name: NodeName) {
         let mut attempts = RetryState::new(&self, name.to_string());
-        let (mut links, mut members) = (self.links.changes(), self.membership.changes());
-        let defers = self.settings.name > name;
-        // Not reset by other changes, because frequent changes in the mesh would postpone the dial forever.
+        let mut links = self.links.changes();
+        let mut members = self.membership.changes();
+        let lets_peer_dial_first = self.settings.name > name;
+
+        // The time of the next dial. Changes in the mesh do not reset it, because frequent ones would postpone the dial
+        // forever.
         let mut due: Option<Instant> = None;
         while self.wait_until_active().await {
             links.mark_unchanged();
@@ -187,6 +217,7 @@ impl Peers {
             if is_connected {
                 attempts.succeeded();
             }
+
             let known = self
                 .membership
                 .members()
@@ -197,12 +228,13 @@ impl Peers {
             };
             let addresses = advertised(&known.profile);
             // A proxy that has left dials this one when it returns.
-            let asleep = is_connected || known.state == MemberState::Left || addresses.is_empty();
-            if asleep {
+            let needs_no_dial =
+                is_connected || known.state == MemberState::Left || addresses.is_empty();
+            if needs_no_dial {
                 due = None;
             } else if due.is_none() {
                 let wait = match attempts.backoff.attempts() {
-                    0 if defers => DIAL_DELAY,
+                    0 if lets_peer_dial_first => DIAL_DELAY,
                     _ => attempts.wait(),
                 };
                 due = Some(Instant::now() + wait);
@@ -211,7 +243,7 @@ impl Peers {
                 biased;
                 () = self.lifecycle.cut.cancelled() => return,
                 () = links.changed() => continue,
-                () = members.changed(), if asleep => continue,
+                () = members.changed(), if needs_no_dial => continue,
                 () = sleep_until(due) => {}
             }
             due = None;
@@ -219,11 +251,12 @@ impl Peers {
                 // Only the first attempt waits for the peer to dial.
                 attempts.backoff.next_delay();
             }
-            match self.dial(&source, &addresses, Some(&name)).await {
+
+            match self.dial(&endpoints, &addresses, Some(&name)).await {
                 Ok(peer) => {
                     attempts.succeeded();
                     let address = peer.authority.clone();
-                    let error = self.serve_dialled(&source, &address, peer).await;
+                    let error = self.serve_dialled(&endpoints, &address, peer).await;
                     attempts.failed(&address, &error);
                 }
                 Err(error) => attempts.failed(&list(&addresses), &error),
@@ -236,17 +269,19 @@ impl Peers {
     /// reach another proxy.
     async fn maintain_seed(
         self: &Arc<Self>,
-        source: &Arc<DialEndpoints>,
+        endpoints: &Arc<DialEndpoints>,
         address: &str,
         tasks: &mut Tasks,
     ) {
         let mut attempts = RetryState::new(self, address.to_owned());
+
+        // The proxy that last answered at each resolved address.
         let mut known: BTreeMap<Remote, NodeName> = BTreeMap::new();
         let mut interval = Backoff::new(SEED_INTERVAL_FIRST, SEED_INTERVAL);
-        let mut again = false;
+        let mut is_repeat = false;
         while self.wait_until_active().await {
-            let dial_seed = self.dial_seed(source, address, &mut known, tasks, again);
-            again = true;
+            let dial_seed = self.dial_seed(endpoints, address, &mut known, tasks, is_repeat);
+            is_repeat = true;
             let wait = match dial_seed.await {
                 Ok(SeedResult::Incomplete) => {
                     attempts.succeeded();
@@ -265,16 +300,21 @@ impl Peers {
                     attempts.wait()
                 }
             };
-            let asleep = tokio::time::sleep(wait);
-            tokio::pin!(asleep);
+
+            let next_dial = tokio::time::sleep(wait);
+            tokio::pin!(next_dial);
             let mut links = self.links.changes();
+
+            // The proxies behind this seed that have been connected at some time during this wait.
             let mut linked = BTreeSet::new();
             loop {
                 links.mark_unchanged();
                 let is_linked = |name: &&NodeName| self.links.best(name).is_some();
                 linked.extend(known.values().filter(is_linked));
-                // Members are dialled by name, unless they have left. Without any connection, this address is the only
-                // way back into the mesh; and the proxy behind it may have no `peers`, and wait to be dialled.
+
+                // Shorten a long wait after the loss of a peer. The task of a member does not dial one that has left.
+                // Without any connection, this address is the only way back into the mesh. Also, the proxy behind it
+                // may have no `proxy.peers`, and wait to be dialled.
                 let has_lost_a_peer = self.links.all().is_empty() || !linked.iter().all(is_linked);
                 if has_lost_a_peer && wait > BACKOFF_MAX {
                     let soon = attempts.wait();
@@ -287,7 +327,7 @@ impl Peers {
                 tokio::select! {
                     biased;
                     () = self.lifecycle.cut.cancelled() => break,
-                    () = &mut asleep => break,
+                    () = &mut next_dial => break,
                     () = links.changed() => {}
                     () = tasks.reap() => {}
                 }
@@ -303,14 +343,17 @@ impl Peers {
         let profiles = members.iter().map(|known| &*known.profile);
         profiles.chain([&own]).any(|profile| {
             let mut addresses = profile.addresses.iter().chain(&profile.peer_addresses);
-            addresses.any(|it| *it == remote || it == address)
+            addresses.any(|advertised| *advertised == remote || advertised == address)
         })
     }
 
-    /// Connects to all proxies behind a configured address that are not connected yet.
+    /// Connects to all proxies behind a configured address that are not connected yet, and serves them in `tasks`.
+    ///
+    /// `known` records which proxy has answered at each resolved address. With `fresh`, each dial uses a new port.
+    /// Returns an error only if no resolved address leads to a connected proxy or to this one.
     async fn dial_seed(
         self: &Arc<Self>,
-        source: &Arc<DialEndpoints>,
+        endpoints: &Arc<DialEndpoints>,
         address: &str,
         known: &mut BTreeMap<Remote, NodeName>,
         tasks: &mut Tasks,
@@ -330,9 +373,12 @@ impl Peers {
         if resolved.iter().any(is_connected) {
             result = Ok(SeedResult::Known);
         }
+
+        // Skip an address only if it cannot lead to another proxy than the connected one.
         resolved.retain(|remote| !(is_connected(remote) && self.is_advertised(address, remote)));
+
         let attempt = |remote: Remote| async move {
-            let dialled = self.connect(source, remote.clone(), fresh).await;
+            let dialled = self.connect(endpoints, remote.clone(), fresh).await;
             (remote, dialled)
         };
         let mut is_incomplete = false;
@@ -350,10 +396,11 @@ impl Peers {
                 Ok(peer) => {
                     known.insert(remote, peer.hellos.peer.name.clone());
                     result = Ok(SeedResult::New);
-                    let (peers, source, address) =
-                        (self.clone(), source.clone(), address.to_owned());
+                    let peers = self.clone();
+                    let endpoints = endpoints.clone();
+                    let address = address.to_owned();
                     tasks.spawn(async move {
-                        peers.serve_dialled(&source, &address, peer).await;
+                        peers.serve_dialled(&endpoints, &address, peer).await;
                     });
                 }
                 Err(PeerError::Itself) => {
@@ -370,6 +417,7 @@ impl Peers {
                 }
             }
         };
+
         Race::PEERS.try_all(resolved, attempt, ended).await;
         result.map(|found| {
             if is_incomplete {
@@ -381,7 +429,11 @@ impl Peers {
     }
 }
 
-/// Computes waits with exponential backoff and full jitter, and logs each new failure once.
+/// The retries of one member or seed. Computes waits with exponential backoff and full jitter, and logs each new
+/// failure once.
+///
+/// Report each attempt with [`Self::succeeded`] or [`Self::failed`]. The backoff rises with each [`Self::wait`], and a
+/// success resets it.
 struct RetryState<'a> {
     peers: &'a Peers,
     /// The peer's name, or the address of the config.
@@ -408,6 +460,7 @@ impl<'a> RetryState<'a> {
         self.peers.links.clear_failure(&self.peer_or_address);
     }
 
+    /// Logs why an attempt or a connection ended. Unless that is a normal end, also records it for the admin API.
     fn failed(&mut self, address: &str, error: &PeerError) {
         let peer_or_address = &self.peer_or_address;
         let message = error.to_string();
@@ -431,6 +484,7 @@ impl<'a> RetryState<'a> {
         self.peers.links.failed(peer_or_address, message);
     }
 
+    /// Returns a random wait up to the current bound, and doubles the bound up to [`BACKOFF_MAX`].
     fn wait(&mut self) -> Duration {
         let bound = self.backoff.next_delay();
         self.rng.random_range(Duration::ZERO..=bound)
@@ -448,7 +502,9 @@ pub(crate) fn peer_addresses(profile: &Profile) -> &[String] {
 
 fn advertised(profile: &Profile) -> Vec<(String, AddressUse)> {
     let addresses = peer_addresses(profile).iter().cloned();
-    addresses.map(|it| (it, AddressUse::Advertised)).collect()
+    addresses
+        .map(|address| (address, AddressUse::Advertised))
+        .collect()
 }
 
 /// The result of dialling a configured address.
@@ -456,8 +512,8 @@ fn advertised(profile: &Profile) -> Vec<(String, AddressUse)> {
 enum SeedResult {
     /// Some proxies are connected, but one that was connected at another resolved address does not respond.
     Incomplete,
-    /// A proxy that was not connected.
+    /// At least one proxy was newly connected.
     New,
-    /// Only this proxy, or proxies that are already connected.
+    /// The address leads only to this proxy, or to proxies that are already connected.
     Known,
 }

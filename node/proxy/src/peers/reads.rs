@@ -1,4 +1,13 @@
-//! Reads a report from all peers, and serves such reads. A read is never passed on.
+//! Reads reports from peers, and serves the reads of peers.
+//!
+//! Each proxy knows only its own agents and streams, but the admin API reports on the whole mesh. The queried proxy
+//! therefore sends a *read* to its peers: a query on a new stream, which the peer answers with one JSON document. A
+//! peer answers from its own state, and never passes a read on. A *round* sends one read to all peers, and its
+//! [`Coverage`] lists which of them have answered and why the others have not.
+//!
+//! `report/whole_mesh.rs` starts rounds with [`PeerReader`], and [`super::streams`] passes incoming reads to
+//! [`Peers::serve_read`]. The transfer of [config snapshots](super::snapshots) uses [`read`] and [`send_answer`] with
+//! other limits.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -42,8 +51,10 @@ const REPORT_LIMITS: ReadLimits = ReadLimits {
 /// The limit for the whole transfer of an answer.
 pub(crate) const TRANSFER_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The bytes of all answers that are being read, without the first [`SMALL_ANSWER_BYTES_MAX`] of each.
+/// The *budget*: the most bytes of all answers that are being read, without the first [`SMALL_ANSWER_BYTES_MAX`] of
+/// each.
 const BUDGET_BYTES: usize = 64 << 20;
+/// An answer up to this size needs no budget, so that large reads cannot make small ones fail.
 const SMALL_ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// The most concurrent rounds. Users over QUIC can start only 32, so that the admin listener has the rest.
@@ -77,6 +88,8 @@ impl ReadServer {
     }
 }
 
+/// The permits for served reads: for all reads, for those of users, and for those of users without the right `read`. A
+/// read needs a permit of each class that it belongs to, so callers with fewer rights cannot use up all permits.
 #[derive(Debug)]
 struct ServedLimits([Semaphore; 3]);
 
@@ -85,8 +98,9 @@ impl ServedLimits {
         Self([SERVED_MAX, SERVED_USERS_MAX, SERVED_OWN_VIEWS_MAX].map(Semaphore::new))
     }
 
-    /// Counts one more read while the permits are held.
+    /// Counts one more read while the permits are held. Returns `None` if a limit is reached.
     fn begin(&self, read: &PeerRead) -> Option<Vec<SemaphorePermit<'_>>> {
+        // The caller is empty for a client of the admin listener.
         let applies = [true, !read.caller.is_empty(), read.is_own_view];
         let limits = self.0.iter().zip(applies).filter(|(_, applies)| *applies);
         limits.map(|(limit, _)| limit.try_acquire().ok()).collect()
@@ -94,6 +108,7 @@ impl ServedLimits {
 }
 
 impl Peers {
+    /// Answers the read of a peer with this proxy's report, or refuses it.
     pub(super) async fn serve_read(&self, inbound: InboundStream<'_>, read: &PeerRead) {
         if !self.users.admin_api.exists() {
             let what = "it is part of an application without an admin API";
@@ -111,6 +126,7 @@ impl Peers {
     }
 }
 
+/// Accepts the stream, sends `json` and finishes the stream. Gives up after `deadline`.
 pub(super) async fn send_answer(inbound: InboundStream<'_>, json: &[u8], deadline: Duration) {
     let send = async {
         if let Some((mut send, _recv)) = inbound.opened().await
@@ -123,7 +139,7 @@ pub(super) async fn send_answer(inbound: InboundStream<'_>, json: &[u8], deadlin
     let _ = timeout(deadline, send).await;
 }
 
-/// Why an answer lacks the data of a peer.
+/// Why an answer lacks the data of a peer. In the messages, "it" is that peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error("it is down")]
@@ -149,6 +165,7 @@ pub(crate) enum ReadError {
 }
 
 impl ReadError {
+    /// Describes this error as the entry for `proxy` in a [`Coverage`].
     pub(crate) fn at(&self, proxy: &str) -> MissingProxy {
         let reason = match self {
             Self::Down => "down",
@@ -172,6 +189,9 @@ impl ReadError {
 type Merge<'a> = &'a mut (dyn FnMut(&str, &[u8]) -> Result<(), ReadError> + Send);
 
 /// Reads the reports of peers.
+///
+/// All requests to the admin API share one instance, which limits them to [`ROUNDS_MAX`] rounds and [`BUDGET_BYTES`] of
+/// answers. A read that would exceed a limit does not wait, but fails with [`ReadError::Busy`].
 #[derive(Debug)]
 pub(crate) struct PeerReader {
     env: Arc<Environment>,
@@ -214,6 +234,7 @@ impl PeerReader {
         let permit = self.rounds.try_acquire();
         let opening = self.env.hooks.encode(&PeerOpening::Read(read)).ok();
         let until = Instant::now() + deadline;
+
         let mut reads = FuturesUnordered::new();
         for link in &links {
             let error = match (&permit, &opening) {
@@ -226,6 +247,7 @@ impl PeerReader {
             };
             coverage.add_missing(error.at(link.name.as_str()));
         }
+
         while let Some((peer, answer)) = reads.next().await {
             match answer.and_then(|(body, _permit)| merge(peer, &body)) {
                 Ok(()) => coverage.answered.push(peer.to_owned()),
@@ -268,22 +290,35 @@ impl PeerReader {
                 coverage.add_missing(error.at(name.as_str()));
             }
         }
-        // A proxy that was never reached, or has been down for long, is no member. With a member for each configured
-        // address, one that fails is only another way to a known proxy, unless a former member has advertised it.
+
+        // A proxy that was never reached, or has been down for long, is not a member, and shows only as a failing
+        // address of `proxy.peers`. But such an address may also be just another way to a known proxy. It therefore
+        // counts as missing only if no member advertises it, and either there are fewer members than addresses, or a
+        // former member has advertised it.
         let config = self.settings.config();
         let advertises = |profile: &Profile, address: &String| {
             profile.addresses.contains(address) || profile.peer_addresses.contains(address)
         };
         // Proxies often share one list, and one behind a NAT may not reach its own address.
         let own = self.membership.own();
-        let others = config.peers.iter().filter(|it| !advertises(&own, it));
+        let others = config
+            .peers
+            .iter()
+            .filter(|address| !advertises(&own, address));
         let lacks_members = members.len() < others.clone().count();
+
         let mut former = self.history.peers();
-        former.retain(|peer| members.iter().all(|it| it.profile.name != peer.name));
-        for address in others.filter(|it| self.links.failure(it).is_some()) {
-            let is_advertised = members.iter().any(|it| advertises(&it.profile, address));
+        former.retain(|peer| {
+            members
+                .iter()
+                .all(|member| member.profile.name != peer.name)
+        });
+        for address in others.filter(|address| self.links.failure(address).is_some()) {
+            let is_advertised = members
+                .iter()
+                .any(|member| advertises(&member.profile, address));
             if !is_advertised
-                && (lacks_members || former.iter().any(|it| it.addresses.contains(address)))
+                && (lacks_members || former.iter().any(|peer| peer.addresses.contains(address)))
             {
                 coverage.add_missing(ReadError::Unreached.at(address));
             }
@@ -291,6 +326,7 @@ impl PeerReader {
         coverage
     }
 
+    /// Reads from one peer by the deadline `until`. Returns the peer's name with the result.
     async fn read_until<'a>(
         &'a self,
         link: &'a PeerLink,
@@ -306,12 +342,14 @@ impl PeerReader {
     }
 }
 
+/// Sends the encoded request `opening` on a new stream, and returns the answer. `budget` has one permit for each byte.
 pub(super) async fn read<'a>(
     link: &PeerLink,
     opening: &[u8],
     budget: &'a Semaphore,
     limits: ReadLimits,
 ) -> Result<Body<'a>, ReadError> {
+    // Keeps a replaced connection open until the read ends.
     let _in_use = link.connection.streams.token();
     let open = async {
         let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
@@ -321,6 +359,7 @@ pub(super) async fn read<'a>(
         let answer = reader.next::<Answer>(&mut recv).await.ok()?;
         Some((answer, recv))
     };
+
     let opened = timeout(limits.silence_max, open).await;
     let opened = opened.map_err(|_| ReadError::Silent)?;
     match opened.ok_or(ReadError::NotConnected)? {
@@ -335,12 +374,14 @@ pub(super) async fn read<'a>(
 /// An answer, and its share of the budget if it is large.
 type Body<'a> = (Vec<u8>, Option<SemaphorePermit<'a>>);
 
+/// Reads to the end of the stream, and takes permits from `budget` as the answer grows.
 async fn read_body<'a>(
     recv: &mut (dyn AsyncRead + Send + Unpin),
     budget: &'a Semaphore,
     limits: ReadLimits,
 ) -> Result<Body<'a>, ReadError> {
-    let (mut body, mut permit) = (Vec::new(), None::<SemaphorePermit<'a>>);
+    let mut body = Vec::new();
+    let mut permit: Option<SemaphorePermit<'a>> = None;
     loop {
         body.reserve(4096);
         match timeout(limits.silence_max, recv.read_buf(&mut body)).await {
@@ -350,6 +391,7 @@ async fn read_body<'a>(
             Ok(Err(_)) => return Err(ReadError::Invalid),
             Err(_) => return Err(ReadError::Silent),
         }
+
         let covered = permit.as_ref().map_or(0, SemaphorePermit::num_permits);
         if let more @ 1.. = body.len().saturating_sub(SMALL_ANSWER_BYTES_MAX + covered) {
             let more = u32::try_from(more).map_err(|_| ReadError::TooLarge)?;

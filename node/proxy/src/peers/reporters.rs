@@ -1,4 +1,16 @@
 //! Follows the agents at this proxy, and decides what one peer must learn about them.
+//!
+//! Routes show a peer only that an agent is connected here. To choose among agents and paths, the peer needs more:
+//!
+//! | reporter | reports |
+//! |---|---|
+//! | [`SilenceReporter`] | agents whose connections have stopped answering |
+//! | [`HealthReporter`] | services that fail their health checks |
+//! | [`RoundTripReporter`] | the round-trip time to each agent |
+//! | [`CloneReporter`] | agents whose identity several processes use |
+//!
+//! The peer is also notified when the config of an agent changes, because earlier answers to dials may then be
+//! outdated. [`super::updates`] sends all of these on the control stream.
 
 mod clones;
 mod health;
@@ -26,7 +38,8 @@ pub(super) struct AgentReporters<'a> {
 }
 
 impl<'a> AgentReporters<'a> {
-    /// Also returns the first updates for the peer.
+    /// Creates the reporters, and returns them with the first updates for the peer: the services that are already
+    /// failing.
     pub(super) fn new(directory: &'a AgentDirectory, link: &PeerLink) -> (Self, Vec<PeerUpdate>) {
         let mut reporters = Self {
             silence: SilenceReporter::new(directory),
@@ -48,7 +61,7 @@ impl<'a> AgentReporters<'a> {
             updates = self.round_trips.next() => updates,
             updates = self.clones.next() => updates,
             agent = self.reconfigured.recv() => {
-                // After too many changes, the list is empty, which means any agent.
+                // If the channel has overflowed, the list is empty, which means that any agent may have changed.
                 let agents: Vec<AgentName> = agent.into_iter().collect();
                 let mut updates = self.health.changes_of(&agents);
                 updates.insert(0, PeerUpdate::Reconfigured(agents));

@@ -1,4 +1,19 @@
-//! Exchanges routes with peers, on one stream for each direction and kind of route.
+//! Exchanges routes with peers, so that each proxy knows to which peer it can forward a dial.
+//!
+//! [`mesh_proto::routes`] has the state machines, and defines the terms. In short, a *row* states that a proxy, its
+//! *owner*, has a connection to an agent. Each peer is a *reader* that keeps a *copy* of the owner's rows. It receives
+//! a *snapshot* of all rows if necessary, and then *deltas*. A *head* names the owner's current state.
+//!
+//! This file does the I/O, on one stream for each direction and [`RouteKind`]:
+//!
+//! | function | role | caller |
+//! |---|---|---|
+//! | [`Peers::follow_routes`] | reader: opens the stream, applies frames, and confirms them | `peers/connection.rs` |
+//! | [`Peers::serve_routes`] | owner: sends frames, and records the confirmations | `peers/streams.rs` |
+//! | [`Peers::announce_routes`] | owner: gossips the head, so that readers notice a stale copy | `start/tasks.rs` |
+//!
+//! Two proxies can have several connections for a while. Routes use only the *best* one, and stop on one that has
+//! become *superfluous* (see [`crate::peers`]).
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -70,7 +85,8 @@ impl Peers {
         }
     }
 
-    /// Reads a peer's routes while its connection is open.
+    /// Keeps the copy of a peer's routes current until the connection closes. Reads only while `link` is the best
+    /// connection to that peer, and opens the stream again after a failure.
     pub(super) async fn follow_routes(self: Arc<Self>, link: Arc<PeerLink>, kind: RouteKind) {
         let routing = self.directory.routes(kind).clone();
         if kind == RouteKind::Clusters {
@@ -84,13 +100,15 @@ impl Peers {
                 }
             }
         }
+
         let mut links = self.links.changes();
         loop {
             links.mark_unchanged();
             if link.connection.close_reason().is_some() {
                 return;
             }
-            // Only on the connection that is kept.
+
+            // Wait until this connection is the one in use.
             let is_best = self
                 .links
                 .best(&link.name)
@@ -102,6 +120,7 @@ impl Peers {
                     () = links.changed() => continue,
                 }
             }
+
             // A replaced connection stays open for its streams, and must not apply the same changes again.
             let replaced = async {
                 while !self.links.is_superfluous(&link) {
@@ -114,11 +133,12 @@ impl Peers {
                 () = replaced => continue,
                 Err(error) = self.read_routes(&routing, &link) => error,
             };
+
             if matches!(
                 error,
                 RoutesError::Mismatch(_) | RoutesError::Behind | RoutesError::WrongKind(_)
             ) {
-                // The next stream begins with a snapshot.
+                // The copy may be wrong. Without it, the next stream begins with a snapshot.
                 routing.forget(&link.name);
             }
             if kind == RouteKind::Clusters && matches!(error, RoutesError::Refused(_)) {
@@ -131,6 +151,10 @@ impl Peers {
         }
     }
 
+    /// Opens one stream of routes, and applies its frames until it fails.
+    ///
+    /// The request names the state of the copy, if that is complete and from the peer's current start. The peer then
+    /// continues with deltas if it can, and sends a snapshot otherwise.
     async fn read_routes(
         &self,
         routing: &RouteTable,
@@ -150,7 +174,10 @@ impl Peers {
             return Err(RoutesError::Refused(refused.message));
         }
         stream.reader.skip_without_limit();
+
         let mut announcements = routing.announcements.watch();
+
+        // When gossip announced a head that the copy had not reached. The head is checked again after `LAG_MAX`.
         let mut behind_since: Option<Instant> = None;
         let mut snapshots = SnapshotLimiter::default();
         loop {
@@ -175,12 +202,14 @@ impl Peers {
                     }
                 }
             };
+
             if let RoutesFrame::Snapshot(_) = &frame {
                 snapshots.next().await;
             }
             if let Some(wrong_kind) = routing.kind.wrong_kind(&frame) {
                 return Err(RoutesError::WrongKind(wrong_kind));
             }
+
             let (added_agents, removed_agents) = match &frame {
                 RoutesFrame::Delta(delta) => (names(&delta.added), names(&delta.removed)),
                 RoutesFrame::Rows(rows) => (names(&rows.rows), Vec::new()),
@@ -193,12 +222,15 @@ impl Peers {
             for agent in added_agents {
                 self.directory.changes.notify(&agent);
             }
-            // Idle streams must not delay the exit of an agent that leaves.
+
+            // Notify the holders of idle streams to these agents, because such streams must not delay the exit of an
+            // agent that leaves.
             for agent in removed_agents {
                 self.directory.changes.notify(&agent);
                 self.directory
                     .lost_at_peer(&agent, &link.name, DisconnectCause::AtPeer);
             }
+
             if let Some(applied) = applied {
                 routing.copied.notify();
                 let frame = RoutesReaderFrame::Applied(applied);
@@ -222,8 +254,9 @@ impl Peers {
         let cursor = routing.own().cursor(open.have);
         let reader = RouteReader::new(routing, cursor);
         let mut links = self.links.changes();
-        // A peer of an earlier version would read on both connections, and apply each change twice. Checked only after a
-        // change: if the peer still prefers this connection, it opens the stream again and is served.
+        // Stop when another connection replaces this one, because a peer of an earlier version would read on both, and
+        // apply each change twice. This is checked only after a change of the links: if the peer still prefers this
+        // connection, it opens the stream again and is served.
         let replaced = async {
             loop {
                 links.changed().await;
@@ -241,6 +274,7 @@ impl Peers {
         tracing::debug!(target: LOG_TARGET, peer = %link.name, %error, "a peer stopped reading the routes of this proxy");
     }
 
+    /// Sends the frames that `reader` lacks, and then those of each change, until the stream fails.
     async fn send_rows(
         &self,
         reader: &RouteReader<'_>,
@@ -283,6 +317,7 @@ impl SnapshotLimiter {
     }
 }
 
+/// Records each state that the reader confirms to have applied, until the stream fails.
 async fn read_confirmations(
     reader: &RouteReader<'_>,
     mut recv: RecvStream,

@@ -1,7 +1,23 @@
-//! The state of a proxy that is a source (`proxy.serve_config`) or a follower (`proxy.follow`).
+//! Shares the config of one proxy with the others, so that an operator edits it in one place.
 //!
-//! Each of them reports its last snapshot to its peers. A follower fetches the snapshot that its source reports, and
-//! `start/follow.rs` applies it. The reports also decide whether a proxy admits clients.
+//! | term | meaning |
+//! |---|---|
+//! | *source* | the proxy with `proxy.serve_config`, whose files are shared |
+//! | *follower* | a proxy with `proxy.follow`, which names its source |
+//! | *snapshot* | one version of the source's shared files and deny list: [`SavedSnapshot`] |
+//! | *copy* | the files of a snapshot that are in force at a follower |
+//! | *lineage* | the ancestry of a snapshot. It *covers* another lineage if it equals it or descends from it |
+//! | *run* | a random id in the lineage for the snapshots that a source publishes during one start |
+//! | *report* | what a source or follower sends its peers about its last snapshot: [`SnapshotReport`] |
+//! | *offer* | the current snapshot of a source, which followers may fetch |
+//! | *ahead* | a follower has changes that its source lacks, as after the source was restored from a backup |
+//! | *closed* | the proxy admits no clients, for one of the reasons in [`Closure`] |
+//!
+//! A follower fetches the snapshot that its source reports, and `start/follow.rs` applies it. An outdated config could
+//! bring back access that was removed, so the reports also decide whether a proxy is closed.
+//!
+//! This file has the state of both roles. [`source`] and [`follower`] have their rules, [`transfer`] sends and fetches
+//! snapshots, and [`problems`] describes the state for the admin API. The snapshots of routes are unrelated.
 
 mod follower;
 mod problems;
@@ -36,13 +52,19 @@ const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The reports of the connected peers, as far as they have arrived.
 type Reports = BTreeMap<NodeName, Arc<SnapshotReport>>;
 
-/// Orders the copies of followers. One that is not connected has `None`.
+/// Returns a key that orders followers by how recent their copies are: the number of the snapshot, and then whether it
+/// was applied. A follower that is not connected has `None`, which is the lowest.
 fn recency(reports: &Reports, peer: &NodeName) -> Option<(u64, bool)> {
     reports
         .get(peer)
-        .map(|it| (it.lineage.number(), it.is_current))
+        .map(|report| (report.lineage.number(), report.is_current))
 }
 
+/// The shared config at this proxy, which may be a source, a follower or neither, and may change its role in a reload.
+///
+/// Call [`open_saved`] and [`Self::new`] at the start, and then spawn [`Self::run`] and [`Self::store`].
+/// [`Self::refresh`] derives the role from the config, updates the state from the peers' reports, and then sets this
+/// proxy's own report and whether it is closed. It can be called at any time.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     env: Arc<Environment>,
@@ -51,22 +73,28 @@ pub(crate) struct Snapshots {
     links: Arc<PeerLinks>,
     history: Arc<History>,
     state: Mutex<State>,
-    /// As the peers receive it.
+    /// The report that the peers receive.
     pub(super) report: Live<SnapshotReport>,
-    /// The changes of `State::saved`.
+    /// Notified when `State::saved` changes, so that it is written to the disk.
     changes: Changes,
+    /// Why the last write of the file failed.
     save_error: Live<Option<String>>,
 }
 
+/// The mutable state of [`Snapshots`].
 #[derive(Debug, Default)]
 struct State {
+    /// The last snapshot that this proxy has published or received. Only this field survives a restart.
     saved: SavedSnapshot,
-    /// The proxy has not heard from its source or its followers since its start, and still waits for them.
+    /// Whether the proxy still waits for its source or its followers to confirm that its config is the newest. The wait
+    /// ends at `proxy.join_deadline` at the latest, and never begins again.
     is_starting: bool,
-    /// A source cannot know which followers it has.
+    /// Whether the proxy has started without a usable list of followers. A source then cannot know whom to wait for,
+    /// and waits until the deadline.
     lacks_followers: bool,
-    /// A source's run in the lineage, from its first change on.
+    /// The id under which a source publishes snapshots in the lineage. It is drawn for the first change.
     run: Option<u64>,
+    /// Set while this proxy is a source, even a closed one.
     offer: Option<Offer>,
     /// Whether a follower enforces `saved.deny`.
     has_inherited: bool,
@@ -88,15 +116,18 @@ pub(crate) fn open_saved(config: &mut ProxySpec, now: i64) -> Option<SavedSnapsh
     {
         match config.with_copy(copy, now) {
             Ok(combined) => *config = combined,
-            // The next snapshot reports the errors.
-            Err(_) => (saved.copy, saved.is_current) = (None, false),
+            // Drop the copy. The errors are reported when the next snapshot is applied.
+            Err(_) => {
+                saved.copy = None;
+                saved.is_current = false;
+            }
         }
     }
     Some(saved)
 }
 
 impl Snapshots {
-    /// Closes a source or a follower, so call it before the proxy accepts a client.
+    /// Creates the state. A source or a follower can begin closed, so call this before the proxy accepts a client.
     pub(crate) fn new(
         saved: Option<SavedSnapshot>,
         env: Arc<Environment>,
@@ -109,7 +140,7 @@ impl Snapshots {
             is_starting: true,
             lacks_followers: saved
                 .as_ref()
-                .is_none_or(|it| it.source.is_some() && it.lineage.number() == 0),
+                .is_none_or(|saved| saved.source.is_some() && saved.lineage.number() == 0),
             saved: saved.unwrap_or_default(),
             ..State::default()
         };
@@ -130,7 +161,8 @@ impl Snapshots {
 
     /// Follows the changes of the config and of the peers' reports. Never completes.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut own, mut peers) = (self.settings.changes(), self.links.changes());
+        let mut own = self.settings.changes();
+        let mut peers = self.links.changes();
         let mut adopted = self.settings.adoption.denials.changes();
         let mut forgotten = self.history.changes.watch();
         let deadline = self.lifecycle.started + self.settings.config().join_deadline;
@@ -168,6 +200,7 @@ impl Snapshots {
         file.maintain(&self.changes, write, report).await;
     }
 
+    /// Updates the state, the own report and the closure from the current config and the peers' reports.
     pub(crate) fn refresh(&self) {
         self.refresh_locked(&mut self.state.lock());
     }
@@ -179,15 +212,17 @@ impl Snapshots {
             (None, Some(files)) => (Some(&self.settings.name), self.refresh_source(state, files)),
             (None, None) => {
                 self.end_following(state);
-                // It would be outdated when this proxy follows again.
+                // Drop the copy, which would be outdated when this proxy follows again.
                 if state.saved.copy.take().is_some() {
                     state.saved.is_current = false;
                     self.changes.notify();
                 }
-                (state.is_starting, state.offer) = (false, None);
+                state.is_starting = false;
+                state.offer = None;
                 (None, None)
             }
         };
+
         let report = source.map_or_else(SnapshotReport::default, |source| SnapshotReport {
             source: Some(source.clone()),
             lineage: state.saved.lineage.clone(),
@@ -200,8 +235,10 @@ impl Snapshots {
         if *self.report.now() != report {
             self.report.replace(report);
         }
+
         if self.lifecycle.set_closure(closure) {
-            // Idle connections to targets are valid only for one version of the config.
+            // The empty edit raises the version of the config. Idle connections to targets are valid only for one
+            // version, and so are not reused.
             self.settings.config.edit(|_| {});
             if let Some(closure @ (Closure::NoCopy | Closure::Behind)) = closure {
                 tracing::warn!(target: LOG_TARGET, "{closure}");

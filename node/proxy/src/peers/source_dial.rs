@@ -1,7 +1,12 @@
 //! Dials between a source and its followers, without backoff.
 //!
-//! A source that starts waits only `proxy.join_deadline` for followers with a newer config, so they must meet soon. Both
-//! sides dial, because a restored source may have lost the addresses of its followers, or may itself have a new one.
+//! A *source* is the proxy that shares its config, and its *followers* copy that config (see [`super::snapshots`]). A
+//! source that starts waits only `proxy.join_deadline` for followers with a newer config, so they must meet soon. Both
+//! sides dial, because a source that was restored from a backup may have lost the addresses of its followers, or may
+//! itself have a new one.
+//!
+//! [`super::maintain`] spawns this task in addition to its own dials, which back off. Most addresses come from
+//! [`super::history`], because gossip forgets a proxy that has been stopped for long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +21,15 @@ use super::dial::{DialEndpoints, list};
 use super::maintain::LOG_TARGET;
 use crate::peers::history::PastPeer;
 
-/// Attempts overlap, because a handshake repeats its packets ever more slowly. `quic.handshake_timeout` ends each one.
+/// The time between attempts. They overlap, because a handshake repeats its packets ever more slowly.
+/// `quic.handshake_timeout` ends each one.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The wait before the first attempt, in which the usual dials may succeed.
 const FIRST_DELAY: Duration = Duration::from_millis(250);
 
-/// A source that has lost its keys cannot reset its old connections, and gossip does not make them silent.
+/// How often a follower probes the connection to its source. A source that has lost its keys cannot reset its old
+/// connections, and unanswered gossip does not mark them as [silent](mesh_proto::silence), but unanswered probes do.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Peers {
@@ -45,12 +52,14 @@ impl Peers {
             let mut missing_followers = self.snapshots.remembered_followers();
             missing_followers.retain(|follower| self.links.answering(&follower.name).is_none());
             let is_any_missing = missing_source.is_some() || !missing_followers.is_empty();
+
             if let Some(link) = &link
                 && probe_at <= Instant::now()
             {
                 link.connection.probe();
                 probe_at = Instant::now() + PROBE_INTERVAL;
             }
+
             if is_any_missing && due <= Instant::now() {
                 due = Instant::now() + INTERVAL;
                 turn = turn.wrapping_add(1);
@@ -61,6 +70,7 @@ impl Peers {
                     self.dial_remembered(&endpoints, follower, &mut tasks);
                 }
             }
+
             tokio::select! {
                 biased;
                 () = self.lifecycle.cut.cancelled() => break,
@@ -77,9 +87,13 @@ impl Peers {
         tasks.join_all().await;
     }
 
-    /// Starts an attempt at the last addresses of the source. It may have moved, or advertise none, so another attempt
-    /// goes to the next address of `proxy.peers` that no known proxy has. A third goes to the next former peer that
-    /// gossip does not know, because `proxy.peers` often names only the source.
+    /// Starts up to three attempts to reach the source, directly or through a peer that knows its address:
+    ///
+    /// 1. at the last known addresses of the source;
+    /// 2. at an address of `proxy.peers` that no known proxy has, because the source may have moved, or advertise none;
+    /// 3. at a former peer that gossip does not know, because `proxy.peers` often names only the source.
+    ///
+    /// `turn` rises with each call, so that the last two attempts rotate through their candidates.
     fn dial_source(
         self: &Arc<Self>,
         endpoints: &Arc<DialEndpoints>,

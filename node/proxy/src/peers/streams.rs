@@ -1,5 +1,17 @@
-//! The requests of a peer, one per stream: dials that it forwards, routes, queries whether an agent is
-//! connected here, queries of ACME, and reads of reports.
+//! Serves the requests of a peer, one per stream.
+//!
+//! [`super::connection`] accepts each stream, and runs [`Peers::serve_stream`] in a task. The first frame selects the
+//! request:
+//!
+//! | request | answer |
+//! |---|---|
+//! | `Dial` | the router connects it here, and never forwards it to another peer |
+//! | `Routes`, `ClusterRoutes` | the agents or other clusters that are connected here: see [`super::routes`] |
+//! | `Find` | whether an agent is connected here |
+//! | `Acme` | this proxy's report about the certificates of sites, which can include private keys |
+//! | `Read` | a report for the admin API ([`super::reads`]), or the shared config ([`super::snapshots`]) |
+//!
+//! Dials and reads hold a token of the connection (`_in_use`), which keeps a replaced connection open until they end.
 
 use std::sync::Arc;
 
@@ -29,6 +41,7 @@ impl Peers {
         else {
             return;
         };
+
         let open = match opening {
             PeerOpening::Common(opening) => inbound.unpack(opening),
             PeerOpening::Acme(query) => {
@@ -42,6 +55,7 @@ impl Peers {
                 return Box::pin(self.serve_read(inbound, &read)).await;
             }
         };
+
         match open {
             Open::Dial(dial) => {
                 let _in_use = link.connection.streams.token();
@@ -64,11 +78,16 @@ impl Peers {
             }
             Open::Find(find) => {
                 let mut connections = self.directory.connections.reachable(&find.agent);
-                connections.retain(|it| find.instance().is_none_or(|wanted| it.instance == wanted));
+                connections.retain(|connection| {
+                    find.instance()
+                        .is_none_or(|wanted| connection.instance == wanted)
+                });
                 let mut opened = Opened::default();
                 if find.checks_path() {
                     opened = opened.with_checked_path();
                 }
+
+                // If the peer requests a check of the path, the agent counts only if its connection answers.
                 let is_held = match connections.first() {
                     Some(connection) => !find.checks_path() || connection.quic.answers().await,
                     None => false,
@@ -94,6 +113,7 @@ impl Peers {
         }
     }
 
+    /// Answers a peer's query about the certificates that this proxy orders by ACME.
     async fn serve_acme(&self, link: &PeerLink, inbound: InboundStream<'_>, query: &AcmeQuery) {
         let Some(report) = self
             .acme
@@ -103,7 +123,8 @@ impl Peers {
             let what = "this proxy does not set proxy.share_acme_keys";
             return inbound.refuse(Reason::NotAllowed, what).await;
         };
-        // The hook `on_frame` must not see private keys.
+
+        // Encode without `env.hooks`, because the hook `on_frame` must not see private keys.
         let Ok(bytes) = frames::encode(&report) else {
             return inbound
                 .refuse(Reason::Internal, "the report is too large")

@@ -1,4 +1,14 @@
 //! Sends [updates](PeerUpdate) to a peer on the control stream, and applies those of the peer.
+//!
+//! The hello describes a proxy only as it was when the connection began. [`super::connection`] therefore runs
+//! [`Peers::send_updates`] in a task for each connection, and calls [`Peers::apply_update`] for each update that
+//! arrives. Updates have two origins:
+//!
+//! - [`OwnStateReporter`] follows the proxy itself: its profile, its certificate, its config and its
+//!   [lists](super::lists).
+//! - [`AgentReporters`] follows the agents that are connected to it.
+//!
+//! The same task notifies the peer if this proxy considers it dead, or knows a later start of its name.
 
 use std::sync::Arc;
 
@@ -16,6 +26,9 @@ use super::reporters::AgentReporters;
 use crate::directory::peer_links::PeerLink;
 
 /// Follows this proxy's own state, and remembers what one peer has of it.
+///
+/// Call [`Self::updates`], send the result in order, wait for [`Self::changed`], and repeat. Changes that occur
+/// meanwhile are combined, so nothing queues up for a slow peer.
 struct OwnStateReporter<'a> {
     peers: &'a Peers,
     link: &'a PeerLink,
@@ -24,6 +37,7 @@ struct OwnStateReporter<'a> {
     sent_profile: Profile,
     sent_digests: OwnDigests,
     lists: ListSender,
+    /// Whether the peer was asked to report the round-trip times to its agents.
     wants_round_trips: bool,
     /// The versions of the config and of the adopted denials at the last look.
     config_version: Option<u64>,
@@ -52,9 +66,13 @@ impl OwnStateReporter<'_> {
     fn updates(&mut self, profile: &Profile) -> Vec<PeerUpdate> {
         let peers = self.peers;
         let mut updates = Vec::new();
-        // Read first and sent later, so that the peer has the denials of the reported snapshot.
+
+        // The report about the shared config is read before the deny list and sent after it, so that the peer already
+        // has the denials of the reported snapshot.
         let snapshot = peers.snapshots.report.now();
-        // Comparing the sites or the entries themselves would take too long for each call.
+
+        // Compare versions, because comparing the sites or the deny entries themselves would take too long for each
+        // call.
         let is_config_new = is_new(&mut self.config_version, peers.settings.config.version());
         let are_denials_new = is_new(
             &mut self.denials_version,
@@ -65,7 +83,9 @@ impl OwnStateReporter<'_> {
             self.wants_round_trips = !self.wants_round_trips;
             updates.push(PeerUpdate::WantsRoundTrips(self.wants_round_trips));
         }
-        // Also read first and sent later, so that the peer has the deny list to which an entry may have moved.
+
+        // The relayed entries are also read before the deny list and sent after it. If an entry has moved from them to
+        // the deny list, the peer thus never lacks it in both.
         let relayed = (is_config_new || are_denials_new)
             .then(|| peers.entries_to_relay(&self.link.name))
             .flatten();
@@ -80,11 +100,14 @@ impl OwnStateReporter<'_> {
                     .access_parts(&peers.settings.access_summary.now()),
             );
         }
+
         let digests = peers.own_digests();
         if let Some(certificates) = &self.link.dialled {
+            // If this proxy has a new certificate, this marks the connection for replacement.
             certificates.check_own(digests.certificate);
         }
-        // Each frame has the profile, so this one also reports a change of that alone.
+
+        // Each frame carries the profile, so this update is also sent if only the profile has changed.
         if *profile != self.sent_profile || digests != self.sent_digests {
             self.sent_profile = profile.clone();
             self.sent_digests = digests;
@@ -98,7 +121,7 @@ impl OwnStateReporter<'_> {
     }
 }
 
-/// Records `version` as seen, and returns whether it was not.
+/// Records `version` as seen, and returns whether it differs from the one seen before.
 fn is_new(seen: &mut Option<u64>, version: u64) -> bool {
     seen.replace(version) != Some(version)
 }
@@ -131,6 +154,7 @@ impl Peers {
             access: self.settings.access_summary.changes(),
             snapshot: self.snapshots.report.changes(),
         };
+
         let (mut agents, mut updates) = AgentReporters::new(&self.directory, &link);
         loop {
             own.members.mark_unchanged();
@@ -139,6 +163,7 @@ impl Peers {
                 // This proxy has a new epoch, and ends the connection.
                 break;
             }
+
             updates.extend(own.updates(&profile));
             let frames = updates
                 .drain(..)
@@ -162,7 +187,8 @@ impl Peers {
         }
     }
 
-    /// Returns the frame that reports to the peer that it is taken for dead, if that is new.
+    /// Returns the frame that notifies the peer that it is considered dead, or that its name has a later start. Returns
+    /// `None` if `dead` has not changed since the last call.
     fn dead_frame(
         &self,
         link: &PeerLink,
@@ -183,6 +209,8 @@ impl Peers {
         }))
     }
 
+    /// Records an update from the peer, mostly in its `link`, where the router and the reports read it. `parts`
+    /// collects the lists that are still arriving.
     pub(super) fn apply_update(
         &self,
         link: &PeerLink,

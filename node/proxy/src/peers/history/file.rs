@@ -1,5 +1,8 @@
-//! `history.json` in `proxy.state_dir`: the peers and the entrances that a proxy has had. Gossip forgets a stopped
-//! proxy after minutes, and the config does not show a removed site, but either can bring removed access back.
+//! The format of `history.json` in `proxy.state_dir`: the peers and the entrances that a proxy has had.
+//!
+//! An *entrance* is something that one proxy may have alone, such as a host name or a published port. Gossip forgets a
+//! stopped proxy after minutes, and the config does not show a removed site, but either can bring removed access back.
+//! `peers/history.rs` updates and writes the file while the proxy runs.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -15,11 +18,14 @@ const FORMER_ENTRANCES_MAX: usize = 16_384;
 
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Both lists begin with the current entries, and end with those that have been gone for the longest time.
+/// The peers and the entrances that a proxy has or has had.
+///
+/// Both lists begin with the current entries, and end with those that have been gone for the longest time. A list that
+/// is too long loses entries at its end.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProxyHistory {
     pub peers: Vec<PastPeer>,
-    /// See [`mesh_config::AccessSummary`].
+    /// Host names, published ports and the like: see [`mesh_config::AccessSummary`].
     pub entrances: Vec<String>,
 }
 
@@ -27,9 +33,10 @@ pub struct ProxyHistory {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastPeer {
     pub name: NodeName,
-    /// Those for other proxies.
+    /// The addresses at which other proxies dial it.
     pub addresses: Vec<String>,
-    /// Its version adds a line to its deny list for each time of `issued-before`, and expects the same of its peers.
+    /// Whether the peer has a version that adds a line to its deny list for each time of `issued-before`, and expects
+    /// the same of its peers.
     pub appends_denials: bool,
 }
 
@@ -38,7 +45,7 @@ impl ProxyHistory {
         state_dir.join("history.json")
     }
 
-    /// A missing file is an empty history. Blocks.
+    /// Reads the file in `state_dir`. A missing file is an empty history. Blocks on the disk.
     pub fn read(state_dir: &Path) -> io::Result<Self> {
         let read = certs::read_file(&Self::path(state_dir), FILE_BYTES_MAX, FileKinds::Regular);
         match read.map_err(io::Error::from) {
@@ -51,16 +58,19 @@ impl ProxyHistory {
         }
     }
 
+    /// Puts the `current` entrances first, and keeps a bounded number of former ones after them.
     pub fn record_entrances(&mut self, current: &BTreeSet<&str>) {
-        self.entrances.retain(|it| !current.contains(it.as_str()));
+        self.entrances
+            .retain(|entrance| !current.contains(entrance.as_str()));
         self.entrances.truncate(FORMER_ENTRANCES_MAX);
         self.entrances
-            .splice(..0, current.iter().map(|it| (*it).to_owned()));
+            .splice(..0, current.iter().map(|entrance| (*entrance).to_owned()));
     }
 
+    /// Puts the `current` peers first, and keeps former ones after them, up to [`MEMBERS_MAX`] in total.
     pub fn record_peers(&mut self, current: Vec<PastPeer>) {
-        let names = BTreeSet::from_iter(current.iter().map(|it| &it.name));
-        self.peers.retain(|it| !names.contains(&it.name));
+        let names: BTreeSet<_> = current.iter().map(|peer| &peer.name).collect();
+        self.peers.retain(|peer| !names.contains(&peer.name));
         self.peers.splice(..0, current);
         self.peers.truncate(MEMBERS_MAX);
     }

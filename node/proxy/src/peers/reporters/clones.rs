@@ -1,4 +1,7 @@
-//! Reports to a peer the addresses of the processes here that share an agent's identity.
+//! Reports to a peer the addresses of the *clones* here: processes that share one agent's identity.
+//!
+//! Clones may be connected to different proxies, so no proxy sees all of them by itself. [`super::AgentReporters`] has
+//! one [`CloneReporter`] for each connection to a peer.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +16,7 @@ pub(super) struct CloneReporter<'a> {
     clones: &'a OwnClones,
     changes: Watcher,
     reported: BTreeMap<AgentName, Addresses>,
+    /// Set until the first report, which does not wait for a change.
     is_due: bool,
 }
 
@@ -26,23 +30,26 @@ impl<'a> CloneReporter<'a> {
         }
     }
 
-    /// Returns the next agents whose processes have changed. Cancel safe.
+    /// Returns an update for each agent whose processes have changed, possibly none. An empty list of processes
+    /// withdraws the earlier report. Cancel safe.
     pub(super) async fn next(&mut self) -> Vec<PeerUpdate> {
         if !std::mem::take(&mut self.is_due) {
             self.changes.changed().await;
         }
+
         let current = self.clones.all();
         let ended = self
             .reported
             .keys()
             .filter(|agent| !current.contains_key(*agent));
-        let mut changes = Vec::from_iter(ended.map(|agent| (agent.clone(), Vec::new())));
+        let mut changes: Vec<_> = ended.map(|agent| (agent.clone(), Vec::new())).collect();
         for (agent, addresses) in current.iter() {
             if self.reported.get(agent) != Some(addresses) {
                 changes.push((agent.clone(), addresses.clone()));
             }
         }
         self.reported = current;
+
         let update = |(agent, processes)| PeerUpdate::Clones { agent, processes };
         changes.into_iter().map(update).collect()
     }

@@ -1,4 +1,8 @@
 //! Reports to a peer which services of the agents here fail their health checks, so that it prefers other agents.
+//!
+//! [`super::AgentReporters`] calls [`HealthReporter::changes_of`] at the start of a connection, and when an agent
+//! reports a change. The failing services also change when another process of the agent takes over its dials, so
+//! [`HealthReporter::next`] checks the agents with failures periodically.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +42,7 @@ impl<'a> HealthReporter<'a> {
         };
         agents
             .into_iter()
-            .filter_map(|it| self.change_of(it))
+            .filter_map(|agent| self.change_of(agent))
             .collect()
     }
 
@@ -49,12 +53,20 @@ impl<'a> HealthReporter<'a> {
         self.changes_of(&self.listed.keys().cloned().collect::<Vec<_>>())
     }
 
+    /// Returns an update if the failing services of `agent` differ from the last report, and records them as reported.
     fn change_of(&mut self, agent: AgentName) -> Option<PeerUpdate> {
         let connections = self.connections.reachable(&agent);
-        // A dial reaches the first one.
-        let failing = connections.first().map_or_else(Vec::new, |it| it.failing());
+
+        // Report the services of the first connection, because a dial reaches that one.
+        let failing = connections
+            .first()
+            .map_or_else(Vec::new, |connection| connection.failing());
         let reported = self.listed.remove(&agent).unwrap_or_default();
-        if !failing.is_empty() || connections.iter().any(|it| !it.failing().is_empty()) {
+        if !failing.is_empty()
+            || connections
+                .iter()
+                .any(|connection| !connection.failing().is_empty())
+        {
             self.listed.insert(agent.clone(), failing.clone());
         }
         (failing != reported).then_some(PeerUpdate::Failing {

@@ -1,4 +1,8 @@
-//! Reports to a peer how far the agents here are, if that peer prefers near agents.
+//! Reports to a peer the round-trip time from this proxy to each of its agents.
+//!
+//! A peer with a site or port that prefers near agents cannot measure that part of the path itself, and requests these
+//! reports. Other peers get none. Only changes are sent, and an agent without a report counts as 0 ms.
+//! [`super::AgentReporters`] has one [`RoundTripReporter`] for each connection to a peer.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -24,7 +28,9 @@ const CHANGE_MS_MIN: u16 = 3;
 /// The round trips that this proxy has reported to one peer.
 pub(super) struct RoundTripReporter<'a> {
     connections: &'a AgentConnections,
+    /// Whether the peer currently requests the reports.
     is_wanted: watch::Receiver<bool>,
+    /// The last reported time of each agent, in milliseconds.
     reported: HashMap<AgentName, u16>,
     pass_at: Instant,
 }
@@ -57,16 +63,20 @@ impl<'a> RoundTripReporter<'a> {
         }
     }
 
+    /// Visits all agents, and schedules the next pass. Returns the times that have changed, in milliseconds, with 0 for
+    /// each reported agent that has disconnected.
     fn pass(&mut self) -> Vec<(AgentName, u16)> {
         let names = self.connections.names();
         let count = u32::try_from(names.len()).unwrap_or(u32::MAX);
         self.pass_at = Instant::now() + PASS_INTERVAL + INTERVAL_PER_AGENT * count;
+
         let mut changes = Vec::new();
         self.reported.retain(|agent, _| {
             let is_connected = self.connections.has(agent);
             changes.extend((!is_connected).then(|| (agent.clone(), 0)));
             is_connected
         });
+
         for agent in names.iter().map(AgentName::from) {
             let Some(connection) = self.connections.live(&agent).into_iter().next() else {
                 continue;

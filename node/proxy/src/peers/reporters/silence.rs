@@ -1,4 +1,9 @@
 //! Reports to a peer which agents are silent here, so that its dials and streams need not wait for them.
+//!
+//! An agent is [*silent*](mesh_proto::silence) if none of its connections to this proxy answers probes. The peer cannot
+//! notice that, because its own connection to this proxy still works. The directory announces the start of a silence,
+//! and this file polls for its end. [`super::AgentReporters`] has one [`SilenceReporter`] for each connection to a
+//! peer.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +21,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The agents that this proxy has reported to one peer.
 pub(super) struct SilenceReporter<'a> {
     directory: &'a AgentDirectory,
+    /// The agents that may have become silent.
     suspects: broadcast::Receiver<AgentName>,
+    /// The agents that the peer currently considers silent.
     listed: BTreeSet<AgentName>,
     check_at: Instant,
 }
@@ -31,13 +38,14 @@ impl<'a> SilenceReporter<'a> {
         }
     }
 
-    /// Returns all agents with streams, because the channel has dropped some.
+    /// Recovers from an overflow of `suspects`. The lost names are unknown, so this returns all agents that have
+    /// streams.
     fn after_lag(&mut self) -> Vec<AgentName> {
         self.suspects = self.suspects.resubscribe();
         let connections = self.directory.connections.all().into_iter();
         connections
-            .filter(|it| it.streams() > 0)
-            .map(|it| it.agent.clone())
+            .filter(|connection| connection.streams() > 0)
+            .map(|connection| connection.agent.clone())
             .collect()
     }
 

@@ -1,4 +1,16 @@
-//! A follower takes each snapshot of its source that descends from its own.
+//! The rules of a follower, the proxy that copies the config of a source. [`crate::peers::snapshots`] defines the
+//! terms.
+//!
+//! A follower takes each snapshot of its source that descends from its own, so it never returns to an older config.
+//! `start/follow.rs` calls these methods in order:
+//!
+//! 1. [`Snapshots::wanted`] returns the snapshot to fetch.
+//! 2. [`Snapshots::accepts`] checks the fetched snapshot.
+//! 3. [`Snapshots::add_denials`] enforces its deny list. The caller then tries to apply its files.
+//! 4. [`Snapshots::record`] stores the result, which the source receives in the next report.
+//!
+//! A follower *inherits* the deny list of the snapshot: it enforces those entries in addition to its own, even if it
+//! rejects the files.
 
 use std::sync::Arc;
 
@@ -16,16 +28,20 @@ use crate::directory::peer_links::PeerLink;
 const REJECTION_CHARS_MAX: usize = 2000;
 
 impl Snapshots {
+    /// Updates the state of a follower of `source`. Returns why it must admit no clients, if that is so.
     pub(super) fn refresh_follower(&self, state: &mut State, source: &NodeName) -> Option<Closure> {
         state.offer = None;
         if state.saved.source.as_ref() == Some(&self.settings.name) {
-            // The operator has chosen the other source, so the last changes of this one must not close it.
+            // This proxy was a source itself. The operator has chosen the other source, which would stop admitting
+            // clients if this proxy reported changes that it lacks.
             state.saved = SavedSnapshot::default();
             self.changes.notify();
         }
         if !std::mem::replace(&mut state.has_inherited, true) {
             self.inherit(self.denials_of(&state.saved));
         }
+
+        // The start is over when this follower has applied or rejected the snapshot that the source offers now.
         let has_last = self.offered(source).is_some_and(|(link, report)| {
             report.lineage == state.saved.lineage && self.has_adopted_relayed(&link)
         });
@@ -36,27 +52,32 @@ impl Snapshots {
         }
     }
 
-    /// Whether the entries that the source has relayed are in force. Another task adopts them.
+    /// Whether the deny entries that the source has passed on from other proxies are in force. Another task adopts
+    /// them: see `peers/adopter.rs`.
     fn has_adopted_relayed(&self, source: &PeerLink) -> bool {
         let relayed = source.relayed_denials().unwrap_or_default();
         let adopted = self.settings.adoption.denials.now();
         relayed.entries.is_subset(&adopted.of_source().entries)
     }
 
+    /// Clears the errors of a follower, and stops enforcing the inherited deny list.
     pub(super) fn end_following(&self, state: &mut State) {
-        (state.rejection, state.fetch_error) = (None, None);
+        state.rejection = None;
+        state.fetch_error = None;
         if std::mem::take(&mut state.has_inherited) {
             self.inherit(DenyList::default());
         }
     }
 
+    /// Replaces the inherited deny entries with `list`.
     fn inherit(&self, list: DenyList) {
         self.settings
             .denials
             .inherit(list, |deny| self.settings.set_deny_list(&deny));
     }
 
-    /// Leaves out the name of the source itself, because no later snapshot could arrive to withdraw that entry.
+    /// Returns the deny list to inherit from `snapshot`. Leaves out the name of the source itself, because no later
+    /// snapshot could arrive to withdraw that entry.
     fn denials_of(&self, snapshot: &SavedSnapshot) -> DenyList {
         let cluster = self.settings.cluster.clone();
         let mut list = snapshot.deny_list(&cluster);
@@ -104,10 +125,12 @@ impl Snapshots {
         self.inherit(list);
     }
 
-    /// Records a snapshot whose `copy` is in force. After a `rejection`, that has the earlier files.
+    /// Records a snapshot after the attempt to apply it. `snapshot.copy` must have the files that are now in force: the
+    /// earlier ones if there is a `rejection`, which is the reason why the new ones could not be applied.
     pub(crate) fn record(&self, mut snapshot: SavedSnapshot, rejection: Option<String>) {
         let mut state = self.state.lock();
-        let (own, theirs) = (env!("CARGO_PKG_VERSION"), &snapshot.version);
+        let own = env!("CARGO_PKG_VERSION");
+        let theirs = &snapshot.version;
         let rejection = rejection.map(|reason| {
             let reason = match own == theirs {
                 true => reason,
@@ -117,8 +140,10 @@ impl Snapshots {
             };
             truncated(&reason, REJECTION_CHARS_MAX).replace(char::is_control, " ")
         });
+
         if let Some(error) = &rejection {
-            // A lifted denial may go with the removal of a grant, which is not in force here.
+            // Keep the earlier denials too. The source may have lifted one because it has also removed a grant, and
+            // that removal is not in force here.
             let mut denials = snapshot.deny_list(&self.settings.cluster);
             denials
                 .entries
@@ -129,15 +154,19 @@ impl Snapshots {
                 tracing::error!(target: LOG_TARGET, number, error, "rejected a snapshot of the source; only its denials and its removals from tokens_file and client_ca apply");
             }
         }
+
         snapshot.is_current = rejection.is_none();
         snapshot.applied = if snapshot.is_current {
             snapshot.lineage.clone()
         } else {
             state.saved.applied.clone()
         };
-        (state.rejection, state.fetch_error) = (rejection, None);
+        state.rejection = rejection;
+        state.fetch_error = None;
         if state.saved != snapshot {
-            (state.saved, state.has_inherited) = (snapshot, false);
+            state.saved = snapshot;
+            // The refresh below inherits the deny list of this snapshot.
+            state.has_inherited = false;
             self.changes.notify();
         }
         self.refresh_locked(&mut state);
@@ -147,9 +176,12 @@ impl Snapshots {
     pub(crate) fn reject_saved(&self, error: String) {
         tracing::error!(target: LOG_TARGET, error, "cannot start with the saved copy; waiting for a snapshot of the source");
         let mut state = self.state.lock();
-        (state.saved.copy, state.saved.is_current, state.rejection) = (None, false, Some(error));
+        state.saved.copy = None;
+        state.saved.is_current = false;
+        state.rejection = Some(error);
     }
 
+    /// Records why a fetch has failed, for the admin API. Logs the error unless it repeats the last one.
     pub(crate) fn record_fetch_error(&self, error: String) {
         let mut state = self.state.lock();
         if state.fetch_error.as_ref() != Some(&error) {

@@ -1,4 +1,7 @@
-//! What the admin API shows of a source or a follower.
+//! Describes the shared config for the admin API: its state, and the problems that need an operator.
+//!
+//! A *source* publishes *snapshots* of its config, and each *follower* serves with a *copy* of the files.
+//! [`crate::peers::snapshots`] defines these terms, and has the state. The files in `report/` call the methods here.
 
 use mesh_config::api::admin_api::{KnownKind, Problem, SharedConfig};
 use mesh_config::snapshot::SavedSnapshot;
@@ -15,13 +18,16 @@ use crate::peers::comparison::TOLERANCE;
 type Finding = (String, String);
 
 impl Snapshots {
+    /// Returns the role and the snapshot of this proxy, the states of its followers, and which peers offer a snapshot.
     pub(crate) fn describe(&self) -> SharedConfig {
         let mut state = self.state.lock();
-        // A caller that waits for its change must not see the followers of the previous one.
+
+        // Refresh first: a caller that waits for its change to reach the followers must not see their states for the
+        // previous change.
         self.refresh_locked(&mut state);
         let reports = self.reports().into_iter();
         let peers = reports
-            .map(|(peer, it)| (peer.to_string(), it.is_offer_of(&peer)))
+            .map(|(peer, report)| (peer.to_string(), report.is_offer_of(&peer)))
             .collect();
         let Some(source) = self.report.now().source.clone() else {
             return SharedConfig {
@@ -29,31 +35,37 @@ impl Snapshots {
                 ..SharedConfig::default()
             };
         };
+
         let files = state
             .offer
             .as_ref()
-            .map(|it| &it.files)
+            .map(|offer| &offer.files)
             .or(state.saved.copy.as_ref())
             .cloned();
         let mut described = SharedConfig {
             source: Some(source.to_string()),
             number: state.saved.lineage.number(),
             digest: String::new(),
-            closed: self.lifecycle.closure().map(|it| it.to_string()),
+            closed: self.lifecycle.closure().map(|closure| closure.to_string()),
             error: state.rejection.clone(),
             followers: self.followers(&state.saved),
             peers,
         };
+
+        // Hash the files without holding the lock.
         drop(state);
-        described.digest.extend(files.map(|it| it.digest()));
+        described.digest.extend(files.map(|files| files.digest()));
         described
     }
 
+    /// Returns the problems of a source or a follower. Other proxies have none.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let Some(source) = self.report.now().source.clone() else {
             return Vec::new();
         };
-        let (reports, state) = (self.reports(), self.state.lock());
+
+        let reports = self.reports();
+        let state = self.state.lock();
         let of_role = if self.lifecycle.closure() == Some(Closure::Starting) {
             vec![Some((
                 Closure::Starting.to_string(),
@@ -67,6 +79,7 @@ impl Snapshots {
         } else {
             vec![rejected(&state, &source), self.cut_off(&state, &source)]
         };
+
         let unsaved = Option::clone(&self.save_error.now()).map(|error| {
             (
                 format!("the snapshot of the shared config is in force, but cannot be saved, so a restart would begin with an older one: {error}"),
@@ -79,19 +92,21 @@ impl Snapshots {
             .collect()
     }
 
-    /// Reports the followers that have been stopped for longer than a restart takes, or that gossip does not know. They may
-    /// serve clients behind a partition.
+    /// Reports the followers that have been stopped for longer than a restart takes, or that gossip does not know. They
+    /// may still serve clients with an old config, behind a network partition.
     pub(crate) fn lost_followers(&self, membership: &SharedMembership) -> Option<Problem> {
         let mut members = membership.members();
-        members.retain(|it| it.state != MemberState::Left || membership.age(it.since) < TOLERANCE);
+        members.retain(|member| {
+            member.state != MemberState::Left || membership.age(member.since) < TOLERANCE
+        });
         let state = self.state.lock();
         if state.offer.is_none() || state.is_starting {
             return None;
         }
-        let is_lost = |name: &&NodeName| members.iter().all(|it| it.profile.name != **name);
-        let lost = listed(&Vec::from_iter(
-            state.saved.followers.iter().filter(is_lost),
-        ))?;
+
+        let is_lost = |name: &&NodeName| members.iter().all(|member| member.profile.name != **name);
+        let lost: Vec<_> = state.saved.followers.iter().filter(is_lost).collect();
+        let lost = listed(&lost)?;
         Some(Problem::new(
             KnownKind::SharedConfig,
             format!("followers are not connected, so removed access may still work there: {lost}"),
@@ -106,6 +121,7 @@ impl Snapshots {
                 "is not connected".to_owned(),
                 "start it, or check the name in proxy.follow and its address in `mesh peers`; if it is lost, run `mesh setup source` at one follower",
             ),
+            // The source is connected, and its report has not arrived yet.
             Some(None) => return None,
             Some(Some(report)) if report.source.as_ref() != Some(source) => (
                 "offers no config".to_owned(),
@@ -134,6 +150,7 @@ impl Snapshots {
     }
 }
 
+/// What a follower does without the current snapshot, as the end of a sentence.
 fn effect(follower: &State) -> &'static str {
     match follower.saved.copy {
         Some(_) => "serves its last copy",
@@ -141,6 +158,7 @@ fn effect(follower: &State) -> &'static str {
     }
 }
 
+/// Reports that this follower could not apply the last snapshot.
 fn rejected(state: &State, source: &NodeName) -> Option<Finding> {
     let (number, reason) = (state.saved.lineage.number(), state.rejection.as_ref()?);
     Some((
@@ -149,12 +167,14 @@ fn rejected(state: &State, source: &NodeName) -> Option<Finding> {
     ))
 }
 
+/// Reports that this source lacks changes that followers have, and names the follower with the newest copy.
 fn behind(saved: &SavedSnapshot, reports: &Reports) -> Option<Finding> {
     let newest = saved
         .ahead
         .keys()
         .max_by_key(|peer| recency(reports, peer))?;
-    let peers = listed(&Vec::from_iter(saved.ahead.keys()))?;
+    let peers: Vec<_> = saved.ahead.keys().collect();
+    let peers = listed(&peers)?;
     Some((
         format!(
             "this source lacks changes that have reached {peers}, as after a restore from a backup, so it admits no one"
@@ -168,10 +188,11 @@ fn behind(saved: &SavedSnapshot, reports: &Reports) -> Option<Finding> {
 
 /// Finds the proxies that once had the same source as this one, and now have another.
 fn other_sources(saved: &SavedSnapshot, reports: &Reports) -> Option<Finding> {
-    let split = reports
-        .iter()
-        .filter(|(_, it)| it.source != saved.source && it.lineage.is_related(&saved.lineage));
-    let peers = listed(&Vec::from_iter(split.map(|(peer, _)| peer)))?;
+    let split = reports.iter().filter(|(_, report)| {
+        report.source != saved.source && report.lineage.is_related(&saved.lineage)
+    });
+    let peers: Vec<_> = split.map(|(peer, _)| peer).collect();
+    let peers = listed(&peers)?;
     Some((
         format!("the source of the shared config differs at {peers}, so changes here do not apply there"),
         "choose one source, and point each other proxy to it with proxy.follow, as in `mesh setup follow proxy-2`".into(),

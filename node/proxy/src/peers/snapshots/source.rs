@@ -1,4 +1,12 @@
-//! A source publishes what it has applied, unless a follower has changes that it lacks.
+//! The rules of a source, the proxy that shares its config with followers. [`crate::peers::snapshots`] defines the
+//! terms.
+//!
+//! A source publishes a new snapshot whenever its files or its deny list change. But a source that was restored from a
+//! backup has old files, which could bring back access that was removed. It therefore waits for the reports of its
+//! followers when it starts. If a follower is *ahead*, that is, has changes that the source lacks, the source is
+//! *closed*: it publishes nothing and admits no clients until the operator runs `mesh config recover`.
+//!
+//! [`Snapshots::refresh`] calls [`Snapshots::refresh_source`] after each change on either side.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,6 +30,7 @@ pub(super) const NO_SOURCE: &str =
 pub(super) struct Offer {
     pub(super) files: Arc<SharedFiles>,
     pub(super) deny: Arc<DenyList>,
+    /// Identifies the files together with the deny list.
     digest: String,
     /// The published snapshot without and with private keys, once a follower has requested it.
     pub(super) encoded: [Option<Bytes>; 2],
@@ -34,6 +43,8 @@ impl fmt::Debug for Offer {
 }
 
 impl Snapshots {
+    /// Updates the state of a source whose shared `files` are in force, and publishes a snapshot if they or the deny
+    /// list have changed. Returns why the source is closed, if it is.
     pub(super) fn refresh_source(
         &self,
         state: &mut State,
@@ -43,6 +54,9 @@ impl Snapshots {
         if state.saved.source.as_ref() != Some(&self.settings.name) {
             self.become_source(state);
         }
+
+        // In the first call as a source, add the saved denials of other proxies to the own deny list. They remain in
+        // the saved snapshot until the file of the deny list has them.
         if state.offer.is_none() {
             self.merge_denials(&state.saved);
             self.end_following(state);
@@ -53,18 +67,22 @@ impl Snapshots {
         {
             state.saved.deny.clear();
         }
+
+        // Reuse the offer, with its digest and its encodings, if nothing has changed.
         let deny = self.settings.config().deny.clone();
         let known = state
             .offer
             .take()
-            .filter(|it| Arc::ptr_eq(&it.files, files) && Arc::ptr_eq(&it.deny, &deny));
+            .filter(|offer| Arc::ptr_eq(&offer.files, files) && Arc::ptr_eq(&offer.deny, &deny));
         let mut offer = known.unwrap_or_else(|| Offer {
             digest: files.digest_with(&deny),
             files: files.clone(),
             deny,
             encoded: Default::default(),
         });
-        let (reports, saved) = (self.reports(), &mut state.saved);
+
+        let reports = self.reports();
+        let saved = &mut state.saved;
         self.record_followers(saved, &reports, &offer.digest);
         let has_answered = |peer: &NodeName| reports.contains_key(peer) && self.has_adopted(peer);
         state.is_starting = state.is_starting
@@ -73,12 +91,14 @@ impl Snapshots {
             true => state.is_starting.then_some(Closure::Starting),
             false => Some(Closure::Behind),
         };
+
         if closure.is_none() {
-            // The history omits the peers that were forgotten or denied.
+            // Stop waiting for followers that were forgotten or denied, which the history omits.
             let known = self.history.peers();
-            saved
-                .followers
-                .retain(|it| reports.contains_key(it) || known.iter().any(|peer| peer.name == *it));
+            saved.followers.retain(|follower| {
+                reports.contains_key(follower) || known.iter().any(|peer| peer.name == *follower)
+            });
+
             if saved.digest != offer.digest {
                 saved.lineage.advance(
                     *state
@@ -90,6 +110,7 @@ impl Snapshots {
                 tracing::info!(target: LOG_TARGET, number = saved.lineage.number(), "published a snapshot of the shared config");
             }
         }
+
         if *saved != before {
             self.changes.notify();
         }
@@ -111,7 +132,8 @@ impl Snapshots {
         peers
     }
 
-    /// Whether the denials of a follower are in force here. Another task adopts them.
+    /// Whether the denials of a follower are in force here, apart from those that name a proxy. Another task adopts
+    /// them: see `peers/adopter.rs`.
     fn has_adopted(&self, peer: &NodeName) -> bool {
         let Some(link) = self.links.best(peer) else {
             return false;
@@ -125,7 +147,8 @@ impl Snapshots {
         entries.all(|entry| entry.names_proxy() || adopted.merged().includes(entry))
     }
 
-    /// A former follower continues the lineage of its copy, and keeps the denials of its former source.
+    /// Makes this proxy the source of the saved snapshot. A former follower continues the lineage of its copy, and
+    /// keeps the denials of its former source.
     fn become_source(&self, state: &mut State) {
         let former = std::mem::take(&mut state.saved);
         state.run = None;
@@ -138,6 +161,7 @@ impl Snapshots {
         };
     }
 
+    /// Adds the denials of `saved` to this proxy's own deny list.
     fn merge_denials(&self, saved: &SavedSnapshot) {
         let list = &saved.deny_list(&self.settings.cluster);
         self.settings
@@ -145,6 +169,8 @@ impl Snapshots {
             .merge(list, |deny| self.settings.set_deny_list(&deny));
     }
 
+    /// Updates from the peers' `reports` which of them follow this source, and which of those are ahead. `own_digest`
+    /// identifies the files and the deny list in force here.
     fn record_followers(&self, saved: &mut SavedSnapshot, reports: &Reports, own_digest: &str) {
         for (peer, report) in reports {
             let follows = report.source.as_ref() == Some(&self.settings.name);
@@ -155,11 +181,13 @@ impl Snapshots {
                 Ok(at) if !follows => drop(saved.followers.remove(at)),
                 Ok(_) | Err(_) => {}
             }
+
             if !follows || saved.lineage.covers(&report.lineage) {
                 continue;
             }
             if report.digest == own_digest {
-                // Only the number was lost, as on a full disk.
+                // The follower has the same content, so this source has lost only the number, as on a full disk.
+                // Clearing the digest makes it publish a snapshot that descends from the follower's.
                 saved.lineage.merge(&report.lineage);
                 saved.digest.clear();
             } else if saved.ahead.len() < MEMBERS_MAX {
@@ -171,8 +199,11 @@ impl Snapshots {
             .retain(|_, theirs| !saved.lineage.covers(theirs));
     }
 
-    /// Lets the files with this digest replace the copies of the connected followers. One that is ahead and not
-    /// connected closes this source again when it returns, because its denials are unknown.
+    /// Executes `mesh config recover --keep`: lets the files with this digest replace the copies of the connected
+    /// followers that are ahead, and takes over their denials. `who` names the caller for the audit log.
+    ///
+    /// A follower that is ahead and not connected closes this source again when it returns, because its denials are
+    /// unknown.
     pub(crate) fn keep(&self, digest: &str, who: &str) -> Result<(), String> {
         let mut state = self.state.lock();
         self.refresh_locked(&mut state);
@@ -180,6 +211,7 @@ impl Snapshots {
         if offer.files.digest() != digest {
             return Err("other shared files are in force: reload the proxy, correct what `mesh status` shows, and try again".into());
         }
+
         for (peer, lineage) in std::mem::take(&mut state.saved.ahead) {
             tracing::info!(target: "audit", %who, action = "keep-shared-config", %peer, number = lineage.number(), "the files of this source replace the copy of a follower");
             if let Some(denials) = self
@@ -200,6 +232,7 @@ impl Snapshots {
         Ok(())
     }
 
+    /// Describes for the admin API whether each follower has applied the last snapshot.
     pub(super) fn followers(&self, saved: &SavedSnapshot) -> Vec<Follower> {
         let is_published = self.lifecycle.closure().is_none();
         let describe = |name: &NodeName| {
@@ -225,7 +258,7 @@ impl Snapshots {
                 needs_restart: report
                     .needs_restart
                     .iter()
-                    .map(|it| printable(it))
+                    .map(|key| printable(key))
                     .collect(),
                 shares_keys: report.shares_keys,
             }

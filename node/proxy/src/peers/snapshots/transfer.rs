@@ -1,4 +1,9 @@
-//! Sends and fetches a snapshot, as the answer to a read between peers.
+//! Sends and fetches a snapshot of the shared config. [`crate::peers::snapshots`] defines the terms.
+//!
+//! A snapshot can be far larger than a frame, so it is not sent on the control stream. It is the answer to a
+//! [read](crate::peers::reads), a query on a stream of its own. Usually a follower fetches from its source
+//! (`start/follow.rs`). For `mesh config recover`, a source that has lost changes fetches from a follower. Private keys
+//! are included only if both proxies set `proxy.share_acme_keys`.
 
 use std::io;
 use std::sync::Arc;
@@ -31,13 +36,15 @@ const LIMITS: ReadLimits = ReadLimits {
     bytes_max: SNAPSHOT_BYTES_MAX,
 };
 
-/// Returns `None` unless a proxy requests a snapshot for itself.
+/// Returns whether a request for a snapshot includes private keys. Returns `None` if `read` has another query, or is
+/// made on behalf of a user.
 pub(in crate::peers) fn wants_keys(read: &PeerRead) -> Option<bool> {
-    let index = QUERIES.iter().position(|it| *it == read.query)?;
+    let index = QUERIES.iter().position(|query| *query == read.query)?;
     read.caller.is_empty().then_some(index == 1)
 }
 
 impl Snapshots {
+    /// Answers a peer's request for the snapshot, or refuses it.
     pub(in crate::peers) async fn serve(
         &self,
         peer: &NodeName,
@@ -54,9 +61,11 @@ impl Snapshots {
         }
     }
 
-    /// A source answers every peer, and a follower only its source.
+    /// Returns the snapshot for `peer` as JSON, or `None` if it gets none. A source answers every peer while it admits
+    /// clients, and a follower answers only its source.
     fn encoded(&self, peer: &NodeName, wants_keys: bool) -> Option<Bytes> {
-        let (config, state) = (self.settings.config(), &mut *self.state.lock());
+        let config = self.settings.config();
+        let state = &mut *self.state.lock();
         let has_keys = wants_keys && config.share_acme_keys;
         let encode = |mut snapshot: SavedSnapshot| {
             if !has_keys {
@@ -66,9 +75,11 @@ impl Snapshots {
             }
             serde_json::to_vec(&snapshot).ok().map(Bytes::from)
         };
+
         if config.follow.as_ref() == Some(peer) {
             return encode(state.saved.clone());
         }
+
         let offer = state
             .offer
             .as_mut()
@@ -99,7 +110,9 @@ impl Snapshots {
             .hooks
             .encode(&PeerOpening::Read(read))
             .map_err(|_| ReadError::TooLarge)?;
-        // Reports for users must not delay a removal, so it shares no budget with them.
+
+        // The transfer has its own budget of bytes, because reports for users must not delay a snapshot that removes
+        // access.
         let budget = Semaphore::new(LIMITS.bytes_max);
         let answer = timeout(
             DEADLINE,
@@ -109,7 +122,8 @@ impl Snapshots {
         Ok(answer.map_err(|_| ReadError::Silent)??.0)
     }
 
-    /// Saves the copy of a follower for `mesh config recover`.
+    /// Fetches the copy of the follower `peer`, and saves it in the state directory for `mesh config recover`. Fails if
+    /// another follower that is ahead of this source has a newer copy.
     pub(crate) async fn save_copy_of(&self, peer: &str) -> Result<(), String> {
         let config = self.settings.config();
         let state_dir = config
@@ -121,14 +135,19 @@ impl Snapshots {
         let link = link.ok_or_else(|| {
             format!("{peer:?} is not connected to this proxy: start it, or name another follower")
         })?;
-        let (reports, ahead) = (self.reports(), self.state.lock().saved.ahead.clone());
-        if let Some(newest) = ahead.keys().max_by_key(|it| recency(&reports, it))
+
+        let reports = self.reports();
+        let ahead = self.state.lock().saved.ahead.clone();
+        if let Some(newest) = ahead
+            .keys()
+            .max_by_key(|follower| recency(&reports, follower))
             && recency(&reports, newest) > recency(&reports, &link.name)
         {
             return Err(format!(
                 "{newest} has a newer copy than {peer}: name that follower"
             ));
         }
+
         let json = self
             .fetch(&link)
             .await
