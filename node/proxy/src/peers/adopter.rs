@@ -27,6 +27,8 @@ use crate::directory::peer_links::{PeerDenyList, PeerLink};
 
 /// Puts the entries of the connected peers in force. `lists` has the deny list of each of the `links`.
 pub(super) fn adopt(settings: &ProxySettings, links: &[Arc<PeerLink>], lists: &[PeerDenyList]) {
+    debug_assert_eq!(links.len(), lists.len());
+
     let config = settings.config();
 
     // Decide on the entries from the source first. A follower that has become the source drops them once the other

@@ -182,6 +182,8 @@ impl Comparison {
         lists: Vec<PeerDenyList>,
         own: &Arc<AccessSummary>,
     ) {
+        debug_assert_eq!(links.len(), lists.len());
+
         let config = settings.config();
         let digest = settings.deny_digest();
         let before = self.peers.lock().clone();

@@ -229,6 +229,7 @@ impl Peers {
                 let update = (later.epoch, 0);
                 let is_changed = dead.send_if_modified(|dead| dead.replace(update) != Some(update));
                 if is_changed {
+                    tracing::trace!(target: LOG_TARGET, peer = %link.name, epoch = link.epoch, later_epoch = later.epoch, "a connection to a later start of the peer replaces this one");
                     superfluous_since = Some(Instant::now());
                 } else if superfluous_since
                     .is_some_and(|since| since.elapsed() >= SUPERFLUOUS_GRACE)
@@ -239,8 +240,15 @@ impl Peers {
                     };
                 }
             } else if !self.links.is_superfluous(link) {
+                if superfluous_since.is_some() {
+                    tracing::trace!(target: LOG_TARGET, peer = %link.name, dialled_here = link.dialled.is_some(), "keeping a connection that was superfluous");
+                }
                 superfluous_since = None;
             } else if self.links.closes(link) {
+                // Of the two proxies, only the one with the lower name closes a superfluous link.
+                if superfluous_since.is_none() {
+                    tracing::trace!(target: LOG_TARGET, peer = %link.name, dialled_here = link.dialled.is_some(), is_silent, "another connection to the peer ranks higher; closing this one when it is idle");
+                }
                 let since = *superfluous_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= SUPERFLUOUS_GRACE && connection.streams.is_empty() {
                     return PeerError::Superfluous;

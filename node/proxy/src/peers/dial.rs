@@ -145,6 +145,7 @@ impl Peers {
         let mut serving = FuturesUnordered::new();
         serving.push(self.serve_connection(peer));
         loop {
+            debug_assert!(!serving.is_empty());
             // A replaced connection is used again if its successor ends first.
             open.retain(|(connection, _)| connection.close_reason().is_none());
             let newest = open.last().cloned();
@@ -296,6 +297,7 @@ impl Peers {
             (address, usage)
         };
         let addresses: Vec<_> = addresses.into_iter().map(with_usage).collect();
+        tracing::trace!(target: LOG_TARGET, peer = %name, address = list(&addresses), ?reason, is_silent = reason.is_none(), "dialling a replacement for a connection");
         self.dial_for(reason, endpoints, &addresses, Some(name))
             .await
             .map_err(|error| format!("{}: {error}", list(&addresses)))
@@ -360,6 +362,7 @@ impl Peers {
                 Some(ReplaceReason::Certificate) => best.dialled.is_none(),
             })
         {
+            tracing::trace!(target: LOG_TARGET, peer = %certified, ?reason, "dropping a new connection because an existing one suffices");
             // Closing now could end the connection within the peer's handshake, which the peer would report as
             // abandoned.
             tokio::time::sleep(2 * connection.rtt()).await;

@@ -208,6 +208,7 @@ impl Peers {
             .lines()
             .filter_map(|line| DenyEntry::parse(line, &self.settings.cluster).ok());
         received.extend(entries.take(ENTRIES_MAX - received.len()));
+        debug_assert!(received.len() <= ENTRIES_MAX);
         (!has_more).then(|| std::mem::take(received))
     }
 }

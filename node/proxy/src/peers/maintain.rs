@@ -224,6 +224,7 @@ impl Peers {
                 .into_iter()
                 .find(|known| known.profile.name == name);
             let Some(known) = known else {
+                tracing::trace!(target: LOG_TARGET, peer = %name, "no longer dialling a member that the mesh has forgotten");
                 return;
             };
             let addresses = advertised(&known.profile);
@@ -231,12 +232,14 @@ impl Peers {
             let needs_no_dial =
                 is_connected || known.state == MemberState::Left || addresses.is_empty();
             if needs_no_dial {
+                tracing::trace!(target: LOG_TARGET, peer = %name, is_connected, state = ?known.state, addresses = addresses.len(), "not dialling a member");
                 due = None;
             } else if due.is_none() {
                 let wait = match attempts.backoff.attempts() {
                     0 if lets_peer_dial_first => DIAL_DELAY,
                     _ => attempts.wait(),
                 };
+                tracing::trace!(target: LOG_TARGET, peer = %name, ?wait, lets_peer_dial_first, backoff_step = attempts.backoff.attempts(), "scheduled the dial of a member");
                 due = Some(Instant::now() + wait);
             }
             tokio::select! {
@@ -252,6 +255,7 @@ impl Peers {
                 attempts.backoff.next_delay();
             }
 
+            tracing::trace!(target: LOG_TARGET, peer = %name, address = list(&addresses), "dialling a member");
             match self.dial(&endpoints, &addresses, Some(&name)).await {
                 Ok(peer) => {
                     attempts.succeeded();
@@ -301,6 +305,7 @@ impl Peers {
                 }
             };
 
+            tracing::trace!(target: LOG_TARGET, address, ?wait, backoff_step = attempts.backoff.attempts(), "scheduled the next dial of a configured address");
             let next_dial = tokio::time::sleep(wait);
             tokio::pin!(next_dial);
             let mut links = self.links.changes();
@@ -318,6 +323,7 @@ impl Peers {
                 let has_lost_a_peer = self.links.all().is_empty() || !linked.iter().all(is_linked);
                 if has_lost_a_peer && wait > BACKOFF_MAX {
                     let soon = attempts.wait();
+                    tracing::trace!(target: LOG_TARGET, address, wait = ?soon, "dialling a configured address sooner because a peer is not connected");
                     self.lifecycle
                         .cut
                         .run_until_cancelled(tokio::time::sleep(soon))
@@ -376,6 +382,7 @@ impl Peers {
 
         // Skip an address only if it cannot lead to another proxy than the connected one.
         resolved.retain(|remote| !(is_connected(remote) && self.is_advertised(address, remote)));
+        tracing::trace!(target: LOG_TARGET, address, remotes = resolved.len(), fresh, "chose the resolved addresses that may lead to an unconnected proxy");
 
         let attempt = |remote: Remote| async move {
             let dialled = self.connect(endpoints, remote.clone(), fresh).await;
@@ -419,6 +426,8 @@ impl Peers {
         };
 
         Race::PEERS.try_all(resolved, attempt, ended).await;
+        debug_assert!(known.len() <= KNOWN_MAX);
+
         result.map(|found| {
             if is_incomplete {
                 SeedResult::Incomplete

@@ -401,6 +401,10 @@ async fn read_body<'a>(
                 None => permit = Some(more),
             }
         }
+        debug_assert_eq!(
+            permit.as_ref().map_or(0, SemaphorePermit::num_permits),
+            body.len().saturating_sub(SMALL_ANSWER_BYTES_MAX)
+        );
     }
 }
 

@@ -126,6 +126,7 @@ impl Peers {
                 while !self.links.is_superfluous(&link) {
                     links.changed().await;
                 }
+                tracing::trace!(target: LOG_TARGET, peer = %link.name, ?kind, dialled_here = link.dialled.is_some(), "no longer reading routes on a replaced connection");
             };
             let error = tokio::select! {
                 biased;
@@ -164,6 +165,7 @@ impl Peers {
             .copy_head(&link.name)
             .filter(|head| head.epoch == link.epoch)
             .map(Head::position);
+        tracing::trace!(target: LOG_TARGET, peer = %link.name, kind = ?routing.kind, ?have, "requesting the routes of a peer");
         let open = routing.kind.open(OpenRoutes {
             have,
             ext: Vec::new(),
@@ -203,8 +205,12 @@ impl Peers {
                 }
             };
 
-            if let RoutesFrame::Snapshot(_) = &frame {
+            if let RoutesFrame::Snapshot(snapshot) = &frame {
+                tracing::trace!(target: LOG_TARGET, peer = %link.name, kind = ?routing.kind, sequence = snapshot.sequence, rows = snapshot.count, "the peer sends a snapshot of its routes instead of deltas");
                 snapshots.next().await;
+            }
+            if let RoutesFrame::Delta(delta) = &frame {
+                tracing::trace!(target: LOG_TARGET, peer = %link.name, kind = ?routing.kind, from = delta.from, to = delta.to, "the peer sends a delta of its routes");
             }
             if let Some(wrong_kind) = routing.kind.wrong_kind(&frame) {
                 return Err(RoutesError::WrongKind(wrong_kind));

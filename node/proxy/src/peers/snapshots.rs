@@ -222,6 +222,7 @@ impl Snapshots {
                 (None, None)
             }
         };
+        self.assert_invariants(state, closure);
 
         let report = source.map_or_else(SnapshotReport::default, |source| SnapshotReport {
             source: Some(source.clone()),
@@ -244,6 +245,21 @@ impl Snapshots {
                 tracing::warn!(target: LOG_TARGET, "{closure}");
             }
         }
+    }
+
+    /// Checks what holds after each refresh, whose result is `closure`.
+    fn assert_invariants(&self, state: &State, closure: Option<Closure>) {
+        if state.offer.is_some() {
+            // A source owns the saved snapshot, inherits no denials, and is closed while a follower is ahead.
+            debug_assert_eq!(state.saved.source.as_ref(), Some(&self.settings.name));
+            debug_assert!(!state.has_inherited);
+            debug_assert_eq!(
+                closure == Some(Closure::Behind),
+                !state.saved.ahead.is_empty()
+            );
+        }
+        // A proxy admits no clients while it waits for the confirmation of its config.
+        debug_assert!(!state.is_starting || closure.is_some());
     }
 
     fn reports(&self) -> Reports {

@@ -63,6 +63,7 @@ impl Peers {
             if is_any_missing && due <= Instant::now() {
                 due = Instant::now() + INTERVAL;
                 turn = turn.wrapping_add(1);
+                tracing::trace!(target: LOG_TARGET, is_source_missing = missing_source.is_some(), missing_followers = missing_followers.len(), "dialling the source or the followers without backoff");
                 if let Some(source) = &missing_source {
                     self.dial_source(&endpoints, source, turn, &mut tasks);
                 }
