@@ -1,5 +1,17 @@
-//! The client side of a dial on one connection: opens a stream, sends `Open::Dial` and the first payload, and waits
-//! for the answer. Proxies, users and agents differ only in which connections they try.
+//! The client side of a *dial*, the request for a connection to a target, on one QUIC connection.
+//!
+//! Proxies, users and agents all dial with this code, and differ only in which connections they try. For each
+//! connection they make one *attempt*, a [`PendingDial`]: it opens a stream, sends `Open::Dial`, and waits for the
+//! answer, which the other node sends with [`crate::answer`]. To save a round trip, the first payload follows the
+//! request without waiting for the answer: see [`EarlyBytes`].
+//!
+//! There are three kinds of dials:
+//!
+//! | kind | the stream carries | selected by |
+//! |---|---|---|
+//! | plain | the bytes of one TCP or Unix connection | default |
+//! | *flow* | UDP packets, unless they travel in QUIC datagrams | [`PendingDial::set_protocol`] |
+//! | *resumable* | bytes in frames, so that they can continue on another connection | [`PendingDial::set_resumption`] |
 
 mod early;
 #[cfg(test)]
@@ -31,10 +43,14 @@ use crate::quic::stall::StallBudget;
 use crate::quic::{RecvStream, StreamError, TunnelRecv, TunnelSend, TunnelStream};
 
 /// What a dial requests about resumption, and the answer if the dial has succeeded.
+///
+/// A *resumable* stream survives the loss of its connection. Its first dial makes an *offer*, and an agent that accepts
+/// the offer answers with a *ticket*. A later dial presents that ticket to *resume* the stream. The caller keeps this
+/// value during the dial, and reads [`Self::answer()`] afterwards.
 #[derive(Debug)]
 pub struct Resumption {
     pub request: ResumeRequest,
-    /// See [`Dial::with_refused_attempt`].
+    /// Set only in a [notice](Self::notice): the number of the refused request. See [`Dial::with_refused_attempt`].
     refused_attempt: Option<u64>,
     answer: Mutex<Option<ResumeAnswer>>,
 }
@@ -48,7 +64,10 @@ impl Resumption {
         }
     }
 
-    /// Creates the notice that a request to resume was refused.
+    /// Creates the notice with which a proxy informs the agent that it has refused a request to resume.
+    ///
+    /// The notice has the form of such a request, but with the attempt number 0. Real requests count from 1, so it
+    /// cannot take over the stream.
     pub fn notice(refused: Resume) -> Self {
         Self {
             refused_attempt: Some(refused.attempt),
@@ -59,6 +78,7 @@ impl Resumption {
         }
     }
 
+    /// Returns the frame that opens the stream for `dial`.
     fn opening(&self, dial: Dial) -> Opening {
         let dial = match self.refused_attempt {
             Some(attempt) => dial.with_refused_attempt(attempt),
@@ -67,7 +87,7 @@ impl Resumption {
         Opening::resumable(self.request, dial)
     }
 
-    /// Returns the process of the agent that holds the stream, once there is one.
+    /// Returns the id of the agent's process that holds the stream. It is `None` for an offer that has no ticket.
     pub fn instance(&self) -> Option<[u8; 16]> {
         match (&self.request, self.answer()) {
             (ResumeRequest::Resume(resume), _) => Some(resume.instance),
@@ -76,13 +96,17 @@ impl Resumption {
         }
     }
 
-    /// Returns `None` if the stream is a plain one.
+    /// Returns the agent's answer. It is `None` until the dial has succeeded, and if the stream is not resumable.
     pub fn answer(&self) -> Option<ResumeAnswer> {
         *self.answer.lock()
     }
 }
 
-/// A stream on which a dial is about to be requested.
+/// One attempt of a dial: a stream on which the dial is about to be requested.
+///
+/// Call [`Self::open`], then any of the setters, and last [`Self::request`]. The offer of a resumable stream also needs
+/// [`Self::seal_early_bytes`] before the request. The [`EarlyBytes`] are only borrowed, so that the next attempt can
+/// send them again.
 pub struct PendingDial<'a, 's> {
     connection: &'a TrackedConnection,
     metrics: &'a NodeMetrics,
@@ -90,14 +114,16 @@ pub struct PendingDial<'a, 's> {
     send: TunnelSend,
     recv: RecvStream,
     protocol: IpProtocol,
-    /// The number under which the datagrams of a flow are expected.
+    /// The number under which the datagrams of a UDP flow are expected. `None` if the dial uses no datagrams.
     flow: Option<u32>,
     resumption: Option<&'a Resumption>,
 }
 
 impl<'a, 's> PendingDial<'a, 's> {
-    /// Begins an attempt. This is a step of its own, because the wait for a stream shortens the deadline that the
-    /// caller puts into the request.
+    /// Begins an attempt: opens a stream. If the connection is at its limit of streams, it waits briefly for one, but
+    /// not beyond `until`.
+    ///
+    /// This is a step of its own, because that wait shortens the deadline that the caller puts into the request.
     pub async fn open(
         connection: &'a TrackedConnection,
         until: Instant,
@@ -121,12 +147,14 @@ impl<'a, 's> PendingDial<'a, 's> {
         }
     }
 
-    /// See [`EarlyBytes::defer`].
+    /// Sets whether the first payload waits for the answer, so that the dial can be repeated: see
+    /// [`EarlyBytes::defer`].
     pub fn defer_early_bytes(&mut self, is_deferred: bool) {
         self.early.defer(is_deferred);
     }
 
-    /// Sets what is requested. With `has_datagrams`, a flow uses them if the answer permits it.
+    /// Sets whether the dial is for TCP, which is the default, or for a UDP flow. With `has_datagrams`, a flow uses
+    /// QUIC datagrams if the answer permits it.
     pub fn set_protocol(&mut self, protocol: IpProtocol, has_datagrams: bool) {
         self.protocol = protocol;
         if protocol == IpProtocol::Udp && has_datagrams {
@@ -134,22 +162,29 @@ impl<'a, 's> PendingDial<'a, 's> {
         }
     }
 
-    /// See `EarlyBytes::seal`.
+    /// Fixes which early bytes this attempt sends, and returns their number for the offer of a resumable stream. If
+    /// there are none yet, it first waits at most `wait` for some.
     pub async fn seal_early_bytes(&mut self, wait: Duration) -> Result<u16, DialFailure> {
         self.early.seal(wait).await.map_err(DialFailure::Local)
     }
 
+    /// Makes the dial offer or resume a resumable stream. The answer is stored in `resumption`.
     pub fn set_resumption(&mut self, resumption: Option<&'a Resumption>) {
         self.resumption = resumption;
     }
 
+    /// Returns the counters of the stream.
     pub fn meter(&self) -> &Arc<StreamMeter> {
         self.send.meter()
     }
 
-    /// Requests the dial, and waits for the answer until `until`. Gives up earlier when `silence` completes, if the dial
-    /// can be repeated. On success, all bytes that were read from the local socket have been written to the stream,
-    /// except the later ones of a resumable stream: see `EarlyBytes::seal`.
+    /// Requests the dial, and waits for the answer until `until`.
+    ///
+    /// The caller completes `silence` when the connection seems dead and it would rather try another one. The attempt
+    /// then ends with [`DialFailure::Silent`], unless payload has been sent, because then the dial cannot be repeated.
+    ///
+    /// On success, all bytes that were read from the local socket have been written to the stream. The exception is a
+    /// resumable stream: bytes that were read after [`Self::seal_early_bytes`] remain in the [`EarlyBytes`].
     pub async fn request(
         mut self,
         dial: Dial,
@@ -162,6 +197,7 @@ impl<'a, 's> PendingDial<'a, 's> {
             None => Opening::dial(self.protocol, dial),
         })
         .map_err(DialFailure::Encode)?;
+
         let result = tokio::select! {
             biased;
             result = self.exchange(&open, silence) => result,
@@ -171,6 +207,7 @@ impl<'a, 's> PendingDial<'a, 's> {
             self.send.reset(ResetCode::DeadlinePassed);
         }
         result?;
+
         self.metrics
             .rtt
             .observe(self.connection.rtt().as_secs_f64());
@@ -181,6 +218,7 @@ impl<'a, 's> PendingDial<'a, 's> {
         Ok(stream)
     }
 
+    /// Sends the encoded request `open` and the early bytes, reads the answer, and applies it to the stream.
     async fn exchange(
         &mut self,
         open: &[u8],
@@ -193,6 +231,7 @@ impl<'a, 's> PendingDial<'a, 's> {
             written = self.send.write_frame(open) => written?,
             () = &mut silence => return Err(DialFailure::Silent),
         }
+
         let mut reader = FrameReader::default();
         let mut answer = pin!(reader.next(&mut self.recv));
         let answer = loop {
@@ -206,6 +245,7 @@ impl<'a, 's> PendingDial<'a, 's> {
                 },
             }
         };
+
         let request = self.resumption.map(|resumption| &resumption.request);
         let opened = opened(answer, self.protocol, request)?;
         self.send.meter().set_dial(began.elapsed(), opened.report());
@@ -218,16 +258,20 @@ impl<'a, 's> PendingDial<'a, 's> {
                 self.early.unseal();
             }
         }
-        // The flush can wait long, and needs none of the answer's memory.
+
+        // The flush can wait long, so the memory of the answer is freed first.
         drop(opened);
         match self.early.flush(&mut self.send).await {
-            // A target that accepts no more bytes may have responded before.
+            // A target that accepts no more bytes may have sent a response, which the caller must still be able to
+            // read.
             Ok(()) | Err(StreamError::Reset(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 }
 
+/// Turns a refusal into a failure. An older node refuses a UDP flow or a request to resume because it does not know the
+/// frame, and that is reported as [`DialFailure::TooOld`].
 fn opened(
     answer: Answer,
     protocol: IpProtocol,
@@ -245,10 +289,12 @@ fn opened(
     })
 }
 
-/// A kind of dial that released nodes do not know.
+/// A kind of dial that was added in a later version, so that older nodes do not know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LaterDial {
+    /// A dial for a UDP flow.
     Flow,
+    /// A request to resume a stream.
     Resume,
 }
 
@@ -281,6 +327,7 @@ pub enum DialFailure {
 }
 
 impl DialFailure {
+    /// Returns the reason for programs, from which callers decide whether to try another connection.
     pub fn reason(&self) -> Reason {
         match self {
             Self::Refused(refused) => refused.reason,

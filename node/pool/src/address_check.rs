@@ -1,7 +1,15 @@
-//! Checks that the config still leads to a proxy. An agent keeps its connections through a reload, and follows its
-//! proxies to other addresses, so that a wrong `agent.proxies` would otherwise show only at the next start.
+//! Checks that the config still leads to a proxy.
 //!
-//! Ordinary connections are evidence enough. The agent dials for this check only when that evidence is outdated.
+//! An agent keeps its connections through a reload, and follows its proxies to the addresses that they advertise. A
+//! wrong `agent.proxies` would therefore show only at the next start. The agent runs [`run`] beside its pool to find
+//! that out earlier, and to report it as a problem.
+//!
+//! Ordinary connections usually suffice: a proxy that has answered at a configured address is *evidence* that the
+//! config works. The agent dials for this check only when no evidence is left, which happens when
+//!
+//! - those proxies have left the cluster, or are down;
+//! - a reload has removed an address or an authority, or has changed the transport settings;
+//! - a connection has needed an address from the past: one of an earlier connection, or of an earlier DNS lookup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +31,10 @@ const PROBLEM: AgentProblem = AgentProblem::ProxyAddresses;
 /// The time in which a proxy may restart without causing a check.
 const RESTART_GRACE: Duration = Duration::from_secs(15);
 
-/// The wait after a failed check doubles from the first to the second.
+/// The wait after the first failed check. It doubles with each further failure.
 const RETRY_MIN: Duration = Duration::from_secs(10);
+
+/// The longest wait after a failed check.
 const RETRY_MAX: Duration = Duration::from_secs(3600);
 
 /// The most proxies that are kept as evidence.
@@ -33,18 +43,21 @@ const PROXIES_MAX: usize = 4;
 /// The proxies that have answered at a configured address, and have not left since.
 #[derive(Debug, Default)]
 pub(super) struct AddressEvidence {
+    /// The one that has answered last comes first.
     proxies: Mutex<Vec<NodeName>>,
+    /// Notified for each new connection, and when a proxy has left. It wakes [`run`].
     changes: Changes,
 }
 
 impl AddressEvidence {
-    /// Records that `proxy` has accepted the agent.
+    /// Records that `proxy` has accepted the agent at `remote`. If that is an address from the past, the config may no
+    /// longer work, and all evidence is discarded.
     pub(super) fn connected(&self, proxy: &NodeName, remote: &Remote, context: &PoolContext) {
         let is_configured = context
             .config()
             .proxies
             .iter()
-            .any(|it| remote.comes_from(it));
+            .any(|address| remote.comes_from(address));
         if remote.is_remembered() || (is_configured && context.transports.is_stale(remote)) {
             self.proxies.lock().clear();
         } else if is_configured {
@@ -53,14 +66,15 @@ impl AddressEvidence {
         self.changes.notify();
     }
 
+    /// Removes the proxies that a `Members` frame reports as having left or being down.
     pub(super) fn members(&self, members: &Members) {
         let gone = members
             .members
             .iter()
-            .filter(|it| matches!(it.state, MemberState::Left | MemberState::Down));
+            .filter(|member| matches!(member.state, MemberState::Left | MemberState::Down));
         let mut proxies = self.proxies.lock();
         let count = proxies.len();
-        proxies.retain(|proxy| gone.clone().all(|it| it.name != *proxy));
+        proxies.retain(|proxy| gone.clone().all(|member| member.name != *proxy));
         if proxies.len() < count {
             self.changes.notify();
         }
@@ -74,10 +88,13 @@ impl AddressEvidence {
     }
 }
 
-/// Never completes. `config` is that of the agent's start.
+/// Runs a check whenever no evidence is left, and ends the problem when there is some again. Never completes.
+///
+/// `config` is the config with which the agent started, so that a reload before the first poll is noticed too.
 pub async fn run(context: Arc<PoolContext>, mut config: Arc<AgentSpec>) {
     let evidence = &context.address_evidence;
-    let (mut reloads, mut events) = (context.config.changes(), evidence.changes.watch());
+    let mut reloads = context.config.changes();
+    let mut events = evidence.changes.watch();
     let mut check = None;
     loop {
         let before = std::mem::replace(&mut config, context.config());
@@ -86,13 +103,15 @@ pub async fn run(context: Arc<PoolContext>, mut config: Arc<AgentSpec>) {
             evidence.proxies.lock().clear();
         }
         drop(before);
+
+        // Before the first connection, the pool itself dials the configured addresses and reports their failure.
         let has_connected = evidence.changes.version() > 0;
         let is_failing = context.problems.kinds().contains(PROBLEM);
         if !evidence.proxies.lock().is_empty() {
             check = None;
             context.problems.set_described(PROBLEM, None);
         } else if has_connected && (check.is_none() || is_reload || is_failing) {
-            // Any reload or new connection may end a failure.
+            // A reload or a new connection may have ended a failure, so the check starts again, without a grace period.
             let grace = if is_reload || is_failing {
                 Duration::ZERO
             } else {
@@ -100,6 +119,7 @@ pub async fn run(context: Arc<PoolContext>, mut config: Arc<AgentSpec>) {
             };
             check = Some(Box::pin(check_until_reached(&context, grace)));
         }
+
         tokio::select! {
             biased;
             () = reloads.changed() => {}
@@ -112,6 +132,7 @@ pub async fn run(context: Arc<PoolContext>, mut config: Arc<AgentSpec>) {
     }
 }
 
+/// Whether a proxy that could be reached with the config `before` may be out of reach with the config `now`.
 fn may_lose_proxies(before: &AgentSpec, now: &AgentSpec) -> bool {
     before
         .proxies
@@ -124,7 +145,8 @@ fn may_lose_proxies(before: &AgentSpec, now: &AgentSpec) -> bool {
             .has_authorities_of(&before.common.credentials)
 }
 
-/// Returns the proxy that has answered.
+/// Waits for `grace`, and then dials the configured addresses, as a new process would, until a proxy answers. Returns
+/// that proxy. Each failure is reported as a problem.
 async fn check_until_reached(context: &PoolContext, grace: Duration) -> NodeName {
     tokio::time::sleep(grace).await;
     let mut wait = RETRY_MIN;
@@ -135,18 +157,20 @@ async fn check_until_reached(context: &PoolContext, grace: Duration) -> NodeName
             .count()
             .wait_for(|count| *count > 0)
             .await;
-        // A whole fleet may have the same reason for a check.
+        // A whole fleet may have the same reason for a check, so each agent waits for a random time.
         let jitter = context
             .random
             .generator()
             .random_range(Duration::ZERO..=context.state.spread());
         tokio::time::sleep(jitter).await;
+
         let configured = |address: &String| (address.clone(), AddressUse::Tested);
-        let addresses = Vec::from_iter(context.config().proxies.iter().map(configured));
+        let addresses: Vec<_> = context.config().proxies.iter().map(configured).collect();
         let error = match Box::pin(connect::measure(context, None, &addresses)).await {
             Ok((proxy, _)) => return proxy,
             Err(failed) => failed.message,
         };
+
         if !context.problems.kinds().contains(PROBLEM) {
             tracing::warn!(target: LOG_TARGET, error, "no address in agent.proxies works; correct that before the next start");
         }
@@ -154,6 +178,7 @@ async fn check_until_reached(context: &PoolContext, grace: Duration) -> NodeName
             "no address in agent.proxies works, so the agent may not connect after its next start: {error}"
         );
         context.problems.set_described(PROBLEM, Some(what));
+
         tokio::time::sleep(wait).await;
         wait = RETRY_MAX.min(wait * 2);
     }

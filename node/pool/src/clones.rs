@@ -1,4 +1,7 @@
-//! What proxies report about other processes with this agent's identity.
+//! What proxies report about *clones*: other processes that are connected with this agent's identity.
+//!
+//! A clone may receive the dials that are meant for this agent. Only the proxies can notice one, and they report it in
+//! their `Members` frames. Each connection keeps the last report, which the agent shows as a problem in its status.
 
 use std::net::SocketAddr;
 
@@ -12,7 +15,8 @@ const LOG_TARGET: &str = "node::agent::session";
 
 const REMEDY: &str = "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one";
 
-/// The last report of one proxy: this process's address, and the known ones of the others. Empty without clones.
+/// The last report of one proxy. The first address is that of this process, and the others are those of the clones, as
+/// far as the proxy knows them. The list is empty if there are no clones.
 #[derive(Debug, Default)]
 pub struct CloneReport(Mutex<Vec<SocketAddr>>);
 
@@ -29,6 +33,7 @@ impl CloneReport {
         }
     }
 
+    /// Returns the problem for the agent's status, if the proxy reports a clone.
     pub fn problem(&self) -> Option<Problem> {
         let addresses = self.0.lock();
         let (own, others) = addresses.split_first()?;

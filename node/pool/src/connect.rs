@@ -1,4 +1,14 @@
-//! One attempt to connect: resolves addresses, dials them, and exchanges hellos with the proxy.
+//! One attempt to connect to a proxy: resolves addresses, dials them, and exchanges hellos.
+//!
+//! The pool calls [`connect()`] for a connection that registers the agent, and [`measure`] for a *probe*, which only
+//! measures the round trip and closes again. Both take these steps:
+//!
+//! 1. All names are resolved in parallel (`connect/addresses.rs`).
+//! 2. The handshakes with the resulting addresses race ([`mesh_link::connect::race_then_greet`]).
+//! 3. The winner, a [`PendingProxyConnection`], opens the control stream, and sends its hello or its probe. If that
+//!    fails, the race continues with the remaining addresses.
+//!
+//! If all addresses fail, one [`FailedAttempt`] stands for the whole attempt.
 
 mod addresses;
 
@@ -31,15 +41,17 @@ use super::{PoolContext, PoolOwner};
 /// unresponsive addresses does not delay dials of other proxies.
 const ATTEMPT_TIMEOUTS: u32 = 4;
 
-/// A connection whose hello has arrived from the proxy.
+/// A connection on which the proxy's hello has arrived. The proxy has registered the agent, and may open streams.
 pub(super) struct NewProxyConnection {
     pub(super) dialled: Dialled,
     /// The address that has answered.
     pub(super) remote: Remote,
+    /// The control stream, positioned after the proxy's hello.
     pub(super) control: FrameStream,
     pub(super) hello: ProxyHello,
     /// The services that were announced to the proxy.
     pub(super) services: Vec<Service>,
+    /// The certificates of both sides in the handshake. When one changes, the connection is replaced.
     pub(super) certificates: HandshakeCertificates,
     /// The validity of the agent's certificate in the handshake.
     pub(super) lifetime: Lifetime,
@@ -50,11 +62,13 @@ pub(super) struct NewProxyConnection {
 pub(super) struct FailedAttempt {
     pub(super) kind: ConnectErrorKind,
     pub(super) message: String,
-    /// Equal for all attempts with the same cause. The message may contain the time, if a certificate has expired.
+    /// A text that is equal for all attempts with the same cause, by which repeated warnings are recognized. `message`
+    /// is unfit for that, because it may contain the current time if a certificate has expired.
     pub(super) cause: String,
-    /// The `host:port` at which a proxy has answered, if the attempt was for others.
+    /// Set if a proxy has answered that the attempt does not accept: the `host:port` at which it has answered.
     pub(super) unwanted_at: Option<String>,
-    /// It is the failure of a remembered address, which must not hide that of a configured one.
+    /// Whether the address is not configured, but remembered from an earlier connection. Its failure must not hide
+    /// that of a configured address.
     is_remembered: bool,
 }
 
@@ -70,11 +84,12 @@ impl FailedAttempt {
         }
     }
 
-    /// Adds the address, and the config keys that an agent's operator can check.
+    /// Describes `error` with the address, and with the config keys that an agent's operator can check.
     fn at(connector: &Connector<'_>, error: &ConnectError) -> Self {
         let remote = &connector.remote;
         let message = if let ConnectError::Timeout { timeout } = error {
-            let ((transports, protocols), port) = (connector.tried(), remote.port());
+            let (transports, protocols) = connector.tried();
+            let port = remote.port();
             format!(
                 "no answer from {remote} over {transports} within quic.handshake_timeout ({timeout:?}): \
                  check that the proxy runs and that port {port} is open for {protocols}"
@@ -89,8 +104,10 @@ impl FailedAttempt {
         Self::new(error.kind(), message)
     }
 
+    /// Describes a connection that was closed before the hello. TLS failures get a `cause` that does not vary.
     fn closed(connector: &Connector<'_>, error: ConnectionError) -> Self {
-        let (remote, reason) = (&connector.remote, CloseReason::of(&error));
+        let remote = &connector.remote;
+        let reason = CloseReason::of(&error);
         let mut failed = Self::at(connector, &connector.classify(error));
         if reason == REFUSED_BY_CLOCK {
             failed.cause = format!("{remote}: its certificate is not valid by this host's clock");
@@ -103,8 +120,13 @@ impl FailedAttempt {
     }
 }
 
-/// Connects to the first address that responds and accepts this agent. Where a proxy is `expected`, any other fails the
-/// handshake. A proxy for which `accepts` is false is left before it registers the agent.
+/// Connects to the first address that responds and accepts this agent.
+///
+/// Two callbacks restrict which proxy may answer:
+///
+/// - `expected` returns the proxy that must answer at an address, if there is one. Any other proxy fails the handshake.
+/// - `accepts` is called after the handshake. If it returns `false`, the connection is closed before the proxy
+///   registers the agent, and the next address is tried.
 pub(super) async fn connect<'a>(
     context: &PoolContext,
     owner: &dyn PoolOwner,
@@ -112,7 +134,8 @@ pub(super) async fn connect<'a>(
     expected: &(dyn Fn(&Remote) -> Option<&'a NodeName> + Sync),
     accepts: &(dyn Fn(&NodeName) -> bool + Sync),
 ) -> Result<NewProxyConnection, FailedAttempt> {
-    let (config, authority) = (context.config(), foreign_authority(context)?);
+    let config = context.config();
+    let authority = foreign_authority(context)?;
     let credentials = &config.common.credentials;
     let expected: &(dyn Fn(&Remote) -> Option<_> + Sync) = &|remote| expected(remote);
     let greet = |pending| greet_if_accepted(pending, context, owner, credentials, accepts);
@@ -127,6 +150,7 @@ pub(super) async fn connect<'a>(
     .await
 }
 
+/// Exchanges hellos, unless `accepts` rejects the proxy that the certificate names.
 async fn greet_if_accepted(
     pending: PendingProxyConnection<'_>,
     context: &PoolContext,
@@ -140,14 +164,15 @@ async fn greet_if_accepted(
     }
 }
 
-/// Measures the round trip to `proxy`, or to any proxy at a configured address, and requests those to its peers. The
-/// proxy does not register the agent.
+/// Measures the round trip to `proxy`, or to any proxy at a configured address, and requests that proxy's round trips
+/// to its peers. Returns them with the name of the proxy that has answered. The proxy does not register the agent.
 pub(super) async fn measure(
     context: &PoolContext,
     proxy: Option<&NodeName>,
     addresses: &[(String, AddressUse)],
 ) -> Result<(NodeName, RoundTrips), FailedAttempt> {
-    let (config, authority) = (context.config(), foreign_authority(context)?);
+    let config = context.config();
+    let authority = foreign_authority(context)?;
     let expected: &(dyn Fn(&Remote) -> Option<_> + Sync) =
         &move |remote| proxy.filter(|_| !remote.is_configured());
     let probe = PendingProxyConnection::probe;
@@ -162,7 +187,7 @@ pub(super) async fn measure(
     .await
 }
 
-/// Returns the authority of the other cluster, if the pool is that of a tunnel.
+/// Returns the authority of the other cluster, if the pool is that of a tunnel. Fails if that cluster is not trusted.
 fn foreign_authority(context: &PoolContext) -> Result<Option<ForeignAuthority>, FailedAttempt> {
     let untrusted = || {
         let message = format!(
@@ -177,7 +202,8 @@ fn foreign_authority(context: &PoolContext) -> Result<Option<ForeignAuthority>, 
         .transpose()
 }
 
-/// Returns the result of `finish` for the first address at which it and the handshake succeed.
+/// Races the handshakes with all `addresses`, and calls `finish` for one established connection at a time, until it
+/// succeeds. `authority` is set for a tunnel, and `expected` is as for [`connect()`].
 async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
     context: &'a PoolContext,
     config: &'a AgentSpec,
@@ -197,13 +223,16 @@ async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
     let role = authority.map_or(ClientRole::Agent, ClientRole::Tunnel);
     let timeout = parts.config.handshake_timeout;
     let end = Instant::now() + timeout * ATTEMPT_TIMEOUTS;
+
     let resolved = Mutex::default();
     let names: FuturesUnordered<_> = addresses
         .iter()
         .map(|(address, usage)| resolve_new(context, address, *usage, timeout, &resolved))
         .collect();
+
     let handshake = |remote: Remote| {
-        let (proxy, is_remembered) = (expected(&remote), remote.is_remembered());
+        let proxy = expected(&remote);
+        let is_remembered = remote.is_remembered();
         let mut connector = Connector::new(&context.transports, parts, role, remote);
         connector.proxy = proxy;
         let until = end.min(Instant::now() + timeout);
@@ -214,6 +243,9 @@ async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
             },
         )
     };
+
+    // Of several failures, prefer one whose address is not a remembered one, and then one at which an unwanted proxy
+    // has answered.
     let no_address =
         || FailedAttempt::new(ConnectErrorKind::Failed, "it advertises no address".into());
     connect::race_then_greet(names, handshake, finish)
@@ -226,7 +258,10 @@ async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
         })
 }
 
-/// A connection to a proxy that has not sent its hello yet.
+/// A connection to a proxy whose handshake is complete, and on which no hello has been sent yet.
+///
+/// [`Self::establish`] creates it. One of [`Self::greet`], [`Self::probe`] and [`Self::decline`] consumes it, and only
+/// a successful `greet` leaves the connection open.
 struct PendingProxyConnection<'a> {
     connector: Connector<'a>,
     dialled: Dialled,
@@ -235,6 +270,7 @@ struct PendingProxyConnection<'a> {
 }
 
 impl<'a> PendingProxyConnection<'a> {
+    /// Makes the handshake with one address, and rejects a proxy that is on the deny list.
     async fn establish(
         context: &PoolContext,
         connector: Connector<'a>,
@@ -254,12 +290,16 @@ impl<'a> PendingProxyConnection<'a> {
                     FailedAttempt::new(error.kind(), format!("{remote}: {}", error.explain()))
                 }
             })?;
+
+        // The proxy may have a newer certificate than on the connections that are already open to it. If that
+        // certificate is denied, those connections must end too.
         if let Ok(proxy) = identity::identity(&dialled.connection) {
             for earlier in context.connections.of(&proxy.name) {
                 earlier.quic.record_successor(&dialled.connection);
                 earlier.enforce_denial(&context.config());
             }
         }
+
         if let Err(why) = denied::check_connection(&context.config(), &dialled.connection) {
             connect::close(&dialled.endpoint, CloseCode::Untrusted, &why).await;
             let message = format!("rejected the proxy at {remote}: {why}");
@@ -272,7 +312,8 @@ impl<'a> PendingProxyConnection<'a> {
         })
     }
 
-    /// Ends the connection as a check of the path, for which the proxy neither registers the agent nor logs a warning.
+    /// Requests the proxy's round trips to its peers, and closes the connection. For such a probe, the proxy neither
+    /// registers the agent nor logs a warning.
     async fn probe(self) -> Result<(NodeName, RoundTrips), FailedAttempt> {
         let connection = &self.dialled.connection;
         let open = frames::encode(&Open::Control(OpenControl::probe()))
@@ -295,6 +336,7 @@ impl<'a> PendingProxyConnection<'a> {
         result
     }
 
+    /// Ends the connection to a proxy that is not wanted. It ends as a probe, so that the proxy logs no warning.
     async fn decline(self, proxy: &NodeName) -> FailedAttempt {
         let unwanted_at = Some(self.connector.remote.authority.clone());
         let _ = self.probe().await;
@@ -305,19 +347,22 @@ impl<'a> PendingProxyConnection<'a> {
         }
     }
 
+    /// Exchanges hellos, with which the proxy registers the agent. Closes the connection if that fails.
     async fn greet(
         self,
         context: &PoolContext,
         owner: &dyn PoolOwner,
         credentials: &Credentials,
     ) -> Result<NewProxyConnection, FailedAttempt> {
-        let (connection, remote) = (&self.dialled.connection, &self.connector.remote);
+        let connection = &self.dialled.connection;
+        let remote = &self.connector.remote;
         let services = owner.announced_services();
         let exchanged = timeout_at(
             self.until,
             exchange_hellos(context, owner, connection, &services),
         )
         .await;
+
         let failed = match (exchanged, connection.close_reason()) {
             (Ok(Ok((control, hello))), _) => {
                 if context.foreign.is_none() {
@@ -337,7 +382,8 @@ impl<'a> PendingProxyConnection<'a> {
                 });
             }
             (Ok(Err(_)), Some(reason)) => {
-                // The close can overtake the refusal of the hello.
+                // If another process has the name, the proxy refuses the hello and closes the connection. The close
+                // can arrive first.
                 if CloseReason::of(&reason) == CloseReason::Peer(Some(CloseCode::Superseded)) {
                     owner.on_name_in_use();
                 }
@@ -360,6 +406,8 @@ impl<'a> PendingProxyConnection<'a> {
                 FailedAttempt::new(ConnectErrorKind::Timeout, message)
             }
         };
+
+        // A firewall may have let the handshake pass, and dropped the later packets. That is evidence against UDP.
         if failed.kind == ConnectErrorKind::Timeout {
             context.transports.stalled(connection);
         }
@@ -368,6 +416,7 @@ impl<'a> PendingProxyConnection<'a> {
     }
 }
 
+/// Opens the control stream, sends the agent's hello, and checks the proxy's hello against its certificate.
 async fn exchange_hellos(
     context: &PoolContext,
     owner: &dyn PoolOwner,
@@ -384,6 +433,7 @@ async fn exchange_hellos(
         let why = format!("{}: {}", refused.reason, refused.message);
         return Err(ConnectError::Refused(why));
     }
+
     let ProxyFrame::Hello(hello) = control.next().await.map_err(ConnectError::protocol)? else {
         return Err(ConnectError::protocol("its first message is not a hello"));
     };
@@ -398,6 +448,7 @@ async fn exchange_hellos(
     Ok((control, hello))
 }
 
+/// Encodes the two frames that begin the control stream: `Open::Control` and the agent's hello.
 fn hello_bytes(
     context: &PoolContext,
     owner: &dyn PoolOwner,
@@ -415,7 +466,7 @@ fn hello_bytes(
     if owner.is_share() {
         hello = hello.for_share();
     }
-    // Its name does not identify the machine.
+    // The name of an agent that got its identity by enrolment does not identify the machine, so the host name is added.
     if context
         .config()
         .common

@@ -1,4 +1,8 @@
-//! The agent's open connections to proxies, for its own dials and the admin API.
+//! The list of the agent's open connections to proxies.
+//!
+//! Each connection is served by its own task (`proxy_connection.rs`), which adds a [`ProxyConnectionHandle`] to the
+//! list after the proxy's hello, and removes it at the end. Other tasks read the list: the [dialer](crate::dialer)
+//! chooses a connection from it, and the admin API reports it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,16 +23,22 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::clones::CloneReport;
 use super::leave::Leave;
 
-/// All connections whose hello has arrived.
+/// All connections on which the proxy's hello has arrived.
+///
+/// There can be several to one proxy, because a *replaced* connection stays open for its remaining streams while a new
+/// one carries the new streams. A connection is in the list from `insert` to `remove`. It is included in
+/// [`Self::count`] from `insert` until it is replaced, released as surplus, or removed.
 #[derive(Debug)]
 pub struct ProxyConnections {
     inner: Mutex<Inner>,
+    /// The number of handles whose `is_counted` is set.
     count: watch::Sender<usize>,
 }
 
 #[derive(Debug)]
 struct Inner {
     by_proxy: ConnectionMap<NodeName, ProxyConnectionHandle>,
+    /// When the count last fell to zero, or else when the pool was created.
     down_since: Instant,
 }
 
@@ -43,6 +53,7 @@ impl ProxyConnections {
         }
     }
 
+    /// Adds and counts a connection. The caller must pass the handle to [`Self::remove`] when the connection ends.
     pub(super) fn insert(
         &self,
         proxy: NodeName,
@@ -70,7 +81,7 @@ impl ProxyConnections {
         self.stop_counting(connection);
     }
 
-    /// Removes a connection from [`Self::count`], because it was replaced or has ended.
+    /// Removes a connection from [`Self::count`], because it was replaced or has ended. Further calls have no effect.
     pub(super) fn stop_counting(&self, connection: &ProxyConnectionHandle) {
         if connection.is_counted.swap(false, Ordering::Relaxed) {
             self.count.send_modify(|count| {
@@ -102,8 +113,10 @@ impl ProxyConnections {
         self.lock().by_proxy.get(proxy).to_vec()
     }
 
-    /// Returns the open connections in the order in which a dial should try them: by round-trip time, but draining and
-    /// unresponsive proxies last.
+    /// Returns the open connections in the order in which a dial should try them.
+    ///
+    /// The best have the shortest round-trip time. Behind all of those come the connections on which the last dial
+    /// timed out, then those to draining proxies, and last the [silent](mesh_proto::silence) ones.
     pub(super) fn by_preference(&self) -> Vec<Arc<ProxyConnectionHandle>> {
         let mut connections = self.all();
         connections.retain(|connection| connection.quic.is_open());
@@ -126,39 +139,50 @@ impl ProxyConnections {
 }
 
 /// The part of a connection to a proxy that dials, streams and reports share.
+///
+/// A handle can outlive its connection. Holding one does not delay the close, but a token of `quic.streams` does.
 #[derive(Debug)]
 pub struct ProxyConnectionHandle {
     pub proxy: NodeName,
-    /// Its `streams` are the agent's own dials, and the paths of resumable streams. The `ProxyConnection` closes that tracker when the agent leaves the proxy.
+    /// The QUIC connection. Its task tracker `streams` has a token for each of the agent's own dials, and for each
+    /// resumable stream that currently uses this connection. The connection's task closes that tracker when the agent
+    /// leaves the proxy, and then waits for the tokens.
     pub quic: TrackedConnection,
     /// Cancelled when the agent has sent `Leaving`.
     pub leaving: CancellationToken,
     /// See [`Self::idle_end`].
     idle_end: Mutex<CancellationToken>,
+    /// When the connection was added to the list, just after the proxy's hello.
     pub(super) since: Instant,
+    /// Whether the proxy has announced that it is about to stop.
     draining: AtomicBool,
+    /// Whether the last of the agent's own dials on this connection has timed out.
     timed_out: AtomicBool,
+    /// Whether [`ProxyConnections::count`] includes this connection.
     is_counted: AtomicBool,
-    /// It has carried a resumable stream, so that its proxy knows the close code `EXITED`.
+    /// Whether the connection has carried a resumable stream. If so, its proxy is recent enough to know the close code
+    /// [`EXITED`](mesh_proto::close::EXITED).
     pub has_resumable: AtomicBool,
+    /// The proxy's last report about other processes with this agent's identity.
     pub clones: CloneReport,
 }
 
 impl ProxyConnectionHandle {
     /// Returns a token that delays an orderly close, or `None` if the agent is leaving the proxy.
     pub(super) fn acquire(&self) -> Option<TaskTrackerToken> {
-        // Taken before the check, so that a connection that starts to leave meanwhile sees it.
+        // The token is taken before the check, so that a connection that starts to leave in between waits for it.
         let token = self.quic.streams.token();
         (!self.quic.streams.is_closed()).then_some(token)
     }
 
-    /// Returns the token for a new stream to one of the agent's own services. Once it is cancelled, the stream must close
-    /// as soon as it is idle. Its client then opens another one.
+    /// Returns the token for a new stream to a service that the agent serves itself. Once the token is cancelled, the
+    /// stream must close as soon as it is idle. Its client then opens another stream.
     pub fn idle_end(&self) -> CancellationToken {
         self.idle_end.lock().clone()
     }
 
-    /// Cancels the [`Self::idle_end`] of the streams that are open now.
+    /// Cancels the [`Self::idle_end`] of the streams that are open now. Later streams get a new token, unless the agent
+    /// accepts no more dials on this connection.
     pub fn close_idle_streams(&self) {
         let mut current = self.idle_end.lock();
         if !current.is_cancelled() {
@@ -172,12 +196,12 @@ impl ProxyConnectionHandle {
         if leave.accepts_dials {
             self.close_idle_streams();
         } else {
-            // Also for the dials that are still in flight.
+            // The cancelled token stays in place, so that it also applies to the dials that are still in flight.
             self.idle_end().cancel();
         }
     }
 
-    /// Closes the connection if its proxy is denied.
+    /// Closes the connection if the deny list names its proxy, its certificate, or a later certificate of that proxy.
     pub(super) fn enforce_denial(&self, config: &AgentSpec) {
         if let Err(why) = denied::check_with_successor(config, &self.quic) {
             tracing::warn!(target: "node::agent::connections", remote = %self.quic.remote_address(), why, "ending a connection to a proxy");
@@ -200,6 +224,7 @@ impl ProxyConnectionHandle {
         self.draining.load(Ordering::Relaxed)
     }
 
+    /// Describes the connection for the admin API.
     pub fn report(&self) -> ConnectedProxy {
         let state = if self.quic.streams.is_closed() {
             "leaving"

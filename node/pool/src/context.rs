@@ -1,4 +1,7 @@
 //! The state that the tasks of a pool share.
+//!
+//! An agent or a tunnel creates one [`PoolContext`] from [`PoolParts`] and its config, and passes it to [`crate::run`].
+//! It keeps a reference, through which it changes the config, reads the pool's state, and stops the pool.
 
 use std::sync::Arc;
 
@@ -26,7 +29,7 @@ use super::leave::Leave;
 use super::problems::ReportedProblems;
 use crate::metrics::AgentMetrics;
 
-/// The dependencies of a pool. All tunnels of a proxy have the same.
+/// The dependencies of a pool. A proxy passes clones of the same parts to the pools of all its tunnels.
 #[derive(Debug, Clone)]
 pub struct PoolParts {
     pub network: Arc<dyn Network>,
@@ -37,26 +40,36 @@ pub struct PoolParts {
     pub instance: [u8; 16],
     pub keys: EndpointKeys,
     pub node_metrics: NodeMetrics,
-    /// Those of tunnels are not registered, because several pools write them.
+    /// For tunnels, these metrics are not registered, because several pools would write the same series.
     pub metrics: AgentMetrics,
+    /// The node's memory budget for stalled streams.
     pub budget: Arc<StallBudget>,
+    /// The runtimes over which the connections are distributed.
     pub shards: Vec<Handle>,
 }
 
-/// The state of the pool of an agent or a tunnel.
+/// The state of the pool of an agent, or of a tunnel (a proxy's connections to another cluster).
+///
+/// To stop the pool in order, set [`Self::leaving`], wait for [`crate::run`] until the deadline, and then cancel
+/// [`Self::cut`]. A pool that has stopped does not start again.
 #[derive(Debug)]
 pub struct PoolContext {
-    /// It can be replaced while the pool runs, so do not keep a copy.
+    /// The config. A reload can replace it while the pool runs, so do not keep a copy.
     pub config: Arc<Live<AgentSpec>>,
+    /// The agent's own name.
     pub name: NodeName,
     /// The cluster of the proxies.
     pub cluster: Cluster,
     /// Set if this is the pool of a tunnel.
     pub(super) foreign: Option<Arc<ForeignCluster>>,
+    /// The state machine that decides which proxies to dial.
     pub state: Arc<PoolState>,
+    /// The open connections.
     pub connections: ProxyConnections,
+    /// What is known about UDP and WebSocket on the path to the proxies.
     pub transports: Arc<Transports>,
-    /// Empty for a tunnel, whose addresses an operator can change at any time.
+    /// The addresses at which the agent has connected before, for the time in which no configured one answers. Empty
+    /// for a tunnel, whose addresses an operator can change at any time.
     pub remembered: Arc<RememberedAddresses>,
     pub network: Arc<dyn Network>,
     pub random: Random,
@@ -68,16 +81,20 @@ pub struct PoolContext {
     pub node_metrics: NodeMetrics,
     pub metrics: AgentMetrics,
     pub budget: Arc<StallBudget>,
-    /// Set when the agent starts to leave.
+    /// Set when the agent starts to leave its proxies, and again when it stops accepting dials.
     pub leaving: watch::Sender<Option<Leave>>,
+    /// Counts the agent's work in progress, for which a shutdown waits.
     pub gate: DrainGate,
+    /// The problems that the agent reports to its proxies.
     pub problems: ReportedProblems,
+    /// The proxies that show that the configured addresses work: see [`crate::address_check`].
     pub(super) address_evidence: AddressEvidence,
-    /// Cancelled at the deadline, to cut the remaining connections and streams.
+    /// Cancelled at the deadline of a shutdown, to end the remaining connections and streams at once.
     pub cut: CancellationToken,
 }
 
 impl PoolContext {
+    /// Creates the context of an agent's pool, or with `foreign` that of a tunnel to that cluster.
     pub fn new(
         parts: PoolParts,
         config: AgentSpec,
@@ -135,7 +152,7 @@ impl PoolContext {
     pub async fn refuses_dials(&self) {
         let mut leaving = self.leaving.subscribe();
         let refuses = leaving.wait_for(|leave| leave.is_some_and(|leave| !leave.accepts_dials));
-        // The context owns the sender.
+        // The wait cannot fail, because the context owns the sender.
         let _ = refuses.await;
     }
 }

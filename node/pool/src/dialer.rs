@@ -1,4 +1,9 @@
 //! Dials from this agent to targets of other agents, through one of its proxies.
+//!
+//! Most dials arrive at an agent. A [`Dialer`] makes them in the other direction, for an embedding application and for
+//! the renewal of the agent's certificate. It tries the agent's [connections](crate::connections), the best first, and
+//! makes each attempt with [`mesh_link::dial`]. It continues with the next connection if the proxy is draining or
+//! overloaded, or if the connection is lost or falls silent before the answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +25,10 @@ use super::connections::ProxyConnectionHandle;
 /// The default of [`Dialer::deadline`]. The proxy's `dial_deadline` also applies.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Dials the targets of another agent. Created by [`crate::Agent::dialer`].
+/// Dials the targets of another agent. Created by `Agent::dialer`.
+///
+/// A dialer has no connection of its own. Each dial uses the connections to proxies that are open at that time, and
+/// fails at once if there are none.
 #[derive(Debug, Clone)]
 pub struct Dialer {
     context: Arc<PoolContext>,
@@ -103,13 +111,14 @@ impl Dialer {
         result
     }
 
-    /// Like [`Self::dial_target`], but not counted.
+    /// Like [`Self::dial_target`], but the result is neither counted in the metrics nor logged.
     pub async fn connect(&self, target: Target) -> Result<TunnelStream, DialerError> {
         let until = Instant::now() + self.deadline;
         if self.context.leaving.borrow().is_some() {
             return Err(DialerError::Leaving);
         }
-        let mut last = None;
+
+        let mut last_failure = None;
         let mut tried = Vec::new();
         // The list is read again for each attempt, because a connection may have been replaced meanwhile.
         while let Some(connection) = self.next_connection(&tried) {
@@ -117,10 +126,12 @@ impl Dialer {
             let proxy = &connection.proxy;
             let Some(in_use) = connection.acquire() else {
                 let message = format!("this agent is leaving the proxy {proxy}");
-                // The answer on another connection is the better reason.
-                last.get_or_insert((Reason::Draining, message));
+                // An earlier failure is kept, because the answer of a proxy explains more than this message.
+                last_failure.get_or_insert((Reason::Draining, message));
                 continue;
             };
+
+            // Until the stream ends, these tokens delay the close of the connection and the shutdown of the agent.
             let tokens = (in_use, self.context.gate.continued());
             let failure = match self.attempt(&connection, &tried, &target, until).await {
                 Ok(stream) => {
@@ -129,18 +140,20 @@ impl Dialer {
                 }
                 Err(failure) => failure,
             };
+
             let reason = failure.reason();
             let message = failure
                 .diagnosis(format_args!("the proxy {proxy}"), self.deadline)
                 .to_string();
-            last = Some((reason, message));
-            // A lost dial can be repeated, because it has no early bytes.
+            last_failure = Some((reason, message));
+            // A lost dial can be repeated, because no payload is sent before the answer.
             let may_retry = reason.may_try_elsewhere() || reason == Reason::Lost;
             if !may_retry || Instant::now() >= until {
                 break;
             }
         }
-        let (reason, message) = last.ok_or(DialerError::NotConnected)?;
+
+        let (reason, message) = last_failure.ok_or(DialerError::NotConnected)?;
         Err(DialerError::Refused(DialRefused {
             agent: self.agent.clone(),
             target,
@@ -149,6 +162,7 @@ impl Dialer {
         }))
     }
 
+    /// Returns the best open connection that is not among those `tried`.
     fn next_connection(
         &self,
         tried: &[Arc<ProxyConnectionHandle>],
@@ -165,10 +179,12 @@ impl Dialer {
         target: &Target,
         until: Instant,
     ) -> Result<TunnelStream, DialFailure> {
-        let (context, quic) = (&self.context, &connection.quic);
+        let context = &self.context;
+        let quic = &connection.quic;
         let mut early = EarlyBytes::default();
         let pending = PendingDial::open(quic, until, &context.node_metrics, &mut early).await?;
-        // Reduced by one round trip, so that the proxy's refusal at its deadline still arrives in time.
+
+        // The proxy's deadline is one round trip earlier than ours, so that its refusal still arrives in time.
         let remaining = until.saturating_duration_since(Instant::now() + quic.rtt());
         let dial = Dial {
             target: target.clone(),
@@ -179,6 +195,8 @@ impl Dialer {
             trace: None,
             ext: Vec::new(),
         };
+
+        // Completes when this connection is silent and an untried one is not. The attempt is then abandoned.
         let superseded = async {
             loop {
                 quic.until_silence_is(true).await;
@@ -191,6 +209,7 @@ impl Dialer {
                 tokio::time::sleep(LOOK_INTERVAL).await;
             }
         };
+
         let result = pending
             .request(dial, until, superseded, &context.budget)
             .await;

@@ -1,5 +1,14 @@
 //! Limits the warnings about repeated failures, so that a proxy that fails for a day does not fill the log. This also
 //! holds if the cause changes with each failure.
+//!
+//! The pool records each failure in [`Failures`] (through `PoolState::should_warn`), and logs it as the result
+//! requests:
+//!
+//! | failure of one address and kind | is a warning |
+//! |---|---|
+//! | the first | always |
+//! | with another cause than before | within the limit of [`CHANGES_MAX`] |
+//! | a repetition | after both [`REPEAT_WARNING`] failures and [`REPEAT_AFTER`] |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,16 +56,23 @@ pub(super) enum LogDecision {
     TooMany,
 }
 
+/// The repeated failure of one address and kind.
 #[derive(Debug)]
 struct Failing {
+    /// Holds the cause, and decides which repetitions are warnings.
     throttle: Throttle<String>,
+    /// The time of the last failure.
     failed_at: Instant,
 }
 
-/// The current failures.
+/// The current failures, by kind and by configured address or name of a proxy.
+///
+/// There are at most [`FAILING_MAX`] entries. One is removed when it has not repeated for [`FORGET_AFTER`], or by
+/// [`Self::worked`].
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     failing: BTreeMap<(String, FailureKind), Failing>,
+    /// Whether the last new failure found no room. Only the first of a series of those causes a warning.
     is_full: bool,
 }
 
@@ -72,6 +88,7 @@ impl Failures {
         let key = (address.to_owned(), kind);
         self.failing
             .retain(|_, failing| now < failing.failed_at + FORGET_AFTER);
+
         if !self.failing.contains_key(&key) {
             let was_full = std::mem::replace(&mut self.is_full, self.failing.len() >= FAILING_MAX);
             match (self.is_full, was_full) {
@@ -80,6 +97,7 @@ impl Failures {
                 (false, _) => {}
             }
         }
+
         let failing = self.failing.entry(key).or_insert_with(|| Failing {
             throttle: Throttle::every(REPEAT_AFTER)
                 .occurrences_min(REPEAT_WARNING)

@@ -1,4 +1,8 @@
 //! The cluster that a tunnel's pool connects to, and the handler of the dials that arrive from there.
+//!
+//! With a *tunnel*, a proxy connects to the proxies of another, *foreign* cluster as if it were an agent there. The
+//! proxy passes a [`ForeignCluster`] to [`TunnelPool::start`](crate::tunnel::TunnelPool::start), and implements
+//! [`StreamHandler`], so that this crate need not know how a proxy routes dials.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,10 +17,12 @@ use mesh_proto::name::{Cluster, NodeName};
 use super::{IncomingStream, PoolOwner};
 
 /// Another cluster, whose proxies dial into this one.
+///
+/// It is the [`PoolOwner`] of a tunnel's pool: it announces no services, and passes each stream to `handler`.
 #[derive(Debug)]
 pub struct ForeignCluster {
     pub cluster: Cluster,
-    /// The trusted clusters, with the authority of this cluster's proxies.
+    /// The clusters that this proxy trusts, which a reload can change. It supplies the authority of `cluster`.
     pub trust: Arc<Trust>,
     pub handler: Arc<dyn StreamHandler>,
 }
@@ -50,7 +56,9 @@ impl ForeignCluster {
 
 impl PoolOwner for ForeignCluster {
     fn spawn_stream(self: Arc<Self>, stream: IncomingStream<'_>, tasks: &mut Tasks) {
-        let (proxy, send, recv) = (&stream.connection.proxy, stream.send, stream.recv);
+        let proxy = &stream.connection.proxy;
+        let send = stream.send;
+        let recv = stream.recv;
         let task = self.handler.serve(proxy, stream.is_leaving, send, recv);
         tasks.spawn_until(stream.cut, task);
     }

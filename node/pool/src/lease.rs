@@ -1,4 +1,12 @@
-//! The state of the pool, and the leases through which connections report to it.
+//! Shares the pool's state machine between tasks, and ties each of its leases to a guard.
+//!
+//! [`Pool`] is a pure state machine. [`PoolState`] puts it behind a lock, and supplies its time and randomness. The
+//! *driver*, [`crate::run`], polls it for actions.
+//!
+//! A *lease* is the state machine's permission for one attempt to connect, and then identifies the connection.
+//! [`mesh_proto::pool`] defines this term, and also *view*, *spread* and *settled*. A lease that is never returned
+//! would count as a dial or a connection forever. So the task of a connection holds it as a [`Lease`], reports all
+//! events through that guard, and returns the lease by dropping it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,18 +34,22 @@ use crate::metrics::AgentMetrics;
 
 const LOG_TARGET: &str = "node::agent::pool";
 
-/// The number of stale views of one connection from which on a warning is logged. The view of any proxy may be stale
-/// for a moment.
+/// A warning is logged once this many lists of members on one connection were stale, that is, named an earlier start or
+/// generation of a proxy than the agent knows. A single one is normal, because any proxy may lag behind for a moment.
 const STALE_VIEWS: u32 = 3;
 
-/// The pool, shared by its driver and the tasks of its connections. The lock is held for one step of the state
-/// machine, never across an await.
+/// The pool's state machine, shared by its driver and the tasks of its connections.
+///
+/// An input that can make an action due goes through `step`, which wakes the driver. The driver then calls `poll`, and
+/// executes the actions. The lock is held for one step of the state machine, never across an await.
 #[derive(Debug)]
 pub struct PoolState {
     pool: Mutex<Inner>,
+    /// Wakes the driver after a step.
     changed: Notify,
-    /// Notifies watchers that the counts may have changed.
+    /// Notifies watchers after each poll, because the numbers of connections may have changed.
     steps: Changes,
+    /// The instant that is zero in the state machine's [`Time`].
     start: Instant,
 }
 
@@ -47,13 +59,15 @@ struct Inner {
     rng: Jitter,
     /// For each lease, the channel that requests the end of its connection.
     releases: BTreeMap<LeaseId, watch::Sender<Option<ReleaseReason>>>,
+    /// The recent failures, which decide whether the next one is logged as a warning.
     failures: Failures,
     /// The full text of the last failed attempt or lost connection.
     last_failure: Option<String>,
-    /// The connections whose proxies ask agents not to rebalance.
+    /// The connections whose proxies ask agents not to rebalance, that is, not to move connections to other proxies.
     against_rebalancing: BTreeSet<LeaseId>,
 }
 
+/// The randomness of the state machine.
 #[derive(Debug)]
 struct Jitter(StdRng);
 
@@ -112,13 +126,14 @@ impl PoolState {
         self.step(|pool, _, _| pool.configure(addresses, connection_count));
     }
 
-    /// See [`Pool::set_urgent`].
+    /// Sets whether streams wait for a connection, and would end without one: see [`Pool::set_urgent`].
     pub(super) fn set_urgent(&self, is_urgent: bool) {
         self.lock().pool.set_urgent(is_urgent);
     }
 
-    /// Returns the actions and the probe that are due, and when to poll again at the latest. `rebalance` is the agent's
-    /// own setting.
+    /// Returns the actions and the probe that are due, and when to poll again at the latest.
+    ///
+    /// `rebalance` is the agent's own setting. Without one, the pool rebalances unless a connected proxy objects.
     pub(super) fn poll(
         &self,
         rebalance: Option<bool>,
@@ -131,7 +146,8 @@ impl PoolState {
         let probe = inner.pool.poll_probe(now);
         let wake_at = inner.pool.next_wake(now);
         drop(inner);
-        // All changes of the counts lead here: those by steps and those by time.
+
+        // A poll follows each step and each timer, so this one notification covers all changes of the counts.
         self.steps.notify();
         (
             actions,
@@ -140,12 +156,12 @@ impl PoolState {
         )
     }
 
-    /// See [`Pool::probed`].
+    /// Reports the end of a probe of `proxy`, with the proxy that has answered and its round trips, if any has.
     pub(super) fn probed(&self, proxy: &NodeName, result: Option<(NodeName, RoundTrips)>) {
         self.step(|pool, now, _| pool.probed(now, proxy, result));
     }
 
-    /// See [`Pool::failover`].
+    /// Returns the failover, if the agent has used a near proxy within the last day, and now uses only far ones.
     pub fn failover(&self) -> Option<Failover> {
         self.lock().pool.failover(self.now())
     }
@@ -168,17 +184,19 @@ impl PoolState {
         }
     }
 
-    /// Requests that the connection of a lease ends in order.
+    /// Requests that the connection of a lease ends in order, or that its attempt to connect is abandoned.
     pub(super) fn release(&self, id: LeaseId, reason: ReleaseReason) {
         if let Some(sender) = self.lock().releases.get(&id) {
             sender.send_replace(Some(reason));
         }
     }
 
+    /// Returns the duration over which the agents of a fleet distribute their dials.
     pub(super) fn spread(&self) -> Duration {
         self.lock().pool.spread()
     }
 
+    /// Returns the numbers of current and wanted connections.
     pub fn counts(&self) -> Counts {
         self.lock().pool.counts(self.now())
     }
@@ -188,12 +206,12 @@ impl PoolState {
         metrics.pool(&self.counts(), backoff);
     }
 
-    /// Returns a watcher of the pool's steps.
+    /// Returns a watcher that is notified whenever [`Self::counts`] may have changed.
     pub(super) fn steps(&self) -> Watcher {
         self.steps.watch()
     }
 
-    /// Records a failure. Returns whether to log it as a warning.
+    /// Records a failure of `address`, which may also be a proxy's name. Returns whether to log it as a warning.
     pub(super) fn should_warn(&self, address: &str, kind: FailureKind, cause: String) -> bool {
         let now = Instant::now();
         let decision = self.lock().failures.failed(now, address, kind, cause);
@@ -240,21 +258,30 @@ impl PoolState {
     }
 }
 
-/// The lease of an attempt and its connection. Dropping it returns it to the pool, also after a panic or a
-/// cancellation.
+/// The lease of an attempt to connect, and then of its connection.
+///
+/// The task calls [`Self::connected()`] at most once, when the proxy's hello has arrived. If the verdict is to keep the
+/// connection, it goes on to report the proxy's lists of members, its drain, and silences. A connection that replaces
+/// another one to the same proxy takes over its lease.
+///
+/// Dropping the lease returns it to the state machine, also after a panic or a cancellation: as a closed connection if
+/// the connection was kept, and otherwise as a failed attempt.
 #[derive(Debug)]
 pub(super) struct Lease {
     id: LeaseId,
     state: Arc<PoolState>,
     /// Set when the pool does not need the connection any more.
     pub(super) release: watch::Receiver<Option<ReleaseReason>>,
+    /// Whether the state machine has kept the connection.
     connected: bool,
+    /// How many of the proxy's lists of members were stale: see [`STALE_VIEWS`].
     stale_views: u32,
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let (id, connected) = (self.id, self.connected);
+        let id = self.id;
+        let connected = self.connected;
         self.state.lock().against_rebalancing.remove(&id);
         self.state.step(|pool, now, draw| {
             if connected {
@@ -268,7 +295,8 @@ impl Drop for Lease {
 }
 
 impl Lease {
-    /// Whether the attempt may connect to `proxy`. One that moves a connection accepts only some proxies.
+    /// Whether the attempt may connect to `proxy`. Only an attempt that rebalances rejects proxies: those that it is
+    /// not looking for.
     pub(super) fn accepts(&self, proxy: &NodeName) -> bool {
         self.state.lock().pool.accepts(self.id, proxy)
     }
@@ -294,7 +322,8 @@ impl Lease {
         verdict
     }
 
-    /// Applies a proxy's view of the members.
+    /// Applies a proxy's `Members` frame: its view of the cluster's proxies, its settings for agents, and its round
+    /// trips to its peers. Counts and logs the entries that the state machine has ignored.
     pub(super) fn members(
         &mut self,
         metrics: &AgentMetrics,
@@ -302,7 +331,8 @@ impl Lease {
         members: wire::Members,
         quic: &Connection,
     ) {
-        let (rtt, own) = (quic.rtt(), quic.min_rtt());
+        let rtt = quic.rtt();
+        let own = quic.min_rtt();
         let round_trips = members.round_trips().map(|peers| RoundTrips { own, peers });
         let spread = Duration::from_millis(members.reconnect_spread_ms);
         let count = members.agent_connection_count;
@@ -311,6 +341,7 @@ impl Lease {
         } else {
             self.state.lock().against_rebalancing.insert(self.id);
         }
+
         let view = members.members.into_iter().map(member).collect();
         let ignored = self.state.step(|pool, now, _| {
             pool.announced(Some(self.id), count, spread);
@@ -321,6 +352,7 @@ impl Lease {
             }
             ignored
         });
+
         metrics.ignored(&ignored);
         for (why, count) in ignored.iter() {
             if why == Ignored::Stale {
@@ -340,17 +372,18 @@ impl Lease {
         }
     }
 
-    /// See [`Pool::take_fallback`].
+    /// Returns a *fallback*, if this attempt gets one: a configured address to try beside the addresses that its proxy
+    /// advertises. See [`Pool::take_fallback`].
     pub(super) fn take_fallback(&self) -> Option<String> {
         self.state.lock().pool.take_fallback(self.id)
     }
 
-    /// See [`Pool::fallback_answered`].
+    /// Reports that a configured address has answered, so that the attempt no longer counts as one to a certain proxy.
     pub(super) fn fallback_answered(&self) {
         self.state.lock().pool.fallback_answered(self.id);
     }
 
-    /// Reports to the pool whether the connection is silent.
+    /// Reports whether the connection is [silent](mesh_proto::silence). The pool replaces a silent one like a lost one.
     pub(super) fn set_silent(&self, is_silent: bool) {
         self.state.step(|pool, now, draw| {
             if is_silent {
@@ -361,7 +394,8 @@ impl Lease {
         });
     }
 
-    /// Reports to the pool that the proxy has reset the silent connection.
+    /// Reports a stateless reset of the silent connection, which shows that its proxy has started again. Abandons the
+    /// attempts that the state machine wants to begin anew: see [`Pool::reset_by_proxy`].
     pub(super) fn reset_by_proxy(&self) {
         let state = &self.state;
         for dial in state.step(|pool, now, draw| pool.reset_by_proxy(now, self.id, draw)) {
@@ -369,7 +403,7 @@ impl Lease {
         }
     }
 
-    /// Reports to the pool that the proxy is about to leave.
+    /// Reports to the pool that the proxy will stop `within` this time.
     pub(super) fn draining(&self, within: Duration) {
         self.state
             .step(|pool, now, draw| pool.draining(now, self.id, within, draw));
@@ -397,6 +431,7 @@ fn explain(why: Ignored) -> &'static str {
     }
 }
 
+/// Returns the state machine's entry for the proxy that has sent `hello`.
 fn member_from_hello(hello: &ProxyHello) -> Member {
     Member {
         name: hello.name.clone(),
@@ -409,6 +444,7 @@ fn member_from_hello(hello: &ProxyHello) -> Member {
     }
 }
 
+/// Converts an entry of a `Members` frame to the state machine's form.
 fn member(member: wire::Member) -> Member {
     Member {
         name: member.name,
@@ -417,7 +453,8 @@ fn member(member: wire::Member) -> Member {
         epoch: member.epoch,
         addresses: member.addresses,
         state: match member.state {
-            // Most suspicions are refuted, and an unknown state of a later version is no reason to leave.
+            // A suspected proxy usually proves to be alive. A state that only later versions know is no reason to
+            // leave a proxy either.
             wire::MemberState::Alive | wire::MemberState::Suspect | wire::MemberState::Other(_) => {
                 MemberState::Alive
             }

@@ -1,4 +1,16 @@
-//! The two steps in which an agent leaves its proxies: first it still accepts dials, and then it refuses them.
+//! How an agent leaves a proxy: the content of its `Leaving` frames.
+//!
+//! If a stopping agent refused dials at once, they would fail while no other process of its name is connected. It
+//! therefore leaves in two steps: first it still accepts dials, and then it refuses them. It sets
+//! [`PoolContext::leaving`](crate::PoolContext::leaving) for each step, and the task of each connection sends the
+//! frame.
+//!
+//! | occasion | accepts dials | deadline for open streams |
+//! |---|---|---|
+//! | the first step of a shutdown | yes | the drain deadline |
+//! | the second step, or a tunnel that stops | no | the drain deadline |
+//! | the pool releases the connection to a draining or outdated proxy | no | the drain deadline |
+//! | the connection was replaced, or is surplus | no | none |
 
 use std::time::Duration;
 
@@ -11,12 +23,13 @@ use tokio::time::Instant;
 pub struct Leave {
     /// When the remaining streams are cut; `None` if they may continue without a limit.
     pub until: Option<Instant>,
-    /// The agent still accepts dials. Proxies only dial it if no other process of its name is connected.
+    /// Whether the agent still accepts dials. Even then, proxies dial it only if no other process of its name is
+    /// connected.
     pub accepts_dials: bool,
 }
 
 impl Leave {
-    /// Leaves a connection that another one has replaced. Its streams continue.
+    /// Leaves a connection that another one has replaced, or that is surplus. Its streams continue without a deadline.
     pub(super) const REPLACED: Self = Self {
         until: None,
         accepts_dials: false,
@@ -30,11 +43,13 @@ impl Leave {
         }
     }
 
-    /// Returns whether a proxy that received `sent` must be notified again.
+    /// Returns whether this notification must be sent to a proxy that last received `sent`. Only the first one is sent,
+    /// and the step from accepting dials to refusing them.
     pub(super) fn changes(self, sent: Option<Self>) -> bool {
         sent.is_none_or(|sent| sent.accepts_dials && !self.accepts_dials)
     }
 
+    /// Returns the frame, which has the time that remains from `now`. The largest value means no deadline.
     pub(super) fn frame(self, now: Instant) -> Leaving {
         let left = self
             .until

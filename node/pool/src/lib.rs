@@ -1,16 +1,32 @@
-//! Drives the pool of connections: executes the actions of [`mesh_proto::pool`], and reports their results to it.
+//! Keeps an agent connected to its proxies.
+//!
+//! The state machine [`mesh_proto::pool`] decides which proxy to dial, when, and which connection to release. Its page
+//! defines the terms *lease*, *stand-in*, *spread*, *view*, *directed* and *duplicate*. This crate is its *driver*:
+//! [`run`] polls it, and starts a task for each dial. That task connects, serves the connection, and reports to the
+//! state machine.
+//!
+//! A pool has one of two *owners*: an agent, or a *tunnel*, with which a proxy connects to another cluster as if it
+//! were an agent there. So that both can use it, **this crate must not know about targets, developer sessions or the
+//! proxy**: it neither serves a dial nor depends on the crates that do. It passes each incoming stream, unread, to the
+//! trait [`PoolOwner`]. In these files, "the agent" also means a tunnel, unless a comment distinguishes them.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `context.rs`, `lease.rs` | what the pool's tasks share; the state machine and its leases |
+//! | `context.rs` | the state that the pool's tasks share |
+//! | `lease.rs` | the state machine behind a lock, and the guard through which a connection reports to it |
 //! | `owner.rs` | the trait through which the pool reaches its agent or tunnel |
-//! | `connect.rs`, `probe.rs` | one attempt to connect; measures the distance to a proxy |
-//! | `proxy_connection.rs`, `replacement.rs` | one connection, and its control stream; its replacement, for UDP or a new certificate |
-//! | `dialer.rs`, `connections.rs` | dials that this agent makes, and the connections for them |
-//! | `leave.rs`, `failures.rs` | how an agent leaves its proxies; limits the log of repeated failures |
-//! | `clones.rs` | other processes with the agent's identity |
-//! | `problems.rs`, `address_check.rs` | the problems that proxies receive; checks that the config leads to a proxy |
-//! | `foreign.rs`, `tunnel.rs` | the same pool in a proxy, for connections to another cluster |
+//! | `connect.rs` | one attempt to connect, up to the proxy's hello |
+//! | `probe.rs` | a short connection that measures the round trip to a proxy |
+//! | `proxy_connection.rs` | one open connection, and its control stream |
+//! | `replacement.rs` | replaces a connection, to return to UDP or to use a new certificate |
+//! | `dialer.rs`, `connections.rs` | the agent's own dials to other agents; the connections that they choose from |
+//! | `leave.rs` | how an agent leaves its proxies |
+//! | `failures.rs` | limits the warnings about repeated failures |
+//! | `clones.rs` | reports of other processes with the agent's identity |
+//! | `problems.rs` | the problems that the agent reports to its proxies |
+//! | `address_check.rs` | checks that the configured addresses still lead to a proxy |
+//! | `tunnel.rs`, `foreign.rs` | runs the pool of a tunnel; the owner of such a pool |
+//! | `metrics.rs` | the metrics |
 //!
 //! This crate is a part of `node`, and only what `node` re-exports is stable.
 
@@ -56,22 +72,27 @@ use self::lease::Lease;
 pub use self::owner::{IncomingStream, OwnerChanges, PoolOwner};
 use crate::metrics::ConnectResult;
 
-/// Follows the timeout at an address that a proxy has advertised.
+/// Appended to the warning about a timeout at an address that a proxy has advertised.
 const PRIVATE_PROXY_ADVICE: &str = "; if agents reach this proxy only through a load balancer, \
     give it quic.peer_advertise in place of quic.advertise, and a quic.listen on 0.0.0.0";
 
 const LOG_TARGET: &str = "node::agent::pool";
 
-/// Maintains the connections, distributed over the shards, until the agent has left.
+/// Maintains the connections until the agent has left its proxies, or [`PoolContext::cut`] is cancelled.
+///
+/// A *shard* is a thread with a runtime of its own. New connections are spawned on the `shards` in turn, or on the
+/// caller's runtime if there are none.
 pub async fn run(context: Arc<PoolContext>, owner: Arc<dyn PoolOwner>, shards: Vec<Handle>) {
     let pool = &context.state;
     let mut tasks = Tasks::new("connection to a proxy");
     let mut leaving = context.leaving.subscribe();
     let mut config_changes = context.config.changes();
     let mut shards = shards.iter().cycle();
+
     while leaving.borrow_and_update().is_none() && !context.cut.is_cancelled() {
         let (actions, due_probe, wake_at) = pool.poll(context.config().rebalance);
         pool.update_metrics(&context.metrics);
+
         if let Some(due) = due_probe {
             tasks.spawn(probe::run(context.clone(), due));
         }
@@ -88,6 +109,7 @@ pub async fn run(context: Arc<PoolContext>, owner: Arc<dyn PoolOwner>, shards: V
                 Action::LetGo { lease, why } => pool.release(lease, why),
             }
         }
+
         tokio::select! {
             biased;
             () = context.cut.cancelled() => break,
@@ -98,17 +120,22 @@ pub async fn run(context: Arc<PoolContext>, owner: Arc<dyn PoolOwner>, shards: V
             () = sleep_until(wake_at) => {}
         }
     }
-    // The connections watch for the leave and the cut themselves.
+
+    // The task of each connection watches `leaving` and `cut` itself, and ends without a request from here.
     tasks.join_all().await;
     pool.update_metrics(&context.metrics);
 }
 
+/// Executes one [`Action::Dial`]: connects, and serves the connection until it ends, if the state machine keeps it.
+///
+/// Every return drops `lease`, which reports the failure or the end of the connection to the state machine.
 async fn connect_and_serve(
     context: Arc<PoolContext>,
     owner: Arc<dyn PoolOwner>,
     mut lease: Lease,
     destination: DialDestination,
 ) {
+    // `address` names the destination in logs and in the record of failures. `proxy` is set for a directed dial.
     let (address, proxy, addresses) = match destination {
         DialDestination::Configured { address } => (address.clone(), None, vec![address]),
         DialDestination::Directed { proxy, addresses } => {
@@ -120,13 +147,16 @@ async fn connect_and_serve(
     } else {
         AddressUse::Configured
     };
+
+    // The advertised addresses may all be out of reach, so a directed dial may get a configured one as a fallback.
     let fallback = lease.take_fallback();
     let mut addresses: Vec<_> = addresses
         .into_iter()
         .map(|address| (address, usage))
-        .chain(fallback.map(|it| (it, AddressUse::Configured)))
+        .chain(fallback.map(|address| (address, AddressUse::Configured)))
         .collect();
     if proxy.is_none() {
+        // The configured addresses may fail while one at which the agent has connected before still works.
         let is_connected = context.state.counts().connected > 0;
         let remembered = context.remembered.for_dial(
             &context.config().proxies,
@@ -136,11 +166,13 @@ async fn connect_and_serve(
         addresses.extend(
             remembered
                 .into_iter()
-                .map(|it| (it, AddressUse::Remembered)),
+                .map(|address| (address, AddressUse::Remembered)),
         );
     }
+
     let mut leaving = context.leaving.subscribe();
     let mut release = lease.release.clone();
+    // Any proxy may answer at a configured address, also if that is the fallback of a directed dial.
     let expected = |remote: &Remote| proxy.as_ref().filter(|_| !remote.is_configured());
     let accepts = |proxy: &NodeName| lease.accepts(proxy);
     let attempt = tokio::select! {
@@ -151,10 +183,12 @@ async fn connect_and_serve(
         _ = release.wait_for(Option::is_some) => return,
         attempt = connect(&context, &*owner, &addresses, &expected, &accepts) => attempt,
     };
+
     context.state.set_urgent(context.transports.is_urgent());
     if attempt.as_ref().is_ok_and(|new| new.remote.is_configured()) {
         lease.fallback_answered();
     }
+
     match attempt {
         Ok(connected) => match lease.connected(&connected.hello) {
             Verdict::Keep => {
@@ -186,7 +220,9 @@ async fn connect_and_serve(
                 context.remembered.failed(failed.kind);
             }
             context.metrics.connect(failed.kind.into());
-            let (pool, cluster, error) = (&context.state, &context.cluster, failed.message);
+            let pool = &context.state;
+            let cluster = &context.cluster;
+            let error = failed.message;
             if pool.record_failure(&address, FailureKind::Connect, failed.cause, &error) {
                 let is_advertised = proxy.is_some() && failed.kind == ConnectErrorKind::Timeout;
                 let error = if is_advertised {

@@ -1,4 +1,8 @@
-//! The interface between a pool and the agent or tunnel that runs it.
+//! The interface between a pool and its *owner*: the agent that runs it, or the tunnel of a proxy to another cluster.
+//!
+//! The pool only maintains connections. The task of each connection calls [`PoolOwner`] for everything else: to serve
+//! the streams that the proxy opens, and to get the *announcement*, that is, the services, their health and the
+//! validity of the certificate, which it sends to the proxy.
 
 use std::sync::Arc;
 
@@ -12,13 +16,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::connections::ProxyConnectionHandle;
 
-/// Serves the streams of a pool, and supplies what the pool announces to proxies. The defaults announce nothing.
+/// Serves the streams of a pool, and supplies what the pool announces to proxies. The default methods announce nothing.
 ///
-/// An agent holds the context of its pool. To avoid a reference cycle, only the pool's tasks hold the owner.
+/// An agent holds the context of its pool. To avoid a reference cycle, the context does not hold the owner: only the
+/// pool's tasks do. They call it concurrently, from several threads.
 pub trait PoolOwner: Send + Sync {
-    /// Spawns the task that serves a stream. Returning a boxed future would cost each dial one more allocation.
+    /// Spawns the task that serves a stream, into the `tasks` of its connection.
+    ///
+    /// The owner spawns the task itself, because returning a boxed future would cost each dial one more allocation.
     fn spawn_stream(self: Arc<Self>, stream: IncomingStream<'_>, tasks: &mut Tasks);
 
+    /// Returns the services that the owner offers.
     fn announced_services(&self) -> Vec<Service> {
         Vec::new()
     }
@@ -28,45 +36,49 @@ pub trait PoolOwner: Send + Sync {
         Arc::default()
     }
 
-    /// Returns the validity of the certificate in the owner's files, while a renewed one is only in memory.
+    /// Returns the validity of the certificate in the owner's files, if a renewed certificate exists only in memory.
+    /// The pool announces that validity, because a restart would use the files.
     fn outdated_files(&self) -> Option<Lifetime> {
         None
     }
 
-    /// Watches the sources of the announcement. The pool watches the config itself.
+    /// Returns watchers for everything that can change the announcement, except the config, which the pool watches.
     fn changes(&self) -> Option<OwnerChanges> {
         None
     }
 
-    /// Whether the owner is the agent of `mesh share`.
+    /// Whether the owner is the agent of the command `mesh share`. The hello reports this to the proxy.
     fn is_share(&self) -> bool {
         false
     }
 
-    /// Called for each `Members` frame of a proxy.
+    /// Called for each `Members` frame, in which a proxy lists the proxies of its cluster.
     fn on_members(&self, _members: &Members) {}
 
     /// Called when a proxy refuses the hello, because another process has the name.
     fn on_name_in_use(&self) {}
 
-    /// Whether the owner exits after such a refusal. Failed attempts are then neither counted nor logged.
+    /// Whether the owner is about to exit because of [`Self::on_name_in_use`]. Failed attempts to connect are then
+    /// neither counted nor logged.
     fn has_given_up(&self) -> bool {
         false
     }
 }
 
-/// A stream that a proxy has opened.
+/// A stream that a proxy has opened. Nothing has been read from it yet.
 pub struct IncomingStream<'a> {
     pub send: SendStream,
     pub recv: RecvStream,
+    /// The connection that carries the stream.
     pub connection: &'a Arc<ProxyConnectionHandle>,
-    /// Whether the pool is leaving that proxy.
+    /// Whether the agent has sent `Leaving` on that connection. It is `false` if the connection was only replaced or
+    /// surplus, because such a connection still serves the dials that were in flight.
     pub(crate) is_leaving: bool,
     /// The stream's task must end when this is cancelled.
     pub cut: &'a CancellationToken,
 }
 
-/// The changes after which a connection updates its announcement.
+/// Watchers of the owner's state. After a change, a connection checks whether to send its announcement again.
 pub struct OwnerChanges {
     pub intercepts: Watcher,
     pub outdated_files: Watcher,
@@ -76,11 +88,12 @@ pub struct OwnerChanges {
 }
 
 impl OwnerChanges {
-    /// Waits for a change, and returns whether the proxy must be notified even if the services are the same. Cancel-safe.
+    /// Waits for a change, and returns whether the proxy must be notified even if the services are the same. The
+    /// notification makes the proxy close the idle connections that it keeps through this agent. Cancel-safe.
     pub(crate) async fn next(&mut self) -> bool {
         tokio::select! {
             biased;
-            // The idle connections of a proxy would bypass a new intercept.
+            // An intercept redirects new dials, so requests on the proxy's idle connections would bypass it.
             () = self.intercepts.changed() => true,
             () = self.outdated_files.changed() => false,
             () = self.services.changed() => true,

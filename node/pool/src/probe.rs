@@ -1,5 +1,8 @@
-//! Measures the distance to a proxy for the pool, or looks for a lost one, with a connection that does not register the
-//! agent.
+//! Runs a *probe*: a short connection to a proxy that measures the round trip, and does not register the agent.
+//!
+//! The state machine requests probes to find the near proxies, and to look for a proxy that it has lost
+//! (`mesh-proto/src/pool/probe.rs` has the schedule). [`crate::run`] spawns [`run`] for each, which connects with
+//! [`connect::measure`].
 
 use std::sync::Arc;
 
@@ -11,10 +14,12 @@ use super::{PoolContext, connect};
 
 const LOG_TARGET: &str = "node::agent::pool";
 
-/// Reports the result to the pool when it is dropped, also after a panic.
+/// Reports the result to the state machine when it is dropped, also after a panic or a cancellation. The state machine
+/// starts no further probe before that.
 struct RunningProbe<'a> {
     context: &'a PoolContext,
     proxy: &'a NodeName,
+    /// The proxy that has answered, and its round trips. At the fallback address, that may be another one than `proxy`.
     result: Option<(NodeName, RoundTrips)>,
 }
 
@@ -24,6 +29,7 @@ impl Drop for RunningProbe<'_> {
     }
 }
 
+/// Probes one proxy at its advertised addresses, and at the configured address that is the probe's `fallback`.
 pub(super) async fn run(context: Arc<PoolContext>, probe: Probe) {
     let Probe {
         proxy,
@@ -35,6 +41,7 @@ pub(super) async fn run(context: Arc<PoolContext>, probe: Probe) {
         proxy: &proxy,
         result: None,
     };
+
     let addresses: Vec<_> = addresses
         .into_iter()
         .map(|address| (address, AddressUse::Advertised))
@@ -47,6 +54,7 @@ pub(super) async fn run(context: Arc<PoolContext>, probe: Probe) {
         () = context.cut.cancelled() => return,
         result = Box::pin(connect::measure(&context, Some(&proxy), &addresses)) => result,
     };
+
     match &result {
         Ok((proxy, measured)) => {
             tracing::debug!(target: LOG_TARGET, %proxy, rtt = ?measured.own, "measured the distance to a proxy");

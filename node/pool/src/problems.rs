@@ -1,4 +1,7 @@
-//! The problems that the agent reports to its proxies.
+//! The problems that the agent reports to its proxies, such as an invalid config or a failed renewal.
+//!
+//! An operator often cannot reach an agent's host, and must see its problems at the proxies. The parts of the agent set
+//! them here, and each connection sends their kinds to its proxy (`proxy_connection/reporter.rs`).
 
 use std::collections::BTreeMap;
 
@@ -8,6 +11,10 @@ use mesh_io::changes::{Changes, Watcher};
 use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
 use parking_lot::Mutex;
 
+/// The current problems of an agent, at most one of each kind.
+///
+/// Proxies receive only the kinds. So watchers are notified when a problem begins or ends, but not when its text
+/// changes.
 #[derive(Debug, Default)]
 pub struct ReportedProblems {
     /// The texts are for the agent's own status, and never leave its host.
@@ -36,7 +43,7 @@ impl ReportedProblems {
         }
     }
 
-    /// Those for the agent's own status.
+    /// Returns the problems that have a text, for the agent's own status.
     pub fn described(&self) -> Vec<Problem> {
         let problem = |(kind, what): (&AgentProblem, &Option<String>)| {
             Some(Problem::new(
@@ -48,6 +55,7 @@ impl ReportedProblems {
         self.current.lock().iter().filter_map(problem).collect()
     }
 
+    /// Returns the kinds of all current problems, for the proxies.
     pub(super) fn kinds(&self) -> AgentProblems {
         self.current.lock().keys().copied().collect()
     }

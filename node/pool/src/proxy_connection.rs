@@ -1,4 +1,16 @@
-//! An open connection to a proxy: its control stream, and the streams that the proxy opens.
+//! Serves an open connection to a proxy: its control stream, and the streams that the proxy opens.
+//!
+//! The task that has connected calls [`run`] after the proxy's hello. From then on, the connection
+//!
+//! - passes each stream that the proxy opens to the [`PoolOwner`], which is the agent or a tunnel;
+//! - reports the proxy's frames and the [silences](mesh_proto::silence) of the path to the pool's state machine,
+//!   through the [`Lease`] under which the state machine knows the connection;
+//! - sends the agent's services and status to the proxy when they change.
+//!
+//! An orderly end begins when the agent shuts down, the state machine releases the connection, or a
+//! [replacement](crate::replacement) to the same proxy has connected. The agent sends `Leaving`, the proxy stops
+//! dialling and answers `Released`, and the agent closes the connection after the last stream, or at the deadline of
+//! the [`Leave`].
 
 mod reporter;
 
@@ -36,7 +48,7 @@ use crate::metrics::disconnect::DisconnectReason;
 /// The target that operators name in `log.level`.
 const LOG_TARGET: &str = "node::agent::session";
 
-/// The age at which a connection resets the earlier failures of its proxy.
+/// The age at which a connection clears the recorded failures of its proxy, so that the next one is a warning again.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
 
 /// How long a replaced connection stays open at least. Proxies up to version 0.5.0 send `Released` at once, so it can
@@ -74,6 +86,7 @@ pub(super) async fn run(
             registering,
         )
     };
+
     let mut connections = FuturesUnordered::new();
     connections.push(serve(new, lease, None));
     while !connections.is_empty() {
@@ -87,6 +100,9 @@ pub(super) async fn run(
     }
 }
 
+/// Serves one QUIC connection from its hello until its streams and its endpoint have ended.
+///
+/// If it replaces another connection, that one waits for `registering` to be dropped before it sends `Leaving`.
 async fn run_connection(
     context: &Arc<PoolContext>,
     owner: &Arc<dyn PoolOwner>,
@@ -102,6 +118,7 @@ async fn run_connection(
             .metrics
             .transport_change(new.dialled.connection.transport());
     }
+
     let mut lease = Some(lease);
     let mut streams = Tasks::new("stream of a dial");
     let mut connection = ProxyConnection {
@@ -120,11 +137,14 @@ async fn run_connection(
         disconnect: DisconnectReason::TransportError,
     };
     drop(registering);
+
+    // `final_end::enforce` closes the connection when the proxy's certificate reaches its `--until`.
     let result = tokio::select! {
         biased;
         never = final_end::enforce(&connection.handle.quic, &context.clock) => match never {},
         result = connection.serve(&mut streams, address) => result,
     };
+
     connection.close(result).await;
     drop(transport);
     // The streams have failed with the connection, and their tasks reset the sockets.
@@ -132,21 +152,28 @@ async fn run_connection(
     let _ = tokio::time::timeout(CLOSE_GRACE, new.dialled.endpoint.wait_idle()).await;
 }
 
-/// A registered connection. Dropping it removes the connection, and counts its end.
+/// A connection that is in the pool's list of connections.
+///
+/// Call [`Self::serve`], and pass its result to [`Self::close`]. Dropping it removes the connection from the list, and
+/// counts its end, also after a panic.
+///
+/// A replacement is sought only while the connection holds the lease and neither side is leaving.
 struct ProxyConnection<'a> {
     context: &'a PoolContext,
     owner: &'a Arc<dyn PoolOwner>,
     /// `None` after another connection has replaced this one.
     lease: &'a mut Option<Lease>,
-    /// `None` once either side leaves the connection.
+    /// The attempts to replace this connection. `None` once one has succeeded, or either side leaves the connection.
     replacement: Option<Replacement>,
     handle: Arc<ProxyConnectionHandle>,
     control: FrameStream,
     /// The services that were announced last.
     services: Vec<Service>,
-    /// The validity that the proxy knows of the agent's certificate.
+    /// The validity of the agent's certificate, as the proxy last received it.
     lifetime: Lifetime,
+    /// The last `Leaving` that was sent.
     sent_leave: Option<Leave>,
+    /// The reason under which the end of the connection is counted.
     disconnect: DisconnectReason,
 }
 
@@ -162,10 +189,15 @@ enum ControlError {
 }
 
 impl ProxyConnection<'_> {
-    /// Returns `Ok` when the agent has left.
+    /// Handles the events of the connection, and spawns the tasks of its streams into `streams`.
+    ///
+    /// Returns `Ok` when the agent has left the proxy, and an error when the control stream or the connection has
+    /// failed.
     async fn serve(&mut self, streams: &mut Tasks, address: &str) -> Result<(), ControlError> {
-        let (context, handle) = (self.context, self.handle.clone());
-        let (proxy, quic) = (&handle.proxy, &handle.quic);
+        let context = self.context;
+        let handle = self.handle.clone();
+        let proxy = &handle.proxy;
+        let quic = &handle.quic;
         let mut stream_limit = {
             let config = &context.config().common.quic;
             StreamLimit::admit(quic, config, config.streams_max)
@@ -177,21 +209,28 @@ impl ProxyConnection<'_> {
         let mut config = context.config();
         let mut owner_changes = self.owner.changes();
         let mut leaving = context.leaving.subscribe();
+
         let mut settled_at = Some(Instant::now() + SETTLED_AFTER);
+        // Whether the proxy has answered `Leaving` with `Released`, after which it sends no more dials.
         let mut released = false;
         let mut is_silent = false;
+        // The end of `REPLACED_GRACE`, while that runs.
         let mut grace_until = None;
+
         // Trust and config may have changed between the handshake and the start of the watches.
         self.enforce_trust();
         self.apply_config(!self.owner.failing_services().is_empty())
             .await?;
+
         loop {
             let agent_leaves = *leaving.borrow_and_update();
             if self.announce_leave(agent_leaves).await? == Some(Leave::REPLACED) {
                 context.connections.stop_counting(&handle);
                 grace_until = Some(Instant::now() + REPLACED_GRACE);
             }
-            // A dead proxy never answers, and must not delay the agent's restart.
+
+            // The close normally waits for `Released`. A dead proxy never sends that, and must not delay the agent's
+            // restart, so a silent connection does not wait for it.
             let may_close = (released && grace_until.is_none())
                 || (is_silent && agent_leaves.is_some_and(|leave| !leave.accepts_dials));
             tokio::select! {
@@ -226,12 +265,14 @@ impl ProxyConnection<'_> {
                 }
                 () = config_changes.changed() => {
                     let before = std::mem::replace(&mut config, context.config());
-                    // A tunnel's proxy and an authorizer have rules of their own, which may have changed too.
+                    // The proxy that runs a tunnel, and an application's authorizer, decide on dials by rules that are
+                    // not in this config. Those may have changed too, so the remote proxy is always notified.
                     let has_other_rules = foreign.is_some() || context.hooks.authorizer.is_some();
                     self.apply_config(has_other_rules || concerns_proxies(&before, &config)).await?;
                 }
                 must_send = or_pending(owner_changes.as_mut().map(OwnerChanges::next)) => self.apply_config(must_send).await?,
                 () = or_pending(trust_changes.as_mut().map(Watcher::changed)) => self.enforce_trust(),
+                // This branch only wakes the loop, which then calls `announce_leave`.
                 _ = leaving.changed(), if self.sent_leave.is_none_or(|leave| leave.accepts_dials) => {}
                 new = or_pending(self.replacement.as_mut().map(|next| &mut next.connected)) => {
                     if let Some((replacement, lease)) = self.replacement.take().zip(self.lease.take()) {
@@ -240,14 +281,18 @@ impl ProxyConnection<'_> {
                     }
                 }
                 () = sleep_until(grace_until) => grace_until = None,
+                // The state machine has released the connection. `announce_leave` handles that too.
                 Ok(()) = or_pending(self.lease.as_mut().map(|lease| lease.release.changed())), if self.sent_leave.is_none() => {}
                 () = sleep_until(self.sent_leave.and_then(|leave| leave.until)) => return Ok(()),
             }
         }
     }
 
+    /// Passes a `Members` frame, the proxy's view of its cluster, to each part that uses some of it.
     fn receive_members(&mut self, members: Members) {
-        let (context, proxy, quic) = (self.context, &self.handle.proxy, &self.handle.quic);
+        let context = self.context;
+        let proxy = &self.handle.proxy;
+        let quic = &self.handle.quic;
         quic.count_packets(&context.node_metrics);
         if members.closes_idle_streams() {
             self.handle.close_idle_streams();
@@ -263,6 +308,7 @@ impl ProxyConnection<'_> {
         }
     }
 
+    /// Handles the proxy's announcement that it will stop. The state machine then looks for another proxy.
     fn receive_draining(&mut self, draining: &Draining) {
         let proxy = &self.handle.proxy;
         self.handle.set_draining();
@@ -275,7 +321,8 @@ impl ProxyConnection<'_> {
 
     /// Serves a stream that the proxy has opened.
     fn spawn_stream(&self, streams: &mut Tasks, send: SendStream, recv: RecvStream) {
-        let (context, handle) = (self.context, &self.handle);
+        let context = self.context;
+        let handle = &self.handle;
         handle.quic.count_packets(&context.node_metrics);
         // A replaced connection still serves the dials that were in flight.
         let is_leaving = self
@@ -291,12 +338,15 @@ impl ProxyConnection<'_> {
         self.owner.clone().spawn_stream(stream, streams);
     }
 
-    /// Lets the pool replace a silent connection, or take it back.
+    /// Handles the start or the end of a silence. The state machine dials a substitute for a silent connection, and may
+    /// take the connection back when it answers again.
     fn set_silent(&self, is_silent: bool) {
-        let (context, proxy) = (self.context, &self.handle.proxy);
+        let context = self.context;
+        let proxy = &self.handle.proxy;
         if !is_silent {
             context.transports.flow_answered(&self.handle.quic);
         }
+
         let Some(lease) = self.lease.as_ref().filter(|_| self.sent_leave.is_none()) else {
             return;
         };
@@ -307,11 +357,13 @@ impl ProxyConnection<'_> {
                 self.handle.since,
                 context.state.spread(),
             );
-            // The cause may be near this host, and idle connections would notice it only at their keepalive.
+            // The cause may be near this host, and affect all connections. Idle ones would notice it only at their next
+            // keepalive, so each sends a packet now.
             for other in context.connections.all() {
                 other.quic.probe();
             }
         } else if self.handle.quic.close_reason() == Some(ConnectionError::Reset) {
+            // A stateless reset has ended the silence: the proxy has started again, and does not know this connection.
             context.state.set_urgent(context.transports.is_urgent());
             return lease.reset_by_proxy();
         } else {
@@ -320,8 +372,10 @@ impl ProxyConnection<'_> {
         lease.set_silent(is_silent);
     }
 
-    /// Sends `Leaving` if the agent shuts down, or the connection was released or replaced, once for each step. Returns
-    /// what it has sent.
+    /// Sends `Leaving` if the agent shuts down, or if the connection was released or replaced. Returns what it has
+    /// sent.
+    ///
+    /// `agent_leaves` is the current step of the agent's shutdown. The proxy is notified only once of each step.
     async fn announce_leave(
         &mut self,
         agent_leaves: Option<Leave>,
@@ -333,12 +387,13 @@ impl ProxyConnection<'_> {
         let leave = match (agent_leaves, release) {
             _ if self.lease.is_none() => Leave::REPLACED,
             (Some(leave), _) => Leave {
-                // A draining proxy waits until its agents have left.
+                // A draining proxy waits until its agents have left, so the step that accepts dials would delay it.
                 accepts_dials: leave.accepts_dials && !self.handle.is_draining(),
                 ..leave
             },
             (None, Some(why)) if self.sent_leave.is_none() => {
-                let (cluster, proxy) = (&self.context.cluster, &self.handle.proxy);
+                let cluster = &self.context.cluster;
+                let proxy = &self.handle.proxy;
                 tracing::info!(target: LOG_TARGET, %cluster, %proxy, why = why.as_str(), "releasing the connection to a proxy");
                 if why == ReleaseReason::Surplus {
                     Leave::REPLACED
@@ -351,6 +406,7 @@ impl ProxyConnection<'_> {
         if !leave.changes(self.sent_leave) {
             return Ok(None);
         }
+
         self.sent_leave = Some(leave);
         self.replacement = None;
         self.handle.quic.streams.close();
@@ -360,9 +416,12 @@ impl ProxyConnection<'_> {
         Ok(Some(leave))
     }
 
-    /// Closes the connection if its proxy is denied, and sends the services if they have changed or `must_send`
-    /// is set. The proxy then closes idle connections through this agent, because their targets may have moved or
-    /// may not be allowed any more.
+    /// Applies a change of the config or of the owner's state. Closes the connection if its proxy is denied, and starts
+    /// a replacement if the agent has a new certificate.
+    ///
+    /// Sends `Services` if the services or the certificate's validity have changed, or if `must_send` is set. The proxy
+    /// then closes its idle connections through this agent, because their targets may have moved or may not be allowed
+    /// any more.
     async fn apply_config(&mut self, must_send: bool) -> Result<(), ControlError> {
         let config = self.context.config();
         self.handle.enforce_denial(&config);
@@ -370,13 +429,16 @@ impl ProxyConnection<'_> {
         if let Some(replacement) = &self.replacement {
             replacement.certificates.check_own(fingerprint(credentials));
         }
-        // The operator must see at the proxy from when on this agent cannot restart.
+
+        // If a renewed certificate is only in memory, a restart would use the older one in the files. That one is
+        // reported, so that the operator sees at the proxy from when on this agent cannot restart.
         let in_files = self.owner.outdated_files();
         let lifetime = in_files.unwrap_or_else(|| Lifetime::of(credentials));
         let services = self.owner.announced_services();
         if services == self.services && lifetime == self.lifetime && !must_send {
             return Ok(());
         }
+
         self.services.clone_from(&services);
         self.lifetime = lifetime;
         let mut services = Services::new(services, lifetime.not_after);
@@ -407,7 +469,8 @@ impl ProxyConnection<'_> {
 
     /// Closes the connection unless it has ended, and logs the reason.
     async fn close(mut self, result: Result<(), ControlError>) {
-        let (context, quic) = (self.context, &self.handle.quic);
+        let context = self.context;
+        let quic = &self.handle.quic;
         let (code, text) = match &result {
             Ok(()) => (CloseCode::Left, "the agent has left"),
             Err(ControlError::SecondHello) => (CloseCode::ProtocolError, "a second hello"),
@@ -417,11 +480,14 @@ impl ProxyConnection<'_> {
             ),
             Err(ControlError::Broken) => (CloseCode::ProtocolError, "the control stream is broken"),
         };
+
         let mut violation = None;
         if quic.is_open() {
             let leave = *context.leaving.borrow();
             let exits =
                 leave.is_some_and(|leave| !leave.accepts_dials) || context.cut.is_cancelled();
+            // Resumable streams cannot continue without this process. `EXITED` reports that, so that their other ends
+            // do not try to resume them.
             let ends_streams =
                 exits && result.is_ok() && self.handle.has_resumable.load(Ordering::Relaxed);
             let code = if ends_streams { EXITED } else { code.code() };
@@ -430,6 +496,7 @@ impl ProxyConnection<'_> {
         }
         quic.count_packets(&context.node_metrics);
         let reason = quic.closed().await;
+
         self.disconnect = if self.sent_leave.is_some() {
             DisconnectReason::Left
         } else if violation.is_some() {
@@ -439,7 +506,9 @@ impl ProxyConnection<'_> {
         } else {
             DisconnectReason::of(&reason)
         };
-        let (cluster, proxy) = (&context.cluster, &self.handle.proxy);
+
+        let cluster = &context.cluster;
+        let proxy = &self.handle.proxy;
         if self.lease.is_none() {
             tracing::info!(target: LOG_TARGET, %cluster, %proxy, %reason, "the replaced connection has ended");
         } else if self.disconnect == DisconnectReason::Left {
@@ -451,7 +520,8 @@ impl ProxyConnection<'_> {
                 Some(violation) => format!("the proxy violated the protocol: {violation}"),
                 None => reason.to_string(),
             };
-            let (pool, cause) = (&context.state, self.disconnect.as_str().to_owned());
+            let pool = &context.state;
+            let cause = self.disconnect.as_str().to_owned();
             if pool.record_failure(proxy.as_str(), FailureKind::Disconnect, cause, &reason) {
                 tracing::warn!(target: LOG_TARGET, %cluster, %proxy, reason, "lost the connection to a proxy; reconnecting");
             } else {
@@ -468,7 +538,10 @@ impl Drop for ProxyConnection<'_> {
     }
 }
 
-/// Whether proxies must be notified of a reload. A needless notice would end the NTLM logins of their clients.
+/// Whether proxies must be notified of a reload.
+///
+/// A notified proxy closes its idle connections through this agent. NTLM authenticates a connection and not a request,
+/// so a needless notification would end the NTLM logins of the proxy's clients.
 fn concerns_proxies(before: &AgentBase, now: &AgentBase) -> bool {
     before.allow != now.allow
         || before.services != now.services

@@ -1,4 +1,12 @@
 //! Replaces a connection by a new one to the same proxy, without a gap in which dials fail.
+//!
+//! A connection keeps the transport and the certificates of its handshake. It therefore needs a successor to return
+//! from WebSocket to UDP, and when either side has a new certificate. `Transports::replace` in `mesh-link` decides when
+//! to try; this file finds the proxy again, which may be behind a load balancer.
+//!
+//! Each connection (`proxy_connection.rs`) owns a [`Replacement`], and polls it. When the new connection is open, it
+//! takes over the [`Lease`], under which the pool's state machine knows the connection, so the state machine notices no
+//! change. Only then does the old connection send `Leaving`. It stays open until its streams have ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,20 +32,21 @@ const REPORT_WAIT: Duration = Duration::from_secs(1);
 /// The most dials of one attempt to return to UDP, while a load balancer leads to other proxies.
 const RETURN_DIALS_MAX: u32 = 24;
 
-/// The least pause between those dials.
+/// The least pause between two dials of one attempt to return to UDP.
 const RETURN_PAUSE_MIN: Duration = Duration::from_millis(250);
 
 /// A connection that takes over the lease of another one.
 pub(super) struct Successor {
     pub(super) new: NewProxyConnection,
     pub(super) lease: Lease,
-    /// Dropped when the agent's own dials can use the connection.
+    /// Dropped when the agent's own dials can use the new connection. The old connection waits for that.
     pub(super) registering: oneshot::Sender<()>,
 }
 
-/// What the proxy has last reported about itself.
+/// What the proxy has reported in its last `Members` frame, as far as it helps to dial that proxy again.
 #[derive(Default)]
 struct ProxyReport {
+    /// The addresses that the proxy advertises.
     addresses: Vec<String>,
     /// The configured addresses that other proxies advertise.
     peer_addresses: Vec<String>,
@@ -46,8 +55,12 @@ struct ProxyReport {
 }
 
 /// The attempts to replace one connection. Dropping it ends them.
+///
+/// It has no task of its own: the attempts run while [`Self::connected`] is polled. Pass each `Members` frame to
+/// [`Self::members`], and the result of `connected` to [`Self::hand_over`].
 pub(super) struct Replacement {
     proxy: NodeName,
+    /// The certificates of the current connection's handshake. An attempt becomes due when one of them is outdated.
     pub(super) certificates: HandshakeCertificates,
     report: watch::Sender<ProxyReport>,
     /// Completes when the proxy's hello has arrived on the new connection.
@@ -56,7 +69,8 @@ pub(super) struct Replacement {
 }
 
 impl Replacement {
-    /// Tries the addresses that the proxy advertises, those that were `dialled`, and the configured ones.
+    /// Prepares the replacement of `current`. Its attempts try the addresses that the proxy advertises, those that were
+    /// `dialled` for the first connection, and the configured ones. The new connection is sent to `successors`.
     pub(super) fn new(
         context: Arc<PoolContext>,
         owner: Arc<dyn PoolOwner>,
@@ -65,11 +79,14 @@ impl Replacement {
         successors: mpsc::Sender<Successor>,
     ) -> Self {
         let (report, latest) = watch::channel(ProxyReport::default());
-        let (proxy, epoch) = (current.hello.name.clone(), current.hello.epoch);
+        let proxy = current.hello.name.clone();
+        let epoch = current.hello.epoch;
         let transport = current.dialled.connection.transport();
         let certificates = current.certificates.clone();
+        // The connection uses WebSocket although UDP is preferred. The dialled address may only have lacked UDP.
         let may_have_missed_udp =
             transport == PacketTransport::WebSocket && context.transports.prefers_udp(&proxy);
+
         let connected = Box::pin(async move {
             let spread = || latest.borrow().spread;
             let outdated = certificates.outdated(|| {
@@ -83,11 +100,13 @@ impl Replacement {
             };
             let attempt =
                 |reason| connect_again(&context, &*owner, &proxy, epoch, addresses(reason));
+
             let replaced = async {
                 if may_have_missed_udp {
                     tokio::time::sleep(REPORT_WAIT).await;
                     let reason = ReplaceReason::ReturnToUdp;
-                    // One address may be for TCP and another for UDP, so a WebSocket is no evidence against UDP yet.
+                    // One configured address may be for TCP and another for UDP, so this WebSocket is no evidence
+                    // against UDP yet. If several may lead to the proxy, UDP is tried now, ahead of the schedule.
                     let has_choice =
                         latest.borrow().possible(&context.config().proxies).count() > 1;
                     if has_choice && let Ok(new) = Box::pin(attempt(reason)).await {
@@ -123,7 +142,7 @@ impl Replacement {
                 .filter(|member| member.name != self.proxy);
             report.peer_addresses = peers
                 .flat_map(|peer| &peer.addresses)
-                .filter(|it| configured.contains(it))
+                .filter(|address| configured.contains(address))
                 .cloned()
                 .collect();
             let mut members = members.members.iter();
@@ -142,20 +161,23 @@ impl Replacement {
             lease,
             registering,
         };
-        // The receiver is in the same task, and only the holder of the lease sends.
+        // The channel is open and has room: its receiver is in this task, and only the holder of the lease sends.
         let _ = self.successors.try_send(successor);
         let _ = registered.await;
     }
 }
 
 impl ProxyReport {
-    /// Returns the configured addresses that may lead to this proxy.
+    /// Returns the configured addresses that may lead to this proxy: all except those that only other proxies
+    /// advertise.
     fn possible<'a>(&self, configured: &'a [String]) -> impl Iterator<Item = &'a String> {
-        configured
-            .iter()
-            .filter(|it| self.addresses.contains(it) || !self.peer_addresses.contains(it))
+        configured.iter().filter(|address| {
+            self.addresses.contains(address) || !self.peer_addresses.contains(address)
+        })
     }
 
+    /// Returns the addresses of one attempt: the advertised ones that were not `dialled`, then the `dialled` ones, then
+    /// the remaining configured ones that may lead to this proxy. A return to UDP dials all of them over UDP only.
     fn addresses(
         &self,
         dialled: &[(String, AddressUse)],
@@ -166,7 +188,7 @@ impl ProxyReport {
         let configured = self
             .possible(configured)
             .filter(is_new)
-            .filter(|it| !self.addresses.contains(it));
+            .filter(|address| !self.addresses.contains(address));
         self.addresses
             .iter()
             .filter(is_new)
@@ -181,7 +203,10 @@ impl ProxyReport {
     }
 }
 
-/// Opens another connection to `proxy`, in its start `epoch` or a later one.
+/// Opens another connection to `proxy`. An *epoch* numbers the starts of a proxy, and one before `epoch` is rejected.
+///
+/// A load balancer may lead to another proxy. A return to UDP then dials that address again, up to [`RETURN_DIALS_MAX`]
+/// dials in all. A replacement for a certificate dials once, because its caller retries soon.
 async fn connect_again(
     context: &PoolContext,
     owner: &dyn PoolOwner,
@@ -190,6 +215,7 @@ async fn connect_again(
     mut addresses: Vec<(String, AddressUse)>,
 ) -> Result<NewProxyConnection, String> {
     check_room(context.connections.of(proxy).len())?;
+
     let is_return = addresses
         .iter()
         .any(|(_, usage)| *usage == AddressUse::ReturnToUdp);
@@ -206,8 +232,10 @@ async fn connect_again(
             Ok(new) => return Ok(new),
             Err(failed) => failed,
         };
+
         dials_left -= 1;
-        // Waiting for the other addresses would cost each dial a timeout.
+        // Only the address at which another proxy has answered is dialled again. Waiting for the other addresses would
+        // cost each dial a timeout.
         let balancer = failed
             .unwanted_at
             .filter(|_| dials_left > 0)

@@ -1,4 +1,9 @@
-//! A proxy's pool of connections to another cluster. It works like an agent's pool for its own cluster.
+//! The pool of a *tunnel*: a proxy's connections to the proxies of another cluster.
+//!
+//! The proxy connects as if it were an agent of that cluster, which can then dial into this one without reaching it
+//! over the network. A [`TunnelPool`] therefore runs the same driver as an agent, [`crate::run`], with a
+//! [`ForeignCluster`] in place of the agent. The proxy starts one for each tunnel
+//! (`node/proxy/src/tunnels/maintain.rs`).
 
 use std::sync::Arc;
 
@@ -22,19 +27,21 @@ pub struct TunnelPool {
     pool: Tasks,
 }
 
-/// A handle to a running pool.
+/// A handle through which other tasks inspect a pool and set its deny list. It does not keep the pool running.
 #[derive(Debug, Clone)]
 pub struct PoolHandle(Arc<PoolContext>);
 
 impl TunnelPool {
-    /// Starts a pool of connections to `foreign` on the caller's runtime. Cancelling `cut` cuts it.
+    /// Starts a pool of connections to `foreign` on the caller's runtime. Cancelling `cut` ends its connections and
+    /// streams at once.
     pub fn start(
         parts: PoolParts,
         config: AgentSpec,
         foreign: ForeignCluster,
         cut: &CancellationToken,
     ) -> Self {
-        let (shards, foreign) = (parts.shards.clone(), Arc::new(foreign));
+        let shards = parts.shards.clone();
+        let foreign = Arc::new(foreign);
         let context = PoolContext::new(parts, config, Some(foreign.clone()), cut.child_token());
         let mut pool = Tasks::new("connection pool of a tunnel");
         pool.spawn(super::run(context.clone(), foreign, shards));
@@ -56,7 +63,7 @@ impl TunnelPool {
     /// Completes when a connection is open.
     pub async fn connected(&self) {
         let mut connected = self.context.connections.count();
-        // `self` keeps the sender alive.
+        // The wait cannot fail, because `self` keeps the sender alive.
         let _ = connected.wait_for(|connected| *connected > 0).await;
     }
 
@@ -115,7 +122,8 @@ impl PoolHandle {
 
     /// Returns the pool's counts, its last failure, and when its last connection ended.
     pub fn report(&self) -> (Counts, Option<String>, Instant) {
-        let (pool, connections) = (&self.0.state, &self.0.connections);
+        let pool = &self.0.state;
+        let connections = &self.0.connections;
         (pool.counts(), pool.last_failure(), connections.down_since())
     }
 }

@@ -1,6 +1,21 @@
-//! The QUIC handshake with one address: over UDP, over WebSocket, or as a race of both.
+//! The QUIC handshake with one address of a proxy: over UDP, over WebSocket, or as a race of both.
 //!
-//! Only the handshakes race. The proxy receives one hello, on the connection that has won.
+//! Some networks block UDP, so QUIC packets can also travel in a WebSocket over TCP. A dialer cannot tell a blocked
+//! path from a proxy that is down, and waiting for a timeout would be slow. So [`Connector::connect`] starts with one
+//! transport, and adds the other one after a *head start*. [`mesh_proto::transport_selection`] chooses the order from
+//! earlier results, and has two terms for what a firewall does: UDP is *blocked* if a proxy has answered over WebSocket
+//! and not over UDP, and flows are *cut* if the handshake passes and later packets are dropped.
+//!
+//! Only the handshakes race. The caller sends its hello afterwards, so the proxy receives one hello, on the connection
+//! that has won.
+//!
+//! Failures are of three kinds:
+//!
+//! | failure | meaning |
+//! |---|---|
+//! | without an answer | a timeout, a closed port, or a local error |
+//! | with an [answer](HandshakeError::is_answer) | the proxy or a middlebox has responded, or TLS has failed |
+//! | a [rejection](HandshakeError::is_rejection) | the proxy refuses, or a certificate is not trusted |
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,9 +39,11 @@ use crate::observe::metrics::gauge_value;
 use crate::quic::endpoint::{self, EndpointError};
 use crate::quic::{ClientConfig, CloseReason, Connection, Endpoint, identity};
 
-/// The shortest and the longest time that the UDP handshake still gets once the proxy has answered over TCP.
-const SECOND_CHANCE: (Duration, Duration) =
-    (Duration::from_millis(500), Duration::from_millis(1500));
+/// The shortest time that the UDP handshake still gets once the proxy has answered over TCP.
+const SECOND_CHANCE_MIN: Duration = Duration::from_millis(500);
+
+/// The longest time that the UDP handshake still gets once the proxy has answered over TCP.
+const SECOND_CHANCE_MAX: Duration = Duration::from_millis(1500);
 
 /// How long a WebSocket is tried after a rejection over UDP, which may come from a firewall. It is short because the
 /// rejection usually comes from the proxy, whose TCP port may be filtered.
@@ -35,9 +52,12 @@ const AFTER_REJECTION: Duration = Duration::from_secs(3);
 /// The first wait after a refused TCP connection. It doubles, as the waits between QUIC's first packets do.
 const AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
-/// The interval of both while streams wait for a connection.
+/// The time between retries while a connection is *urgent*: resumable streams have lost their connection, and end
+/// unless a new one opens soon. It replaces the doubling wait after a refused TCP connection, and it is the interval at
+/// which a QUIC handshake sends an extra packet.
 const URGENT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The result of a handshake.
 type Handshake = Result<Dialled, HandshakeError>;
 
 /// A connection whose handshake is complete on this side. The proxy may not have verified this side's certificate yet.
@@ -46,33 +66,35 @@ type Handshake = Result<Dialled, HandshakeError>;
 pub struct Dialled {
     pub endpoint: Endpoint,
     pub connection: Connection,
-    /// The connection uses WebSocket although UDP was tried first.
+    /// Whether the connection uses WebSocket although UDP was tried first.
     pub(super) has_udp_failed: bool,
 }
 
 impl Connector<'_> {
     /// Connects over the transports that the config and the address allow, until the deadline.
+    ///
+    /// If both fail, the error is that of UDP, unless only the WebSocket got an answer, which explains more.
     pub async fn connect(&self, until: Instant) -> Handshake {
         let mut websocket_error = None;
         let handshake = async {
-            match [Udp, WebSocket].map(|transport| self.transports.allows(&self.remote, transport))
-            {
-                [true, true] => Box::pin(self.race(&mut websocket_error)).await,
-                [true, false] => {
+            let allows_udp = self.transports.allows(&self.remote, Udp);
+            let allows_websocket = self.transports.allows(&self.remote, WebSocket);
+            match (allows_udp, allows_websocket) {
+                (true, true) => Box::pin(self.race(&mut websocket_error)).await,
+                (true, false) => {
                     if let Some(bytes) = self.trial_bytes() {
                         Box::pin(self.run_trial(bytes, until)).await?;
                     }
                     self.over_udp().await
                 }
-                [false, true] => self.over_websocket().await,
-                [false, false] => Err(WebSocketError::Disabled.into()),
+                (false, true) => self.over_websocket().await,
+                (false, false) => Err(WebSocketError::Disabled.into()),
             }
         };
+
         let result = timeout_at(until, handshake).await;
-        match (
-            result.unwrap_or_else(|_| Err(self.timed_out().into())),
-            websocket_error,
-        ) {
+        let result = result.unwrap_or_else(|_| Err(self.timed_out().into()));
+        match (result, websocket_error) {
             (Err(udp), Some(websocket)) if !udp.is_answer() && websocket.is_answer() => {
                 Err(websocket)
             }
@@ -80,7 +102,14 @@ impl Connector<'_> {
         }
     }
 
-    /// Peers make no trial, because they dial from their listener, so that all their connections are one flow.
+    /// Returns how many bytes a trial must send before this handshake, or `None` if no trial is needed.
+    ///
+    /// Once a firewall has cut UDP flows, a successful handshake no longer proves that UDP works. Before a dialer
+    /// returns from WebSocket to UDP, it therefore makes a *trial* (`trial.rs`): a separate connection that carries
+    /// only padding, to see whether the firewall cuts it too.
+    ///
+    /// A proxy that dials a *peer*, another proxy of its cluster, makes no trial. It normally dials from its listening
+    /// socket, so to a firewall the trial and the real connection would be one and the same flow.
     fn trial_bytes(&self) -> Option<u64> {
         let applies =
             self.remote.usage == AddressUse::ReturnToUdp && !matches!(self.role, ClientRole::Peer);
@@ -89,15 +118,31 @@ impl Connector<'_> {
 
     /// Names the transports that [`Self::connect`] tries, and the protocols that a firewall must allow for them.
     pub fn tried(&self) -> (&'static str, &'static str) {
-        match [Udp, WebSocket].map(|transport| self.transports.allows(&self.remote, transport)) {
-            [true, true] => ("UDP or WebSocket", "UDP or TCP"),
-            [true, false] => ("UDP", "UDP"),
-            [false, _] => ("WebSocket", "TCP"),
+        let allows_udp = self.transports.allows(&self.remote, Udp);
+        let allows_websocket = self.transports.allows(&self.remote, WebSocket);
+        match (allows_udp, allows_websocket) {
+            (true, true) => ("UDP or WebSocket", "UDP or TCP"),
+            (true, false) => ("UDP", "UDP"),
+            (false, _) => ("WebSocket", "TCP"),
         }
     }
 
-    /// Returns the first connection, or the error of UDP. The other error is stored as soon as it occurs, because the
-    /// deadline may drop this future.
+    /// Runs the handshakes over both transports, one of them with a head start.
+    ///
+    /// What happens next depends on the handshake that ends first:
+    ///
+    /// | first result | next step | reason |
+    /// |---|---|---|
+    /// | UDP connects, but flows are cut | try a new WebSocket for one head start, else keep UDP | UDP would not last |
+    /// | either one connects | use it | |
+    /// | WebSocket is rejected | wait [`SECOND_CHANCE_MAX`] for UDP | UDP may reach another proxy |
+    /// | WebSocket fails otherwise | wait for UDP | only TCP may be closed |
+    /// | UDP fails without an answer | wait for WebSocket | UDP may be blocked |
+    /// | UDP fails with an answer, and is known to work | fail | the answer is the proxy's |
+    /// | UDP fails with an answer otherwise | wait [`AFTER_REJECTION`] for WebSocket | a firewall may have answered |
+    ///
+    /// The returned error is always that of UDP. The error of the WebSocket is stored in `websocket_error` as soon as
+    /// it occurs, because the caller's deadline may drop this future.
     async fn race(&self, websocket_error: &mut Option<HandshakeError>) -> Handshake {
         let plan = self
             .transports
@@ -113,7 +158,9 @@ impl Connector<'_> {
                 is_rejection: websocket_error.insert(error).is_rejection(),
             })
         });
-        let both = async {
+
+        // A future does nothing until it is polled, so the second handshake begins only after the head start.
+        let first_result = async {
             if plan.first == Udp {
                 if let Ok(result) = timeout(plan.head_start, &mut udp).await {
                     return First::Udp(result);
@@ -127,9 +174,10 @@ impl Connector<'_> {
                 result = &mut websocket => First::WebSocket(result),
             }
         };
-        match both.await {
+
+        match first_result.await {
             First::Udp(Ok(dialled)) if self.transports.is_udp_cut() => {
-                // The proxy may have started after the last attempt over TCP.
+                // An earlier attempt over TCP may have failed only because the proxy had not started yet. Now it runs.
                 let Ok(Ok(other)) = timeout(plan.head_start, Box::pin(self.over_websocket())).await
                 else {
                     return Ok(dialled);
@@ -141,7 +189,7 @@ impl Connector<'_> {
             First::WebSocket(Err(failure)) if failure.is_rejection => {
                 // Behind a load balancer, UDP may still reach another proxy.
                 self.proxy_runs.notify_waiters();
-                timeout(SECOND_CHANCE.1, udp)
+                timeout(SECOND_CHANCE_MAX, udp)
                     .await
                     .unwrap_or_else(|_| Err(self.timed_out().into()))
             }
@@ -158,19 +206,25 @@ impl Connector<'_> {
         }
     }
 
-    /// Connects over WebSocket, unless UDP succeeds now that the proxy is known to run. The proxy may have started after
-    /// the first UDP packets, which QUIC repeats only after seconds.
+    /// The WebSocket's side of a race that began with UDP: opens the WebSocket, gives UDP a second chance, and only
+    /// then makes the QUIC handshake in the WebSocket.
+    ///
+    /// The proxy may have started after the first UDP packets, which QUIC repeats only after seconds. An open WebSocket
+    /// shows that the proxy runs now, so the UDP handshake is made to repeat them at once. If it succeeds during the
+    /// wait, [`Self::race`] drops this future. There is no second chance if UDP is known to be blocked.
     async fn fall_back(&self) -> Handshake {
         let started = Instant::now();
         let opened = self.open_websocket().await?;
+
         if !self.transports.is_udp_blocked() {
             let wait = started
                 .elapsed()
-                .clamp(SECOND_CHANCE.0, SECOND_CHANCE.1)
+                .clamp(SECOND_CHANCE_MIN, SECOND_CHANCE_MAX)
                 .min(self.config.handshake_timeout / 4);
             self.proxy_runs.notify_waiters();
             tokio::time::sleep(wait).await;
         }
+
         let dialled = self.on_websocket(opened).await?;
         Ok(Dialled {
             has_udp_failed: true,
@@ -183,7 +237,8 @@ impl Connector<'_> {
         let no_address = || EndpointError::Socket(io::ErrorKind::AddrNotAvailable.into());
         let remote = self.remote.udp().ok_or_else(no_address)?;
         let config = self.client_config()?;
-        // An IPv4 socket cannot dial IPv6.
+
+        // A proxy may dial its peers from its listening socket, but an IPv4 socket cannot dial IPv6.
         let can_dial = |local: SocketAddr| local.is_ipv6() || remote.is_ipv4();
         if let Some(listener) = self
             .listener
@@ -191,6 +246,7 @@ impl Connector<'_> {
         {
             return self.shake_hands(listener, config, remote).await;
         }
+
         let bound = endpoint::outgoing(&self.parts(), remote)?;
         self.transports
             .metrics
@@ -205,11 +261,14 @@ impl Connector<'_> {
         self.on_websocket(self.open_websocket().await?).await
     }
 
+    /// Opens a WebSocket to the proxy, without a QUIC handshake. A refused TCP connection is retried if this is a race
+    /// and UDP is known to be blocked.
     async fn open_websocket(&self) -> Result<OpenWebSocket, WebSocketError> {
         let mut wait = AFTER_REFUSAL;
         loop {
             match Box::pin(websocket::open(self.transports, &self.remote, None)).await {
-                // The proxy may be restarting, and the attempt would wait for UDP until its deadline.
+                // The proxy may be restarting. Without a retry, the race would wait for the blocked UDP until its
+                // deadline.
                 Err(WebSocketError::Io(error))
                     if error.kind() == io::ErrorKind::ConnectionRefused
                         && self.transports.allows(&self.remote, Udp)
@@ -225,18 +284,24 @@ impl Connector<'_> {
         }
     }
 
+    /// Makes the QUIC handshake inside an open WebSocket.
+    ///
+    /// If the proxy has issued a token, the QUIC connection can outlive its TCP connection: when the WebSocket breaks
+    /// or delivers nothing for half the idle timeout, a new one is opened with that token.
     async fn on_websocket(&self, opened: OpenWebSocket) -> Handshake {
         let OpenWebSocket {
             websocket,
             address,
             token,
         } = opened;
-        let (runtime, random) = (self.parts.network.quic_runtime(), self.parts.random);
+        let runtime = self.parts.network.quic_runtime();
+        let random = self.parts.random;
         let carrier = WebSocketEndpoint::new(websocket, address, None, runtime, random)
             .map_err(WebSocketError::Io)?;
         let config = client_config(self.client_config()?, &(&self.config).into());
         let result = self.shake_hands(&carrier.endpoint, config, address).await;
         let dialled = send_alert(&carrier.endpoint, result).await?;
+
         if let Some(token) = token {
             let resumption = Arc::new(Resumption {
                 transports: self.transports.clone(),
@@ -256,6 +321,11 @@ impl Connector<'_> {
         Ok(dialled)
     }
 
+    /// Makes the QUIC handshake on `endpoint`, for either transport.
+    ///
+    /// QUIC repeats lost handshake packets at growing intervals. To be faster, this sends an extra packet, whose
+    /// acknowledgement causes the repetition: once when the proxy has answered over TCP, and at each
+    /// [`URGENT_INTERVAL`] while the connection is urgent.
     async fn shake_hands(
         &self,
         endpoint: &Endpoint,
@@ -265,6 +335,7 @@ impl Connector<'_> {
         let connecting = endpoint
             .connect_with(config, remote, &self.server_name())
             .map_err(ConnectError::protocol)?;
+
         let ticks = stream::repeat(URGENT_INTERVAL).then(tokio::time::sleep);
         let urgent = ticks.filter(|()| std::future::ready(self.transports.is_urgent()));
         let triggers = stream::select(stream::once(self.proxy_runs.notified()), urgent);
@@ -285,12 +356,14 @@ enum First {
     WebSocket(Result<Dialled, WebSocketFailure>),
 }
 
+/// What [`Connector::race`] needs to know of a failed WebSocket. The error itself has been stored for its caller.
 struct WebSocketFailure {
-    /// See [`HandshakeError::is_rejection`].
+    /// Whether the proxy was reached, and would reject UDP in the same way: see [`HandshakeError::is_rejection`].
     is_rejection: bool,
 }
 
-/// If this side has aborted the handshake, waits until the proxy is notified, because the process may exit next.
+/// Passes `result` on. If this side has aborted the handshake, it first waits until the TLS alert has been sent to the
+/// proxy, because the process may exit next.
 async fn send_alert(endpoint: &Endpoint, result: Handshake) -> Handshake {
     if let Err(HandshakeError::Closed(error)) = &result
         && matches!(CloseReason::of(error), CloseReason::Aborted(_))

@@ -1,4 +1,8 @@
-//! The first bytes of a local connection, which are sent before the answer to a dial arrives to save a round trip.
+//! *Early bytes*: the first bytes of a local connection, which are sent before the answer to a dial arrives.
+//!
+//! Waiting for the answer would cost each connection a round trip. But an attempt may be refused, and the dial repeated
+//! on another QUIC connection, so the bytes must be kept until one attempt has succeeded. The code that dials creates
+//! one [`EarlyBytes`] for the whole dial, and lends it to each attempt, a [`PendingDial`](super::PendingDial).
 
 use std::future::{pending, poll_fn};
 use std::io;
@@ -13,23 +17,31 @@ use crate::quic::{StreamError, TunnelSend};
 
 /// Reads from a local socket during a dial, and buffers the bytes for further attempts. The default has no socket.
 ///
+/// The buffer holds an optional header, and then the bytes of the socket. Reading stops at [`EARLY_BYTES_MAX`]. Nothing
+/// is removed from the buffer: each attempt starts with [`Self::begin_attempt`], and sends from the first byte again.
+/// After a failed attempt, [`Self::were_sent`] shows whether a target may have received client data.
+///
 /// All methods are cancel safe: bytes that were read stay in the buffer, and bytes that were sent are counted.
 #[derive(Debug, Default)]
 pub struct EarlyBytes<'a> {
-    /// `None` after the socket has ended or failed. The forwarder's first read reports that again.
+    /// `None` after the socket has ended or failed. The code that copies bytes after the dial finds that out with its
+    /// own first read.
     socket: Option<&'a mut dyn Socket>,
     buffer: Vec<u8>,
     /// The length of the header at the start of `buffer`.
     header_bytes: usize,
     /// The number of buffered bytes that the current attempt has sent.
     sent: usize,
-    /// The most bytes that the current attempt sends.
+    /// The most bytes that the current attempt sends, if [`Self::seal`] has fixed that.
     sealed_at: Option<u16>,
+    /// Whether the bytes wait for the answer.
     is_deferred: bool,
+    /// Whether a failure of the socket fails the dial.
     cancels_on_error: bool,
 }
 
 impl<'a> EarlyBytes<'a> {
+    /// Creates an empty buffer that reads from `socket`.
     pub fn of(socket: &'a mut dyn Socket) -> Self {
         Self {
             socket: Some(socket),
@@ -37,7 +49,8 @@ impl<'a> EarlyBytes<'a> {
         }
     }
 
-    /// Puts a header before the bytes of the socket. It is not client data, so that it may be sent repeatedly.
+    /// Puts a header, such as that of the PROXY protocol, before the bytes of the socket. It does not count as client
+    /// data, so a dial that has sent only the header can be repeated.
     pub fn with_header(mut self, header: Vec<u8>) -> Self {
         self.header_bytes += header.len();
         self.buffer.splice(..0, header);
@@ -64,13 +77,13 @@ impl<'a> EarlyBytes<'a> {
         self.is_deferred = is_deferred;
     }
 
-    /// Returns whether the last attempt sent client data, which a target may have received. Earlier attempts do not count,
-    /// because a dial is only repeated if no target has received anything.
+    /// Returns whether the last attempt sent client data, which a target may have received. Earlier attempts do not
+    /// count, because a dial is only repeated if no target has received anything.
     pub fn were_sent(&self) -> bool {
         self.sent > self.header_bytes
     }
 
-    /// Fills the buffer. Completes only with an error that cancels the dial.
+    /// Fills the buffer without sending. Completes only with an error that cancels the dial.
     pub async fn fill(&mut self) -> io::Error {
         loop {
             if let Err(error) = self.read().await {
@@ -86,12 +99,17 @@ impl<'a> EarlyBytes<'a> {
         (sent, later)
     }
 
+    /// Starts a new attempt, which has sent nothing and is not sealed.
     pub fn begin_attempt(&mut self) {
-        (self.sent, self.sealed_at) = (0, None);
+        self.sent = 0;
+        self.sealed_at = None;
     }
 
-    /// Fixes the bytes of this attempt and returns their number, which the offer of a resumable stream contains. Without
-    /// any, it first waits at most `wait` for some, because later ones lose a round trip.
+    /// Limits this attempt to the bytes that are buffered now, and returns their number.
+    ///
+    /// A resumable stream carries its bytes in frames, but the early bytes are sent before it is known whether the
+    /// agent agrees to that. The request therefore states their number, and no more may follow before the answer. Later
+    /// bytes lose a round trip, so if the buffer is empty, this first waits at most `wait` for some.
     pub(super) async fn seal(&mut self, wait: Duration) -> io::Result<u16> {
         let can_send = self.socket.is_some() && !self.is_deferred;
         if can_send && self.buffer.is_empty() && !wait.is_zero() {
@@ -102,7 +120,7 @@ impl<'a> EarlyBytes<'a> {
         Ok(*self.sealed_at.insert(bytes))
     }
 
-    /// Lets this attempt send all bytes, because the stream is a plain one.
+    /// Lifts the limit of [`Self::seal`], because the answer shows that the stream is not resumable.
     pub(super) fn unseal(&mut self) {
         self.sealed_at = None;
     }
@@ -114,7 +132,7 @@ impl<'a> EarlyBytes<'a> {
                 && let Err(error) = self.flush(send).await
             {
                 tracing::debug!(target: "node::proxy::router::ask", %error, "the remote node stopped reading the early bytes");
-                // The other direction delivers the reason: a refusal, or the same error.
+                // The caller is reading the answer, and gets the reason there: a refusal, or the same error.
                 return pending().await;
             }
             if let Err(error) = self.read().await {

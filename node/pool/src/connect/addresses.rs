@@ -1,4 +1,7 @@
-//! Turns the names of one attempt into the addresses that it dials.
+//! Turns the names of one attempt to connect into the addresses that it dials.
+//!
+//! The attempt calls [`resolve_new`] for all its names at once. A name is configured, advertised by a proxy, or
+//! *remembered*: the agent has connected there before, and tries it in case the configured names fail.
 
 use std::time::Duration;
 
@@ -17,7 +20,9 @@ const ADDRESSES_MAX: usize = 16;
 /// The head start of a configured address over the remembered ones.
 const REMEMBERED_DELAY: Duration = Duration::from_secs(2);
 
-/// As [`resolve`], but a remembered address comes later, and adds only what the attempt has not `resolved` yet.
+/// Resolves a name as [`resolve`] does, and adds the result to `resolved`, which all names of one attempt share.
+///
+/// A remembered name first waits for [`REMEMBERED_DELAY`], and yields only addresses that are not in `resolved` yet.
 pub(super) async fn resolve_new(
     context: &PoolContext,
     address: &str,
@@ -29,14 +34,16 @@ pub(super) async fn resolve_new(
     if is_remembered {
         tokio::time::sleep(REMEMBERED_DELAY).await;
     }
+
     let mut remotes = resolve(context, address, usage, timeout)
         .await
         .map_err(|failed| FailedAttempt {
             is_remembered,
             ..failed
         })?;
+
     let mut resolved = resolved.lock();
-    remotes.retain(|new| !is_remembered || !resolved.iter().any(|it| it.has_address_of(new)));
+    remotes.retain(|new| !is_remembered || !resolved.iter().any(|known| known.has_address_of(new)));
     resolved.extend(remotes.iter().cloned());
     Ok(remotes)
 }
@@ -58,6 +65,7 @@ async fn resolve(
                 "{error}; see agent.proxies, or the tunnel's addresses"
             ))
         })?;
+
     let remotes = choose(context, address, &resolved);
     match resolved.first() {
         Some(found) if remotes.is_empty() => Err(failed(format!(

@@ -1,4 +1,8 @@
-//! Reports to a proxy of the agent's own cluster: the number of connections, the quality of this one, and problems.
+//! Decides when a connection sends a `Connections` frame, with which an agent reports its status to a proxy.
+//!
+//! The frame has the numbers of wanted and open connections, whether the agent has failed over to far proxies, its
+//! problems, and the measured quality of this connection. Reports are delayed, so that a burst of changes causes one
+//! frame. Only an agent reports: the pool of a tunnel to another cluster does not.
 
 use std::time::Duration;
 
@@ -18,11 +22,17 @@ const REPORT_DELAY: Duration = Duration::from_secs(1);
 /// The time from traffic to the report of the quality. An idle agent sends none.
 const QUALITY_DELAY: Duration = Duration::from_secs(3);
 
+/// The schedule of the reports on one connection. The loop of the connection awaits [`Self::next`], and sends the
+/// frame.
 pub(super) struct ConnectionReporter {
+    /// Notified when the numbers of connections may have changed.
     steps: Watcher,
     problems: Watcher,
+    /// The content of the last report: wanted connections, open connections, whether failed over, and problems.
     last_sent: Option<(u32, u32, bool, AgentProblems)>,
+    /// When to compare the status with `last_sent`. `None` while nothing has changed.
     counts_due_at: Option<Instant>,
+    /// When to report the quality. `None` while streams have sent nothing since it was last due.
     quality_due_at: Option<Instant>,
 }
 
@@ -62,21 +72,24 @@ impl ConnectionReporter {
                     continue;
                 }
             }
+
+            // Each report has the current status, but it has the quality only if that was due.
             let was_due = self.quality_due_at.take_if(|at| Some(*at) == due_at);
             let quality = was_due.map(|_| quic.quality()).unwrap_or_default();
             self.counts_due_at = None;
             self.steps.mark_unchanged();
             self.problems.mark_unchanged();
+
             let counts = pool.counts();
             let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-            let counts = (
+            let status = (
                 number(counts.desired),
                 number(counts.connected),
                 pool.failover().is_some(),
                 context.problems.kinds(),
             );
-            if self.last_sent.replace(counts) != Some(counts) || quality != LinkQuality::default() {
-                let (desired, connected, has_failed_over, problems) = counts;
+            if self.last_sent.replace(status) != Some(status) || quality != LinkQuality::default() {
+                let (desired, connected, has_failed_over, problems) = status;
                 let frame = Connections {
                     desired,
                     connected,
