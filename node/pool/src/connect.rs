@@ -338,6 +338,7 @@ impl<'a> PendingProxyConnection<'a> {
 
     /// Ends the connection to a proxy that is not wanted. It ends as a probe, so that the proxy logs no warning.
     async fn decline(self, proxy: &NodeName) -> FailedAttempt {
+        tracing::trace!(target: "node::agent::pool", %proxy, remote = %self.connector.remote, "declining a proxy that the attempt is not looking for");
         let unwanted_at = Some(self.connector.remote.authority.clone());
         let _ = self.probe().await;
         let message = format!("reached {proxy} while looking for another proxy");

@@ -85,6 +85,7 @@ impl ProxyConnections {
     pub(super) fn stop_counting(&self, connection: &ProxyConnectionHandle) {
         if connection.is_counted.swap(false, Ordering::Relaxed) {
             self.count.send_modify(|count| {
+                debug_assert!(*count > 0, "a counted connection is part of the count");
                 *count -= 1;
                 if *count == 0 {
                     self.lock().down_since = Instant::now();

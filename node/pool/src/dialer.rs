@@ -148,6 +148,7 @@ impl Dialer {
             last_failure = Some((reason, message));
             // A lost dial can be repeated, because no payload is sent before the answer.
             let may_retry = reason.may_try_elsewhere() || reason == Reason::Lost;
+            tracing::trace!(target: "node::agent::pool", agent = %self.agent, %proxy, %reason, may_retry, "a dial of this agent failed on one connection");
             if !may_retry || Instant::now() >= until {
                 break;
             }

@@ -98,6 +98,7 @@ impl Failures {
             }
         }
 
+        debug_assert!(self.failing.len() < FAILING_MAX || self.failing.contains_key(&key));
         let failing = self.failing.entry(key).or_insert_with(|| Failing {
             throttle: Throttle::every(REPEAT_AFTER)
                 .occurrences_min(REPEAT_WARNING)

@@ -174,7 +174,8 @@ impl PoolState {
     /// Creates the guard of a lease that the state machine has granted.
     pub(super) fn lease(self: &Arc<Self>, id: LeaseId) -> Lease {
         let (sender, release) = watch::channel(None);
-        self.lock().releases.insert(id, sender);
+        let previous = self.lock().releases.insert(id, sender);
+        debug_assert!(previous.is_none(), "a lease has only one guard");
         Lease {
             id,
             state: self.clone(),
@@ -282,6 +283,7 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let id = self.id;
         let connected = self.connected;
+        tracing::trace!(target: LOG_TARGET, lease = id.get(), was_connected = connected, "returning a lease");
         self.state.lock().against_rebalancing.remove(&id);
         self.state.step(|pool, now, draw| {
             if connected {
@@ -303,6 +305,8 @@ impl Lease {
 
     /// Reports the proxy's hello to the pool. Returns whether to keep the connection.
     pub(super) fn connected(&mut self, hello: &ProxyHello) -> Verdict {
+        debug_assert!(!self.connected, "a lease reports only one hello");
+
         let reached = ReachedProxy {
             proxy: hello.name.clone(),
             epoch: hello.epoch,
@@ -318,6 +322,7 @@ impl Lease {
             }
             verdict
         });
+        tracing::trace!(target: LOG_TARGET, lease = id.get(), proxy = %hello.name, epoch = hello.epoch, group = %hello.group, generation = %hello.generation, ?verdict, "decided whether to keep a connection");
         self.connected = verdict == Verdict::Keep;
         verdict
     }
@@ -353,6 +358,7 @@ impl Lease {
             ignored
         });
 
+        tracing::trace!(target: LOG_TARGET, lease = self.id.get(), %proxy, connection_count = ?count, ?spread, ?rtt, "applied a list of members");
         metrics.ignored(&ignored);
         for (why, count) in ignored.iter() {
             if why == Ignored::Stale {
@@ -385,6 +391,7 @@ impl Lease {
 
     /// Reports whether the connection is [silent](mesh_proto::silence). The pool replaces a silent one like a lost one.
     pub(super) fn set_silent(&self, is_silent: bool) {
+        tracing::trace!(target: LOG_TARGET, lease = self.id.get(), is_silent, "reporting whether a connection is silent");
         self.state.step(|pool, now, draw| {
             if is_silent {
                 pool.silent(now, self.id, draw);
@@ -399,12 +406,14 @@ impl Lease {
     pub(super) fn reset_by_proxy(&self) {
         let state = &self.state;
         for dial in state.step(|pool, now, draw| pool.reset_by_proxy(now, self.id, draw)) {
+            tracing::trace!(target: LOG_TARGET, lease = dial.get(), reset_lease = self.id.get(), "abandoning an attempt, because a proxy has restarted");
             state.release(dial, ReleaseReason::Surplus);
         }
     }
 
     /// Reports to the pool that the proxy will stop `within` this time.
     pub(super) fn draining(&self, within: Duration) {
+        tracing::trace!(target: LOG_TARGET, lease = self.id.get(), ?within, "reporting that a proxy is draining");
         self.state
             .step(|pool, now, draw| pool.draining(now, self.id, within, draw));
     }

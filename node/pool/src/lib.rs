@@ -94,11 +94,13 @@ pub async fn run(context: Arc<PoolContext>, owner: Arc<dyn PoolOwner>, shards: V
         pool.update_metrics(&context.metrics);
 
         if let Some(due) = due_probe {
+            tracing::trace!(target: LOG_TARGET, cluster = %context.cluster, proxy = %due.proxy, addresses = ?due.addresses, fallback = ?due.fallback, "probing a proxy");
             tasks.spawn(probe::run(context.clone(), due));
         }
         for action in actions {
             match action {
                 Action::Dial { lease, whom } => {
+                    tracing::trace!(target: LOG_TARGET, cluster = %context.cluster, lease = lease.get(), destination = ?whom, "dialling a proxy");
                     let task =
                         connect_and_serve(context.clone(), owner.clone(), pool.lease(lease), whom);
                     match shards.next() {
@@ -106,7 +108,10 @@ pub async fn run(context: Arc<PoolContext>, owner: Arc<dyn PoolOwner>, shards: V
                         None => tasks.spawn(task),
                     }
                 }
-                Action::LetGo { lease, why } => pool.release(lease, why),
+                Action::LetGo { lease, why } => {
+                    tracing::trace!(target: LOG_TARGET, cluster = %context.cluster, lease = lease.get(), why = why.as_str(), "releasing a lease");
+                    pool.release(lease, why);
+                }
             }
         }
 
@@ -169,6 +174,7 @@ async fn connect_and_serve(
                 .map(|address| (address, AddressUse::Remembered)),
         );
     }
+    tracing::trace!(target: LOG_TARGET, cluster = %context.cluster, address, ?addresses, "chose the addresses of an attempt");
 
     let mut leaving = context.leaving.subscribe();
     let mut release = lease.release.clone();

@@ -223,6 +223,7 @@ impl ProxyConnection<'_> {
             .await?;
 
         loop {
+            self.assert_invariants();
             let agent_leaves = *leaving.borrow_and_update();
             if self.announce_leave(agent_leaves).await? == Some(Leave::REPLACED) {
                 context.connections.stop_counting(&handle);
@@ -407,6 +408,7 @@ impl ProxyConnection<'_> {
             return Ok(None);
         }
 
+        tracing::trace!(target: "node::agent::pool", proxy = %self.handle.proxy, accepts_dials = leave.accepts_dials, has_deadline = leave.until.is_some(), is_replaced = self.lease.is_none(), "leaving a connection");
         self.sent_leave = Some(leave);
         self.replacement = None;
         self.handle.quic.streams.close();
@@ -465,6 +467,23 @@ impl ProxyConnection<'_> {
         let bytes = bytes.map_err(|_| ControlError::Broken)?;
         let written = self.control.send.write_all(&bytes).await;
         written.map_err(|_| ControlError::Broken)
+    }
+
+    /// Checks that no replacement is sought for a connection that is on its way out.
+    fn assert_invariants(&self) {
+        let is_sought = self.replacement.is_some();
+        debug_assert!(
+            !is_sought || self.lease.is_some(),
+            "a replacement needs a lease to take over"
+        );
+        debug_assert!(
+            !is_sought || self.sent_leave.is_none(),
+            "a connection that the agent leaves is not replaced"
+        );
+        debug_assert!(
+            !is_sought || !self.handle.is_draining(),
+            "a connection to a draining proxy is not replaced"
+        );
     }
 
     /// Closes the connection unless it has ended, and logs the reason.

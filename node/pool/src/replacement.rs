@@ -216,6 +216,7 @@ async fn connect_again(
 ) -> Result<NewProxyConnection, String> {
     check_room(context.connections.of(proxy).len())?;
 
+    tracing::trace!(target: "node::agent::pool", %proxy, ?addresses, "dialling a replacement for a connection");
     let is_return = addresses
         .iter()
         .any(|(_, usage)| *usage == AddressUse::ReturnToUdp);

@@ -101,6 +101,7 @@ impl<'a> EarlyBytes<'a> {
 
     /// Starts a new attempt, which has sent nothing and is not sealed.
     pub fn begin_attempt(&mut self) {
+        self.assert_invariants();
         self.sent = 0;
         self.sealed_at = None;
     }
@@ -149,6 +150,7 @@ impl<'a> EarlyBytes<'a> {
             poll_fn(|cx| send.poll_write_chunk(cx, &mut rest)).await?;
             self.sent = end - rest.len();
         }
+        self.assert_invariants();
         Ok(())
     }
 
@@ -166,5 +168,15 @@ impl<'a> EarlyBytes<'a> {
             Ok(read) => self.buffer.extend_from_slice(&chunk[..read]),
         }
         Ok(())
+    }
+
+    /// Checks that all positions are inside the buffer, which never shrinks.
+    fn assert_invariants(&self) {
+        debug_assert!(self.header_bytes <= self.buffer.len());
+        debug_assert!(self.sent <= self.buffer.len());
+        debug_assert!(
+            self.sealed_at
+                .is_none_or(|end| usize::from(end) <= self.buffer.len())
+        );
     }
 }
