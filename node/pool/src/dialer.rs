@@ -68,6 +68,7 @@ pub struct DialRefused {
 }
 
 impl Dialer {
+    #[doc(hidden)]
     pub fn new(context: Arc<PoolContext>, agent: AgentRef) -> Self {
         Self {
             context,
@@ -112,6 +113,7 @@ impl Dialer {
     }
 
     /// Like [`Self::dial_target`], but the result is neither counted in the metrics nor logged.
+    #[doc(hidden)]
     pub async fn connect(&self, target: Target) -> Result<TunnelStream, DialerError> {
         let until = Instant::now() + self.deadline;
         if self.context.leaving.borrow().is_some() {

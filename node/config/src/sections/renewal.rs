@@ -33,8 +33,10 @@ pub struct RenewalSettings {
     #[doc(hidden)]
     pub files: Option<CredentialFiles>,
     /// `agent.state_dir`.
+    #[doc(hidden)]
     pub state_dir: Option<PathBuf>,
     /// Receives renewed certificates if `files` cannot be written.
+    #[doc(hidden)]
     pub fallback: Option<StateFile>,
     /// Set if the agent has enrolled at this start.
     #[doc(hidden)]
