@@ -74,11 +74,8 @@ fn events() -> BTreeSet<String> {
     let mut modules = BTreeMap::new();
     for (name, directory) in CRATES {
         for Source { path, code, .. } in sources(directory) {
-            let path = path.with_extension("");
-            modules.insert(
-                format!("{name}/{}", path.display()).replace('/', "::"),
-                code,
-            );
+            let path = format!("{name}/{}", path.with_extension("").display());
+            modules.insert(path.trim_end_matches("/lib").replace('/', "::"), code);
         }
     }
     let mut events = BTreeSet::new();
