@@ -98,13 +98,11 @@ async fn running_nodes_follow_their_files() -> Result {
     // An invalid file changes nothing. Once it is corrected, the node applies it.
     p1.configure("[quic]\nlisten = 7443\n")?;
     p1.wait_for_metric(RELOADED, 0.0).await?;
+    // The first of these lines was about the certificate.
     p1.process
-        .wait_for_log("the config was not reloaded, and nothing has changed")?;
-    ensure!(
-        p1.process
-            .log()
-            .contains("quic.listen: expected a string, got 7443")
-    );
+        .wait_for_logs("the config was not reloaded, and nothing has changed", 2)?;
+    p1.process
+        .wait_for_log("quic.listen: expected a string, got 7443")?;
     ensure!(status_with_token("fedcba98765432100000").await? == 502);
     p1.configure(&sections)?;
     p1.wait_for_metric(RELOADED, 1.0).await?;
