@@ -101,7 +101,7 @@ async fn stream(
     };
     meter.set_client(&served);
 
-    // A request to resume continues an existing stream, and connects to no target.
+    // A request to resume moves an existing resumable stream onto this QUIC stream, and connects to no target.
     if let DialKind::Resume(request) = &served.kind {
         let dial = &served.dial;
         return Box::pin(resume::serve(
@@ -128,7 +128,8 @@ async fn stream(
         result: None,
     };
 
-    // A draining agent waits for its TCP streams, and may delay new ones here. It does not wait for flows.
+    // A draining agent waits for each TCP stream while its `work` guard exists, and may delay new streams here. It does
+    // not wait for flows.
     let work = match protocol {
         IpProtocol::Tcp => Some(context.pool.gate.enter().await),
         IpProtocol::Udp => None,
@@ -152,9 +153,11 @@ async fn stream(
     };
 
     let peer = destination.peer();
+    // `Err` is no failure here: it returns the destination of a stream that is not resumable.
     let destination = match destination.into_resumable(&context, dial) {
         Ok((target, offer)) => {
-            // The task of the resumable stream writes the line of the access log, so this entry must not.
+            // The task of the resumable stream writes the line of the access log, so this entry must not. Without a
+            // meter, dropping it writes nothing.
             access.meter = None;
             let stream = NewStream {
                 dial: served.clone(),
@@ -169,6 +172,7 @@ async fn stream(
         Err(destination) => destination,
     };
 
+    // For TCP, the answer reports how long the connection took. For a flow, it permits QUIC datagrams.
     let opened = match protocol {
         IpProtocol::Tcp => Opened::default().with_report(DialReport {
             connect_time: access.started.elapsed(),
@@ -228,6 +232,7 @@ async fn stream(
         Destination::Kubernetes => {
             let user = dial.actor();
             let stream = TunnelStream::of(send, recv);
+            // Once this completes, the stream closes as soon as it is idle, and its client opens another one.
             let leaving = connection.idle_end().cancelled_owned();
             Box::pin(kubernetes::access::serve(
                 context.develop.clone(),
@@ -337,7 +342,8 @@ enum Destination<'a> {
 }
 
 impl Destination<'_> {
-    /// Returns what the later checks of the open stream need to know about its other end.
+    /// Returns what the stream is connected to, so that it can be checked again after a reload or at a request to
+    /// resume. Flows and own services have other checks, and do not use the result.
     fn peer(&self) -> Reached {
         match self {
             Self::Socket(socket) => Reached::Target(socket.peer_addr()),
@@ -351,7 +357,8 @@ impl Destination<'_> {
         }
     }
 
-    /// Returns the connection and the accepted offer if the stream is to be resumable, and otherwise `self`.
+    /// Returns the connection and the accepted offer if the stream is to be resumable, and otherwise `self`. An *offer*
+    /// is the part of a dial that asks for a stream that survives the loss of its QUIC stream.
     ///
     /// Flows and streams to the agent's own services are never resumable: they end with their QUIC stream.
     fn into_resumable(
@@ -418,7 +425,8 @@ async fn read_request(
 /// Makes the checks that all dials and all requests to resume must pass.
 ///
 /// The dial must name this agent, the agent must still accept dials, and the principal must not be on the deny list.
-/// The rules of a share and of aliases follow, and last the authorizer of an embedding application. `agent.allow` is
+/// Then the agent of `mesh share` refuses all targets but its shared port, and a dial that forbids aliases (second
+/// names of Kubernetes ports) must not name one. The authorizer of an embedding application is last. `agent.allow` is
 /// not checked here, but while connecting, because it depends on the addresses of the target.
 async fn authorize(
     context: &ServeContext,
@@ -433,6 +441,7 @@ async fn authorize(
         return Err(Refused::new(Reason::NoAgent, &message));
     }
 
+    // An agent that shuts down still accepts dials for a while, so `leaving` alone is no reason to refuse.
     let leave = *context.pool.leaving.borrow();
     if leave.is_some_and(|leave| !leave.accepts_dials) {
         return Err(Refused::new(
@@ -441,7 +450,8 @@ async fn authorize(
         ));
     }
 
-    // The agent's own services check the principal at each request, and return the reason in their own protocol.
+    // The agent's own services check the principal at each request, and return the reason in their own protocol. They
+    // exist only for TCP, so a UDP dial to such a name is checked here.
     if protocol == IpProtocol::Udp || !is_own_service(context, &dial.target) {
         denied::check_principal(&context.config(), &dial.principal)
             .map_err(|why| Refused::new(Reason::NotAllowed, &why))?;
@@ -461,7 +471,8 @@ async fn authorize(
     Ok(())
 }
 
-/// Returns whether `target` is the signer, the Kubernetes service or the workload API of this agent.
+/// Returns whether `target` is the signer, the Kubernetes service or the workload API of this agent. The service for
+/// single sign-on is not among them, so [`authorize`] checks the deny list for its dials.
 fn is_own_service(context: &ServeContext, target: &Target) -> bool {
     (context.identity.signer.is_some() && renewal::is_target(target))
         || kubernetes::access::is_target(&context.develop, target)
@@ -524,6 +535,8 @@ async fn connect<'a>(
     let socket = connect_target(context, &dial.target, started, deadline)
         .await
         .inspect_err(|refused| context.share.unreachable(refused))?;
+    // The agent of `mesh share` observes the connection, and may put an HTTP relay in front of it. In other agents,
+    // `wrap` changes nothing.
     let target = context.share.wrap(context, &dial.target, socket);
     Ok(match target.relay {
         Some(_) => Destination::Split(target),

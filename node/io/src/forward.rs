@@ -77,10 +77,13 @@ impl ForwardError {
 pub async fn socket(mut socket: Box<dyn Socket>, tunnel: TunnelStream) -> Result<(), ForwardError> {
     // The socket is reset on every early exit, including cancellation and panics.
     socket.set_reset_on_close(true);
-    let Err(failure) = run(&mut socket, tunnel, |socket| socket.broken(), true).await else {
+    let keeps_error = true;
+    let Err(failure) = run(&mut socket, tunnel, |socket| socket.broken(), keeps_error).await else {
         socket.set_reset_on_close(false);
         return Ok(());
     };
+    // If the tunnel has failed, the socket still works. It must send what was written to it before it is dropped,
+    // because the reset discards unsent bytes.
     if let ForwardError::Stream(_) = failure.error {
         Box::pin(deliver_written(&mut socket, failure.is_io_whole)).await;
     }
@@ -157,9 +160,16 @@ pub async fn stream<S>(io: &mut S, tunnel: TunnelStream) -> Result<(), ForwardEr
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    run(io, tunnel, |_| Box::pin(std::future::pending()), false)
-        .await
-        .map_err(|failure| failure.error)
+    // A plain byte stream cannot report a failure while it is not read, so its watch never completes.
+    let keeps_error = false;
+    run(
+        io,
+        tunnel,
+        |_| Box::pin(std::future::pending()),
+        keeps_error,
+    )
+    .await
+    .map_err(|failure| failure.error)
 }
 
 /// The result of [`run`] when forwarding failed.
@@ -210,8 +220,8 @@ where
     };
 
     let Err(error) = result else {
-        // A draining node closes the connection when its streams have ended. Bytes that the peer has not received
-        // by then would be lost.
+        // A node that shuts down closes the connection when its streams have ended, which would lose the bytes that the
+        // peer has not received. `stopped` also completes when the peer has received all of a finished stream.
         tunnel.send.stopped().await;
         return Ok(());
     };
@@ -233,7 +243,7 @@ where
 }
 
 /// Delivers the bytes that the failed side had sent before the failure, and ends the tunnel. The delivery is given up
-/// if it makes no progress for [`DELIVERY_GRACE`].
+/// if it makes no progress for [`DELIVERY_GRACE`]. `keeps_error` is as in [`run`].
 async fn deliver_rest<S>(
     error: &ForwardError,
     io: &mut S,
@@ -261,6 +271,9 @@ async fn deliver_rest<S>(
         }
         ForwardError::Stream(error) => {
             tunnel.send.reset(code);
+            // The tunnel can still return bytes if the socket behind its peer has failed, or if they arrived before the
+            // connection was lost. Meanwhile, the bytes from `io` are discarded, because its peer may only read after
+            // it has written everything.
             if error.may_still_receive() {
                 let mut unwanted = Discard::default();
                 while_moving(|cx| {

@@ -265,6 +265,8 @@ impl Governor {
         self.min_rtt.map_or(u64::MAX, |min_rtt| {
             let micros = u64::try_from(min_rtt.as_micros()).unwrap_or(u64::MAX);
             let per_milli = self.rate.per_milli();
+            // `per_micro` is the assumed capacity in bytes per microsecond. Without small writes, it is a constant.
+            // While bulk data yields, it follows the measured rate, so that less data waits.
             let (per_micro, slack) = match self.signals.small_writes.load(Ordering::Relaxed) {
                 0 => {
                     let slack = per_milli.saturating_mul(SLACK_MILLIS);
@@ -291,6 +293,8 @@ impl Governor {
 impl Controller for Governor {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         self.signals.in_flight.fetch_add(bytes, Ordering::Relaxed);
+        // quinn-proto does not report an MTU probe here, so its packet number is unknown. `before_probe` follows the
+        // sent packets instead, and stands still while a probe is in flight.
         if self.signals.probe_bytes.load(Ordering::Relaxed) == 0 {
             self.signals
                 .before_probe
@@ -312,8 +316,9 @@ impl Controller for Governor {
         self.rate.acknowledged(now, bytes);
         self.quality.acknowledged(bytes);
 
-        // CUBIC's window must not grow while it is not used, because it would then take many losses to reduce the
-        // rate. BBR's window follows its measurements, which must continue at the maximum.
+        // CUBIC's window must not grow while it is not used, because it would then take many losses to reduce the rate.
+        // Reporting the sender as limited by the application stops that growth. BBR's window follows its measurements,
+        // which must continue at the maximum.
         let is_unused = self.is_cubic && self.inner.window() >= self.window_max();
         self.inner
             .on_ack(now, sent, bytes, app_limited || is_unused, rtt);
@@ -330,6 +335,7 @@ impl Controller for Governor {
             .acknowledgements
             .fetch_add(1, Ordering::Relaxed);
         self.signals.in_flight.store(in_flight, Ordering::Relaxed);
+        // The MTU probe or a later packet was acknowledged, so the window no longer needs room for the probe.
         if largest_packet_num_acked > Some(self.signals.before_probe.load(Ordering::Relaxed)) {
             self.signals.probe_bytes.store(0, Ordering::Relaxed);
         }
@@ -356,6 +362,8 @@ impl Controller for Governor {
     }
 
     fn window(&self) -> u64 {
+        // `SendWindow` learns from this flag that quinn-proto has data to send, and that this controller is still the
+        // current one.
         self.signals.was_asked.store(true, Ordering::Relaxed);
         if self.signals.is_lifted.load(Ordering::Relaxed) {
             return UNLIMITED_WINDOW;

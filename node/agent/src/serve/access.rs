@@ -1,4 +1,5 @@
-//! The access log of an agent, which is written to the `tracing` target `access`.
+//! The access log of an agent, which is written to the `tracing` target `access`. A *dial* is a request of a proxy for
+//! a stream to a target.
 //!
 //! | `kind` | written | by |
 //! |---|---|---|
@@ -44,7 +45,9 @@ impl Drop for AccessEntry<'_> {
 }
 
 impl AccessEntry<'_> {
-    /// Records that the stream ends because a reload no longer allows it.
+    /// Records that the stream ends because a reload no longer allows it. That becomes the field `cut` of the line.
+    ///
+    /// It does nothing without a meter. A resumable stream passes its own cause to [`Self::log`] instead.
     pub(super) fn note_revoked(&self) {
         if let Some(meter) = &self.meter {
             meter.note_cut(revocation::CUT);
@@ -70,12 +73,15 @@ impl AccessEntry<'_> {
             duration_ms = whole_ms(self.started.elapsed()),
             sent_bytes = totals.sent_bytes,
             received_bytes = totals.received_bytes,
+            // Why the stream was cut off before its orderly end, if it was.
             cut = totals.cut,
             resumptions,
             // Proxies of earlier versions send no trace.
             trace = self.dial.trace.as_ref().map(|trace| tracing::field::display(trace.id())),
             agent_fqdn = %format_args!("{}.{}", self.agent, self.cluster),
+            // Who has requested the dial, if it is only a test dial of `mesh explain`.
             probe_by = self.dial.probe_by(),
+            // The principal's groups.
             groups = self.dial.attributes().log_field(),
             "served"
         );

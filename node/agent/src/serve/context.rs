@@ -88,6 +88,7 @@ impl PoolOwner for ServeContext {
     fn announced_services(&self) -> Vec<Service> {
         let services = self.develop.services();
         let mut exposed = self.develop.intercepts.exposed_names();
+        // The service for single sign-on is announced like an exposed port: with the same rank, and as HTTP.
         exposed.extend(sso::offered_name(&self.identity).filter(|name| !exposed.contains(name)));
         // A reload can give the name of an exposed port, or its place within the limit, to a service. That port is
         // about to end, so the service is announced instead.
@@ -95,6 +96,8 @@ impl PoolOwner for ServeContext {
 
         let discovered = self.develop.kubernetes.services.now();
         let defaults = discovered.iter().filter_map(DiscoveredService::as_default);
+        // An alias is a second name of a discovered port, such as `db-5432` for the only port of `db`. It is announced
+        // as a part of its service.
         let aliases: BTreeMap<_, _> = discovered
             .iter()
             .filter_map(|found| Some((&found.config.name, found.alias.as_ref()?)))
@@ -129,6 +132,8 @@ impl PoolOwner for ServeContext {
         self.health.failing.now()
     }
 
+    /// Returns the validity of the certificate in the agent's files, if a renewed one exists only in memory. A restart
+    /// would use the files.
     fn outdated_files(&self) -> Option<Lifetime> {
         *self.identity.outdated_files.now()
     }
@@ -155,6 +160,7 @@ impl PoolOwner for ServeContext {
         self.share.name_in_use();
     }
 
+    /// Only the agent of `mesh share` gives up, when a proxy reports that its name is in use.
     fn has_given_up(&self) -> bool {
         self.share.is_refused()
     }

@@ -171,6 +171,7 @@ pub(super) struct EmbeddedServices {
 }
 
 impl EmbeddedServices {
+    /// Returns the names of the services whose listener still exists.
     pub(super) fn names(&self) -> Vec<ServiceName> {
         let queues = self.queues.lock();
         let open = queues.iter().filter(|(_, queue)| !queue.is_closed());
@@ -189,6 +190,8 @@ impl EmbeddedServices {
             return Ok(None);
         };
 
+        // `near` is the agent's end. Both ends reset when they are dropped early, so that a partial transfer never
+        // looks complete.
         let (near, socket) = pipe::pair();
         near.set_reset_on_close(true);
         socket.set_reset_on_close(true);

@@ -58,7 +58,8 @@ pub(crate) struct HealthChecks {
     pub(crate) errors: Mutex<BTreeMap<ServiceName, String>>,
     /// The names in `errors`, as they were last reported to the proxies.
     pub(super) failing: Live<Vec<ServiceName>>,
-    /// The errors of the agent's own services, which check themselves.
+    /// The errors of the services that the agent implements itself. They check themselves, and [`run`] copies their
+    /// errors to `errors`.
     built_in: Arc<Live<BTreeMap<ServiceName, String>>>,
     config: Arc<Live<AgentSpec>>,
     network: Arc<dyn Network>,
@@ -103,6 +104,8 @@ pub(crate) async fn run(health: Arc<HealthChecks>) {
         {
             let built_in = health.built_in.now();
             let mut errors = errors.lock();
+            // This forgets the services that have lost their check. It also removes the former errors of built-in
+            // services, which the next line replaces with the current ones.
             errors.retain(|name, _| checks.contains_key(name));
             errors.extend(BTreeMap::clone(&built_in));
         }
@@ -119,6 +122,7 @@ pub(crate) async fn run(health: Arc<HealthChecks>) {
                 });
             }
 
+            // A report is due if the failing services differ from those that were last reported.
             let has_changed = !health.failing.now().iter().eq(errors.lock().keys());
             tokio::select! {
                 biased;
@@ -198,6 +202,7 @@ async fn check(
         network: &health.network,
         attempts: &health.attempts,
         allow: &config.allow,
+        // The check connects to the service's address, so there is no service name to resolve.
         services: &[],
         workloads: &config.sessions.workloads,
         role: "the agent",
@@ -210,6 +215,7 @@ async fn check(
         .await
         .with_context(late)?
         .map_err(|error| anyhow!(error.diagnosis))?;
+    // For any other kind of check, the open connection is enough.
     let HealthCheck::Http(http) = kind else {
         return Ok(());
     };
@@ -217,6 +223,7 @@ async fn check(
     let host = match (&http.host, service.address.port()) {
         (Some(host), _) => host.clone(),
         (None, Some(_)) => service.address.to_string(),
+        // An address without a port is a Unix socket, which has no host name.
         (None, None) => "localhost".to_owned(),
     };
     let request = Request::get(&http.path)
@@ -250,7 +257,7 @@ async fn check(
     Ok(())
 }
 
-/// Returns the TLS server name for the value of a `Host` field.
+/// Returns the TLS server name for the value of a `Host` field. `share/tls.rs` uses it too.
 pub(super) fn server_name(host: &str) -> anyhow::Result<ServerName<'static>> {
     match Target::default_port(host, 443)? {
         Target::Address(address) => Ok(address.ip().into()),

@@ -114,14 +114,17 @@ pub(super) async fn serve(
     let entry = match admitted {
         Ok(entry) => entry,
         Err(refused) => {
+            // The origin gives up after these two reasons, so the stream need not wait for another request.
             if matches!(refused.reason, Reason::NotAllowed | Reason::BadTarget) {
                 record_refusal(context, dial, request.id, request.attempt);
             }
             report(None, Some(&refused));
+            // `understood` marks that this agent knows requests to resume, unlike an older one that also refuses them.
             return refuse(&mut send, &mut recv, refused.understood()).await;
         }
     };
 
+    // If the path stalls, it counts for the same client as the stream's first dial.
     send.meter().set_client(&entry.dial);
     let first = entry.dial.clone();
     let (outcome, attached) = oneshot::channel();
@@ -167,7 +170,8 @@ async fn admit(
 ) -> Result<Arc<StreamEntry>, Refused> {
     authorize(context, dial, IpProtocol::Tcp).await?;
 
-    // Several processes can run as the same agent, and only the one that issued the ticket has the stream.
+    // Several processes can run as the same agent, and only the one that issued the ticket has the stream. If that
+    // process is known to have ended, the refusal is final. Otherwise, another attempt may reach it.
     if instance::has_ended(&context.pool.instance, &request.instance) {
         let message = "the process of the agent that held the stream has ended";
         return Err(Refused::new(Reason::BadTarget, message));
@@ -203,6 +207,7 @@ fn as_path(
     send: TunnelSend,
     recv: RecvStream,
 ) -> TunnelStream {
+    // If the agent exits, it then closes this connection with a code that stops the origins from trying to resume.
     connection.has_resumable.store(true, Ordering::Relaxed);
     let meter = send.meter().clone();
     let in_use = connection.quic.streams.token();

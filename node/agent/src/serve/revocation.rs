@@ -33,6 +33,7 @@ pub(super) fn stream_revoked(
             .and_then(|()| refuse_alias(context, dial).map_err(|refused| refused.message))
             .and_then(|()| match peer {
                 Reached::Target(peer) => check_target(context, &dial.target, *peer),
+                // A listener of the embedding application needs no rule in `agent.allow`.
                 Reached::Embedded => Ok(()),
             })
             .map_err(|why| revocation::log(&dial.principal, dial.trace, &why))
@@ -57,7 +58,7 @@ pub(super) fn local_client_revoked(
 /// Completes when the agent would refuse the flow of `dial`, or would connect it to other addresses than `addresses`.
 ///
 /// Besides reloads, it follows the services that are discovered in Kubernetes. `agent.end_revoked` only decides whether
-/// the end is logged as a revocation.
+/// the end is logged as a revocation. The flow ends in any case, and the client's next packet dials again.
 pub(super) async fn flow_revoked(context: &ServeContext, dial: &Dial, addresses: FlowAddresses) {
     let check = || {
         denied::check_principal(&context.config(), &dial.principal)?;

@@ -1,8 +1,9 @@
 //! The listeners of `service.listen`, which put the agent in front of a service for clients in its own network.
 //!
-//! Developer sessions can intercept only the traffic that passes through the agent, and local clients normally connect
-//! to a service directly. With `service.listen`, they connect to a TCP port of the agent instead. The agent passes each
-//! connection to [`split::connect`], which chooses between the real service and a session. No proxy is involved.
+//! A *developer session* can intercept a service, and then receives its connections or requests on the developer's
+//! machine. That works only for traffic that passes through the agent, and local clients normally connect to a service
+//! directly. With `service.listen`, they connect to a TCP port of the agent instead. The agent passes each connection
+//! to [`split::connect`], which chooses between the real service and a session. No proxy is involved.
 //!
 //! The agent starts [`ServiceListeners`] once, and drains it when it shuts down.
 
@@ -28,6 +29,7 @@ use tokio_util::task::TaskTracker;
 use super::revocation::local_client_revoked;
 use super::{ServeContext, split};
 
+/// These listeners exist for developer sessions, so they log under `workload`, the API of those sessions.
 const LOG_TARGET: &str = "node::agent::workload::service_listener";
 
 /// The most connections of all listeners. Further clients wait in the kernel's queue.
@@ -100,6 +102,8 @@ async fn run(agent: Arc<ServeContext>, open: TaskTracker) {
     connections.join_all().await;
 }
 
+/// Logs a failed accept, at most once in each [`REMINDER_INTERVAL`], and waits, so that a lasting failure does not keep
+/// the thread busy.
 async fn pause_after_failure(
     service: &ServiceName,
     error: &io::Error,
@@ -173,6 +177,7 @@ impl BoundListeners {
 
 /// Connects one client to `service`, and forwards until the connection ends or a reload revokes it.
 async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn Socket>) {
+    // Each early return below resets the client, so that it sees a failure and not an empty response.
     client.set_reset_on_close(true);
     // A draining agent waits for the connection while this guard exists.
     let _work = tokio::select! {
@@ -198,6 +203,8 @@ async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn S
     };
 
     let revoked = local_client_revoked(&agent, &service, target.socket.peer_addr());
+    // If the service can be intercepted, `target.socket` may lead through an HTTP relay in this process. That relay
+    // runs only while `target.relay` is polled.
     let (forwarded, _) = tokio::select! {
         biased;
         () = revoked => return,

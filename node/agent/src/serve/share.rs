@@ -49,6 +49,9 @@ pub struct ShareOptions {
     /// Set if the shared port speaks HTTPS.
     pub tls: Option<ShareTls>,
     /// Replaces the id by which proxies distinguish the processes of one agent. No other running process may have it.
+    ///
+    /// Proxies refuse a share whose name is connected with another id. The command therefore reuses an id, so that it
+    /// can start again while the proxies still have the connections of its killed process.
     pub instance: Option<[u8; 16]>,
 }
 
@@ -80,8 +83,9 @@ pub enum ShareEvent {
 
 /// The behaviour of a share. Every agent has this state, but without options it changes nothing.
 ///
-/// A dial calls [`Self::check`], [`Self::connect`] and [`Self::wrap`], in this order. The messages of proxies arrive in
-/// [`Self::members`] and [`Self::name_in_use`].
+/// A dial (a request of a proxy for a stream) calls [`Self::check`], [`Self::connect`] and [`Self::wrap`], in this
+/// order. [`Self::members`], [`Self::name_in_use`] and [`Self::unreachable`] are not getters: they handle events, and
+/// pass them on to the command.
 #[derive(Debug)]
 pub(super) struct ShareState {
     options: Option<ShareOptions>,
@@ -110,6 +114,7 @@ impl ShareState {
 
     /// Records that a proxy has refused the agent, because another process of its name is connected.
     pub(super) fn name_in_use(&self) {
+        // Only a share gives up. In any other agent, the flag stays `false`.
         self.is_refused.store(self.is_enabled(), Ordering::Relaxed);
         self.report(|| ShareEvent::NameInUse);
     }
@@ -198,6 +203,7 @@ impl ShareState {
                     ListeningPort::Known(peer.port())
                 }),
             };
+            // `before` returns a new socket, which leads through the relay to `socket`.
             HostRelay {
                 agent: agent.clone(),
                 target: target.clone(),

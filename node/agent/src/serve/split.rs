@@ -44,6 +44,7 @@ pub(super) async fn connect(
     started: Instant,
     deadline: Duration,
 ) -> Result<TargetConnection, Refused> {
+    // A target that cannot be intercepted is an exposed port or an ordinary target.
     let Some(service) = SplitService::find(agent, target) else {
         if let Target::Service(name) = target
             && let Some(exposed) = agent.develop.intercepts.exposed(name)
@@ -146,6 +147,7 @@ impl SplitService {
                     .iter()
                     .any(|workload| config.sessions.permits_intercept(workload, &service.name))
             })
+            // `false` sorts first, so an intercepted service wins.
             .min_by_key(|service| !agent.develop.intercepts.is_intercepted(&service.name))?;
         Some(Self {
             agent: agent.clone(),
@@ -178,6 +180,7 @@ impl InterceptWatch for SplitService {
         selected.is_some_and(|intercept| intercepts.is_active(intercept.id))
     }
 
+    /// Completes when the agent begins to shut down.
     fn leaving(&self) -> BoxFuture<'static, ()> {
         let mut leaving = self.agent.pool.leaving.subscribe();
         Box::pin(async move {
@@ -191,6 +194,7 @@ impl InterceptWatch for SplitService {
 }
 
 impl Handler for SplitService {
+    /// Connects to the original, when the relay needs a new connection to it.
     fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
         Box::pin(async move {
             let connected =
@@ -206,6 +210,8 @@ impl Handler for SplitService {
         })
     }
 
+    /// Returns where this connection counts while its client has closed its direction and still waits for a response.
+    /// Such connections are limited for each service, because a target that hangs never ends them.
     fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
         Some((
             &self.agent.develop.half_closed,
@@ -213,6 +219,7 @@ impl Handler for SplitService {
         ))
     }
 
+    /// Sends one request to the session whose intercept matches it, or else to the original.
     fn exchange<'a>(
         &'a self,
         request: Request<RelayBody>,
@@ -220,6 +227,7 @@ impl Handler for SplitService {
     ) -> BoxFuture<'a, io::Result<Response<RelayBody>>> {
         Box::pin(async move {
             let selected = self.agent.develop.intercepts.select(&self.name, &request);
+            // An intercept can ask for only a copy of each request. Such a copy ends when the agent shuts down.
             let copies = (&self.agent.develop.copies, || self.leaving());
             exchange(request, selected, (original, self), copies).await
         })

@@ -84,7 +84,8 @@ pub(super) async fn connect_flow(
     .map_err(Refused::from)
 }
 
-/// Checks that an open connection to `target`, which has reached `peer`, would still be allowed.
+/// Checks that an open connection to `target`, which has reached `peer`, would still be allowed. A listener in this
+/// process and an exposed port always are, because they need no rule in `agent.allow`.
 pub(super) async fn check_connected(
     context: &ServeContext,
     target: &Target,
@@ -157,6 +158,7 @@ impl DialSettings {
             let all = context.develop.kubernetes.services.now();
             let named = all.iter().filter_map(|found| found.named(name));
             discovered = named
+                // `false` sorts first, so a port with `protocol` wins.
                 .min_by_key(|service| service.protocol.ip_protocol() != protocol)
                 .map(Box::new);
             if discovered.is_none()
@@ -192,6 +194,7 @@ impl DialSettings {
             .map_or(Ok(settings), |refused| Err(*refused))
     }
 
+    /// Returns the connector that applies these settings. For a discovered service, it knows only that service.
     pub(super) fn targets<'a>(&'a self, context: &'a ServeContext) -> Targets<'a> {
         let discovered = self.discovered.as_deref();
         Targets {
@@ -200,6 +203,7 @@ impl DialSettings {
             allow: &self.config.allow,
             services: discovered.map_or(&self.config.services[..], std::slice::from_ref),
             workloads: &self.config.sessions.workloads,
+            // The remaining fields only determine the wording of refusals, and what they may reveal.
             role: "the agent",
             name: &context.pool.name,
             list: Remedy::AllowOfPeer.name(),

@@ -130,7 +130,8 @@ pub(super) struct SocketToTunnel {
     chunk: Bytes,
     end: End,
     /// Whether an end of file counts as a failure. The caller sets this if a failed write to the socket has consumed
-    /// the error that a read would otherwise return.
+    /// the error that a read would otherwise return. The tunnel is then not finished, so that its peer does not mistake
+    /// the data for complete.
     pub(super) is_end_failure: bool,
 }
 
@@ -348,13 +349,13 @@ impl TunnelToSocket {
     }
 
     /// Returns an error if the peer has stopped the stream or the connection has ended; otherwise, registers this task
-    /// to be woken then.
+    /// to be woken then. This concerns the opposite direction, in which this node sends.
     fn check_stopped(
         &mut self,
         cx: &mut Context<'_>,
         send: &TunnelSend,
     ) -> Result<(), ForwardError> {
-        // A finished stream counts as stopped when the peer has received all of it.
+        // For a finished stream, `refused` also completes when the peer has received all of it, which is no failure.
         if send.is_finished() {
             return Ok(());
         }
@@ -426,7 +427,7 @@ pub(super) fn poll_read_block(
         debug_assert!(block.is_empty());
 
         if block.capacity() < READ_BYTES_MIN {
-            // Reuses the previous block if no slice of it is left.
+            // Reuses the previous block if no slice of it is left. Under a low memory limit, blocks are smaller.
             block.reserve(stream_buffer_bytes(BLOCK_BYTES));
         }
         let read = ready!(tokio_util::io::poll_read_buf(Pin::new(io), cx, block))?;

@@ -143,8 +143,8 @@ impl Relay {
         &self.stream
     }
 
-    /// Continues on a new path, which replaces the current one. `received` is the count that the other end has
-    /// reported; the bytes after it are sent again. `answer` is written first, as in [`Self::new`].
+    /// Continues on a new path, which replaces the current one. `received` is how much of this end's data the other end
+    /// reports to have received; the bytes after that are sent again. `answer` is written first, as in [`Self::new`].
     ///
     /// # Errors
     /// Returns a [`Violation`] if that count is impossible. The relay then keeps its state and its path.
@@ -184,10 +184,12 @@ impl Relay {
 
     /// Moves bytes, updates the memory budget and the timer, and returns the next event if there is one.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<RelayEvent> {
+        // The node's memory budget ends a stream that has stalled.
         if self.kept.poll_cut(cx).is_ready() {
             return Poll::Ready(RelayEvent::Ended(Err(StreamError::Stalled.into())));
         }
 
+        // While the node exceeds that budget, the stream may keep fewer unacknowledged bytes.
         self.stream.limit_in_flight(self.kept.limit());
         let polled = self.poll_path(cx);
         let event = polled.map(|ended| match ended {
@@ -195,10 +197,12 @@ impl Relay {
             Err(error) => self.lose_path(cx, error),
         });
 
+        // The budget also needs the number of bytes that have left the stream, to see whether it has stalled.
         let moved = self.stream.acknowledged_count() + self.stream.delivered_bytes();
         self.kept.update(self.stream.held_bytes(), moved);
         self.poll_tick(cx);
 
+        // The other end's socket has failed. That is final, so it takes precedence over any event of the path.
         if self.stream.is_reset_by_peer() {
             let reset = StreamError::Reset(ResetCode::SocketFailed.code().into());
             return Poll::Ready(RelayEvent::Ended(Err(reset.into())));
@@ -213,6 +217,7 @@ impl Relay {
     fn poll_path(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), PathError>> {
         let stream = &mut self.stream;
         let local = &mut self.local;
+        // Without a usable path, only the bytes that have already arrived can move.
         let Some(path) = self.path.as_mut().filter(|_| !self.is_suspended) else {
             let _ = local.poll_deliver(cx, stream);
             return Poll::Pending;
@@ -227,6 +232,8 @@ impl Relay {
                 0
             };
             let _ = local.poll_deliver(cx, stream);
+            // The socket is read only if the path has taken all earlier frames and the stream has room, so that a slow
+            // path slows the sender down.
             let has_changed = if path.is_writable() && stream.wants_socket_bytes() {
                 local.read(cx, stream)
             } else {
@@ -247,7 +254,8 @@ impl Relay {
         }
 
         if path.is_finished() {
-            // A draining node closes the connection when its streams have ended, and would lose the last frames.
+            // A node that shuts down closes the connection when its streams have ended, and would lose the last frames.
+            // So this waits until the peer has received them.
             return path.poll_stopped(cx).map(|_| Ok(()));
         }
         // While the path is not read, no read would report its failure.
@@ -256,6 +264,7 @@ impl Relay {
         {
             return Poll::Ready(Err(PathError::Stream(error)));
         }
+        // `Ok` only ends the forwarding here. `end` then reports the socket's failure instead.
         self.poll_delivery_deadline(cx).map(Ok)
     }
 
@@ -303,6 +312,9 @@ impl Relay {
         let code = path::reset_code(&error, &[&path.tunnel]);
         path.tunnel.abort(code);
 
+        // A `Refused` that arrived on the path means that another node has ended the stream on purpose. `code` can also
+        // be `Refused` because this node's own connection was closed for good; the second branch then reports that
+        // error. A stream is not resumable while it is uncertain that the origin has received what it needs to resume.
         if error.reset_code() == ResetCode::Refused {
             RelayEvent::Ended(Err(RelayError::Ended))
         } else if code.forbids_resumption() || !self.stream.is_resumable() {
@@ -320,6 +332,7 @@ impl Relay {
             return Ok(());
         }
 
+        // A failure of the socket is the first cause, whatever `result` is.
         let error = match (self.local.error.take(), result) {
             (Some(error), _) => ForwardError::Socket(error).into(),
             (None, result) => result.err().unwrap_or(RelayError::Ended),
@@ -327,11 +340,13 @@ impl Relay {
         let code = match &error {
             RelayError::Forward(error) => error.reset_code(),
             RelayError::Violation(_) => ResetCode::ProtocolError,
+            // This code forbids another path, so that the other end does not wait for one.
             RelayError::Ended | RelayError::NotResumed { .. } => ResetCode::SocketFailed,
         };
         self.abort(code);
 
-        // Nothing is delivered if the socket itself has failed, or if the stream was ended because it had stalled.
+        // Nothing is delivered if the socket itself has failed (the error then has no `cause`), or if the stream was
+        // ended because it had stalled.
         if error.cause().is_some() && code != ResetCode::StalledTooLong {
             // Boxed, so that streams without a failure do not reserve memory for its state.
             Box::pin(self.local.deliver_rest(&mut self.stream)).await;
@@ -384,12 +399,14 @@ pub async fn pass(
         () = superseded => Some(Err(StreamError::Closed)),
     };
 
+    // `None` means revoked. `Cancelled` permits another path, and `Refused` does not.
     let Some(relayed) = relayed else {
         a.abort(ResetCode::Cancelled);
         b.abort(ResetCode::Refused);
         return Err(StreamError::Closed.into());
     };
     let Err(error) = relayed else {
+        // Both directions have ended in order. This waits until both peers have received all bytes.
         tokio::join!(a.send.stopped(), b.send.stopped());
         return Ok(());
     };

@@ -2,7 +2,7 @@
 //!
 //! Some paths deliver small packets, but drop those of [full size](FULL_SIZE_BYTES). Such a path cannot carry a stream,
 //! although each ping is acknowledged. So only some acknowledgements count as an *answer*, that is, as evidence of a
-//! working path:
+//! working path. A full-size packet is *awaited* from when it is sent until the peer acknowledges any full-size packet.
 //!
 //! | acknowledged packet | answer? |
 //! |---|---|
@@ -30,6 +30,9 @@ const PADDED_PROBES_MAX: usize = 32;
 /// The full-size packets that are *awaited*: those that were sent since a full-size packet was last acknowledged.
 ///
 /// The acknowledgement of any full-size packet ends the wait for all of them.
+///
+/// The driver and the congestion controller both reach this through the shared [`Signals`], and so have only `&self`.
+/// That is the reason for the atomics and the mutex: they are never used concurrently.
 #[derive(Debug, Default)]
 pub(super) struct FullSizePackets {
     /// Whether any packet is awaited. With this flag, most packets do not need the lock of `awaited`.
@@ -45,13 +48,13 @@ pub(super) struct FullSizePackets {
 struct Awaited {
     /// When the first of them was sent.
     first_sent: Option<Instant>,
-    /// When the padded probes were sent. quinn-proto reports their size without the padding, so only this time
-    /// identifies them as full-size.
+    /// When the padded probes were sent. quinn-proto reports an acknowledged probe with its size before the padding, so
+    /// only the time of sending identifies it as full-size.
     padded_probes: VecDeque<Instant>,
 }
 
 impl FullSizePackets {
-    /// Records a packet that was sent.
+    /// Records a packet that was sent. The first full-size one begins the wait, and other packets change nothing.
     pub(super) fn sent(&self, now: Instant, bytes: usize) {
         if bytes >= FULL_SIZE_BYTES && !self.is_awaited() {
             self.is_awaited.store(true, Ordering::Relaxed);
@@ -110,7 +113,8 @@ pub(crate) struct AckWatch {
 }
 
 impl AckWatch {
-    /// Begins to watch `controller`. Earlier acknowledgements do not count.
+    /// Begins to watch `controller`. Earlier acknowledgements do not count. [`signals`] gets the shared state by
+    /// downcasting a clone of the controller, which allocates.
     pub(crate) fn of(controller: &dyn Controller) -> Self {
         let signals = signals(controller);
         let mut watch = Self { signals, seen: 0 };
@@ -120,7 +124,8 @@ impl AckWatch {
 
     /// Returns what the peer has acknowledged since the last call.
     ///
-    /// Over TCP, each packet is an answer, because TCP stops delivering when its own acknowledgements are lost.
+    /// Call it only after a packet has arrived, because over TCP it always returns [`Acknowledged::Answer`]. There, the
+    /// arrival itself shows that the path works: TCP stops delivering when its own acknowledgements are lost.
     pub(crate) fn take(&mut self) -> Acknowledged {
         let Some(signals) = &self.signals else {
             return Acknowledged::Answer;
@@ -145,20 +150,24 @@ impl AckWatch {
         self.signals.is_some()
     }
 
-    /// Returns whether only a full-size packet can get an answer.
+    /// Returns whether a full-size packet is awaited. A probe that is sent now must then be padded, because the
+    /// acknowledgement of a small one would be no answer.
     pub(crate) fn awaits_full_size(&self) -> bool {
         let signals = self.signals.as_ref();
         signals.is_some_and(|signals| signals.full_size.is_awaited())
     }
 
     /// Accepts any acknowledgement again, until the next full-size packet.
+    ///
+    /// The driver calls this after the handshake. Its full-size datagrams were acknowledged as several small packets,
+    /// so they would otherwise stay awaited.
     pub(crate) fn forget_full_size(&self) {
         if let Some(signals) = &self.signals {
             signals.full_size.clear();
         }
     }
 
-    /// Records a probe that was sent. `bytes` is its size including the padding.
+    /// Records a probe that was sent. `bytes` is its size including the padding. A small probe needs no record.
     pub(crate) fn probed(&self, now: Instant, bytes: usize) {
         let Some(signals) = self.signals.as_ref().filter(|_| bytes >= FULL_SIZE_BYTES) else {
             return;

@@ -171,7 +171,8 @@ pub(super) struct Bbr {
     excess_loss: f64,
     /// How many more rounds may have their losses ignored, out of [`SPARED_ROUNDS`].
     spared_rounds: u8,
-    /// Whether heavy loss or a mark has lowered the rate. A search clears it, and so does a long calm.
+    /// Whether heavy loss or a mark has lowered the rate. A search clears it, and so does a long calm. While it is set,
+    /// short transfers do not get [`BURST_GAIN`].
     had_heavy_loss: bool,
     /// When the controller last responded to congestion. Losses of packets that were sent earlier are ignored, so that
     /// one episode of congestion causes only one backoff.
@@ -242,6 +243,7 @@ impl Bbr {
             .take_if(|_| is_app_limited && in_flight < self.mtu);
 
         let target = match self.search {
+            // The search that follows the emptying is already set, but must wait. The drain's window applies below.
             _ if self.path.is_emptying() => self.full_window,
             Some(search) => self.search_window(search),
             // A probe also widens the window. If acknowledgements wait in a queue in the other direction, the window is
@@ -290,8 +292,11 @@ impl Bbr {
     fn renew_model(&mut self, now: Instant, ack: Ack, was_alone: bool) {
         let rtt = now.saturating_duration_since(ack.last_sent);
         let window = self.steady_window().max(self.full_window);
+        // The packet does not count as late. One that was alone has met no queue of this sender, and during an emptying
+        // the model is already being renewed.
         if was_alone || self.path.is_emptying() || self.path.bytes_in(rtt) <= LATE_FACTOR * window {
             self.late = None;
+            // Only a busy sender needs a drain. Otherwise, a packet that travels alone renews the base.
             if self.is_busy && self.search.is_none() && self.path.is_base_expired(now) {
                 self.path.begin_drain(now);
             }
@@ -316,8 +321,10 @@ impl Bbr {
         }
     }
 
-    /// Returns the pace as a multiple of the rate.
+    /// Returns the pace as a multiple of the rate. The cases are, in this order: a short transfer, a probe or a calm
+    /// path with room, a queue to shorten, and the steady state.
     fn pacing_gain(&self, in_flight: f64) -> f64 {
+        // The path is full if more than about its capacity is in flight, so that the rest waits in a queue.
         let is_full = in_flight > self.path.bytes_in(self.path.base() + self.path.jitter());
         if !is_full && self.round.is_app_limited && !self.had_heavy_loss {
             BURST_GAIN
@@ -387,7 +394,8 @@ impl Bbr {
                 (self.cycle_rounds + 1) % CYCLE_ROUNDS
             };
             if self.search.is_some() {
-                // A search causes a queue itself, so its random losses look like overflows.
+                // A search causes a queue itself, so its random losses look like overflows. The ceiling must therefore
+                // not fall behind the rate that the search finds.
                 self.ceiling.raise_to(self.steady_window());
             }
             self.search = self.next_search(round, has_risen);
@@ -429,14 +437,17 @@ impl Bbr {
         let lost = round.lost as f64;
         let tolerated = HEAVY_SHARE * round.delivered as f64;
         let is_marked = round.is_marked && self.is_large(round);
-        // The rounds of a slow path have too few packets to be judged alone.
+        // The rounds of a slow path have too few packets to be judged alone, so a busy sender carries the excess over
+        // from round to round.
         let earlier = if self.is_busy { self.excess_loss } else { 0.0 };
         self.excess_loss = (earlier + lost - tolerated).max(0.0);
-        // A short response that meets a burst of losses has not tested the rate.
+        // A short response that meets a burst of losses has not tested the rate, so those losses must not lower it.
+        // Short means at most an eighth of the capacity.
         let has_tested = self.is_busy || lost + round.delivered as f64 > self.capacity() / 8.0;
         let is_heavy = has_tested && self.excess_loss > HEAVY_PACKETS_MIN * self.mtu;
         let overflow = self.overflow(round);
 
+        // A search clears the flag, and so do 255 rounds without congestion, at which `calm_rounds` saturates.
         self.had_heavy_loss &= self.search.is_none() && self.calm_rounds < u8::MAX;
         if is_heavy || is_marked {
             let gain = if is_marked { MARKED_BACKOFF } else { 1.0 };
@@ -447,9 +458,11 @@ impl Bbr {
             self.search = None;
         }
 
-        // A search overflows a queue by itself, and its last losses show in the round after it.
+        // A search overflows a queue by itself, and its last losses show in the round after it. So overflows lower the
+        // ceiling only from the second round after a search.
         let is_settled = self.settled_rounds > 1;
-        // In a queue that is deeper than the surplus, the window already leaves room.
+        // If the queue is so deep that the path holds most of the steady window, that window already leaves room for
+        // other senders, and the ceiling is not lowered.
         let window = self.steady_window();
         if let Some(overflow) = overflow
             && is_settled
@@ -509,15 +522,18 @@ impl Bbr {
         self.ceiling.is_lossy() || self.path.has_high_jitter()
     }
 
+    /// Returns whether overflows have pushed the ceiling well below the steady window, see [`LOW_CEILING`].
     fn has_low_ceiling(&self) -> bool {
         self.ceiling.bytes() < LOW_CEILING * self.steady_window()
     }
 
+    /// Returns whether the path has shown no congestion for [`CALM_ROUNDS`], and the ceiling has recovered.
     fn is_calm(&self) -> bool {
         self.calm_rounds >= CALM_ROUNDS && !self.has_low_ceiling()
     }
 
-    /// Returns whether the round has so much data that a delayed acknowledgement alone cannot explain its delay.
+    /// Returns whether the round has so much data that a delayed acknowledgement alone cannot explain its delay. That
+    /// takes four packets. If the application has limited the round, it also takes more than a quarter of the window.
     fn is_large(&self, round: &Round) -> bool {
         let delivered = round.delivered as f64;
         delivered >= 4.0 * self.mtu && (!round.is_app_limited || delivered > self.full_window / 4.0)

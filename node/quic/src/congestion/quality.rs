@@ -58,6 +58,7 @@ impl QualityMeter {
         }
     }
 
+    /// Records one acknowledged packet of this size.
     pub(super) fn acknowledged(&mut self, bytes: u64) {
         self.current.packets += 1;
         self.current.delivered_bytes += bytes;

@@ -32,6 +32,8 @@ impl SendWindow {
         packets: &mut Vec<u8>,
     ) -> Option<Transmit> {
         let window = self.bytes(proto.congestion_state());
+        // The window is unlimited over WebSocket, or if the driver has already lifted it. quinn-proto does not pace
+        // then, and there is no limit to enforce.
         let Some(signals) = self.0.as_ref().filter(|_| window < UNLIMITED_WINDOW) else {
             return proto.poll_transmit(now, segments, packets);
         };
@@ -41,7 +43,9 @@ impl SendWindow {
         // quinn-proto sends only while the bytes in flight stay below the window, hence the extra byte.
         let free_packets = window.saturating_sub(in_flight + 1) / u64::from(mtu).max(1);
 
+        // `self.bytes` has just queried the window itself. Only a query by quinn-proto must count for `was_asked`.
         signals.was_asked.store(false, Relaxed);
+
         // If no packet fits, the real window stays in force and quinn-proto decides. It knows which packets are exempt
         // from the window, such as those with only acknowledgements.
         signals.is_lifted.store(free_packets > 0, Relaxed);
@@ -51,22 +55,27 @@ impl SendWindow {
 
         let transmit = transmit?;
         if Self::is_probe(&transmit, mtu) {
-            // quinn-proto counts an MTU probe as in flight, but does not report it to the controller.
+            // quinn-proto counts an MTU probe as in flight, but does not report it to the controller, so it is added
+            // here. The controller widens its window by `probe_bytes`, so that the probe takes no room from data.
             signals.in_flight.fetch_add(transmit.size as u64, Relaxed);
             signals.probe_bytes.store(transmit.size as u64, Relaxed);
         } else {
+            // `AckWatch` needs to know that a full-size packet is on its way. In a batch, `segment_size` is the size of
+            // one datagram, and `size` that of all.
             let packet_bytes = transmit.segment_size.unwrap_or(transmit.size);
             signals.full_size.sent(now, packet_bytes);
         }
         Some(transmit)
     }
 
-    /// Returns whether `transmit` probes for a larger `mtu`.
+    /// Returns whether `transmit` probes for a larger `mtu`. Only such a probe is a single datagram above the current
+    /// MTU.
     pub(crate) fn is_probe(transmit: &Transmit, mtu: u16) -> bool {
         transmit.segment_size.is_none() && transmit.size > usize::from(mtu)
     }
 
     /// Returns whether quinn-proto queried the window in the last poll. It does so only if it has something to send.
+    /// After a poll without packets, this distinguishes a full window from an idle connection.
     pub(crate) fn was_asked(&self) -> bool {
         self.0
             .as_ref()

@@ -25,6 +25,9 @@ const SLOW: Duration = Duration::from_secs(1);
 /// The most running checks of one queue. It suffices for 1,024 services that are not [`SLOW`].
 const RUNNING_MAX: usize = 128;
 
+/// The index of the queue of the quick services in `Schedule::queues`.
+const QUICK: usize = 0;
+
 /// The times of the next checks. It does no I/O, and reads no clock.
 ///
 /// The owner calls [`Self::set_services`] at the start and after each reload. It sleeps until [`Self::next_due`],
@@ -77,6 +80,7 @@ impl Schedule {
         names: impl Iterator<Item = &'a ServiceName> + Clone,
         now: Instant,
     ) {
+        // Each waiting service keeps its queue and its due time here, while the queues are rebuilt.
         let mut before = BTreeMap::new();
         for (index, queue) in self.queues.iter_mut().enumerate() {
             let waiting = std::mem::take(&mut queue.waiting).into_iter();
@@ -96,7 +100,7 @@ impl Schedule {
                 continue;
             }
             let soon = now + FIRST_SPACING * position;
-            let (index, due) = before.remove(name).unwrap_or((0, soon));
+            let (index, due) = before.remove(name).unwrap_or((QUICK, soon));
             self.queues[index]
                 .waiting
                 .insert((due.min(soon), name.clone()));
@@ -122,6 +126,7 @@ impl Schedule {
 
     /// Ends a check, and schedules the next regular one.
     pub(super) fn finish(&mut self, name: &ServiceName, now: Instant) {
+        // A service without an offset was removed by a reload, and gets no further check.
         let (Some(started), Some(offset)) = (self.stop(name), self.offsets.get(name)) else {
             return;
         };
@@ -143,7 +148,7 @@ impl Schedule {
     /// Ends a check whose result a reload has outdated. If the service still has a check, that is due now.
     pub(super) fn repeat(&mut self, name: &ServiceName, now: Instant) {
         if self.stop(name).is_some() && self.offsets.contains_key(name) {
-            self.queues[0].waiting.insert((now, name.clone()));
+            self.queues[QUICK].waiting.insert((now, name.clone()));
         }
         self.assert_invariants();
     }

@@ -60,6 +60,7 @@ pub(super) fn spawn(
         instance: context.pool.instance,
         timeout_ms: new.offer.timeout_ms,
     };
+    // The node's memory budget counts the bytes that the stream keeps towards this client.
     let client: Weak<dyn StreamClient> = Arc::<_>::downgrade(&new.dial) as _;
     let tasks = context.resumable.tasks.clone();
 
@@ -200,6 +201,7 @@ impl ServedStream {
             };
             match event {
                 RelayEvent::Ended(result) => break result,
+                // Only the origin can open a path, so the agent ignores a request to move.
                 RelayEvent::MoveRequested => {}
                 RelayEvent::Detached(loss) => {
                     if let Waited::Break(result) = Box::pin(self.wait_for_path(loss)).await {
@@ -235,13 +237,18 @@ impl ServedStream {
             }
             PathChange::MoveOverdue { bytes_before } => {
                 self.pending_move = None;
+                // An origin that has acknowledged all bytes before the request can read it, and moves by itself.
+                // Otherwise the path is reset, see `MOVE_PATIENCE`.
                 let is_blocked = self.relay.stream().acknowledged_count() < bytes_before;
                 is_blocked.then(|| self.relay.detach())
             }
         }
     }
 
-    /// Asks the origin to move the stream to another connection, unless the agent is shutting down.
+    /// Asks the origin to move the stream to another connection, unless the agent is shutting down. A new path would
+    /// then only lead to the same process.
+    ///
+    /// [`MOVE_PATIENCE`] applies only if the proxy drains. Otherwise the connection stays open while the path uses it.
     fn leave_connection(&mut self) {
         if let Some(connection) = self.connection.take()
             && self.context.pool.leaving.borrow().is_none()

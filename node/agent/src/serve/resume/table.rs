@@ -68,6 +68,7 @@ impl ResumableStreams {
         self.tasks.join().await;
     }
 
+    /// Adds the stream that `dial` has opened, and returns its entry.
     pub(super) fn insert(
         &self,
         id: ResumeId,
@@ -179,7 +180,7 @@ pub(super) struct StreamEntry {
     id: ResumeId,
     /// The dial that opened the stream.
     pub(super) dial: Arc<ServedDial>,
-    /// The address of the target.
+    /// What the stream is connected to. Each request to resume checks that this is still allowed.
     pub(super) peer: Reached,
     next: Mutex<NextPath>,
     /// Wakes [`Self::next_path`].
@@ -230,6 +231,7 @@ impl StreamEntry {
         }
     }
 
+    /// Returns whether a refusal counts: it has not expired, and neither its attempt nor a later one was admitted.
     fn is_refused(&self) -> bool {
         let next = self.next.lock();
         next.refused

@@ -62,6 +62,7 @@ pub(super) struct ServerOrigin {
     pub(super) scheme: &'static str,
     /// The value of `--target-host`. If it is `None`, the server receives the `Host` that the site sends.
     pub(super) host: Option<Authority>,
+    /// The port on which the server listens. Servers such as nginx append it to the host of their redirects.
     pub(super) port: ListeningPort,
 }
 
@@ -92,6 +93,8 @@ impl Handler for HostRelay {
         })
     }
 
+    /// Returns where this connection counts while its client has closed its direction and still waits for a response.
+    /// Such connections are limited, because a server that hangs never ends them.
     fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
         Some((&self.agent.develop.half_closed, ApplicationId::of(SERVICE)))
     }
@@ -122,6 +125,8 @@ struct HostMapping<'a> {
 }
 
 impl<'a> HostMapping<'a> {
+    /// Reads the public scheme and host from the `X-Forwarded-*` fields of `request`. Without them, these are `http`
+    /// and the host of the request.
     fn new<B>(request: &Request<B>, server: &'a ServerOrigin) -> Self {
         let first = |name: &str| {
             let list = request.headers().get(name)?.to_str().ok()?;
@@ -159,11 +164,13 @@ impl<'a> HostMapping<'a> {
         }
 
         let headers = request.headers_mut();
+        // `host_and_origin` below always sets `Host`. It is removed again if the request had its host only in the URL.
         let needs_host = !has_url || headers.contains_key(HOST);
         // `Origin` and `Referer` are replaced only if they name one of these origins, so that a request from another
         // website still looks foreign to the server.
         let mut own = [self.public(); 2];
-        // A site with `target_host` has already replaced the public origin.
+        // A site with `target_host` has already replaced the public origin, so its replacement counts as an own origin
+        // too. Otherwise, both entries are the public one.
         if !self.received_host.eq_ignore_ascii_case(&self.public_host) {
             own[1] = WebOrigin {
                 scheme: "http",
@@ -173,6 +180,7 @@ impl<'a> HostMapping<'a> {
 
         let host = host.as_str();
         rewrite::host_and_origin(headers, &own, scheme, HeaderValue::from_str(host)?);
+        // The last argument could replace the path of the `Referer`, which stays unchanged here.
         rewrite::referer(headers, &own, WebOrigin { scheme, host }, &|_| None);
         if !needs_host {
             headers.remove(HOST);

@@ -48,6 +48,7 @@ impl LocalEnd {
     pub(super) fn read(&mut self, cx: &mut Context<'_>, stream: &mut ResumableStream) -> bool {
         match poll_read_block(cx, &mut self.socket) {
             Poll::Pending => {
+                // The pending read will report a failure, so the watch is not needed.
                 self.watch.stop();
                 return false;
             }
@@ -100,6 +101,7 @@ impl LocalEnd {
     /// Checks the socket for a failure while it is not read, because no read would report one. Returns whether it has
     /// just failed.
     pub(super) fn watch(&mut self, cx: &mut Context<'_>, stream: &mut ResumableStream) -> bool {
+        // A failure no longer matters if one is already known, or if both directions of the socket have ended.
         if stream.can_socket_fail()
             && let Poll::Ready(error) = self.watch.poll(cx, || self.socket.broken())
         {

@@ -67,6 +67,7 @@ impl Path {
         match chunks.poll_fill(cx, &mut self.tunnel.recv) {
             Poll::Pending => {}
             Poll::Ready(Err(error)) => return Err(PathError::Stream(error)),
+            // The other end's FIN has arrived.
             Poll::Ready(Ok(false)) => {
                 stream.handle_path_end().map_err(PathError::Violation)?;
                 self.has_peer_finished = true;

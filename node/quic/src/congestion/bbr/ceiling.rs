@@ -101,6 +101,8 @@ impl Ceiling {
     pub(super) fn grow(&mut self, now: Instant, mtu: f64, has_random_loss: bool) {
         let factor = CUBIC_PACKETS * mtu;
         let seconds = now.saturating_duration_since(self.lowered_at).as_secs_f64();
+        // The cube root is the time that the curve takes to reach the plateau, CUBIC's K. Before that time,
+        // `past_plateau` is negative, and the curve is below the plateau.
         let past_plateau = seconds - (self.rise / factor).cbrt();
         let curve = self.plateau + factor * past_plateau.powi(3);
         self.bytes = curve.max(self.bytes + ROUND_PACKETS * mtu);

@@ -137,6 +137,7 @@ impl PathModel {
         spreads[1]
     }
 
+    /// Returns whether the jitter is so high that it often looks like a queue, see [`HIGH_JITTER_MIN`].
     pub(super) fn has_high_jitter(&self) -> bool {
         self.jitter() > HIGH_JITTER_MIN.max(self.base / 3)
     }
@@ -170,6 +171,7 @@ impl PathModel {
     /// Records the lowest round-trip time of a round, which shows the length of the queue.
     pub(super) fn add_quickest(&mut self, quickest: Duration) {
         let queue = quickest.saturating_sub(self.base);
+        // The new `queue` must be less than half of the previous one, and shorter than it by more than the noise.
         self.has_queue_collapsed =
             self.queued_rounds >= LONG_QUEUE_ROUNDS && queue + NOISE.max(queue) < self.queue;
         self.queue = queue;
@@ -180,16 +182,18 @@ impl PathModel {
         };
     }
 
+    /// Records the rate of a round, and forgets the oldest one.
     pub(super) fn add_rate(&mut self, rate: f64) {
         self.rates.rotate_right(1);
         self.rates[0] = rate;
     }
 
-    /// Replaces all recent rates.
+    /// Replaces all recent rates. Unlike [`Self::add_rate`], this can lower the rate at once.
     pub(super) const fn set_rate(&mut self, rate: f64) {
         self.rates = [rate; RATE_ROUNDS];
     }
 
+    /// Records the spread of a busy round, and forgets the oldest one.
     pub(super) fn add_spread(&mut self, spread: Duration) {
         self.spreads.rotate_right(1);
         self.spreads[0] = spread;
@@ -210,6 +214,7 @@ impl PathModel {
             return;
         };
         drain.quickest = drain.quickest.min((rtt, now));
+        // Only the packets that were sent with the small window count for `slowest`.
         if sent > drain.began && drain.released_at.is_none_or(|at| sent < at) {
             drain.slowest = drain.slowest.max(rtt);
         }
@@ -246,6 +251,7 @@ impl PathModel {
         self.drain_to(now, 0.0);
     }
 
+    /// Returns whether the drain in progress is one of [`Self::begin_emptying`].
     pub(super) fn is_emptying(&self) -> bool {
         self.drain.is_some_and(|drain| drain.share <= 0.0)
     }
@@ -259,6 +265,7 @@ impl PathModel {
             released_at: None,
             quickest: (Duration::MAX, now),
             slowest: Duration::ZERO,
+            // The drain removes the queue on purpose. `queue` is cleared, so that this does not count as a collapse.
             usual: self.base + std::mem::take(&mut self.queue) + self.busy_spread(),
         });
     }

@@ -101,9 +101,11 @@ impl Round {
     pub(super) fn end(&mut self) -> Option<Self> {
         debug_assert!(self.is_app_limited || !self.ran_out);
 
+        // No packet that was sent in this round is acknowledged yet, or the round is still too short.
         if self.last_sent < self.began || self.last_acknowledged < self.began + DURATION_MIN {
             return None;
         }
+        // Only a sender with data waits for more bytes. One that has run out might never reach the minimum.
         if !self.is_app_limited && self.delivered + self.lost < BYTES_MIN {
             return None;
         }
