@@ -17,6 +17,14 @@
 //! | *head* | the current version of a proxy's [routes](crate::routes), which shows whether a copy is behind |
 //! | *renewal* | a proxy raises its revision, because its identity was declared dead or is used by a clone |
 //! | *superseded* | a proxy has stopped sending, because another process uses its name |
+//! | *clone* | a second process with the same name and epoch |
+//! | *hello* | the first frame of a peer on a new connection, which carries its profile |
+//!
+//! A profile also carries the proxy's *group*, which names its deployment, and its *generation*, the rollout number of
+//! that deployment. Both come from the config, many proxies share them, and agents move to the highest generation of a
+//! group. Gossip only passes them on. The epoch and the revision, in contrast, belong to a single proxy, which raises
+//! them itself, and they decide which of two reports about that proxy is newer. A restart with the same config raises
+//! the epoch and keeps the generation.
 //!
 //! # Protocol
 //!
@@ -101,6 +109,10 @@ const CLAIMS_EXTRA: usize = 64;
 /// state must exceed the revision that others remember, but no proxy changes this often.
 const REVISION_LEAD_MAX: u32 = 1 << 20;
 
+/// A proxy that may be at fault itself gives a suspect this many times [`Settings::suspicion`]. It stays lenient for
+/// equally long.
+const LENIENT_FACTOR: u32 = 3;
+
 /// Why this proxy sends no gossip. This is unrelated to the [silence of a path](crate::silence).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Silence {
@@ -126,7 +138,8 @@ pub struct Membership {
     own: Arc<Profile>,
     /// The head of this proxy's routes, which each packet carries.
     own_head: Option<RoutesHead>,
-    /// The revision and incarnation in the last packet sent.
+    /// The revision and incarnation in foca's last packet. The packets that this module creates itself repeat that
+    /// incarnation.
     incarnation: (u32, u16),
     engine: Engine,
     timers: Timers,
@@ -164,6 +177,7 @@ impl Membership {
         own.check()?;
         let settings = settings.clamped();
         let own = Arc::new(own);
+        // The seed is inverted, so that this generator and foca's produce different numbers.
         let mut rng = SeededRng::new(!seed);
         let more = u32::try_from(rng.below(CLAIMS_EXTRA)).unwrap_or_default();
         Ok(Self {
@@ -212,7 +226,7 @@ impl Membership {
         self.heads.get(name).copied()
     }
 
-    /// The epoch of the later start of this proxy's name that silenced this proxy.
+    /// The epoch of the process that has superseded this proxy: that of a later start, or the own one for a clone.
     #[must_use]
     pub fn superseded_by(&self) -> Option<u64> {
         match self.silence {
@@ -258,6 +272,8 @@ impl Membership {
         self.tick(now);
         let id = peer.id();
         let admission = self.update_peer(peer, true);
+        // `Taken` means accepted. A peer that is listed as dead counts as connected too, because it is expected to
+        // rejoin with a higher revision.
         if matches!(admission, PeerAdmission::Taken | PeerAdmission::Dead { .. })
             && self.silence.is_none()
         {
@@ -280,7 +296,8 @@ impl Membership {
         self.profile_changed(now, peer)
     }
 
-    /// Handles the end of the last connection to the peer of this name, whatever the cause.
+    /// Handles the end of the last connection to the peer of this name, whatever the cause. The peer is suspected at
+    /// once.
     pub fn closed(&mut self, now: Time, peer: &NodeName) {
         self.tick(now);
         self.connected.remove(peer);
@@ -292,7 +309,8 @@ impl Membership {
     /// Handles a peer's report that it considers this proxy dead, at this epoch and revision.
     ///
     /// A higher epoch supersedes this proxy. With its own epoch, the proxy rejoins with a revision above the reported
-    /// one, unless it has met so many competing revisions that it yields its name.
+    /// one, unless it has met so many competing revisions that it yields its name. A report of an earlier epoch or
+    /// revision is out of date, and is ignored.
     pub fn taken_for_dead(&mut self, now: Time, epoch: u64, revision: u32) {
         self.tick(now);
         if self.silence.is_some() || epoch < self.own.epoch {
@@ -323,7 +341,7 @@ impl Membership {
         self.incarnation = (0, 0);
         self.claims = (0, self.now);
         // The view of other members is old, and no connection is open yet.
-        self.lenient_until = self.now + 3 * self.settings.suspicion;
+        self.lenient_until = self.now + LENIENT_FACTOR * self.settings.suspicion;
         self.restart_suspicions();
         self.change_identity(own);
     }
@@ -335,6 +353,7 @@ impl Membership {
         if self.silence.is_some() {
             return;
         }
+        // Peers list a dead member as left, and not as down, only if its profile says that it drains.
         if !self.own.draining {
             let mut own = Profile::clone(&self.own);
             own.draining = true;
@@ -401,16 +420,18 @@ impl Membership {
             return;
         };
         let late = self.now.since(due);
+        // A shorter delay is ordinary scheduling, and does not count as a freeze.
         if late <= self.settings.probe_period {
             return;
         }
 
+        // The first deadline is then `probe_rtt` from now, which leaves time to read the waiting datagrams.
         let by = late + self.settings.probe_rtt;
         self.timers.postpone(by);
         for suspicion in self.suspicions.values_mut() {
             suspicion.postpone(by);
         }
-        self.lenient_until = self.now + 3 * self.settings.suspicion;
+        self.lenient_until = self.now + LENIENT_FACTOR * self.settings.suspicion;
     }
 
     /// Runs foca's timers and this module's deadlines that are due.
@@ -427,7 +448,8 @@ impl Membership {
         }
     }
 
-    /// Contacts a member that was declared dead, while no other member is alive.
+    /// Contacts a random member that was declared dead, while no other member is alive. Connected members are
+    /// preferred, because the driver drops datagrams for the others.
     fn contact_dead_member(&mut self) {
         let all = || self.view.values().map(KnownMember::id);
         let connected: Vec<_> = all()
@@ -445,7 +467,8 @@ impl Membership {
         }
     }
 
-    /// Processes the packets, timers and notifications of the last call to foca.
+    /// Processes the packets, timers and notifications of the last calls to foca, and updates the own profile and the
+    /// view. It repeats after a renewal, which calls foca again.
     fn process_effects(&mut self) {
         loop {
             let mut effects = std::mem::take(&mut self.engine.effects);
@@ -466,11 +489,15 @@ impl Membership {
 
             self.sync_view();
             for (timer, after) in effects.timers {
+                // A timer for a single member is returned and not stored. foca's request for it is the only sign that
+                // this proxy's own probe has failed.
                 if let Some(timer) = self.timers.start(self.now + after, timer) {
                     self.probe_failed(timer);
                 }
             }
 
+            // foca is defunct when it has left, or was declared dead and cannot raise its revision. In the second case
+            // this proxy cannot rejoin.
             if effects.defunct && self.silence.is_none() {
                 self.supersede(self.own.epoch);
             }
@@ -494,7 +521,8 @@ impl Membership {
         self.process_effects();
     }
 
-    /// Takes a revision above `revision`, which other proxies consider dead.
+    /// Takes a revision above `revision`, which other proxies consider dead. Ignores an implausible one (see
+    /// [`REVISION_LEAD_MAX`]), and stops sending if there is no higher revision.
     fn renew_above(&mut self, revision: u32) {
         if revision > self.own.revision.saturating_add(REVISION_LEAD_MAX) {
             return;
@@ -520,7 +548,7 @@ impl Membership {
         }
     }
 
-    /// Stops sending while the later start of this name runs.
+    /// Stops sending, because the process with this `epoch` uses this proxy's name. Only [`Self::resume`] ends that.
     fn supersede(&mut self, epoch: u64) {
         self.silence = Some(Silence::Superseded(epoch));
         self.out.clear_datagrams();
@@ -528,6 +556,7 @@ impl Membership {
         self.out.push_event(Event::Superseded { epoch });
     }
 
+    /// Cancels foca's timers and the deadlines of suspicions and of the next contact with a dead member.
     fn clear_timers(&mut self) {
         self.timers.clear();
         self.suspicions.clear();

@@ -1,7 +1,8 @@
 //! Routes: which proxy holds which agent. Each proxy writes its own rows and keeps copies of its peers'.
 //!
 //! A user may reach a proxy to which the agent is not connected. That proxy must know to which peer it can forward the
-//! dial. This module replicates that knowledge without I/O; `node/proxy/src/directory/route_tables.rs` drives it.
+//! user's request for a stream. This module replicates that knowledge without I/O;
+//! `node/proxy/src/directory/route_tables.rs` drives it.
 //!
 //! A **row** means "proxy P has a connection to instance I of agent A", where an instance is one process of the agent.
 //! P is the row's **owner**, and only P writes it ([`OwnRoutes`]). Each peer is a **reader**: it receives P's rows on
@@ -36,8 +37,8 @@
 //! # Heads
 //!
 //! A [`Head`] names the current state of an owner, and proxies exchange their heads by gossip. If a reader's copy
-//! [is behind](PeerRoutes::is_behind) a head for longer than the stream takes, the reader reopens its stream.
-//! The count of rows detects a copy that has the right sequence but the wrong rows.
+//! [is behind](PeerRoutes::is_behind) a head for longer than the stream should need to deliver the changes, the
+//! reader reopens its stream. The count of rows detects a copy that has the right sequence but the wrong rows.
 
 mod error;
 mod own;
@@ -108,13 +109,14 @@ impl Head {
 }
 
 /// The maximum size of a frame's body without its rows: three u64 of nine bytes, two counts of three, a
-/// bool, and an empty `ext`.
+/// bool, and an empty list of extensions.
 const ENVELOPE_BYTES_MAX: usize = 35;
 
 /// The smallest limit for a body, which has room for the row of an agent. A frame always has at least one row,
 /// whatever its length: even with the longest name of a cluster it is far below [`CONTROL_BYTES_MAX`].
 const FRAME_BYTES_MIN: usize = ENVELOPE_BYTES_MAX + 1 + LABEL_BYTES_MAX + INSTANCE_BYTES;
 
+/// The length of the id of an instance.
 const INSTANCE_BYTES: usize = 16;
 
 /// The size of a row on the wire. The length of a name is below 251, and so is encoded as one byte.

@@ -30,8 +30,9 @@ use crate::wire::{
     Profile, ProfileId, WireError,
 };
 
-/// The bytes of a datagram that foca does not count: the frame's header (6), the sender's head (24), the
-/// count of heads (3) and an empty `ext` (1). foca's own count of updates is never shorter than ours.
+/// The bytes of a datagram that foca does not count: the frame's header (6), the sender's head (24), the count of heads
+/// (3) and an empty list of extensions (1). The count of updates needs no allowance, because foca's encoding of it is
+/// never shorter than ours.
 const OVERHEAD_BYTES: usize = 34;
 
 /// The number of members to which foca sends urgent updates, and that it asks for an indirect probe.
@@ -40,8 +41,10 @@ const FANOUT: NonZeroUsize = NonZeroUsize::new(3).unwrap();
 const TRANSMISSIONS: NonZeroU8 = NonZeroU8::new(15).unwrap();
 const ONE: NonZeroUsize = NonZeroUsize::MIN;
 
-/// foca's identity of a member. Only `key` is compared. A proxy that is only addressed or asked about has
-/// no profile, and never enters foca's list of members.
+/// foca's identity of a member. Only `key` is compared: the name, the *epoch*, which numbers the starts of a proxy, and
+/// the *revision*, which numbers its profiles within one start.
+///
+/// A proxy that is only addressed or asked about has no profile, and never enters foca's list of members.
 #[derive(Debug, Clone)]
 pub(super) struct Id {
     pub(super) key: ProfileId,
@@ -72,6 +75,7 @@ impl Eq for Id {}
 impl Identity for Id {
     type Addr = NodeName;
 
+    /// foca calls this when this proxy was declared dead, and rejoins with the result.
     fn renew(&self) -> Option<Self> {
         let profile = self.profile.as_deref()?;
         let revision = profile.revision.checked_add(1)?;
@@ -85,6 +89,7 @@ impl Identity for Id {
         self.key.name.clone()
     }
 
+    /// Of two identities with one name, the higher epoch wins, and then the higher revision.
     fn win_addr_conflict(&self, other: &Self) -> bool {
         self.key > other.key
     }
@@ -97,7 +102,7 @@ pub(super) struct Effects {
     pub(super) timers: Vec<(Timer<Id>, Duration)>,
     /// foca has raised its own revision, because it was declared dead.
     pub(super) renewed: bool,
-    /// foca cannot raise its revision any further.
+    /// foca has stopped: it has left, or was declared dead and cannot raise its revision any further.
     pub(super) defunct: bool,
 }
 
@@ -172,6 +177,7 @@ impl Engine {
         self.foca.identity()
     }
 
+    /// The other members, including dead ones.
     pub(super) fn members(&self) -> impl Iterator<Item = &Member<Id>> {
         self.foca.iter_membership_state()
     }
@@ -184,9 +190,10 @@ impl Engine {
     /// Applies updates about members, and queues the new ones for gossip. Without updates, it makes foca resume probing
     /// if it has stopped.
     pub(super) fn apply(&mut self, updates: impl IntoIterator<Item = Member<Id>>) {
+        let should_broadcast = true;
         let result = self
             .foca
-            .apply_many(updates.into_iter(), true, &mut self.effects);
+            .apply_many(updates.into_iter(), should_broadcast, &mut self.effects);
         self.count_fault(&result);
     }
 
@@ -216,6 +223,7 @@ impl Engine {
         self.count_fault(&result);
     }
 
+    /// Reports this proxy as dead to other members, and stops foca.
     pub(super) fn leave(&mut self) {
         let result = self.foca.leave_cluster(&mut self.effects);
         self.count_fault(&result);
@@ -250,6 +258,7 @@ impl Engine {
 /// length as u16.
 fn decode_packet(mut packet: &[u8]) -> Result<Gossip, WireError> {
     let mut gossip = Gossip::new(decode_part(GOSSIP, &mut packet)?, Vec::new());
+    // A packet that only spreads heads has no count of updates.
     if gossip.message.kind != GossipKind::TellHeads {
         for _ in 0..packet.try_get_u16().unwrap_or(0) {
             gossip.updates.push(decode_part(GOSSIP, &mut packet)?);
@@ -327,6 +336,7 @@ impl Codec<Id> for WireCodec {
     }
 }
 
+/// Writes all of `bytes`, or nothing if they do not fit.
 fn put(bytes: &[u8], mut buf: impl BufMut) -> Result<(), WireError> {
     if bytes.len() > buf.remaining_mut() {
         return Err(malformed("the datagram is full"));
@@ -417,7 +427,8 @@ fn foca_message(message: &GossipMessage) -> Result<Message<Id>, WireError> {
     })
 }
 
-/// Broadcasts of route heads. Only new heads are passed to foca.
+/// Broadcasts of route heads. It accepts every head, because the caller of [`Engine::broadcast_head`] passes only new
+/// ones.
 struct HeadBroadcasts;
 
 /// The key of a broadcast: a newer head of a proxy replaces its pending one.

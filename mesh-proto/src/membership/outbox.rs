@@ -53,6 +53,9 @@ impl Outbox {
 
 impl Event {
     /// Whether this event makes a `pending` one obsolete.
+    ///
+    /// A removal replaces all events of its member. A change does not replace a pending removal, because the driver
+    /// must still drop the state of the removed member.
     fn replaces(&self, pending: &Self) -> bool {
         match (self, pending) {
             (Self::Changed(name) | Self::Removed(name), Self::Changed(other))

@@ -75,7 +75,8 @@ pub enum GossipError {
 }
 
 impl Membership {
-    /// Handles a datagram from the proxy whose certificate has the name `from`.
+    /// Handles a datagram from the proxy whose certificate has the name `from`. A proxy that has left or is superseded
+    /// checks the datagram, and then ignores it.
     ///
     /// # Errors
     /// Returns an error if the datagram is rejected. The view is then unchanged.
@@ -90,6 +91,7 @@ impl Membership {
         if bytes > GOSSIP_BYTES_MAX {
             return Err(GossipError::TooLong { bytes });
         }
+        // `None` is an optional frame of a later version, which is skipped.
         let Some(gossip) = Gossip::from_datagram(datagram)? else {
             return Ok(());
         };
@@ -122,6 +124,7 @@ impl Membership {
         if let GossipKind::Other(code) = message.kind {
             return Err(GossipError::UnknownKind { from, code });
         }
+        // The messages of an indirect probe name a third proxy in `about`: the target or the origin of the probe.
         let about = message.about.as_ref().map(|about| &about.name);
         if message.kind.about() == About::Third
             && about.is_none_or(|about| *about == self.own.name || *about == from)
@@ -137,11 +140,12 @@ impl Membership {
         let from = message.from.id();
         if let Some(known) = self.view.get(&from.name) {
             if known.profile.epoch > from.epoch {
-                // Report the later start of the sender's name.
+                // The sender is an earlier start of its name. It stops sending when it learns of the later one.
                 return self.send_updates(from, vec![known.update()]);
             }
             if from < known.id() || from == known.id() && known.is_dead() {
-                // foca replies that the sender is dead. Its updates are ignored until it raises its revision.
+                // The sender's identity is outdated or dead. foca replies that it is dead, and its updates are ignored
+                // until it raises its revision.
                 self.redirect_to_current(&mut message);
                 self.engine.handle(&message);
                 return self.process_effects();
@@ -168,13 +172,15 @@ impl Membership {
         self.apply_heads(&from.name, gossip.head, gossip.heads);
         self.redirect_to_current(&mut message);
         self.engine.handle(&message);
+        // An empty update makes foca resume probing, in case the message has stopped it.
         self.engine.apply([]);
         self.process_effects();
+        // If the sender is suspected, this packet shows that it still runs, so it gets more time to refute that.
         self.extend_suspicion(&from);
     }
 
-    /// Converts updates about other members. Skips states of later versions, and new members above the
-    /// limit.
+    /// Converts updates about other members for foca. Skips those with a state that foca does not have. In a full view,
+    /// a new member replaces a dead one, or is skipped if none is dead.
     fn limit_new_members(&mut self, updates: Vec<MemberUpdate>) -> Vec<Member<Id>> {
         let mut free_slots = self.free_slots();
         let mut new = BTreeSet::new();
@@ -194,8 +200,9 @@ impl Membership {
         accepted
     }
 
-    /// Readdresses a packet for an earlier revision of this proxy to the current one: its sender has not
-    /// yet received the change. A report that an earlier revision is dead stays as it is, and is ignored.
+    /// Readdresses a packet for an earlier revision of this proxy to the current one, because foca would drop it. Its
+    /// sender has not yet received the change. `TurnUndead`, the report that the receiver is dead, keeps its address,
+    /// so that foca ignores the death of an earlier revision.
     fn redirect_to_current(&self, message: &mut GossipMessage) {
         let own = self.own.id();
         if message.kind != GossipKind::TurnUndead && message.to < own {
@@ -221,6 +228,7 @@ impl Membership {
         let mut is_sender_behind = false;
         let mut competing_revision = None;
 
+        // The address of the message also shows which identity the sender knows for this proxy's name.
         let reported = updates.iter().map(|update| update.profile.id());
         for id in reported.chain([message.to.clone()]) {
             if id.epoch > self.own.epoch {
@@ -249,9 +257,11 @@ impl Membership {
         }
         if let Some(revision) = competing_revision {
             self.renew_above(revision);
+            // These updates concern the revision before the renewal, so nothing is left to refute.
             for_foca.clear();
         }
         if is_sender_behind && self.silence.is_none() {
+            // The header of each packet has the current profile, so no update is needed.
             self.send_updates(message.from.id(), Vec::new());
         }
         self.silence.is_none().then_some(for_foca)
@@ -260,13 +270,15 @@ impl Membership {
     /// Counts a competing claim: a report of this proxy's name and epoch with a revision or profile that is not its
     /// own. Returns whether there were too many, so that a clone must be running, and this proxy should stop sending.
     pub(super) fn should_yield_name(&mut self) -> bool {
+        // The count starts again after `Settings::remember`, so that rare conflicts never add up to the limit.
         let (count, since) = self.claims;
         self.claims = if self.now.since(since) > self.settings.remember {
             (1, self.now)
         } else {
             (count + 1, since)
         };
-        self.claims.0 > self.claims_max
+        let (count, _) = self.claims;
+        count > self.claims_max
     }
 
     /// Stores, reports and passes on the new heads of a datagram. A head is the current version of a member's routes.

@@ -30,6 +30,8 @@ impl Membership {
     /// Selects a connected member for gossip that foca addressed to a member without a connection: foca
     /// sends each update a limited number of times, and none of them should be lost.
     fn redirect_to_connected(&mut self, message: &mut GossipMessage) {
+        // These two kinds only spread updates and heads, so any member can receive them. The other kinds, such as
+        // probes, are meant for their receiver.
         let is_gossip = matches!(message.kind, GossipKind::Tell | GossipKind::TellHeads);
         if !is_gossip || self.connected.contains(&message.to.name) {
             return;
@@ -43,6 +45,7 @@ impl Membership {
 
     /// Sends updates to one proxy, together with this proxy's own state.
     pub(super) fn send_updates(&mut self, to: ProfileId, updates: Vec<MemberUpdate>) {
+        // The incarnation is that of foca's last packet. If the revision has changed since, it starts at 0 again.
         let (revision, incarnation) = self.incarnation;
         let message = GossipMessage {
             from: Profile::clone(&self.own),
@@ -59,6 +62,8 @@ impl Membership {
         self.send(Gossip::new(message, updates));
     }
 
+    /// Adds the head of this proxy's routes to a packet, and queues it. An encoding error is a bug, and is only
+    /// counted.
     fn send(&mut self, mut gossip: Gossip) {
         gossip.head = self.own_head;
         let mut datagram = Vec::new();

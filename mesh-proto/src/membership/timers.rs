@@ -13,7 +13,7 @@ use crate::time::Time;
 /// The kind of a timer, and its index in [`Timers`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Slot {
-    // In the order in which foca needs timers that are due at the same time.
+    // Of timers that are due at the same time, `pop` returns the first in this order, which is the one that foca needs.
     Indirect,
     Probe,
     Announce,
@@ -50,7 +50,7 @@ impl Timers {
         self.0.iter().flatten().map(|(at, _)| *at).min()
     }
 
-    /// The first timer that is due.
+    /// Removes and returns the earliest timer, if it is due at `now`.
     pub(super) fn pop(&mut self, now: Time) -> Option<Timer<Id>> {
         let due = self.next().filter(|due| *due <= now)?;
         let mut entries = self.0.iter_mut();
@@ -58,6 +58,7 @@ impl Timers {
         entry.take().map(|(_, timer)| timer)
     }
 
+    /// Delays all timers, after this process was frozen.
     pub(super) fn postpone(&mut self, by: Duration) {
         for (at, _) in self.0.iter_mut().flatten() {
             *at = *at + by;

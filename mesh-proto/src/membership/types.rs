@@ -49,16 +49,17 @@ impl Default for Settings {
 /// The result of handling a profile that a peer has sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerAdmission {
-    /// The peer is accepted. It is known with this profile, or a later one.
+    /// The peer is accepted. It is known with this profile or a later one, unless this proxy has left or is superseded,
+    /// and so no longer updates its view.
     Taken,
     /// The peer is listed as dead, or its name is used by another process, at this epoch and revision.
     /// Notify the peer, which then raises its revision ([`Membership::taken_for_dead`]).
     ///
     /// [`Membership::taken_for_dead`]: super::Membership::taken_for_dead
     Dead {
-        /// The epoch.
+        /// The epoch at which the peer is listed.
         epoch: u64,
-        /// The revision that it must exceed.
+        /// The revision that the peer must exceed.
         revision: u32,
     },
     /// A later start of that name is known. Notify the peer ([`Membership::taken_for_dead`] with that
@@ -98,19 +99,19 @@ pub enum Event {
     Changed(NodeName),
     /// A member that was dead or had left was removed.
     Removed(NodeName),
-    /// A member's routes have changed.
+    /// A member's routes have changed. Their *head* is their current version.
     Head {
         /// The member.
         name: NodeName,
         /// The current head of its routes.
         head: RoutesHead,
     },
-    /// A later start of this proxy's name, with this epoch, is known. This proxy sends nothing until the
-    /// driver knows that the later start has ended ([`Membership::resume`]).
+    /// Another process uses this proxy's name. This proxy sends nothing until the driver knows that the other process
+    /// has ended ([`Membership::resume`]).
     ///
     /// [`Membership::resume`]: super::Membership::resume
     Superseded {
-        /// The epoch of the later start.
+        /// The epoch of that process: a higher one for a later start, or this proxy's own for a clone.
         epoch: u64,
     },
     /// This proxy was declared dead and has raised its revision: send the peers its new profile.

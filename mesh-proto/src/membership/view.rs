@@ -1,9 +1,12 @@
 //! The view of other members: a copy of foca's list, with suspicions and their deadlines.
 //!
-//! foca, the SWIM library, decides whether a member is alive, suspected or dead. [`Membership::sync_view`] copies its
-//! list, and turns the differences into events. The deadlines are kept here and not in foca's timers, so that they can
-//! be extended: when a suspect still sends packets, and when this process was frozen. This file also admits peers by
-//! their profiles, and removes dead members.
+//! foca, the SWIM library, lists each member as alive, suspected or dead. [`Membership::sync_view`] copies that list,
+//! and turns the differences into events. This file, and not foca, decides when a suspect is dead
+//! ([`Membership::expire_suspects`]), so that the deadline can be extended: when the suspect still sends packets, and
+//! when this process was frozen. This file also admits peers by their profiles, and removes dead members.
+//!
+//! A change of a member takes two steps: `engine.apply` passes it to foca, and `process_effects` then sends foca's
+//! packets and calls `sync_view`.
 //!
 //! An identity ([`ProfileId`]) consists of a name, an *epoch*, which numbers the starts of a proxy, and a *revision*,
 //! which numbers the profiles of one start. A member refutes a suspicion by raising its *incarnation*.
@@ -14,10 +17,17 @@ use std::time::Duration;
 use foca::{Incarnation, Member, State, Timer};
 
 use super::engine::{self, Id};
-use super::{Event, Membership, PeerAdmission};
+use super::{Event, LENIENT_FACTOR, Membership, PeerAdmission};
 use crate::name::NodeName;
 use crate::time::Time;
 use crate::wire::{MemberState, MemberUpdate, Profile, ProfileId};
+
+/// A suspicion that other proxies have reported lasts this many times `Settings::suspicion`. The proxy that noticed the
+/// failure waits only once that long, so its report of the death usually arrives first.
+const REPORTED_FACTOR: u32 = 2;
+
+/// The packets of a suspect can extend a suspicion to this many times `Settings::suspicion`.
+const EXTENDED_FACTOR: u32 = 3;
 
 /// Another proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,8 +61,11 @@ impl KnownMember {
         }
     }
 
-    /// The answer to a peer whose profile is dead or conflicts with this entry. `ahead` is added to the revision: a
-    /// revision that the peer never had shows it that another process uses its name.
+    /// The answer to a peer whose profile is dead or conflicts with this entry: the peer must take a revision above the
+    /// one in the answer.
+    ///
+    /// That revision is this entry's plus `ahead`. If it is higher than the peer's own, the peer also counts it as a
+    /// sign that another process uses its name.
     fn dead(&self, ahead: u32) -> PeerAdmission {
         PeerAdmission::Dead {
             epoch: self.profile.epoch,
@@ -77,10 +90,10 @@ pub(super) struct Suspicion {
     incarnation: Incarnation,
     /// When the member is declared dead.
     deadline: Time,
-    /// The upper limit of `deadline`. A member that sends packets may still receive none.
+    /// The upper limit of `deadline`. A member that sends packets but receives none can never refute the suspicion, so
+    /// its packets must not keep it alive forever.
     latest: Time,
-    /// Whether this proxy's own probe or connection failed. A suspicion reported by others gets twice the
-    /// time, because the proxy that noticed the failure reports the death in time.
+    /// Whether this proxy's own probe or connection failed. Otherwise only other proxies have reported the suspicion.
     own: bool,
 }
 
@@ -101,6 +114,7 @@ impl Membership {
             let name = &profile.name;
             let incarnation = member.incarnation();
             let swim = member.state();
+            // `synced` is foca's list at the last call. An entry that is unchanged at its position needs no lookup.
             match self.synced.get_mut(index) {
                 Some(entry) if entry == member => continue,
                 Some(entry) => *entry = member.clone(),
@@ -118,12 +132,15 @@ impl Membership {
             let mut should_report = true;
             if let Some(known) = self.view.get(name) {
                 let is_same_identity = known.id() == member.id().key;
+                // The entry is unchanged, and only its position in `synced` was out of date.
                 if is_same_identity && known.swim == swim && known.incarnation == incarnation {
                     continue;
                 }
+                // The head is the version of the member's routes, which a new start numbers from zero again.
                 if known.profile.epoch != profile.epoch {
                     self.heads.remove(name);
                 }
+                // With the same public state, only a new profile is worth an event; a new incarnation is not.
                 if known.state == state {
                     since = known.since;
                     should_report = !is_same_identity;
@@ -138,6 +155,7 @@ impl Membership {
                 swim,
             };
             if swim == State::Suspect {
+                // foca's list does not show who suspects the member. If this proxy does, `confirm_suspicion` follows.
                 let suspicion = self.reported_suspicion(&known);
                 self.suspicions.insert(name.clone(), suspicion);
             } else {
@@ -155,8 +173,8 @@ impl Membership {
         Suspicion {
             id: known.id(),
             incarnation: known.incarnation,
-            deadline: self.now + 2 * self.settings.suspicion,
-            latest: self.now + 3 * self.settings.suspicion,
+            deadline: self.now + REPORTED_FACTOR * self.settings.suspicion,
+            latest: self.now + EXTENDED_FACTOR * self.settings.suspicion,
             own: false,
         }
     }
@@ -172,8 +190,10 @@ impl Membership {
         self.suspicions = suspicions.collect();
     }
 
-    /// Handles a timer of foca that concerns one member. The timer for the end of a suspicion shows that this proxy's
-    /// own probe of that member has failed.
+    /// Handles foca's request for a timer that concerns one member. It runs when foca requests the timer, and the timer
+    /// itself is never started.
+    ///
+    /// foca requests `ChangeSuspectToDown` when this proxy's own probe of that member has failed.
     pub(super) fn probe_failed(&mut self, timer: Timer<Id>) {
         if let Timer::ChangeSuspectToDown {
             member_id,
@@ -191,14 +211,15 @@ impl Membership {
     /// That shortens the deadline, unless this proxy was frozen or superseded shortly before. It may then be at fault
     /// itself, and gives the suspect more time.
     fn confirm_suspicion(&mut self, id: &ProfileId, incarnation: Incarnation) {
-        let factor = if self.now < self.lenient_until { 3 } else { 1 };
+        let is_lenient = self.now < self.lenient_until;
+        let factor = if is_lenient { LENIENT_FACTOR } else { 1 };
         let deadline = self.now + factor * self.settings.suspicion;
         let Some(suspicion) = self.suspicions.get_mut(&id.name) else {
             return;
         };
         if suspicion.id == *id && suspicion.incarnation == incarnation && !suspicion.own {
             suspicion.own = true;
-            suspicion.deadline = if factor > 1 {
+            suspicion.deadline = if is_lenient {
                 deadline
             } else {
                 suspicion.deadline.min(deadline)
@@ -209,7 +230,7 @@ impl Membership {
         }
     }
 
-    /// Suspects a member without a failed probe.
+    /// Suspects a member without a failed probe, because the last connection to it has ended.
     pub(super) fn suspect(&mut self, name: &NodeName) {
         let Some(known) = self.view.get(name).filter(|known| !known.is_dead()) else {
             return;
@@ -255,6 +276,8 @@ impl Membership {
             }
             return PeerAdmission::SameName;
         }
+        // This proxy has left or is superseded, and no longer updates its view. It has no reason to reject the peer, so
+        // it returns `Taken`, which means accepted, and records nothing.
         if self.silence.is_some() {
             return PeerAdmission::Taken;
         }
@@ -266,17 +289,21 @@ impl Membership {
                     epoch: known.profile.epoch,
                 };
             }
+            // foca never revives a dead identity, so the peer needs a higher revision to rejoin.
             if known.is_dead() && known.id() >= id {
                 return known.dead(0);
             }
-            // A hello is current. If it has an earlier revision, or the same one with another profile, the
-            // sender has lost its state or is a clone. A later message may be older than received gossip.
+            // A hello has the sender's current profile. If a later revision is known, the sender has lost its state or
+            // is a clone.
             if is_hello && known.id() > id {
                 return known.dead(0);
             }
+            // The same holds for two profiles with one revision. The answer is one revision ahead, because the sender
+            // would not recognize its own revision as a conflict.
             if is_hello && known.id() == id && *known.profile != peer {
                 return known.dead(1);
             }
+            // Gossip can overtake a frame that follows the hello. The peer is accepted, and the newer profile stays.
             if known.id() > id {
                 return PeerAdmission::Taken;
             }
@@ -311,6 +338,7 @@ impl Membership {
 
     /// How many more members fit before a dead one must be removed.
     pub(super) fn free_slots(&self) -> usize {
+        // `members_max` includes this proxy, and the view does not.
         let others_max = self.settings.members_max.saturating_sub(1);
         others_max.saturating_sub(self.view.len())
     }
@@ -355,8 +383,9 @@ impl Membership {
             "a dead member is still suspected"
         );
         self.heads.remove(name);
-        // The member may return at the same position before the next synchronization.
+        // The member may return at the same position of foca's list, where `sync_view` would skip it as unchanged.
         self.synced.clear();
+        // foca removes a member only when it receives this timer.
         self.engine
             .timer(Timer::RemoveDown(Id::with_profile(known.profile)));
         self.out.push_event(Event::Removed(name.clone()));

@@ -89,7 +89,8 @@ pub enum RoutesError {
         /// The limit.
         rows_max: usize,
     },
-    /// The reader acknowledged a state that it was not sent. Nothing changed.
+    /// The reader acknowledged a state that it was not sent. Nothing changed. This is the only error that occurs at the
+    /// owner.
     #[error("the reader acknowledged {applied}, but {}", describe_sent(*.told))]
     NotTold {
         /// The last complete state that was sent.

@@ -70,7 +70,8 @@ enum Progress {
 }
 
 impl OwnRoutes {
-    /// Creates an empty set of rows. The epoch must be higher than those of all earlier starts.
+    /// Creates an empty set of rows. The *epoch* numbers the starts of this proxy, and must be higher than those of all
+    /// earlier starts.
     #[must_use]
     pub fn new(epoch: u64, limits: &Limits) -> Self {
         let frame_bytes = limits
@@ -86,7 +87,8 @@ impl OwnRoutes {
         }
     }
 
-    /// Assigns the rows to this epoch if it is higher than the current one. Readers must reopen their streams.
+    /// Assigns the rows to this epoch if it is higher than the current one. The rows and the sequence stay. Readers
+    /// must reopen their streams, because their copies belong to the old epoch.
     pub fn begin_epoch(&mut self, epoch: u64) {
         self.epoch = self.epoch.max(epoch);
     }
@@ -158,6 +160,7 @@ impl OwnRoutes {
     /// Whether this proxy has a connection to that agent.
     #[must_use]
     pub fn holds(&self, agent: &AgentName) -> bool {
+        // Rows are ordered by agent and then by instance, so no row of the agent is lower than this one.
         let first = Row {
             agent: agent.clone(),
             instance: [0; 16],
@@ -229,6 +232,7 @@ impl OwnRoutes {
             if changed.remove(&change.row).is_some() {
                 bytes -= size;
             } else {
+                // The first row is always included, whatever its size, so that each delta makes progress.
                 let is_full = bytes > 0 && bytes + size > self.frame_rows_bytes_max;
                 if is_full || changed.len() == ROUTES_ROWS_MAX {
                     break;
@@ -285,6 +289,7 @@ impl OwnRoutes {
 
         let mut rows = Vec::new();
         let mut bytes = 0;
+        // `last` is whether this frame ends the snapshot: it does if the rows run out before the frame is full.
         let last = loop {
             // Merge the unchanged rows and the changed ones that existed, in ascending order.
             let earlier = changed.next_if(|past| unchanged.peek().is_none_or(|now| past < now));
@@ -346,6 +351,7 @@ impl Cursor {
 
     /// Records a frame that is about to be sent.
     fn record_sent(&mut self, epoch: u64, frame: &RoutesFrame) {
+        // The sequence of the state that the reader has after this frame; `None` while a snapshot is unfinished.
         let complete = match frame {
             RoutesFrame::Snapshot(snapshot) => {
                 let sequence = snapshot.sequence;

@@ -34,7 +34,7 @@ pub struct PeerRoutes {
 #[derive(Debug)]
 struct Replica {
     id: OwnerId,
-    /// The highest epoch received.
+    /// The highest epoch received. The epoch numbers the starts of the owner.
     epoch: u64,
     /// The number of the owner's rows in the table.
     rows: usize,
@@ -179,8 +179,8 @@ impl PeerRoutes {
         }
 
         let end = chunk.rows.last().cloned();
-        // Remove the owner's rows in the range of this chunk that the snapshot does not have, and after the
-        // last chunk all following ones.
+        // Remove the owner's rows in the range of this chunk that the snapshot does not have, and after the last chunk
+        // all following ones. An empty chunk that is not the last covers no range.
         if copy.rows > 0 && (chunk.last || end.is_some()) {
             let until = if chunk.last { None } else { end.as_ref() };
             copy.rows -= self
@@ -237,6 +237,8 @@ impl PeerRoutes {
         check_order(None, &delta.added)?;
         check_order(None, &delta.removed)?;
 
+        // A delta that does not fit the rows shows that the copy differs from the owner's state. The copy then counts
+        // as incomplete, so that the next stream starts with a snapshot.
         let exists = |row: &&Row| self.table.contains(copy.id, row);
         if let Some(row) = delta.added.iter().find(exists) {
             copy.state = State::Incomplete;
@@ -321,6 +323,7 @@ impl PeerRoutes {
                 have.position() < head.position()
                     || (have.position() == head.position() && have.count != head.count)
             }
+            // An incomplete copy is behind every head, except one of an earlier start of the owner.
             None => head.epoch >= copy.epoch,
         }
     }
@@ -403,6 +406,7 @@ impl PeerRoutes {
 }
 
 impl Replica {
+    /// Rejects a frame whose epoch, `came`, is that of an earlier start of the owner.
     fn check_epoch(&self, came: u64) -> Result<(), RoutesError> {
         if came < self.epoch {
             let known = self.epoch;
@@ -411,6 +415,7 @@ impl Replica {
         Ok(())
     }
 
+    /// The state of the owner that this copy equals; `None` unless the copy is complete.
     fn head(&self) -> Option<Head> {
         match self.state {
             State::Complete { sequence } => Some(Head {
@@ -425,6 +430,7 @@ impl Replica {
 
 /// Checks that the rows are in strictly ascending order and greater than `after`.
 fn check_order(after: Option<&Row>, rows: &[Row]) -> Result<(), RoutesError> {
+    // Pairs each row with its predecessor. Without `after`, the first row has none, and is skipped.
     let before = after.into_iter().chain(rows);
     let next = rows.iter().skip(usize::from(after.is_none()));
     for (before, row) in before.zip(next) {

@@ -86,6 +86,7 @@ impl Table {
         until: Option<&Row>,
         keep: &[Row],
     ) -> usize {
+        // The agent of `after` is included, because its later instances are in the range.
         let range = (
             after.map_or(Bound::Unbounded, |row| Bound::Included(&row.agent)),
             until.map_or(Bound::Unbounded, |row| Bound::Included(&row.agent)),
@@ -108,6 +109,7 @@ impl Table {
             });
             instances.0.is_empty()
         });
+        // `extract_if` is lazy: the rows, and the agents that lose their last row, are removed only here.
         emptied.for_each(drop);
         self.rows -= swept;
         self.assert_invariants();
@@ -121,6 +123,7 @@ impl Table {
             .get(agent)
             .map_or(&[][..], |instances| &instances.0);
         instances.iter().enumerate().flat_map(move |(at, entry)| {
+            // An owner that holds several instances is returned only for the first of them.
             let before = instances.get(..at).unwrap_or_default();
             entry
                 .owners
@@ -183,6 +186,7 @@ impl Instances {
             .any(|entry| entry.instance == *instance && entry.has(owner))
     }
 
+    /// Returns whether the row is new.
     fn insert(&mut self, owner: OwnerId, instance: [u8; 16]) -> bool {
         match self
             .0
@@ -231,6 +235,7 @@ impl InstanceOwners {
         self.owners.binary_search(&owner).is_ok()
     }
 
+    /// Returns whether the owner is new.
     fn insert(&mut self, owner: OwnerId) -> bool {
         match self.owners.binary_search(&owner) {
             Ok(_) => false,

@@ -2,7 +2,8 @@
 //!
 //! A user can ask any proxy for any agent, but an agent is connected to only some of them. The directory holds what
 //! this proxy knows about that. The tasks that serve agents (`clients/`) and peers (`peers/`) write to it. The router
-//! reads it for each dial, and the admin API for its reports.
+//! reads it for each *dial*, a request for a stream to a target, and the admin API for its reports. A proxy *holds* an
+//! agent if the agent is connected to it.
 //!
 //! | file | contents |
 //! |---|---|
@@ -60,6 +61,7 @@ pub(super) struct AgentDirectory {
     pub(super) changes: AgentChanges,
     /// Notified when an agent at this proxy reports a different set of problems.
     pub(super) problem_changes: Changes,
+    /// The agents at this proxy whose identity several processes use.
     pub(super) clones: Arc<OwnClones>,
 }
 
@@ -133,7 +135,8 @@ impl AgentDirectory {
         }
     }
 
-    /// Records the disconnect of an agent from a peer, unless it is connected elsewhere.
+    /// Records the disconnect of an agent from a peer, unless it is connected elsewhere. Nothing is recorded for the
+    /// name of another cluster.
     pub(super) fn lost_at_peer(&self, agent: &AgentName, peer: &NodeName, cause: DisconnectCause) {
         if let Some(name) = agent.node()
             && !self.is_connected(agent)
@@ -142,8 +145,8 @@ impl AgentDirectory {
         }
     }
 
-    /// Updates the metrics of missing agents. Pauses while the proxy joins, because it does not know the agents of
-    /// its peers yet. Never completes.
+    /// Updates the metrics of [missing agents](Self::missing_agents). Pauses while the proxy joins, because it does not
+    /// know the agents of its peers yet. Never completes.
     pub(super) async fn count_missing(
         self: Arc<Self>,
         lifecycle: Arc<Lifecycle>,

@@ -77,7 +77,8 @@ impl AbsentAgents {
         self.expected.subscribe()
     }
 
-    /// Forgets the last disconnect of an agent that has connected here.
+    /// Forgets the last disconnect of an agent that has connected here. Like [`Self::ended`], it ignores the proxies of
+    /// other clusters, whose [`AgentName`] is no node's name.
     pub(crate) fn connected(&self, agent: &AgentName) {
         if let Some(agent) = agent.node() {
             self.disconnects.lock().remove(&agent);
@@ -115,12 +116,14 @@ impl AbsentAgents {
         self.changes.notify();
     }
 
-    /// Records an attempt to connect with a certificate that expired at `not_after`, in Unix seconds. Returns `true` if
-    /// the record is new, and `false` if it repeats the previous one of this process or is not kept.
+    /// Records an attempt to connect to this proxy, `own`, with a certificate that expired at `not_after`, in Unix
+    /// seconds. Returns `true` if the record is new, and `false` if it repeats the previous one of this process or is
+    /// not kept.
     pub(crate) fn expired(&self, agent: &NodeName, own: &NodeName, not_after: i64) -> bool {
         let mut end = self.record(DisconnectCause::Expired, own);
         end.certificate_end = Some(not_after);
         let mut disconnects = self.disconnects.lock();
+        // `at` is set only in records that this process has made, so the first attempt after a restart counts as new.
         let was_known = disconnects.get(agent).is_some_and(|known| {
             known.at.is_some()
                 && (known.cause, known.certificate_end) == (end.cause, end.certificate_end)
@@ -153,13 +156,17 @@ impl AbsentAgents {
         let Some(end) = disconnects.get_mut(agent).filter(|end| !end.is_forgotten()) else {
             return false;
         };
+        // The later of two records wins a merge, so the marker must not be older than the record, even if that came
+        // from a peer whose clock is ahead.
         let time = self.clock.unix_time().max(end.seen);
         *end = Disconnect::new(DisconnectCause::Forgotten, &end.proxy, time);
         self.changes.notify();
         true
     }
 
-    /// Whether an operator has removed the agent here since a disconnect that a peer saw `ago_seconds` ago.
+    /// Whether an operator has removed the agent here since a disconnect that a peer saw `ago_seconds` ago. A removal
+    /// up to [`LATE_REPORT_WINDOW`] before that counts too, because the peer may have recorded the same disconnect
+    /// late.
     pub(crate) fn is_forgotten(&self, agent: &NodeName, ago_seconds: f64) -> bool {
         self.disconnects.lock().get(agent).is_some_and(|end| {
             let age = end
@@ -232,7 +239,7 @@ impl AbsentAgents {
         }
     }
 
-    /// Adds the records of the file or of a peer.
+    /// Adds the records of the file or of a peer. [`Disconnect::merge`] decides between two records of one agent.
     pub(crate) fn import(&self, records: Disconnects) {
         for (agent, end) in records {
             let mut disconnects = self.disconnects.lock();

@@ -1,4 +1,4 @@
-//! Tracks the events that can change the result of a dial to an agent.
+//! Tracks the events that can change the result of a *dial*, a request for a stream through an agent.
 //!
 //! An HTTP ingress keeps idle connections through agents in a pool. It may reuse one only if a new dial would have the
 //! same result. That is in doubt when a connection of the agent begins or ends, here or at a peer, or when the agent's
@@ -29,6 +29,7 @@ const CHANGES_MAX: usize = 256;
 pub(crate) struct AgentChanges {
     /// The counters, indexed by a hash of the agent's name.
     revisions: Box<[AtomicU64]>,
+    /// Counts the changes of all agents together.
     version: AtomicU64,
     /// Each agent that changes. `None` means that any agent may have changed.
     changed: broadcast::Sender<Option<AgentName>>,

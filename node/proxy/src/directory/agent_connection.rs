@@ -1,7 +1,8 @@
 //! The registry of the agents that are connected to this proxy.
 //!
 //! The task that serves an agent (`clients/control.rs`) registers its connection in [`AgentConnections`], and stores
-//! the agent's reports in the [`AgentConnection`]. The router looks up the connections through which it can dial.
+//! the agent's reports in the [`AgentConnection`]. The router looks up the connections through which it can *dial*,
+//! that is, request a stream to a target.
 //!
 //! | state | meaning | dialled |
 //! |---|---|---|
@@ -41,7 +42,8 @@ use crate::context::metrics::ProxyMetrics;
 /// How long an agent's report of its link is shown.
 const QUALITY_AGE_MAX: Duration = Duration::from_secs(120);
 
-/// The two targets that lead to one port of a Kubernetes Service. A grant covers only the one that it names.
+/// The two targets that lead to one port of a Kubernetes Service: its name, and its *alias*, a second name. A grant (an
+/// access rule) covers only the one that it names.
 #[derive(Debug)]
 pub(crate) struct AliasedService {
     pub(crate) name: DialTarget,
@@ -79,7 +81,7 @@ pub struct AgentConnection {
     services: Mutex<Vec<Service>>,
     /// The services that fail their health checks.
     failing: Mutex<Vec<(ServiceName, GaugeGuard)>>,
-    /// The desired and the open connections of the agent, as it reported last.
+    /// How many connections to proxies the agent wants, and how many it has, as it reported last.
     connections: Mutex<Option<(u32, u32)>>,
     /// The agent has reported that it lost its near proxies, and has failed over to far ones.
     failed_over: AtomicBool,
@@ -130,6 +132,7 @@ impl AgentConnection {
         *self.services.lock() = services;
     }
 
+    /// Whether the agent has announced a service with this name or alias.
     pub(crate) fn offers(&self, name: &ServiceName) -> bool {
         let services = self.services.lock();
         services.iter().any(|service| service.is_named(name))
@@ -148,6 +151,7 @@ impl AgentConnection {
         self.services.lock().iter().filter_map(aliased).collect()
     }
 
+    /// Whether the agent reports that this service fails its health check.
     pub(crate) fn fails_check(&self, name: &ServiceName) -> bool {
         let failing = self.failing.lock();
         failing.iter().any(|(service, _)| service == name)
@@ -165,7 +169,7 @@ impl AgentConnection {
         *self.failing.lock() = failing.into_iter().map(counted).collect();
     }
 
-    /// The desired and the open connections of the agent, if it has reported them.
+    /// How many connections to proxies the agent wants, and how many it has, if it has reported that.
     #[must_use]
     pub fn connections(&self) -> Option<(u32, u32)> {
         *self.connections.lock()
@@ -222,7 +226,7 @@ impl AgentConnection {
         });
     }
 
-    /// Records that the agent is about to leave.
+    /// Records that the agent is about to leave. If it still `accepts_dials`, the connection becomes a last resort.
     pub(crate) fn set_leaving(&self, accepts_dials: bool) {
         if !accepts_dials {
             self.unanswered_dials.close();
@@ -264,6 +268,7 @@ impl AgentConnection {
         !self.is_leaving() && self.quic.is_open()
     }
 
+    /// Whether the agent is about to leave, but still accepts dials. A closed tracker means that it accepts none.
     fn is_last_resort(&self) -> bool {
         self.is_leaving() && !self.unanswered_dials.is_closed() && self.quic.is_open()
     }
@@ -407,6 +412,7 @@ impl AgentConnections {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) % live.len();
             live.rotate_left(turn);
         }
+        // Moves the silent connections to the end. The sort is stable, so the order is otherwise kept.
         live.sort_by_key(|connection| connection.quic.is_silent());
         live
     }
@@ -420,7 +426,8 @@ impl AgentConnections {
                 .all(|connection| connection.quic.is_silent())
     }
 
-    /// Whether the agent is connected and about to leave.
+    /// Whether the agent is connected and about to leave. A replaced connection is marked as leaving too, but does not
+    /// count, because its agent stays.
     pub(crate) fn is_leaving(&self, agent: &AgentName) -> bool {
         let connections = self.of(agent);
         connections

@@ -31,7 +31,7 @@ pub(crate) type Addresses = Vec<([u8; 16], SocketAddr)>;
 pub(crate) struct CloneList(Mutex<BTreeMap<AgentName, Addresses>>);
 
 impl CloneList {
-    /// Replaces the processes that a peer has reported.
+    /// Replaces the processes that a peer has reported. An empty list means that the agent is no longer cloned there.
     pub(crate) fn set(&self, agent: AgentName, addresses: Addresses) {
         let mut by_agent = self.0.lock();
         by_agent.remove(&agent);
@@ -169,7 +169,8 @@ impl AgentDirectory {
         processes
     }
 
-    /// Lets the connections of `agent` here check for clones now.
+    /// Wakes the task of each connection of `agent` here, which then checks for clones. A connection may have passed
+    /// its own check before the other process connected.
     pub(crate) fn suspect_clones(&self, agent: &AgentName) {
         for connection in self.connections.live(agent) {
             connection.clone_suspected.notify_one();

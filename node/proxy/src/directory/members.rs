@@ -39,7 +39,7 @@ pub(crate) const MEMBER_TTL: Duration = Duration::from_secs(180);
 /// How often agents receive all entries again, so that none expires while they are connected.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long agents still receive the entry of a proxy that left or is down, so that each of them learns of it.
+/// How long agents still receive the entry of a proxy that left or is down, so that each of them learns of its end.
 const GONE_FOR: Duration = MEMBER_TTL;
 
 /// How long the routes of a proxy are kept after its end, because it may return at once.
@@ -161,7 +161,7 @@ impl SharedMembership {
         self.start.subscribe()
     }
 
-    /// Whether a peer has accepted this start of the proxy.
+    /// Whether a peer has accepted this start of the proxy, which the first valid gossip packet shows.
     pub(crate) fn is_accepted(&self) -> bool {
         self.is_accepted.load(Ordering::Relaxed)
     }
@@ -170,6 +170,7 @@ impl SharedMembership {
     /// later one, it supersedes this proxy.
     pub(crate) fn meet_namesake(&self, epoch: u64) {
         *self.met.lock() = Some(Instant::now());
+        // The caller passes an epoch that differs from the own one, so the epochs decide and the revision is not used.
         self.taken_for_dead(epoch, 0);
     }
 
@@ -260,7 +261,7 @@ impl SharedMembership {
         self.step(Membership::leave);
     }
 
-    /// The other proxies.
+    /// The other proxies, including dead ones that are still remembered.
     pub(crate) fn members(&self) -> Vec<KnownMember> {
         self.lock().members().cloned().collect()
     }
@@ -271,8 +272,8 @@ impl SharedMembership {
     }
 
     /// Whether another proxy can take over the clients of this one: it serves, and has not begun its
-    /// [notice](Self::set_notice). If such a proxy counted, two proxies whose notices end together would each leave the
-    /// clients to the other.
+    /// [notice](Self::set_notice). If a proxy in its notice counted, two proxies whose notices end together would each
+    /// leave the clients to the other.
     pub(crate) fn has_substitute(&self) -> bool {
         let core = self.lock();
         core.members().any(|known| {
@@ -353,6 +354,7 @@ pub(crate) async fn run(driver: GossipDriver) {
     loop {
         let wake = step(&driver, &mut orphaned);
         let forget_at = orphaned.iter().map(|(_, at)| *at).min();
+        // Converts the state machine's time, which counts from `created`, to an instant.
         let wake = wake.map(|time| membership.created + time.elapsed());
         let asleep = mesh_io::tasks::sleep_until([wake, forget_at].into_iter().flatten().min());
         tokio::select! {
@@ -367,12 +369,13 @@ pub(crate) async fn run(driver: GossipDriver) {
 
 /// Updates the metrics of the mesh.
 fn measure(driver: &GossipDriver) {
-    let seeds = !driver.settings.config().peers.is_empty();
+    let has_configured_peers = !driver.settings.config().peers.is_empty();
     let membership = &driver.membership;
-    driver
-        .metrics
-        .mesh
-        .set(&membership.own(), &membership.members(), seeds);
+    driver.metrics.mesh.set(
+        &membership.own(),
+        &membership.members(),
+        has_configured_peers,
+    );
 }
 
 /// Handles all pending output, and removes the routes of the `orphaned` members whose [`ROUTES_GRACE`] has passed.
@@ -393,6 +396,7 @@ fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Optio
     }
 
     let now = Instant::now();
+    // A member that is active again (neither left nor down) keeps its routes, and is dropped from the list.
     orphaned.retain(|(name, at)| {
         let is_back = membership.state(name).is_some_and(is_active);
         if !is_back && *at <= now {
@@ -408,7 +412,8 @@ fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Optio
     membership.lock().next_wake()
 }
 
-/// Applies one event. Returns `true` if the list of members may have changed.
+/// Applies one event. A member that has left or is down is added to `orphaned`, with the time at which its routes are
+/// removed. Returns `true` if the list of members may have changed.
 fn handle(driver: &GossipDriver, event: Event, orphaned: &mut Vec<(NodeName, Instant)>) -> bool {
     let membership = &driver.membership;
     match event {

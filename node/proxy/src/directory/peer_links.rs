@@ -11,6 +11,8 @@
 //! 3. UDP rather than a WebSocket;
 //! 4. the link that the proxy with the lower name has dialled;
 //! 5. the newer link.
+//!
+//! In this file, to *dial* means to open a connection to a peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,10 +45,10 @@ const LOG_TARGET: &str = "node::proxy::peers::links";
 /// The maximum number of peers and addresses whose last failure is remembered.
 const FAILURES_MAX: usize = 256;
 
-/// What a connection has delivered of the peer's own deny list.
+/// What a connection has delivered of the peer's own deny list, the identities that the peer rejects.
 #[derive(Debug, Clone)]
 pub(crate) enum PeerDenyList {
-    /// Earlier versions send no entries.
+    /// The peer runs an earlier version, which sends no entries.
     NotSent,
     /// The hello has announced entries, which have not all arrived.
     Announced,
@@ -55,6 +57,7 @@ pub(crate) enum PeerDenyList {
 }
 
 impl PeerDenyList {
+    /// The list, if all its entries have arrived.
     pub(crate) fn complete(self) -> Option<Arc<DenyList>> {
         match self {
             Self::Complete(list) => Some(list),
@@ -97,14 +100,14 @@ pub(crate) struct PeerLink {
     /// The deny list entries of other proxies that the peer has passed on. Only a proxy that serves its config (a
     /// *source*) and one that follows it do that: see `peers/adopter.rs`. Version 0.5.0 relays nothing.
     relayed_denials: Mutex<Option<Arc<DenyList>>>,
-    /// The digests of the peer's grants and sites. Earlier versions report none.
+    /// The digests of the peer's grants and of its sites, in this order. Earlier versions report none.
     config_digests: Mutex<Option<[Digest; 2]>>,
     /// The summary of the peer's access rules. `None` until the first one has arrived.
     access: Mutex<Option<Arc<AccessSummary>>>,
     /// The peer's report of its last snapshot of the shared config: see `peers/snapshots.rs`. `None` while a report
     /// that the hello has announced has not arrived.
     snapshot_report: Mutex<Option<Arc<SnapshotReport>>>,
-    /// Earlier versions neither send nor read an [`AccessSummary`].
+    /// Whether the peer sends and reads an [`AccessSummary`], which earlier versions do not.
     pub(crate) compares_access: bool,
     /// The peer is too old for the certificates of single sign-on.
     rejects_sso: AtomicBool,
@@ -151,6 +154,8 @@ impl PeerLink {
         }
     }
 
+    /// Records whether the peer accepts the certificates of single sign-on, so that reports can name the peers that do
+    /// not.
     pub(crate) fn record_sso(&self, accepts_sso: bool) {
         self.rejects_sso.store(!accepts_sso, Ordering::Relaxed);
     }
@@ -159,14 +164,19 @@ impl PeerLink {
         self.rejects_sso.load(Ordering::Relaxed)
     }
 
-    /// Returns the parts of the config for which the peer reports other digests than `own`.
+    /// Returns the parts of the config for which the peer reports other digests than `own`, which are this proxy's
+    /// digests of its grants and sites. A peer that reports none has no differences.
     pub(crate) fn config_differences(&self, own: [Digest; 2]) -> Vec<String> {
         let [grants, sites] = self.config_digests.lock().unwrap_or(own);
-        [("grants", grants != own[0]), ("sites", sites != own[1])]
-            .into_iter()
-            .filter(|(_, differs)| *differs)
-            .map(|(part, _)| part.to_owned())
-            .collect()
+        let [own_grants, own_sites] = own;
+        [
+            ("grants", grants != own_grants),
+            ("sites", sites != own_sites),
+        ]
+        .into_iter()
+        .filter(|(_, differs)| *differs)
+        .map(|(part, _)| part.to_owned())
+        .collect()
     }
 
     /// Whether the peer is silent, or reports that `agent` is.
@@ -229,12 +239,14 @@ impl PeerLinks {
         lists: AnnouncedLists,
     ) -> LinkGuard<'a> {
         let link = Arc::new(PeerLink {
+            // True if this proxy has dialled and has the lower name, or if the peer has dialled and has the lower name.
             by_lower_name: dialled.is_some() == (self.own < name),
             dialled,
             deny_digest: Mutex::new(lists.deny_digest),
             deny_list: Mutex::new(lists.deny_list),
             relayed_denials: Mutex::default(),
             access: Mutex::default(),
+            // A peer that will send no report gets an empty one, because `None` means that a report is awaited.
             snapshot_report: Mutex::new((!lists.shares_config).then(Arc::default)),
             compares_access: lists.compares_access,
             config_digests: Mutex::default(),
@@ -291,6 +303,7 @@ impl PeerLinks {
     pub(crate) fn failed(&self, peer_or_address: &str, why: String) {
         let mut failures = self.failures.lock();
         if failures.len() >= FAILURES_MAX && !failures.contains_key(peer_or_address) {
+            // Drops the first entry by name, whatever its age. This only bounds the memory.
             failures.pop_first();
         }
         failures.insert(peer_or_address.to_owned(), (why, Instant::now()));
@@ -340,7 +353,7 @@ impl PeerLinks {
         names.filter_map(|name| best(by_name.get(name))).collect()
     }
 
-    /// The shortest round trip to each connected peer, in the order of their names.
+    /// The shortest round trip measured on the link to each connected peer, in the order of their names.
     pub(crate) fn round_trips(&self) -> Vec<(NodeName, Duration)> {
         let links = self.all().into_iter();
         links
@@ -364,7 +377,8 @@ impl PeerLinks {
             .is_some_and(|best| best.number != link.number)
     }
 
-    /// Whether this proxy, and not the peer, closes a superfluous connection between the same two starts.
+    /// Whether this proxy, and not the peer, closes a superfluous connection between the same two starts. Only the
+    /// proxy with the lower name does, so that the two never close one link each.
     pub(crate) fn closes(&self, link: &PeerLink) -> bool {
         self.own < link.name
     }

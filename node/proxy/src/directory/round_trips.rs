@@ -1,8 +1,8 @@
 //! The round trips between one peer and its agents.
 //!
-//! A dial through a peer travels two legs: to the peer, and from there to the agent. This proxy measures only the
-//! first. To choose the nearest path, the router adds the second, which the peer reports on request. Each
-//! [`PeerLink`](super::peer_links::PeerLink) has one [`RoundTrips`], which `peers/updates.rs` writes.
+//! A *dial* (a request for a stream) through a peer travels two legs: to the peer, and from there to the agent. This
+//! proxy measures only the first. To choose the nearest path, the router adds the second, which the peer reports on
+//! request. Each [`PeerLink`](super::peer_links::PeerLink) has one [`RoundTrips`], which `peers/updates.rs` writes.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -46,10 +46,12 @@ impl RoundTrips {
         }
     }
 
+    /// Subscribes to whether the peer wants this proxy to report the round trips to the agents here.
     pub(crate) fn watch_wanted(&self) -> watch::Receiver<bool> {
         self.is_wanted.subscribe()
     }
 
+    /// Records that the peer has requested those reports, or has cancelled its request.
     pub(crate) fn set_wanted(&self, is_wanted: bool) {
         self.is_wanted.send_replace(is_wanted);
     }

@@ -49,7 +49,8 @@ impl RouteKind {
         agent.is_cluster() == (self == Self::Clusters)
     }
 
-    /// Returns the name in the first row that `frame` adds and that belongs to the other kind, if there is one.
+    /// Returns the name in the first row that `frame` adds and that belongs to the other kind, if there is one. The
+    /// caller must reject such a frame, because a table does not check the kind of its rows.
     pub(crate) fn wrong_kind(self, frame: &RoutesFrame) -> Option<AgentName> {
         let rows = match frame {
             RoutesFrame::Snapshot(_) => return None,
@@ -121,6 +122,7 @@ impl RouteTable {
         self.confirmed.lock()
     }
 
+    /// Whether all current readers have confirmed the own changes up to `sequence`. Without readers, that is true.
     fn is_confirmed(&self, sequence: u64) -> bool {
         self.confirmed().values().all(|known| *known >= sequence)
     }
@@ -198,7 +200,8 @@ impl RouteTable {
         self.copies_mut().forget(owner);
     }
 
-    /// Handles an announcement of a peer's routes in gossip.
+    /// Handles an announcement of a peer's routes in gossip. It wakes all tasks that watch [`Self::announcements`],
+    /// whichever peer it concerns.
     pub(crate) fn announced(&self, _owner: &NodeName) {
         self.announcements.notify();
     }
@@ -226,8 +229,9 @@ pub(crate) struct RouteGuard {
 }
 
 impl RouteGuard {
-    /// Completes when all peers that read this proxy's routes have confirmed the row, or after [`CONFIRM_DEADLINE`].
-    /// The agent can then be dialled through any proxy.
+    /// Completes when all peers that read this proxy's routes have confirmed the row, so that the agent is reachable
+    /// through each of them. After [`CONFIRM_DEADLINE`] it completes anyway, so that a slow peer cannot block the
+    /// agent's registration.
     pub(crate) async fn confirmed(&self) {
         let mut confirmations = self.routing.confirmations.watch();
         let known = async {
@@ -258,6 +262,7 @@ pub(crate) struct RouteReader<'a> {
 }
 
 impl<'a> RouteReader<'a> {
+    /// Registers a reader that has confirmed nothing yet, which is sequence 0.
     pub(crate) fn new(routing: &'a RouteTable, cursor: Cursor) -> Self {
         let id = routing.next_reader.fetch_add(1, Ordering::Relaxed);
         routing.confirmed().insert(id, 0);

@@ -1,9 +1,9 @@
 //! The agents that are [silent](mesh_proto::silence) at one peer: their connections there are open, but have stopped
 //! answering.
 //!
-//! Only the peer can observe that. It reports these agents, so that the dials and streams of this proxy need not wait
-//! for them. Each [`PeerLink`](super::peer_links::PeerLink) has one list, which `peers/updates.rs` writes and the
-//! router reads.
+//! Only the peer can observe that. It reports these agents, so that this proxy's streams and *dials* (requests for a
+//! stream) need not wait for them. Each [`PeerLink`](super::peer_links::PeerLink) has one list, which
+//! `peers/updates.rs` writes and the router reads.
 
 use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;
@@ -33,10 +33,14 @@ impl SilentAgents {
         }
     }
 
+    /// The notifier for `agent`, which it shares with other agents. The index is one byte of the name's hash, so it is
+    /// always within the 256 entries.
     fn added(&self, agent: &AgentName) -> &Notify {
         &self.added[usize::from(FxBuildHasher.hash_one(agent.as_str()).to_be_bytes()[0])]
     }
 
+    /// Records the peer's report that an agent is silent, or no longer is. A newly listed agent wakes the tasks that
+    /// wait for it. A full list ignores further agents.
     pub(crate) fn set(&self, agent: &AgentName, is_silent: bool) {
         let mut listed = self.listed.lock();
         if !is_silent {

@@ -18,8 +18,8 @@ use crate::directory::agent_connection::AgentConnection;
 /// Two proxies that record a disconnect of one agent within this time have probably seen the same event.
 pub(super) const LATE_REPORT_WINDOW: Duration = Duration::from_secs(60);
 
-/// How often the file is written to update the time at which connected agents were last seen. After a crash, the stored
-/// time is too early by at most this.
+/// How often `agents.json` is written to update the time at which connected agents were last seen. After a crash, the
+/// stored time is too early by at most this.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Why an agent is no longer connected.
@@ -178,9 +178,11 @@ impl Disconnect {
             (self, other)
         };
 
+        // Only a proxy that has seen the agent itself knows when its certificate ends.
         let is_hearsay = later.certificate_end.is_none() && !later.is_forgotten();
         let knows_more = is_hearsay && earlier.connection.is_some();
-        // The time of a `ProxyStopped` record can be early by `REFRESH_INTERVAL`, so the later time is used.
+        // The time of a `ProxyStopped` record can be early by `REFRESH_INTERVAL`. It therefore matches a much later
+        // record, and takes that record's time.
         if knows_more
             && earlier.cause == DisconnectCause::ProxyStopped
             && gap < REFRESH_INTERVAL + LATE_REPORT_WINDOW

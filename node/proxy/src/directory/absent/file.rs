@@ -56,7 +56,8 @@ pub(crate) struct AgentsFile {
 }
 
 impl AgentsFile {
-    /// Adds the stored records to `directory`. Blocks.
+    /// Adds the stored records to `directory`. `proxy` is the name of this proxy. An unreadable file is logged and
+    /// ignored. Blocks.
     pub(crate) fn open(state_dir: &Path, proxy: NodeName, directory: Arc<AgentDirectory>) -> Self {
         let path = state_dir.join("agents.json");
         match read(&path) {
@@ -92,6 +93,7 @@ impl AgentsFile {
 
     /// Stores the latest changes of a proxy that stops. After a failure, the file is as after a crash.
     pub(crate) async fn flush(&self) {
+        // The version counts the changes since the start. Without any, there is nothing new to store.
         if self.directory.absent.changes.version() > 0 {
             let file = self.clone();
             let writing = write_in_time(&self.path, move || file.write(&file.path));
@@ -120,6 +122,7 @@ impl AgentsFile {
         } = &*self.directory;
         let mut records = absent.export(None, DISCONNECTS_MAX);
         let mut add = |agent: &AgentName, end: Disconnect| {
+            // The proxies of other clusters are listed like agents, but have no node's name and get no record.
             let Some(agent) = agent.node() else { return };
             // The agents of `mesh share`, and those that enrol under a new name at each start, never return.
             if end.is_share || Enrolment::is_temporary(&agent) {
@@ -133,6 +136,7 @@ impl AgentsFile {
         let mut page = agent_routes.holders_after(None, ROUTES_PER_PAGE);
         while let Some((last, _)) = page.last() {
             for (agent, holders) in &page {
+                // A record names only one proxy, and any of the peers that hold the agent will do.
                 if let Some(peer) = holders.first() {
                     add(agent, connected_to(peer));
                 }
