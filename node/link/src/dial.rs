@@ -158,12 +158,15 @@ impl<'a, 's> PendingDial<'a, 's> {
     pub fn set_protocol(&mut self, protocol: IpProtocol, has_datagrams: bool) {
         self.protocol = protocol;
         if protocol == IpProtocol::Udp && has_datagrams {
+            // The flow receives datagrams from now on, because the first ones can overtake the answer.
             self.flow = self.send.set_flow(Datagrams::Expected);
         }
     }
 
     /// Fixes which early bytes this attempt sends, and returns their number for the offer of a resumable stream. If
     /// there are none yet, it first waits at most `wait` for some.
+    ///
+    /// The early bytes are not in frames, so the agent needs their number to know where the frames begin.
     pub async fn seal_early_bytes(&mut self, wait: Duration) -> Result<u16, DialFailure> {
         self.early.seal(wait).await.map_err(DialFailure::Local)
     }
@@ -178,7 +181,8 @@ impl<'a, 's> PendingDial<'a, 's> {
         self.send.meter()
     }
 
-    /// Requests the dial, and waits for the answer until `until`.
+    /// Requests the dial, and waits for the answer until `until`. `budget` limits the memory that the stream takes if
+    /// its reader stalls.
     ///
     /// The caller completes `silence` when the connection seems dead and it would rather try another one. The attempt
     /// then ends with [`DialFailure::Silent`], unless payload has been sent, because then the dial cannot be repeated.
@@ -203,6 +207,7 @@ impl<'a, 's> PendingDial<'a, 's> {
             result = self.exchange(&open, silence) => result,
             () = tokio::time::sleep_until(until) => Err(DialFailure::Timeout),
         };
+        // The other node may still be working on the dial. The reset notifies it that this node has given up.
         if let Err(DialFailure::Timeout | DialFailure::Silent) = result {
             self.send.reset(ResetCode::DeadlinePassed);
         }
@@ -214,6 +219,7 @@ impl<'a, 's> PendingDial<'a, 's> {
         self.connection.count_packets(self.metrics);
         let recv = TunnelRecv::new(self.recv, self.send.meter().clone(), budget);
         let mut stream = TunnelStream::of(self.send, recv);
+        // The caller can move the forwarding to the thread that owns the connection, where it is cheapest.
         stream.home = Some(self.connection.runtime.clone());
         Ok(stream)
     }
@@ -249,11 +255,13 @@ impl<'a, 's> PendingDial<'a, 's> {
         let request = self.resumption.map(|resumption| &resumption.request);
         let opened = opened(answer, self.protocol, request)?;
         self.send.meter().set_dial(began.elapsed(), opened.report());
+        // The answer permits datagrams by naming the number of the flow. Otherwise the packets stay on the stream.
         if self.flow.is_some() && opened.flow() == self.flow {
             self.send.set_flow(Datagrams::Permitted);
         }
         if let Some(resumption) = self.resumption {
             *resumption.answer.lock() = opened.resume_answer(&resumption.request);
+            // The offer was not accepted, so the stream is a plain one, and all buffered bytes can follow.
             if resumption.answer().is_none() {
                 self.early.unseal();
             }
@@ -308,7 +316,8 @@ pub enum DialFailure {
     TooOld(LaterDial),
     /// The remote node allows no further stream.
     StreamLimit,
-    /// The remaining streams of the connection are kept for other applications.
+    /// The remaining streams of the connection are kept for other sites and targets. [`PendingDial`] never returns
+    /// this: a proxy checks that limit before it begins an attempt.
     ApplicationLimit,
     /// The stream ended without an answer.
     Ended,
@@ -322,7 +331,7 @@ pub enum DialFailure {
     Encode(WireError),
     /// The answer violates the protocol.
     Malformed(WireError),
-    /// The local socket failed; see `EarlyBytes::cancel_on_error`.
+    /// The local socket failed, and [`EarlyBytes::cancel_on_error`] was set.
     Local(io::Error),
 }
 
@@ -340,7 +349,8 @@ impl DialFailure {
         }
     }
 
-    /// Returns the text for users. `remote` names the other end of the connection: "the proxy p1".
+    /// Returns the text for users. `remote` names the other end of the connection: "the proxy p1". `deadline` appears
+    /// only in the text of a timeout.
     pub fn diagnosis(&self, remote: impl fmt::Display, deadline: Duration) -> Diagnosis {
         match self {
             Self::Refused(refused) => refused.diagnosis(),

@@ -92,14 +92,15 @@ const LOG_TARGET: &str = "node::proxy::router";
 /// The versions of everything that decides whether a dial is allowed and which path it takes.
 ///
 /// An HTTP ingress keeps this with each pooled connection, and reuses the connection instead of dialling while
-/// [`Router::is_still_valid`] is true.
+/// [`Router::dial_version`] returns an equal value. [`Router::is_still_valid`] is a more lenient test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct DialVersion {
     /// The version of the settings of this proxy.
     settings: u64,
-    /// The revision of the agent, or that of `proxy.allow` for a target of this proxy.
+    /// A number that increases with each change of the agent in the directory, or with each change of `proxy.allow` for
+    /// a target of this proxy.
     destination: u64,
-    /// Changes with the rounds of a drain of this proxy.
+    /// Increases each time a drain of this proxy wants the idle connections to targets closed.
     drain_round: u64,
 }
 
@@ -211,6 +212,10 @@ impl Router {
     }
 
     /// Whether a dial that succeeded at `version` would have the same result and path now, even after a reload.
+    ///
+    /// The HTTP ingress uses this for a connection that holds an NTLM or Negotiate login, because a new connection
+    /// would need a new login. Other settings and the drain round may therefore differ, if the destination is
+    /// unchanged, this proxy still admits clients, and the dial is still allowed.
     pub(super) fn is_still_valid(&self, request: &DialRequest, version: DialVersion) -> bool {
         let now = self.dial_version(&request.agent);
         now == version
@@ -249,6 +254,7 @@ impl Router {
         let gate = &self.lifecycle.gate;
         // A drain of this proxy waits for the dials that its gate counts, and the gate can delay new ones.
         let _work = match (request.protocol, &request.entry) {
+            // The gate neither counts nor delays UDP flows.
             (IpProtocol::Udp, _) => None,
             // These dials are counted, but not delayed: this proxy serves its peers even after it has announced its
             // drain, and HTTP connections have passed the gate themselves.
@@ -299,13 +305,15 @@ impl Router {
         request: &DialRequest,
         scope: SearchScope,
     ) -> Result<Destination, Refusal> {
-        // Dials that peers forward are still served, for agents that are connected only to this proxy.
+        // A draining proxy refuses new dials. It still serves those that peers forward (`SearchScope::Here`), because
+        // an agent may be connected only to this proxy.
         if scope == SearchScope::Mesh && self.lifecycle.phase() == Phase::Draining {
             let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
             return Err(Refusal::new(Reason::Draining, message));
         }
-        // A proxy whose shared config may be outdated admits no one. Renewals are exempt, and so are forwarded dials,
-        // which the peer has checked against its own config.
+        // A *closure* is the reason why this proxy admits no one: its copy of the config that the proxies share may be
+        // outdated. Renewals of certificates are exempt, and so are forwarded dials, which the peer has checked against
+        // its own config.
         if let Some(closure) = self.lifecycle.closure()
             && !matches!(request.entry, DialEntry::Peer)
             && !self.is_renewal(request)
@@ -334,6 +342,7 @@ impl Router {
         };
         tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %request.agent, ?destination, ?scope, "admitted a dial");
 
+        // Only a target of this proxy has no name to search for.
         let Some(name) = destination.name() else {
             if request.resume().is_some() {
                 let message = "only streams to agents can resume";
@@ -351,8 +360,9 @@ impl Router {
                         Reason::NoAgent | Reason::Lost | Reason::Timeout
                     ) =>
             {
-                // The agent process that held the stream was not reached. If that process is known to have ended, the
-                // client gets a final refusal and can stop trying.
+                // The client wants a new path for an open resumable stream, but the agent process that holds the stream
+                // was not reached. If that process is known to have ended, the client gets a final refusal and can stop
+                // trying.
                 let ended = Box::pin(self.ask_successor(&name, request)).await;
                 (path, Err(ended.unwrap_or(refusal)))
             }
@@ -369,6 +379,7 @@ impl Router {
         early: &mut EarlyBytes<'_>,
     ) -> (Path, Result<Stream, Refusal>) {
         let mut search = Search::new(self, name, request, scope, early);
+        // A proxy that has just started does not know the agents of its peers yet, and would report them as missing.
         if scope == SearchScope::Mesh && !request.extensions.is_probe && self.is_joining() {
             tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %name, "still joining; waiting until the agent is known");
             let is_known = || self.directory.is_connected(name);
@@ -386,6 +397,8 @@ impl Router {
     }
 
     /// Returns the known hops towards an agent, in the order in which to try them.
+    ///
+    /// The *last resorts* at the end are the connections here of processes that are about to leave.
     fn hops(&self, name: &AgentName, scope: SearchScope) -> Vec<NextHop> {
         let connections = &self.directory.connections;
         let live = connections.live(name);

@@ -3,6 +3,8 @@
 //! Waiting for the answer would cost each connection a round trip. But an attempt may be refused, and the dial repeated
 //! on another QUIC connection, so the bytes must be kept until one attempt has succeeded. The code that dials creates
 //! one [`EarlyBytes`] for the whole dial, and lends it to each attempt, a [`PendingDial`](super::PendingDial).
+//!
+//! A *dial* is here the request for a stream to a target, and not an attempt to connect to a proxy.
 
 use std::future::{pending, poll_fn};
 use std::io;
@@ -62,6 +64,7 @@ impl<'a> EarlyBytes<'a> {
         self.socket.is_none() && self.buffer.is_empty()
     }
 
+    /// Returns the header that [`Self::with_header`] has set, which is empty by default.
     pub fn header(&self) -> &[u8] {
         &self.buffer[..self.header_bytes]
     }
@@ -72,7 +75,8 @@ impl<'a> EarlyBytes<'a> {
         self
     }
 
-    /// Sets whether the bytes wait for the answer, so that the dial can be repeated if the connection is dead.
+    /// Sets whether the bytes wait for the answer, so that the dial can be repeated if the connection is dead. The
+    /// setting also applies to later attempts.
     pub fn defer(&mut self, is_deferred: bool) {
         self.is_deferred = is_deferred;
     }
@@ -115,6 +119,7 @@ impl<'a> EarlyBytes<'a> {
         let can_send = self.socket.is_some() && !self.is_deferred;
         if can_send && self.buffer.is_empty() && !wait.is_zero() {
             let read = tokio::time::timeout(wait, self.read()).await;
+            // A timeout is no error: the attempt then has no early bytes.
             read.unwrap_or(Ok(()))?;
         }
         let bytes = u16::try_from(self.buffer.len()).unwrap_or(u16::MAX);
@@ -154,7 +159,8 @@ impl<'a> EarlyBytes<'a> {
         Ok(())
     }
 
-    /// Reads once. Never completes after the end of the socket, or if the buffer is full.
+    /// Reads once. Never completes after the end of the socket, or if the buffer is full. A failure of the socket
+    /// counts as its end, unless [`Self::cancel_on_error`] was set.
     async fn read(&mut self) -> io::Result<()> {
         let room = EARLY_BYTES_MAX.saturating_sub(self.buffer.len());
         let Some(socket) = self.socket.as_mut().filter(|_| room > 0) else {

@@ -2,12 +2,14 @@
 //!
 //! A [`Backend`] is the destination of a site or port: a target, and the agents through which it can be reached. An
 //! ingress either calls [`Router::dial_backend`] or, if it pools connections as HTTP does, drives [`Attempts`] itself.
-//! Each attempt is an ordinary dial of one agent.
+//! Each attempt is an ordinary *dial*, a request for a stream to the target through one agent.
 //!
 //! | word | meaning |
 //! |---|---|
 //! | *main* agents | the agents that the backend names, often by a pattern |
 //! | *standby* | further agents, which serve only when no main agent is healthy |
+//! | *candidates* | the main and standby agents that are connected to any proxy of the cluster |
+//! | *healthy*, *ready* | in [`Condition::Ready`]: reachable, not leaving, not paused, and passing its health check |
 //! | *sticky* | the backend sends each client address to the same agent, which keeps the client's session |
 //! | *pause* | the time after a failure during which other agents are preferred for that target |
 //!
@@ -74,7 +76,7 @@ const UNANSWERED_MAX: u32 = 3;
 pub(crate) struct Attempts<'a> {
     router: &'a Router,
     backend: &'a Backend,
-    /// The agents of the backend, unless the client is bound to one of them.
+    /// The main and standby agents of the backend, or the agents that [`Self::with_agents`] has set instead.
     choice: AgentChoice<'a>,
     protocol: IpProtocol,
     actor: &'a Actor,
@@ -93,7 +95,7 @@ pub(crate) struct Attempts<'a> {
     tried: Vec<NodeName>,
     /// A main agent has failed this client, but still serves others. The standby is then not used.
     has_healthy_main: bool,
-    /// The agent that a sticky client has left during this request.
+    /// The agent at which this request of a sticky client has last timed out.
     left: Option<NodeName>,
     /// The agent whose target has dropped this request, and when.
     dropped_by: Option<(NodeName, Instant)>,
@@ -169,6 +171,7 @@ impl Router {
                     return Ok((stream, trace));
                 }
                 Err(error) => {
+                    // The target may have received the client's bytes, so no other agent may get them.
                     attempt.request.has_alternatives &= !early.were_sent();
                     attempts.failed(attempt, error);
                 }
@@ -232,9 +235,11 @@ impl<'a> Attempts<'a> {
         self
     }
 
-    /// Sets the site or target for which the streams of all attempts count.
+    /// Sets the site for which the streams of all attempts count. Each site may use only a share of a connection's
+    /// streams.
+    ///
+    /// Each target has a share too. The hop computes that id anew, because it knows which agent a pattern has selected.
     pub(crate) fn with_application(mut self, application: Application) -> Self {
-        // Each hop identifies the target itself, because it knows which agent a pattern has selected.
         self.application = Some(application);
         self
     }
@@ -280,6 +285,7 @@ impl<'a> Attempts<'a> {
             Some((error, false)) => return Err(error),
             failure => failure.map(|(error, _)| error),
         };
+        // There is nothing to choose. The attempt has no alternatives, so the next call returns its error.
         if let Some(agent) = self.choice.only_agent() {
             return Ok(self.attempt(agent.clone()));
         }
@@ -290,7 +296,8 @@ impl<'a> Attempts<'a> {
         let Some(agent) = self.choose(&matching, &target) else {
             return match (failure, &matching.denied, self.choice.agents) {
                 (Some(error), ..) => Err(error),
-                // The refusal of this dial names the missing grant.
+                // The client's grants allow none of the connected agents. The refusal of this dial names the missing
+                // grant.
                 (None, Some(denied), _) => Ok(self.attempt(denied.clone().into())),
                 // A peer may hold the agent without having announced it, and the dial queries the peers.
                 (None, None, AgentSelector::One(agent)) => Ok(self.attempt(agent.clone())),
@@ -305,6 +312,7 @@ impl<'a> Attempts<'a> {
         self.tried.push(agent.clone());
         let mut attempt = self.attempt(agent.clone().into());
 
+        // With a standby, each main agent can have a turn, and `ATTEMPTS_MAX` further turns remain for the standby.
         let attempts_max = match matching.standby.len() {
             0 => ATTEMPTS_MAX,
             _ => ATTEMPTS_WITH_STANDBY_MAX.min(matching.allowed.len() + ATTEMPTS_MAX),
@@ -328,7 +336,8 @@ impl<'a> Attempts<'a> {
             return main;
         }
 
-        // After two timeouts, further main agents would leave too little time for any agent.
+        // An attempt with alternatives gets half of the time left, so less than a third remains after two timeouts.
+        // Further main agents would then leave too little time for any agent, so the standby gets its turn.
         let has_time = self.time_left > self.time_max / 3;
         let condition = main
             .filter(|_| has_time)
@@ -339,12 +348,15 @@ impl<'a> Attempts<'a> {
         {
             return main;
         }
+        // A smaller condition is a better one. Without a `condition`, no main agent or no time is left, and any standby
+        // is taken.
         self.choose_among(&candidates.standby, "standby of ", target)
             .filter(|agent| condition.is_none_or(|main| router.condition(agent, target) < main))
             .or(main)
     }
 
-    /// Chooses one of `agents` that was not tried yet. `label` distinguishes the lists of one backend.
+    /// Chooses one of `agents` that was not tried yet. `label` keeps the main and the standby agents of one backend
+    /// apart in the cache of distances.
     fn choose_among<'c>(
         &self,
         agents: &'c [NodeName],
@@ -378,7 +390,8 @@ impl<'a> Attempts<'a> {
         router.choose(&mut untried, target, self.sticky)
     }
 
-    /// Reports that the target was reached. The agent counts as busy until the guard is dropped.
+    /// Reports that the target was reached, which ends a pause of the agent. The agent counts as busy until the guard
+    /// is dropped.
     pub(crate) fn succeeded(&self, attempt: Attempt) -> Option<LoadGuard> {
         let load = attempt.load?;
         self.router
@@ -393,6 +406,8 @@ impl<'a> Attempts<'a> {
         if let (Some(client), Some(load)) = (self.sticky, &attempt.load) {
             let stalls = &self.router.stalls;
             stalls.responded(load.agent(), self.site());
+            // This target has answered a request that the first one dropped. The client leaves the first agent, unless
+            // the target there has responded to any request since.
             if let Some((first, dropped_at)) = &self.dropped_by {
                 stalls.leave(client, first, self.site(), dropped_at.elapsed());
             }
@@ -400,7 +415,8 @@ impl<'a> Attempts<'a> {
         self.succeeded(attempt)
     }
 
-    /// Reports a failure. Call [`Self::next`] afterwards only if the client's bytes may be sent again.
+    /// Reports a failure, and pauses the agent unless the cause is this proxy or this client. Call [`Self::next`]
+    /// afterwards only if the client's bytes may be sent again.
     pub(crate) fn failed(&mut self, attempt: Attempt, error: FailedDial) {
         let request = attempt.request;
         let load = attempt.load;
@@ -447,6 +463,8 @@ impl<'a> Attempts<'a> {
     ///
     /// [`Self::next`] then returns the agent for a repetition, if there is one. A sticky client moves only if that
     /// agent [responds](Self::responded).
+    ///
+    /// `is_sticky` is the setting of the backend. Unlike `self.sticky`, it also applies to a client without an address.
     pub(crate) fn dropped(&mut self, attempt: Attempt, error: FailedDial, is_sticky: bool) {
         // A request that two targets drop shows no fault of the second.
         if self.dropped_by.is_some() {
@@ -463,7 +481,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Reports that the response has not begun in the time `waited`. [`Self::next`] then returns the agent for a
-    /// repetition, if there is one.
+    /// repetition, if there is one. `is_sticky` is the setting of the backend.
     pub(crate) fn timed_out(
         &mut self,
         mut attempt: Attempt,

@@ -53,7 +53,8 @@ impl Destination {
         }
     }
 
-    /// The name under which the connections for this destination are registered.
+    /// The name under which the connections for this destination are registered in the directory. `None` for this proxy
+    /// itself, which needs no connection.
     pub(crate) fn name(&self) -> Option<AgentName> {
         match self {
             Self::Agent(name) => Some(name.into()),
@@ -72,8 +73,10 @@ impl Destination {
 }
 
 impl Router {
-    /// Resolves a name. If it matches both an agent of this cluster and a trusted cluster, it is the cluster, because
-    /// the agent also has a shorter name.
+    /// Resolves a name. Returns `None` if it belongs neither to this cluster nor to a trusted one.
+    ///
+    /// A trusted cluster `lab.eu.example` has the same name as an agent `lab` of `eu.example`. The name then means the
+    /// cluster, because the agent can also be dialled as `lab`.
     pub(crate) fn resolve(&self, agent: &AgentRef) -> Option<Destination> {
         let own = &self.settings.cluster;
         if agent.is_cluster(own) {
@@ -100,7 +103,8 @@ impl Router {
                 "the cluster {cluster} is not trusted by this one, {own}"
             ));
         }
-        // A principal that is denied here may have connected to another proxy.
+        // The deny list is checked for each dial, and not only when a client connects, because a principal that is
+        // denied here may have connected to another proxy.
         self.settings.check_principal(principal)
     }
 
@@ -143,6 +147,7 @@ impl Router {
         if by_trust {
             return Ok((destination, AllowedBy::Trust));
         }
+        // Every identity must be able to renew its certificate, whatever its grants are.
         if self.is_renewal(request) {
             return Ok((destination, AllowedBy::Renewal));
         }

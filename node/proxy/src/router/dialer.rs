@@ -84,7 +84,9 @@ impl Dialer {
             self.deadline,
             self.router.traces.begin(),
         );
-        // The application may relay dials of its clients, which the signer would mistake for those of a proxy.
+        // The *signer* is the agent that renews certificates. The proxy dials it as `ingress:embedded`, which is also
+        // the default principal here. The application may relay dials of its clients, which the signer would then
+        // mistake for those of a proxy.
         if renewal::is_proxy(&self.principal) && self.router.is_renewal(&request) {
             let why = "only the proxy itself may dial the signer as ingress:embedded; dial on behalf of a user or an agent";
             return Err(request.error(Reason::NotAllowed, why).into_public());
@@ -99,6 +101,8 @@ impl Router {
     /// that of this cluster.
     ///
     /// It polls, because each event of the directory would wake the waiters of all agents.
+    ///
+    /// The embedding application calls this through its proxy, to wait for an agent before it dials.
     pub(crate) async fn wait_for(&self, agent: &AgentRef) {
         let has_hop = |name| {
             let hops = self.hops(&name, SearchScope::Mesh);

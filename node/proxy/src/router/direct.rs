@@ -76,7 +76,8 @@ impl Router {
         })
     }
 
-    /// Calls `check` with the targets of this proxy that `principal` may reach now.
+    /// Calls `check` with the targets of this proxy that `principal` may reach now. After a reload, open streams and
+    /// flows are checked again in this way.
     pub(super) fn check_direct(
         &self,
         principal: &Principal,
@@ -85,7 +86,7 @@ impl Router {
         check(&self.direct_rules(principal).targets(&self.env))
     }
 
-    /// Lists a stream until it ends, and logs it then.
+    /// Lists a stream among the open ones until it ends, and logs it then. `peer` is the address of a TCP target.
     fn add_direct(
         &self,
         request: &DialRequest,
@@ -168,11 +169,13 @@ impl DirectRules {
             network: &env.network,
             attempts: &env.attempts,
             allow: &self.allow,
+            // Only agents offer named services and workloads.
             services: &[],
             workloads: &[],
             role: "the proxy",
             name: &self.name,
             list: &self.list,
+            // Only for the config of an agent can a refusal suggest a rule for `mesh setup allow`.
             is_own_config: false,
             reveals_dns: self.reveals_dns,
         }

@@ -60,6 +60,8 @@ impl DialExtensions {
         } else {
             AliasRule::Allow
         });
+        // A client must not choose the share of streams for which its dial counts, so the id comes from its
+        // destination.
         if sender == Neighbour::Client {
             read.application = Some(ApplicationId::of((&dial.agent, &dial.target)));
         } else {
@@ -88,6 +90,7 @@ impl DialExtensions {
         }
         if let Some(client) = self.client.filter(|_| receiver == Neighbour::Peer) {
             dial = dial.with_client(client);
+            // The presence of the backend is what permits the peer to end streams for this client.
             if let Some(backend) = self.backend.filter(|_| makes_room()) {
                 dial = dial.with_backend(backend.0);
             }

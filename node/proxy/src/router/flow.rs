@@ -31,6 +31,7 @@ pub(crate) struct DialledFlow {
     /// Sends packets to the target, and receives its answers.
     pub(crate) end: Box<dyn FlowEnd>,
     pub(super) meter: Arc<StreamMeter>,
+    /// The path of the flow, which is watched in case it stops answering.
     pub(super) route: StreamRoute,
     /// Set if this proxy sends to the target itself.
     pub(crate) direct: Option<FlowAddresses>,
@@ -83,6 +84,7 @@ impl Router {
         scope: SearchScope,
         first: Option<&[u8]>,
     ) -> Result<DialledFlow, FailedDial> {
+        // For a target of this proxy, `dial` would connect a TCP socket, so its steps are repeated here for UDP.
         if self.resolve(&request.agent) == Some(Destination::Here) {
             let started = Instant::now();
             let (path, result) = match self.admit(request, scope).await {
@@ -106,6 +108,7 @@ impl Router {
                 direct: None,
                 route,
             }),
+            // This is not expected, because targets of this proxy were handled above.
             Stream::Direct(_) => {
                 Err(request.error(Reason::Internal, "a flow has reached a TCP socket"))
             }

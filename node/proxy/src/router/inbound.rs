@@ -54,7 +54,8 @@ pub(crate) struct InboundStream<'a> {
     who: String,
     /// What the dial requests, if the request is one.
     pub(crate) kind: DialKind,
-    /// The sender is a proxy of another cluster, which can choose [`SearchScope::Here`] as a peer does.
+    /// The sender is a proxy of another cluster. Its dials can have [`SearchScope::Here`] like those of a peer, so the
+    /// scope alone does not show whether the sender is a peer. The caller sets this before [`Self::dial`].
     pub(crate) is_from_other_cluster: bool,
 }
 
@@ -72,7 +73,8 @@ impl Router {
         Some((inbound, open))
     }
 
-    /// Like [`Self::accept`], for any set of first frames.
+    /// Like [`Self::accept`], for any set of first frames: peers have further ones. If the frame contains an
+    /// [`Opening`], the caller must pass that to [`InboundStream::unpack`].
     pub(crate) async fn accept_frame<F: Frame>(
         &self,
         who: String,
@@ -147,8 +149,8 @@ impl InboundStream<'_> {
         let _ = self.recv.stop(ResetCode::Refused.code().into());
     }
 
-    /// Refuses a dial as `not_allowed` because of the user's certificate. If it requests to resume a stream, notifies
-    /// the agent.
+    /// Refuses a dial as `not_allowed` because the user's certificate has expired. If the dial is a request to resume a
+    /// stream, notifies the agent.
     pub(crate) async fn refuse_dial(self, dial: Dial, principal: Principal, message: &str) {
         let router = self.router;
         let kind = self.kind.clone();
@@ -178,6 +180,8 @@ impl InboundStream<'_> {
     ) {
         let router = self.router;
         let message = "a notice opens no path";
+        // A notice needs no grant, so its result would reveal to any sender whether the agent is connected. A peer
+        // needs the result to stop repeating the notice.
         let reveals_result =
             scope == SearchScope::Here && !matches!(principal, Principal::Cluster(_));
         let notice = router.notify_refusal(refused, dial.agent, dial.target, principal, scope);
@@ -203,6 +207,9 @@ impl InboundStream<'_> {
     }
 
     /// Dials the target, and forwards bytes until one side ends the stream.
+    ///
+    /// `actor` is the identity whose permissions apply, which the caller has established. `scope` is `Here` if the
+    /// sender is a proxy and the dial must not be forwarded again, and otherwise `Mesh`.
     pub(crate) async fn dial(self, dial: Dial, actor: Actor, scope: SearchScope) {
         // The notice of a refusal has the form of a request to resume, but opens no stream.
         if let DialKind::Resume(resume) = &self.kind
@@ -280,6 +287,7 @@ impl InboundStream<'_> {
                     Some(answer) => (Opened::default().with_resume_answer(answer), true),
                     None => (Opened::default(), false),
                 };
+                // Another proxy gets the measurements of the path from here to the target, which it cannot take itself.
                 if sender != Neighbour::Client {
                     opened = opened.with_report(router.route_of(&request, &tunnel).report(&tunnel));
                 }
@@ -287,6 +295,7 @@ impl InboundStream<'_> {
                     return;
                 }
 
+                // If either of the two streams stalls, it counts against the same client.
                 meter.share_client_of(tunnel.meter());
                 let recv = TunnelRecv::new(recv, meter, &router.budget);
                 let client = TunnelStream::of(send, recv);
@@ -325,6 +334,8 @@ impl InboundStream<'_> {
                     refused = refused.understood();
                 }
                 refuse(&mut send, &mut recv, refused).await;
+                // The agent would keep the target's connection open until its timeout. The notice can take a minute, so
+                // the client's stream is released first.
                 if let (Some(&refused), Reason::NotAllowed) = (request.resume(), error.reason) {
                     drop((send, recv, meter));
                     let (agent, target) = (error.agent, error.target);
@@ -380,6 +391,8 @@ impl Router {
                 TunnelRecv::new(recv, meter, &self.budget),
             ));
 
+            // The flow ends if a reload revokes it, if its path is silent and a better one exists, or if it would delay
+            // the restart of the only proxy (`cut_flows`). During a drain, it also ends when it is quiet.
             let leaving = pin!(self.lifecycle.wait_for(|phase| phase == Phase::Draining));
             let route = target.route;
             let revoked = self.flow_revoked(request, target.direct, || Ok(()));

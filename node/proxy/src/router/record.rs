@@ -45,15 +45,14 @@ impl Router {
         } else if !request.extensions.is_probe {
             self.env.metrics.dialled(path, started.elapsed(), refused);
             if refused.is_some() {
-                self.streams.refused(
-                    request,
-                    path != Path::None && refused != Some(Reason::NoAgent),
-                );
+                // The traffic statistics list only agents that were found, because clients can invent names.
+                let was_found = path != Path::None && refused != Some(Reason::NoAgent);
+                self.streams.refused(request, was_found);
             }
         }
     }
 
-    /// Logs a refused dial, and counts it unless it is a probe.
+    /// Logs a refused dial, counts it unless it is a probe, and returns the error for the caller.
     pub(super) fn refuse(
         &self,
         request: &DialRequest,
@@ -69,6 +68,8 @@ impl Router {
         }
 
         self.count(request, path, started, Some(reason));
+        // Clients repeat a request to resume until a path exists, so the list for the admin API gets such a refusal
+        // only if it is for a missing permission.
         if !request.extensions.is_probe
             && (request.resume().is_none() || reason == Reason::NotAllowed)
         {

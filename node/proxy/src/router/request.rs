@@ -83,7 +83,8 @@ pub struct DialRequest {
     /// Set for a resumable stream, which survives the loss of its path: the client's offer to make the new stream
     /// resumable, or its request to resume an open one.
     pub(crate) resumption: Option<Arc<Resumption>>,
-    /// Whether another agent is tried if this dial fails.
+    /// Whether another agent is tried if this dial fails. The search then fails at once, instead of waiting for a
+    /// connection that does not answer.
     pub(crate) has_alternatives: bool,
     /// Makes the stream count as load of its agent, in the choice among several agents. Held for the life of the
     /// stream.
@@ -180,6 +181,7 @@ impl DialRequest {
         }
     }
 
+    /// The site at which the client has arrived, if the dial is for a site of this proxy.
     pub(crate) fn site(&self) -> Option<&Arc<str>> {
         match &self.entry {
             DialEntry::Ingress { site, .. } => site.as_ref(),
@@ -274,7 +276,8 @@ pub(crate) struct Refusal {
     pub(super) by_other_cluster: bool,
     /// The agent's `allow` forbids the target, so other principals would be refused too.
     pub(super) is_for_everyone: bool,
-    /// The other end of the hop refused the dial. `false` if this proxy gave up without an answer.
+    /// The node at the other end of the hop has sent this refusal. `false` if this proxy has refused the dial itself,
+    /// or gave up without an answer.
     pub(super) by_other_side: bool,
 }
 

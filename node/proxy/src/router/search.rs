@@ -1,5 +1,7 @@
 //! Tries one hop after the other, until one leads to the agent or the deadline has passed.
 //!
+//! A *dial* is a request for a stream to a target behind an agent. A *peer* is another proxy of this cluster.
+//!
 //! A *hop* ([`NextHop`]) is a connection of the agent at this proxy, or a peer that holds such a connection. What the
 //! directory knows of them can be outdated, and a connection can be [silent](mesh_proto::silence): still open, but not
 //! answering. One failed hop therefore need not fail the dial. [`Router::search`] runs a [`Search`] for each dial that
@@ -39,7 +41,9 @@ const LOG_TARGET: &str = "node::proxy::router";
 /// The most rounds of one search, and so the most times that one dial tries the same hop.
 const ROUNDS_MAX: u32 = 8;
 
-/// An agent closes a connection that it does not need within this time: the wait for the peers, and a round trip.
+/// An agent closes a new connection that it does not need within this time. See [`Search::may_be_duplicate`].
+///
+/// The time covers the wait for the peers, and a round trip.
 const DUPLICATE_LIFETIME_MAX: Duration = Duration::from_secs(2);
 
 /// How long an agent whose last proxy has gone is expected at another one.
@@ -60,6 +64,7 @@ pub(super) struct Search<'a, 'e> {
     router: &'a Router,
     agent: &'a AgentName,
     request: &'a DialRequest,
+    /// `Here` for a dial that another proxy has forwarded, which must not go to a peer. Otherwise `Mesh`.
     scope: SearchScope,
     /// When the search gives up.
     pub(super) until: Instant,
@@ -109,7 +114,8 @@ impl<'a, 'e> Search<'a, 'e> {
         }
     }
 
-    /// Whether no connection of the agent was found so far, and there is time to query other peers.
+    /// Whether no connection of the agent was found so far, and there is time to query other peers. That includes peers
+    /// that were tried, but did not have the agent or have lost it.
     pub(super) fn is_missing(&self) -> bool {
         self.end.is_none()
             && self.has_time_left()
@@ -118,7 +124,8 @@ impl<'a, 'e> Search<'a, 'e> {
             })
     }
 
-    /// Waits for a hop if the agent may only be paused or moving, and begins another round. Returns whether it did.
+    /// Waits for a usable hop if the agent may only be silent for a moment, or on its way to another proxy. Returns
+    /// `true` if one has appeared, and another round begins.
     pub(super) async fn next_round(&mut self) -> bool {
         let router = self.router;
         let agent = self.agent;
@@ -208,6 +215,7 @@ impl<'a, 'e> Search<'a, 'e> {
 
     /// Tries hops in this order, until one has a final result.
     pub(super) async fn try_hops(&mut self, mut hops: Vec<NextHop>) {
+        // Connections of other processes of the agent cannot resume the stream.
         if let Some(instance) = self.instance {
             hops.retain(|hop| !matches!(hop, NextHop::Agent(other) if other.instance != *instance));
         }
@@ -318,10 +326,12 @@ impl<'a, 'e> Search<'a, 'e> {
             // The target may have received the bytes that follow `Open`. They must not be sent twice. A proxy that
             // refuses has not forwarded them.
             Reason::Lost => self.early.were_sent() && !refusal.by_other_side,
-            // The route of a peer may be outdated.
+            // The route of a peer may be outdated, so another hop may have the agent. Another cluster has searched all
+            // its proxies already.
             Reason::NoAgent => path != Path::Peer || refusal.by_other_cluster,
             // A peer that is too old for this kind of dial, during an upgrade.
             Reason::Unsupported if path == Path::Peer && !refusal.by_other_side => false,
+            // Of these, only `draining` and `overloaded` allow another hop: that node has attempted nothing.
             Reason::BadTarget
             | Reason::NotAllowed
             | Reason::Refused
@@ -344,6 +354,7 @@ impl<'a, 'e> Search<'a, 'e> {
         }
 
         let refusals = self.refusals;
+        // `no_agent` only shows that a hop did not have the agent, so all other refusals explain more.
         let mut found = refusals
             .iter()
             .filter(|(_, refusal)| refusal.reason != Reason::NoAgent);
@@ -356,6 +367,7 @@ impl<'a, 'e> Search<'a, 'e> {
                 );
                 return (Path::None, Err(Refusal::new(Reason::Timeout, message)));
             }
+            // The agent is connected, but not with the process that a request to resume needs.
             if self.instance.is_some() && self.router.directory.is_connected(agent) {
                 let diagnosis = Diagnosis::new(
                     format!(
@@ -447,7 +459,8 @@ fn missing(
     Refusal::new(Reason::NoAgent, diagnosis)
 }
 
-/// When an offline agent was last seen, for a dial that has passed the grants. A public site does not show it.
+/// Returns when an offline agent was last seen, for the error message. Returns `None` for an anonymous visitor of a
+/// site, because a public site must not reveal that. Any other client has passed the grants.
 fn last_seen(router: &Router, agent: &AgentName, request: &DialRequest) -> Option<String> {
     let is_visitor = matches!(request.principal, Principal::Ingress(_))
         && matches!(request.entry, DialEntry::Ingress { site: Some(_), .. });

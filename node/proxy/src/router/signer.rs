@@ -32,12 +32,14 @@ pub(crate) enum SignerError {
 }
 
 impl Router {
+    /// Returns the name of the signer, or the error for a request that needs one.
     pub(crate) fn configured_signer(&self) -> Result<NodeName, SignerError> {
         let off = || SignerError::Unavailable("tls.renew is off at this proxy".into());
         self.signer().ok_or_else(off)
     }
 
-    /// Sends a request on behalf of this proxy, and returns the body of the answer.
+    /// Sends an HTTP POST with `request` to `path` at the signer, on behalf of this proxy, and returns the body of the
+    /// answer. `entry` is where the request has entered the cluster, for the access log.
     pub(crate) async fn post_to_signer(
         &self,
         path: &str,
@@ -97,11 +99,13 @@ impl Router {
             && matches!(self.resolve(agent), Some(Destination::Agent(name)) if self.signer().as_ref() == Some(&name))
     }
 
-    /// Whether a refusal means only that the cluster has no signer, which is optional.
+    /// Whether a refusal means only that the cluster has no signer, which is optional. The router neither counts nor
+    /// logs such a refusal.
     pub(super) fn lacks_signer(&self, request: &DialRequest, reason: Reason) -> bool {
         self.requested_signer(request)
             .is_some_and(|name| match self.signer() {
                 Some(signer) => name == signer && reason == Reason::NoAgent,
+                // Renewal is off at this proxy, but nodes with the default setting still dial the default name.
                 None => name.as_str() == DEFAULT_SIGNER,
             })
     }

@@ -9,7 +9,7 @@
 //! - [`failover`] decides when a stream leaves a path that has stopped answering.
 //! - [`revocation`] checks the permissions of open streams again after a reload.
 //! - [`waits`] counts the dials that wait for a free QUIC stream.
-//! - [`room`] takes a stream from a client address that holds most of them.
+//! - [`room`] closes a stream of a client address that holds most of a site's streams, so that others can connect.
 
 pub(super) mod failover;
 pub(crate) mod open;
@@ -47,7 +47,8 @@ pub struct DirectStream {
 
 impl DirectStream {
     pub(crate) fn new(socket: Box<dyn Socket>, meter: Arc<StreamMeter>) -> Self {
-        // Any end before an orderly shutdown is a failure.
+        // Any end before an orderly shutdown is a failure, which the target must see as a reset. `poll_shutdown` turns
+        // this off again.
         socket.set_reset_on_close(true);
         Self { socket, meter }
     }
@@ -70,7 +71,8 @@ impl Stream {
         }
     }
 
-    /// Marks the stream for one request only, because the agent may wait for its end before it leaves.
+    /// Keeps the HTTP ingress from pooling the stream after its first HTTP request. The router sets this if the agent
+    /// may be about to leave: such an agent waits for its streams to end, so an idle one would delay it.
     pub(crate) fn set_single_use(&mut self) {
         if let Self::Tunnel(stream) = self {
             stream.single_use = true;
@@ -134,9 +136,12 @@ impl AsyncWrite for DirectStream {
 }
 
 impl Socket for DirectStream {
+    // The inner socket serves these methods. `rehome` moves a socket to the runtime of the calling thread.
     delegate!(socket: wrapped, set_reset_on_close, peer_addr, rehome);
 }
 
+// This marker states that the stream resets itself if it is dropped before its end. A TLS stream over it can then be
+// used as a `Socket`.
 impl ResetOnDrop for Stream {}
 
 impl AsyncRead for Stream {

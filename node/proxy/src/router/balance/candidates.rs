@@ -41,7 +41,8 @@ pub(crate) struct Candidates {
     /// The first agent that the grants do not allow. If none is allowed, it is dialled, so that the refusal names the
     /// missing grant.
     pub(crate) denied: Option<NodeName>,
-    /// The main agents that the grants do not allow. Without a standby, only the first.
+    /// The main agents that the grants do not allow. A ready one among them still keeps the standby out of use. Without
+    /// a standby, only the first is stored.
     pub(in crate::router) denied_main: Vec<NodeName>,
 }
 
@@ -82,7 +83,8 @@ impl Chooser {
 }
 
 impl Router {
-    /// Returns the connected agents of `choice`.
+    /// Returns the connected agents of `choice`, divided by whether the grants of `actor` allow `target` there. The
+    /// result is cached.
     pub(crate) fn matching(
         &self,
         choice: AgentChoice<'_>,
@@ -113,11 +115,13 @@ impl Router {
         let mut standby = choice
             .standby
             .map_or_else(BTreeSet::new, |selector| self.selected_agents(selector));
+        // An agent that both selectors match is a standby, unless the standby pattern covers all main agents.
         standby.retain(|name| choice.is_standby(&name.clone().into(), self.cluster()));
         main.retain(|name| !standby.contains(name));
         [main, standby]
     }
 
+    /// Returns the connected agents of this cluster that one name or pattern selects.
     fn selected_agents(&self, selector: &AgentSelector) -> BTreeSet<NodeName> {
         let pattern = match selector {
             AgentSelector::Pattern(pattern) => pattern,
@@ -128,6 +132,7 @@ impl Router {
             }
         };
         let text = pattern.to_string();
+        // The fixed start of the pattern narrows the lookup. It ends at a wildcard, or at the dot before a cluster.
         let prefix = text.split(['*', '.']).next().unwrap_or_default();
         let here = self.directory.connections.names_with_prefix(prefix);
         let at_peers = self.directory.agent_routes.agents_with_prefix(prefix);
@@ -137,6 +142,7 @@ impl Router {
             .collect()
     }
 
+    /// Computes the result of [`Self::matching`], without the cache.
     fn find_candidates(
         &self,
         choice: AgentChoice<'_>,
@@ -174,7 +180,8 @@ impl Router {
         }
     }
 
-    /// Whether `agent` may get further requests of a client that is bound to it.
+    /// Whether `agent` may get further requests of a client that is bound to it, because a connection through that
+    /// agent holds its NTLM or Negotiate login.
     ///
     /// A standby keeps its clients only while no main agent is ready.
     pub(crate) fn may_keep(
@@ -236,12 +243,14 @@ impl Router {
     pub(crate) fn condition(&self, agent: &NodeName, target: &DialTarget) -> Condition {
         let condition = self.reported_condition(agent, &target.target);
         if self.usage.is_paused(agent, target) {
+            // The greater condition is the worse one, so a pause does not hide that the agent is unreachable.
             return condition.max(Condition::Paused);
         }
         condition
     }
 
-    /// Whether `agent` is ready, and has not failed its last attempt. The end of a pause alone shows no recovery.
+    /// Whether `agent` is ready, and has not failed its last attempt. The end of a pause alone shows no recovery. The
+    /// health report of a site uses this to show whether the standby is in use.
     pub(crate) fn is_working(&self, agent: &NodeName, target: &DialTarget) -> bool {
         self.reported_condition(agent, &target.target) == Condition::Ready
             && !self.usage.has_failed(agent, target)
@@ -251,6 +260,7 @@ impl Router {
     pub(crate) fn reported_condition(&self, agent: &NodeName, target: &Target) -> Condition {
         let name = AgentName::from(agent);
         let connections = self.directory.connections.reachable(&name);
+        // The first connection here is the one that a dial would try first.
         match (connections.first(), target) {
             (Some(connection), Target::Service(service)) if !connection.offers(service) => {
                 Condition::LacksService
@@ -260,6 +270,7 @@ impl Router {
                 Condition::FailsCheck
             }
             (Some(connection), _) if !connection.is_leaving() => Condition::Ready,
+            // The process here is leaving, but a peer may hold another one.
             (Some(_), _) => self
                 .condition_at_peers(&name, target)
                 .unwrap_or(Condition::Leaving),
@@ -269,7 +280,9 @@ impl Router {
         }
     }
 
-    /// The worst condition at the peers that can reach the agent, because those of version 0.2.0 report no checks.
+    /// Returns the condition at the peers that can reach the agent, or `None` if no peer can.
+    ///
+    /// The worst one counts, because a peer of version 0.2.0 reports no health checks, and would hide a failing one.
     fn condition_at_peers(&self, agent: &AgentName, target: &Target) -> Option<Condition> {
         let holders = self.directory.agent_routes.holders(agent);
         let links = holders.iter().filter_map(|peer| self.links.best(peer));

@@ -1,4 +1,7 @@
-//! Narrows the candidates of a site or port with `prefer = "near"` to the nearest ones.
+//! Narrows a choice among agents to the nearest ones.
+//!
+//! A site or a forwarded port of an ingress can be served by several agents, its *candidates*. With `prefer = "near"`
+//! in its config, only the near ones get traffic.
 //!
 //! The *distance* of an agent is the shortest round-trip time to it, directly or through a peer. An agent is *near* if
 //! its distance is within a margin of the smallest one ([`is_near`]). The margin is twice as wide for an agent that was
@@ -6,6 +9,10 @@
 //!
 //! Before it chooses an agent, [`Attempts`](super::Attempts) gets [`Router::distances`] and passes them to
 //! [`Router::keep_near`].
+//!
+//! Nearness is computed twice. [`Distances::updated`] compares with the nearest of all candidates, and only remembers
+//! who gets the wider margin. [`Router::keep_near`] makes the decision, and compares with the nearest agent that is
+//! worth trying now, so that a failed agent does not hide the farther ones.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -53,11 +60,13 @@ impl Distances {
         else {
             return Self::default();
         };
-        // Agents that were near only during the absence of a nearer one do not keep the wider margin.
-        let keeps_margins = self.of(nearest_agent).1;
+        // If the nearest agent was not near last time, it has just appeared or come closer. The others were then near
+        // only for lack of it, so they do not keep the wider margin.
+        let (_, keeps_margins) = self.of(nearest_agent);
         let nearest = *nearest;
         let entries = round_trips.into_iter().map(|(agent, round_trip)| {
-            let is_near = is_near(round_trip, nearest, keeps_margins && self.of(&agent).1);
+            let (_, was_near) = self.of(&agent);
+            let is_near = is_near(round_trip, nearest, keeps_margins && was_near);
             (agent, (round_trip, is_near))
         });
         Self(entries.collect())
@@ -65,11 +74,15 @@ impl Distances {
 }
 
 impl Router {
-    /// Returns the shortest round trip on the path that a dial of `agent` takes. A peer of version 0.3.0 does not
-    /// report its part.
+    /// Returns the shortest round trip on the path that a dial of `agent` takes, or `None` if no path answers.
+    ///
+    /// A peer of version 0.3.0 does not report its own round trip to the agent. That part then counts as zero, so the
+    /// agent seems nearer than it is.
     pub(crate) fn distance(&self, agent: &NodeName) -> Option<Duration> {
         let name = AgentName::from(agent);
         let here = self.directory.connections.live(&name);
+        // A dial tries the first connection here before any peer. Silent connections, which are open but do not answer,
+        // are listed last, so if the first is silent, all are.
         if let Some(connection) = here
             .first()
             .filter(|connection| !connection.quic.is_silent())
@@ -113,12 +126,17 @@ impl Router {
 
     /// Finds the nearest of the agents in the best [`Condition`], and removes those that are farther than the margin
     /// from it.
+    ///
+    /// Nearer agents in a worse condition remain in the list. That does no harm, because [`Router::choose`] then takes
+    /// only agents in the best condition.
     pub(in crate::router) fn keep_near(
         &self,
         agents: &mut Vec<&NodeName>,
         distances: &Distances,
         target: &DialTarget,
     ) {
+        // Conditions are ordered from the best, `Ready`, to the worst, `LacksService`. The smallest pair is therefore
+        // the nearest agent in the best condition.
         let mut best = (Condition::LacksService, Duration::MAX);
         for agent in agents.iter() {
             let (round_trip, _) = distances.of(agent);
@@ -127,9 +145,10 @@ impl Router {
                 best = best.min((self.condition(agent, target), round_trip));
             }
         }
+        let (_, nearest) = best;
         agents.retain(|agent| {
             let (round_trip, was_near) = distances.of(agent);
-            is_near(round_trip, best.1, was_near)
+            is_near(round_trip, nearest, was_near)
         });
     }
 }

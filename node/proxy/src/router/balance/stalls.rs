@@ -39,7 +39,8 @@ struct StallTables {
 }
 
 impl Stalls {
-    /// Records a response, which brings back all clients of `agent`.
+    /// Records a response. All clients that have left `agent` for this site return to it, because [`Self::avoided`]
+    /// ignores a departure that is older than the last response.
     pub(in crate::router) fn responded(&self, agent: &NodeName, site: ApplicationId) {
         let responses = &mut self.0.lock().last_responses;
         if responses.len() >= ENTRIES_MAX {
@@ -48,7 +49,8 @@ impl Stalls {
         responses.insert((agent.clone(), site), Instant::now());
     }
 
-    /// Moves `client` off `agent`. Returns `false` instead if the target has responded within the `recent` time.
+    /// Makes `client` avoid `agent` for `site`, and returns `true`. Returns `false` instead if the target has responded
+    /// to any request for the site within the `recent` time, because it is then not frozen.
     pub(in crate::router) fn leave(
         &self,
         client: IpAddr,

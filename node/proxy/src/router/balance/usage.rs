@@ -60,6 +60,7 @@ impl AgentUsage {
         self.lock().loads.get(agent).copied().unwrap_or(0)
     }
 
+    /// Counts one connection or request at `agent` until the guard is dropped.
     pub(in crate::router) fn add_load(self: &Arc<Self>, agent: &NodeName) -> LoadGuard {
         *self.lock().loads.entry(agent.clone()).or_default() += 1;
         Arc::new(AgentLoad {
@@ -74,14 +75,14 @@ impl AgentUsage {
         pause.is_some_and(|(until, _)| Instant::now() < *until)
     }
 
-    /// Whether the last attempt has failed, and was recent.
+    /// Whether the last attempt has failed, and its pause still lasts or has ended less than [`FAILURE_AGE_MAX`] ago.
     pub(in crate::router) fn has_failed(&self, agent: &NodeName, target: &DialTarget) -> bool {
         let tables = self.lock();
         let pause = tables.pauses.get(&(agent.clone(), target.clone()));
         pause.is_some_and(|(until, _)| until.elapsed() < FAILURE_AGE_MAX)
     }
 
-    /// Returns the number of requests without a response since the last success, including this one.
+    /// Counts a request without a response, and returns the number of those since the last success.
     pub(in crate::router) fn count_unanswered(&self, agent: &NodeName, target: &DialTarget) -> u32 {
         let unanswered = &mut self.lock().unanswered;
         if unanswered.len() >= PAUSES_MAX {
@@ -112,7 +113,7 @@ impl AgentUsage {
         Some(pause)
     }
 
-    /// Ends a pause and forgets earlier failures.
+    /// Records a success: ends a pause, and forgets earlier failures. This has nothing to do with resumable streams.
     pub(in crate::router) fn resume(&self, agent: &NodeName, target: &DialTarget) {
         let mut tables = self.lock();
         let key = (agent.clone(), target.clone());

@@ -52,8 +52,10 @@ impl NoticeLimits {
 }
 
 impl Router {
-    /// Sends the notice that the request of `principal` for a stream to `target` of `agent` was `refused`. Returns the
-    /// last answer, which is `bad_target` if the notice has arrived.
+    /// Sends the notice that the request of `principal` for a stream to `target` of `agent` was `refused`.
+    ///
+    /// Returns the reason of the last answer. A notice opens no stream, so even one that has arrived is refused, as
+    /// `bad_target`. The result is `no_agent` if the notice was dropped here.
     pub(in crate::router) async fn notify_refusal(
         &self,
         refused: Resume,
@@ -81,9 +83,11 @@ impl Router {
 
         let mut reason = self.send_notice(&name, &request, scope).await;
         for pause in PAUSES_SECS.map(Duration::from_secs) {
+            // `bad_target` shows that the notice has arrived, and `not_allowed` would not change with a repetition.
             if !is_first_proxy || matches!(reason, Reason::BadTarget | Reason::NotAllowed) {
                 break;
             }
+            // Waits for the pause. A drain of this proxy ends the repetitions.
             let draining = self.lifecycle.wait_for(|phase| phase == Phase::Draining);
             if tokio::time::timeout(pause, draining).await.is_ok() {
                 break;
@@ -93,6 +97,7 @@ impl Router {
         reason
     }
 
+    /// Sends the notice once, and returns the reason of the answer.
     async fn send_notice(
         &self,
         name: &AgentName,

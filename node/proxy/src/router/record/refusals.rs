@@ -88,6 +88,8 @@ impl Refusals {
 struct RecentRefusals(Mutex<Vec<RefusalRecord>>);
 
 impl RecentRefusals {
+    /// Merges the refusal into an equal record, or adds a record. A full list drops the one that was repeated least
+    /// recently.
     fn add(
         &self,
         dial: Option<(AgentRef, DialTarget)>,

@@ -72,6 +72,7 @@ impl PeerLookups {
         (at.elapsed() < RESULT_TTL).then(|| found.clone())
     }
 
+    /// Caches the result of a query, unless the cache is full of results that have not expired.
     fn record(&self, agent: &AgentName, found: Option<NodeName>) {
         let mut results = self.results.lock();
         if results.len() >= RESULTS_MAX {
@@ -113,6 +114,8 @@ impl Router {
         tried: &BTreeSet<NodeName>,
         until: Instant,
     ) -> Option<Arc<PeerLink>> {
+        // A cached failure is returned as it is. A cached peer is of use only if this dial has not tried it, and it is
+        // still connected.
         match self.lookups.recent(agent) {
             Some(None) => return None,
             Some(Some(peer)) if !tried.contains(&peer) => {
@@ -168,7 +171,7 @@ impl Router {
         self.holds(link, find(agent).checking_path(instance)).await
     }
 
-    /// Asks a peer whether it holds an agent. Returns `false` if the peer does not answer.
+    /// Asks a peer whether it holds an agent. Returns `false` if the stream fails. The caller must limit the time.
     async fn holds(&self, link: &PeerLink, find: OpenFind) -> bool {
         let checks_path = find.checks_path();
         let request = async {
@@ -178,6 +181,7 @@ impl Router {
             let _ = send.finish();
             FrameReader::default().next::<Answer>(&mut recv).await.ok()
         };
+        // An older peer ignores the request to probe, and answers at once. Its answer must not count as a check.
         matches!(request.await, Some(Answer::Opened(opened)) if !checks_path || opened.has_checked_path())
     }
 }

@@ -75,6 +75,7 @@ impl NextHop {
         self.connection().rtt()
     }
 
+    /// The kind of hop, as the metrics and the access log name it.
     pub(in crate::router) fn path(&self) -> Path {
         match self {
             Self::Agent(_) => Path::Local,
@@ -82,7 +83,7 @@ impl NextHop {
         }
     }
 
-    /// Whether its other end is a proxy of another cluster.
+    /// Whether the other end of the hop is a proxy of another cluster.
     pub(in crate::router) fn leads_to_cluster(&self) -> bool {
         match self {
             Self::Agent(connection) => connection.agent.is_cluster(),
@@ -90,11 +91,12 @@ impl NextHop {
         }
     }
 
-    /// Whether its other end is a peer or a proxy of another cluster, and so not the agent itself.
+    /// Whether the other end of the hop is a peer or a proxy of another cluster, and so not the agent itself.
     pub(in crate::router) fn leads_to_proxy(&self) -> bool {
         self.path() == Path::Peer || self.leads_to_cluster()
     }
 
+    /// Identifies the hop in the list of open streams.
     fn stream_path(&self) -> open::StreamPath {
         match self {
             Self::Agent(connection) => open::StreamPath::Agent(connection.id),
@@ -139,6 +141,7 @@ impl NextHop {
         };
         // Taken before the check, so that a release on another thread sees it.
         let token = connection.unanswered_dials.token();
+        // The release closes this tracker.
         if connection.unanswered_dials.is_closed() {
             early.defer(true);
         }
@@ -157,15 +160,18 @@ impl NextHop {
         early: &mut EarlyBytes<'_>,
     ) -> Result<Stream, DialFailure> {
         if self.is_silent(agent) {
+            // Resets `were_sent`, so that the caller does not see the bytes of an earlier attempt.
             early.begin_attempt();
             return Err(DialFailure::Silent);
         }
 
         let connection = self.connection();
+        // The connection counts as in use until the stream ends and drops this token.
         let in_use = connection.streams.token();
 
-        // The stream takes a slot in the share of its site and target (see `stream_limit`). `agent` is a cluster if the
-        // dial leaves this one, so the name within that cluster counts too.
+        // The stream takes a *slot* in the share of the connection's streams that its site and its target may use (see
+        // `stream_limit`). If the dial leaves this cluster, `agent` is the other cluster. The first label of the
+        // requested name then tells its agents apart.
         let first_label = request.agent.as_str().split('.').next();
         let application = Application {
             site: request.extensions.application.unwrap_or_default(),
@@ -173,6 +179,8 @@ impl NextHop {
         };
         let wait = until.saturating_duration_since(Instant::now());
         let limit = self.stream_limit(router, request, wait);
+        // If the share is used up, the proxy may close a connection of a visitor who holds most of it. Otherwise the
+        // dial waits for a slot.
         let make_room = |capacity| router.free_stream(request, capacity);
         let slot = match room::take_now(&connection.slots, application, limit, make_room) {
             Some(slot) => slot,
@@ -189,10 +197,9 @@ impl NextHop {
         let _unanswered = self.delay_release(early);
         let opening = PendingDial::open(connection, until, &router.env.node_metrics, early);
         let mut pending = router.stream_waits.during(opening).await?;
-        pending.set_protocol(
-            request.protocol,
-            self.path() == Path::Local && !self.leads_to_cluster(),
-        );
+        // The packets of a UDP flow travel in QUIC datagrams only to an agent. Between proxies, they use the stream.
+        let has_datagrams = self.path() == Path::Local && !self.leads_to_cluster();
+        pending.set_protocol(request.protocol, has_datagrams);
         pending.set_resumption(request.resumption.as_deref());
         let meter = pending.meter().clone();
         // Pinned here, because each function that takes the future itself would reserve memory for it.
@@ -228,7 +235,8 @@ impl NextHop {
         // Flows have their own limit, and a stream that resumes was admitted before.
         let is_new_stream = request.protocol == IpProtocol::Tcp && request.resume().is_none();
         match streams_max.filter(|_| is_new_stream && request.extensions.application.is_some()) {
-            // quinn allows new streams only when more than an eighth of its limit have ended.
+            // quinn allows new streams only when more than an eighth of its limit have ended, so only the rest is
+            // certain to be available.
             Some(max) => SlotLimit::Shared {
                 capacity: (max - max / 8) as usize,
                 wait,
@@ -263,6 +271,7 @@ impl NextHop {
         request.extensions.write(dial, self.neighbour(), makes_room)
     }
 
+    /// The kind of node at the other end, which decides the extensions that it gets in the frame.
     fn neighbour(&self) -> Neighbour {
         match self {
             Self::Peer(_) => Neighbour::Peer,
@@ -274,12 +283,14 @@ impl NextHop {
     /// Turns a failure of [`Self::open`] into a refusal whose message names the node that has failed.
     pub(in crate::router) fn refusal(&self, failure: &DialFailure, deadline: Duration) -> Refusal {
         let mut refusal = Refusal::new(failure.reason(), failure.diagnosis(self, deadline));
+        // The user must know which agent to update, and the hop displays only as "the agent".
         if let (DialFailure::TooOld(_), Self::Agent(connection)) = (failure, self)
             && !self.leads_to_cluster()
         {
             refusal.diagnosis =
                 failure.diagnosis(format_args!("agent {}", connection.agent), deadline);
         }
+        // The peer itself answers, so the silence is that of the agent behind it.
         if let (DialFailure::Silent, Self::Peer(link)) = (failure, self)
             && !link.connection.is_silent()
         {

@@ -20,7 +20,8 @@ impl Router {
             && self.lifecycle.started.elapsed() < self.settings.config().join_deadline
     }
 
-    /// Completes when `is_known` finds the agent, or the proxy has joined. Waits at most half of the dial's `deadline`.
+    /// Completes when `is_known` finds the agent, or the proxy has joined. Waits at most half of the dial's `deadline`,
+    /// so that time remains for the dial itself.
     pub(in crate::router) async fn wait_for_join(
         &self,
         deadline: Duration,

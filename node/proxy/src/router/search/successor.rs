@@ -22,13 +22,15 @@ use crate::router::{DialRequest, Refusal, Router, SearchScope};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Router {
-    /// Returns the final refusal of a request to resume, if its process is known to have ended.
+    /// Returns the final refusal of a request to resume, if its process is known to have ended. With `None`, the caller
+    /// keeps its own refusal, after which the origin tries again.
     pub(in crate::router) async fn ask_successor(
         &self,
         agent: &AgentName,
         request: &DialRequest,
     ) -> Option<Refusal> {
         let resume = request.resume().filter(|_| !agent.is_cluster())?;
+        // A hop that answers still leads to the process, so it has not ended.
         if !self
             .usable_hops(agent, request, SearchScope::Mesh)
             .is_empty()
@@ -37,10 +39,13 @@ impl Router {
         }
 
         let mut connections = self.directory.connections.live(agent).into_iter();
+        // An *instance* is the id of a process. A part of it identifies the host, and a *neighbour* is another process
+        // on the same host.
         let successor = connections
             .find(|connection| instance::is_neighbour(&connection.instance, &resume.instance))?;
 
-        // The id is zero, because only the process that holds a stream may learn its id.
+        // The question is the same request to resume, but with a stream id of zero, because only the process that holds
+        // a stream may learn its id.
         let question = ResumeRequest::Resume(Resume {
             id: ResumeId([0; 16]),
             ..*resume

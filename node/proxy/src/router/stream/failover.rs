@@ -48,9 +48,10 @@ impl Router {
         let Some((hop, agent)) = &route.hop else {
             return pending().await;
         };
-        // If the agent reconnects to the peer, the peer moves flows and resumable streams to the new connection itself,
-        // but it cannot repeat an HTTP request. Such a request stays stranded after the silence has ended, if the
-        // directory shows a change of the agent.
+        // A stream is *stranded* while it should look for another hop: normally, while its route is silent. If the
+        // agent reconnects to the peer, the silence ends, and the peer moves flows and resumable streams to the new
+        // connection itself. But it cannot repeat an HTTP request. Such a request therefore stays stranded if the
+        // agent's *revision*, the count of its changes in the directory, has increased.
         let is_request_at_peer = matches!(hop, NextHop::Peer(_))
             && request.protocol == IpProtocol::Tcp
             && request.resumption.is_none();
@@ -65,6 +66,7 @@ impl Router {
             while is_stranded() {
                 // Boxed, so that streams on a working path do not reserve memory for its state.
                 let answering = Box::pin(self.first_to_answer(agent, request, scope, others)).await;
+                // The old hop may have recovered during the probes, and the stream then stays.
                 if let Some(answering) = answering.filter(|_| is_stranded()) {
                     tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, %hop, %answering, "an agent answered on another hop; failing over");
                     let refusal = hop.refusal(&DialFailure::Silent, request.deadline);
@@ -87,6 +89,8 @@ impl Router {
         let mut agents = vec![agent.clone()];
         if let Some(choice) = others.filter(|choice| choice.only_agent().is_none()) {
             let matching = self.matching(choice, &request.dial_target(), &request.actor());
+            // Conditions are ordered from the best to the worst. This excludes the agents that are unreachable or lack
+            // the service.
             let is_reachable = |other: &&NodeName| {
                 self.reported_condition(other, &request.target) < Condition::Unreachable
             };
@@ -135,6 +139,8 @@ impl Router {
     }
 
     /// Returns the hops that are not silent, and lead to a process that can serve `request`.
+    ///
+    /// The search of a new dial also uses this, to wait for a hop.
     pub(in crate::router) fn usable_hops(
         &self,
         agent: &AgentName,

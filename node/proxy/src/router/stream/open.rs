@@ -170,9 +170,12 @@ impl Streams {
             lines: OpenLines::default(),
         });
 
+        // A probe only tests the path, and a request to resume continues a stream that was counted before.
         let counts_as_dial = !request.extensions.is_probe && request.resume().is_none();
-        let accounts = stream.accounts(request.ingress_and_site().1);
+        let (_, site) = request.ingress_and_site();
+        let accounts = stream.accounts(site);
         self.ledger.open(accounts, counts_as_dial);
+        // If the reader of the stream stalls, the buffered bytes count against this client. See `client_name`.
         meter.set_client(&stream);
         self.open().insert(id, stream.clone());
         StreamGuard {
@@ -189,7 +192,10 @@ impl Streams {
         self.open().values().rfind(has_meter).cloned()
     }
 
-    /// Lets an idle stream count for the site of `request`. Returns `false` if that site has used up its share.
+    /// Lets an idle pooled HTTP connection count for the site of `request`. Returns `false` if that site has used up
+    /// its share of the QUIC connection's streams, which `limit` returns.
+    ///
+    /// A stream that has ended counts for no site, so the result for it is `true`.
     pub(in crate::router) fn move_to_site(
         &self,
         stream: &OpenStream,
@@ -228,7 +234,7 @@ impl Streams {
             .refused(&agent, &request.principal, was_found, is_from_peer);
     }
 
-    /// The name as `mesh agents` shows it.
+    /// Returns the name as `mesh agents` shows it: without the cluster, if that is this one.
     fn short_name(&self, agent: &AgentRef) -> AgentRef {
         agent
             .name_in(&self.cluster)
@@ -259,6 +265,7 @@ impl Streams {
     /// Counts the bytes of open streams as they flow, and logs the long ones. Never completes.
     pub(crate) async fn sample(self: Arc<Self>) {
         loop {
+            // An idle proxy waits here, and takes no samples.
             self.ledger.active().await;
             tokio::time::sleep(traffic::INTERVAL).await;
             for page in self.pages() {

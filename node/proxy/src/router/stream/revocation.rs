@@ -10,6 +10,14 @@
 //! | a stream of a user, an agent or another proxy | [`Router::stream_revoked`], which its task awaits |
 //! | a UDP flow | [`Router::flow_revoked`], likewise |
 //! | a connection or request at an ingress | [`Router::check_readmitted`], which the ingress calls |
+//!
+//! The checks build on each other. [`Router::check_rights`] checks the principal and its grants, with the function that
+//! has admitted the dial. [`Router::check_direct`] checks a target of this proxy against its allow list.
+//! [`Router::check_open`] does both.
+//!
+//! A *site* is a host name that an ingress serves, and a *port* is a TCP or UDP port that it forwards. The *backend* of
+//! either is a target and the agents that lead to it: the *main* agents, given as one name or as a pattern, and
+//! optionally *standby* agents.
 
 use std::net::SocketAddr;
 
@@ -29,7 +37,8 @@ pub(crate) struct Readmission {
     pub(crate) actor: Actor,
     /// The agents and target of the client's site or port. `None` if the client chooses its target.
     pub(crate) backend: Option<Backend>,
-    /// Whether a new dial of the client could use an alias, a second name of a service.
+    /// Whether a new dial of the client could use an alias, a second name of a service. A wildcard site forbids that:
+    /// its visitors choose the target by the host name, and could reach a service that another site protects.
     pub(crate) aliases: AliasRule,
 }
 
@@ -45,6 +54,7 @@ impl Router {
             Destination::Here => self.check_direct(&request.principal, |targets| {
                 targets.check_open(&request.target, direct_peer)
             }),
+            // The agent or the other cluster checks the target against its own allow list.
             Destination::Agent(_) | Destination::Cluster(_) => Ok(()),
         }
     }
@@ -59,6 +69,7 @@ impl Router {
         direct_peer: Option<SocketAddr>,
         client: Readmission,
     ) -> Result<(), String> {
+        // `client` has the rule of the current config, and `request` has the one under which the stream was dialled.
         if client.aliases == AliasRule::Forbid {
             self.check_alias(&request)?;
         }
@@ -69,14 +80,19 @@ impl Router {
             return checked;
         };
 
-        // The old destination is no longer allowed. Finds an agent of the new one, if the site or port has moved.
+        // The old destination is no longer allowed. If the site or port has moved, `agent` becomes an agent of its new
+        // backend. One is enough, because a new connection would need only one. `choice` has the main and the standby
+        // agents of that backend.
         let choice = backend.choice();
         let agent = if choice.includes(&request.agent, self.cluster()) {
+            // The backend still has the stream's agent, so it has moved only if its target is another one.
             (backend.target != request.target).then(|| request.agent.clone())
         } else if let AgentSelector::Pattern(pattern) = choice.agents
-            && self.connected_agents(choice)[0].is_empty()
+            && let [main_agents, _standby] = self.connected_agents(choice)
+            && main_agents.is_empty()
         {
-            // No main agent of the new pattern is connected, so the grants are checked against the pattern itself.
+            // No main agent of the new pattern is connected, so the grants are checked against the pattern itself. Only
+            // this branch does not end in `check_open`, so it must check the deny list itself.
             self.settings.check_principal(&request.principal)?;
             let policy = self.settings.policy();
             let rights = policy.of(&request.principal, &request.attributes);
@@ -84,8 +100,10 @@ impl Router {
                 rights.may_dial_among(Some(pattern), request.protocol, Some(&backend.target));
             return if may_dial { Ok(()) } else { checked };
         } else if let AgentSelector::One(agent) = choice.agents {
+            // The backend names one other agent, which need not be connected.
             Some(agent.clone())
         } else {
+            // The backend has a pattern with connected agents. `allowed` lists those that the client's grants cover.
             let target = request.protocol.to(&backend.target);
             let candidates = self.matching(choice, &target, &request.actor());
             candidates.allowed.first().cloned().map(Into::into)
@@ -103,6 +121,7 @@ impl Router {
     /// decide that, so a stream that was dialled without this check must be dialled again.
     fn check_alias(&self, request: &DialRequest) -> Result<(), String> {
         let target = request.protocol.to(&request.target);
+        // `known` is `None` if this proxy cannot know the aliases: the agent is at a peer or in another cluster.
         let known = match self.resolve(&request.agent) {
             Some(Destination::Agent(agent)) => self.directory.connections.aliased_services(&agent),
             Some(Destination::Cluster(_)) => None,
@@ -113,6 +132,7 @@ impl Router {
                 Some(service) => format!("is an alias of {}", service.name),
                 None => return Ok(()),
             },
+            // The dial itself forbade aliases, so the agent has checked the target.
             None if request.extensions.aliases == AliasRule::Forbid => return Ok(()),
             None => "may be an alias of a service".to_owned(),
         };
@@ -143,6 +163,8 @@ impl Router {
     /// Whether the peer that has forwarded the dial checks the stream instead of this proxy. Only the peer with the
     /// ingress knows whether a site or port has moved together with its grant. A principal that may not dial at all any
     /// more is still checked here.
+    ///
+    /// The clients of ingresses have the principal `Ingress` or, if they have presented a token, `Token`.
     fn is_left_to_peer(&self, request: &DialRequest) -> bool {
         matches!(
             (&request.entry, &request.principal),
@@ -156,6 +178,9 @@ impl Router {
 
     /// Completes when this proxy would refuse a flow, or `check_port` fails. `direct` has the addresses of the flow if
     /// this proxy sends to the target itself.
+    ///
+    /// With `check_port`, a UDP ingress checks that its port still admits the client, and still leads to the same agent
+    /// and target. Flows from other nodes have no such check.
     pub(crate) async fn flow_revoked(
         &self,
         request: &DialRequest,
@@ -172,11 +197,14 @@ impl Router {
             })
         };
         let why = self.settings.access_changes.first_error(check).await;
+        // The flow ends in any case. The setting only decides whether its end is logged as a revocation.
         if self.settings.config().end_revoked {
             revocation::log(&request.principal, Some(request.trace), &why);
         }
     }
 
+    /// Checks the deny list, trust and grants as for a new dial, and returns the destination or the text of the
+    /// refusal.
     fn check_rights(&self, request: &DialRequest) -> Result<Destination, String> {
         match self.check_access(request) {
             Ok((destination, _)) => Ok(destination),
@@ -194,7 +222,7 @@ impl OpenStream {
         }
     }
 
-    /// Reports that `proxy.end_revoked` ends this stream.
+    /// Reports that `proxy.end_revoked` ends this stream: logs a warning, and notes the cause for the access log.
     pub(crate) fn report_revoked(&self, why: &str) {
         if let Some(meter) = self.meter.upgrade() {
             meter.note_cut(revocation::CUT);

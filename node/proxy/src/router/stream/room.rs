@@ -25,7 +25,7 @@ pub(crate) trait MakeRoom: Debug + Send + Sync {
     /// Returns whether there was one.
     fn free_stream(&self, target: ApplicationId, capacity: usize, client: IpAddr) -> bool;
 
-    /// Whether the ingress with this name has `make_room`.
+    /// Whether the setting `make_room` is on at an ingress. The name of an ingress is its listen address.
     fn is_enabled(&self, ingress: ListenRange) -> bool;
 
     /// Counts a stream that a peer has forwarded for `client`. Completes when that stream must give way.
@@ -43,14 +43,16 @@ impl Router {
         visit.is_some_and(|(room, backend, client)| room.free_stream(backend, capacity, client))
     }
 
-    /// Returns whether a peer must make room for this visitor, as this proxy would.
+    /// Returns whether a peer to which the dial is forwarded must make room for this visitor, as this proxy would. The
+    /// peer does not know the ingress, so the answer travels in the request.
     pub(in crate::router) fn peer_makes_room(&self, request: &DialRequest) -> bool {
         let ingress = request.ingress_and_site().0;
         let visit = self.visit(request).zip(ingress);
         visit.is_some_and(|((room, ..), ingress)| room.is_enabled(ingress))
     }
 
-    /// Completes when the stream that a peer has forwarded must make room.
+    /// Counts a stream that a peer has forwarded for a visitor, and completes when it must close to make room. Never
+    /// completes for other streams.
     pub(in crate::router) fn displaced(&self, request: &DialRequest) -> impl Future<Output = ()> {
         let visit = self.visit(request);
         or_pending(visit.map(|(room, backend, client)| room.hold_forwarded(backend, client)))
@@ -59,6 +61,7 @@ impl Router {
     /// Returns the ingresses, the id of the site's agents and target, and the visitor's address. Returns `None` unless
     /// the dial is for the visitor of a site.
     fn visit(&self, request: &DialRequest) -> Option<(Arc<dyn MakeRoom>, ApplicationId, IpAddr)> {
+        // A forwarded dial names no site, but it has a `backend` only if the sender wants room made for it.
         let may_be_of_site = request.site().is_some() || matches!(request.entry, DialEntry::Peer);
         let backend = request.extensions.backend.filter(|_| may_be_of_site)?;
         Some((
@@ -72,7 +75,8 @@ impl Router {
 /// Takes a slot without waiting: a free one, or one that `make_room` frees. `make_room` receives the capacity of the
 /// limit, and returns whether it has closed a connection.
 ///
-/// In that case the caller bypasses the limit and its queue, in which the displaced address would get its slot back.
+/// After a connection was closed, the slot is taken without the limit. A waiting dial would join the queue for slots,
+/// in which the displaced address would get its slot back.
 pub(crate) fn take_now(
     slots: &Slots,
     application: Application,

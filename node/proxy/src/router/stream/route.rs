@@ -22,7 +22,8 @@ use crate::router::stream::Stream;
 use crate::router::stream::open::OpenStream;
 use crate::router::{DialRequest, NextHop, Router};
 
-/// An upload up to this size needs about one round trip, whatever the rate.
+/// An upload up to this size needs about one round trip, whatever the rate. [`StreamRoute::upload_time`] is zero for
+/// it.
 const SMALL_UPLOAD_BYTES: u64 = 16 << 10;
 
 /// The route of a stream. Its first hop is measured continuously, and the others when the stream was dialled.
@@ -51,6 +52,8 @@ impl Router {
             };
         };
 
+        // The stream does not store its hop, so this looks for the connection that carries it. That may be a
+        // superfluous connection to a peer, which new dials no longer use.
         let here = self.directory.connections.of(&agent);
         let peers = std::iter::once_with(|| self.links.including_superfluous()).flatten();
         let hop = here
@@ -59,11 +62,13 @@ impl Router {
             .chain(peers.map(NextHop::Peer))
             .find(|hop| tunnel.is_on(hop.connection()));
 
+        // `took` is the time from the request to its answer, and `report` has the measurements in that answer.
         let (took, report) = stream.meter().dial();
         let to_proxy = hop.as_ref().filter(|hop| hop.leads_to_proxy());
         let onward_rtt = to_proxy.map(|hop| match report.onward {
             Some(onward) => onward.rtt,
-            // An older proxy reports nothing, but the dial has crossed the same path.
+            // An older proxy reports nothing, but the dial has crossed the same path. Its time without the first hop
+            // and without the connect to the target is therefore the onward round trip.
             None => took.saturating_sub(report.connect_time + hop.rtt()),
         });
         StreamRoute {
@@ -76,8 +81,9 @@ impl Router {
         }
     }
 
-    /// Returns the entry of a new stream if it can pass to other sites. Behind another proxy it cannot, because that
-    /// proxy counts it for the site of its dial until it ends.
+    /// Returns the entry of a new stream in the list of open streams, if the stream can pass to other sites with
+    /// [`Self::move_to_site`]. Behind another proxy it cannot, because that proxy counts it for the site of its dial
+    /// until it ends.
     pub(crate) fn movable(&self, stream: &Stream, route: &StreamRoute) -> Option<Arc<OpenStream>> {
         let is_movable = match stream {
             Stream::Tunnel(_) => route.first_hop().is_some_and(|hop| !hop.leads_to_proxy()),
@@ -124,21 +130,25 @@ impl StreamRoute {
         self.first_hop().map_or(Duration::ZERO, NextHop::rtt) + self.onward_rtt.unwrap_or_default()
     }
 
-    /// Whether no packets arrive on the first hop.
+    /// Whether no packets arrive on the first hop, because it is silent or closed. Unlike [`Self::is_silent`], this
+    /// ignores what a peer reports about the agent.
     pub(crate) fn is_down(&self) -> bool {
         let connection = self.first_hop().map(NextHop::connection);
         connection.is_some_and(|connection| connection.is_silent() || !connection.is_open())
     }
 
-    /// The time that the slowest hop needs for `bytes`; `None` if its rate is unknown.
+    /// The time that the slowest hop needs for `bytes`; `None` if its rate is unknown. The HTTP ingress uses it to tell
+    /// the time in the tunnel from the time at the target.
     pub(crate) fn upload_time(&self, bytes: u64) -> Option<Duration> {
         let Some(hop) = self.first_hop().filter(|_| bytes > SMALL_UPLOAD_BYTES) else {
             return Some(Duration::ZERO);
         };
+        // Over a WebSocket, the rate is not measured.
         if hop.connection().transport() != PacketTransport::Udp {
             return None;
         }
-        // If the first hop had delayed this upload, it would have a rate now.
+        // A connection has a rate only if data had to wait for it. Without one, the first hop has not delayed this
+        // upload, and counts as infinitely fast.
         let mut rate = hop
             .connection()
             .quality()
@@ -147,6 +157,7 @@ impl StreamRoute {
         if self.onward_rtt.is_some() {
             rate = rate.min(self.onward_bytes_per_second?);
         }
+        // This is `bytes / rate` in seconds.
         Duration::from_secs(bytes).checked_div(rate)
     }
 
@@ -154,6 +165,8 @@ impl StreamRoute {
     /// forwarded the dial receives them with the answer.
     pub(crate) fn report(&self, stream: &Stream) -> DialReport {
         let (_, report) = stream.meter().dial();
+        // `link` describes the agent's own connection. This proxy measures it if the first hop ends at the agent, and
+        // otherwise passes on what the next proxy has reported.
         let link = match self.first_hop() {
             Some(NextHop::Agent(connection)) if self.onward_rtt.is_none() => {
                 Some(connection.link())
