@@ -141,7 +141,7 @@ impl NextHop {
         };
         // Taken before the check, so that a release on another thread sees it.
         let token = connection.unanswered_dials.token();
-        // The release closes this tracker.
+        // The tracker closes when the agent accepts no more dials, so its release may have been sent already.
         if connection.unanswered_dials.is_closed() {
             early.defer(true);
         }

@@ -164,7 +164,7 @@ impl Router {
     /// ingress knows whether a site or port has moved together with its grant. A principal that may not dial at all any
     /// more is still checked here.
     ///
-    /// The clients of ingresses have the principal `Ingress` or, if they have presented a token, `Token`.
+    /// `Ingress` is the principal of an anonymous client of an ingress, and `Token` that of one with a token.
     fn is_left_to_peer(&self, request: &DialRequest) -> bool {
         matches!(
             (&request.entry, &request.principal),
