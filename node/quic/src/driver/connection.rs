@@ -93,15 +93,17 @@ pub(super) struct State {
     /// The extra streams that give fast streams a larger window ([`super::lanes`]). `None` until one side permits the
     /// other to open some.
     pub(super) lanes: Option<Box<Lanes>>,
-    /// The most streams that the peer will be allowed to open.
+    /// The most streams that the peer will be allowed to open. It only determines the limit for the peer's UDP flows.
     pub(super) streams_max: u32,
     /// The datagram queues of tunnelled UDP traffic. `None` until the first [UDP flow](super::flows).
     pub(super) flows: Option<Box<Flows>>,
-    /// Maximum bytes of a stream that may wait to be read.
+    /// Maximum bytes of a stream that may wait to be read. It bounds each of the `tails`. It is 0 until the peer is
+    /// authenticated, and no tails are created then.
     stream_window_bytes: usize,
     /// The number of writes on all streams so far. It numbers the writes, so that blocked writers can be ordered.
     pub(super) writes: u64,
-    /// Whether a stream other than the control stream has written since [`Connection::sent_traffic`] last completed.
+    /// Whether a stream has written since [`Connection::sent_traffic`] last completed. The control stream, the first of
+    /// the connection, does not count, because idle nodes use it too.
     pub(super) has_sent_traffic: bool,
     /// The task that waits in [`Connection::sent_traffic`].
     pub(super) traffic_watcher: Option<Waker>,
@@ -130,7 +132,7 @@ pub(super) struct State {
     pub(super) unsent: Option<Unsent>,
     /// Whether the connection waits for space in the kernel's send buffer.
     pub(super) is_blocked: bool,
-    /// Whether a panic has left the state inconsistent.
+    /// Whether a panic has left the state inconsistent. The endpoint's task then discards the connection.
     pub(super) is_broken: bool,
 }
 
@@ -209,6 +211,8 @@ impl ConnectionInner {
 
     /// Handles the pending events of quinn-proto, and wakes the tasks that wait for them.
     pub(super) fn forward_events(&self, state: &mut State) {
+        // quinn-proto would report blocked writers as soon as one byte is free. Lower its limit, so that they are woken
+        // only when there is space for a large write.
         if let Some(room) = state.room {
             room.before_wakes(&mut state.proto, state.schedule.is_yielding());
         }
@@ -216,10 +220,12 @@ impl ConnectionInner {
         let mut writers = Vec::new();
         let mut has_traffic = false;
         while let Some(event) = state.proto.poll() {
+            // Traffic is data of users. Without UDP flows, datagrams are the gossip of proxies, which does not count.
             has_traffic |= matches!(event, Event::Stream(StreamEvent::Readable { id }) if carries_traffic(id))
                 || (matches!(event, Event::DatagramReceived) && state.flows.is_some());
 
             match event {
+                // No task waits for these. Sending a datagram never blocks, because it displaces older ones.
                 Event::HandshakeDataReady | Event::DatagramsUnblocked => {}
                 Event::Connected => {
                     state.is_connected = true;
@@ -227,6 +233,7 @@ impl ConnectionInner {
                 }
                 Event::ConnectionLost { reason } => self.end(state, sanitized(reason)),
                 Event::DatagramReceived => self.datagrams.notify_waiters(),
+                // All unidirectional streams belong to lanes, so the arms below see only bidirectional ones.
                 Event::Stream(event) if Lanes::concerns(&event) => {
                     state.forward_lane_event(&event, state.last_received, &mut writers);
                 }
@@ -242,13 +249,16 @@ impl ConnectionInner {
                     }
                 }
                 Event::Stream(StreamEvent::Stopped { id, error_code }) => {
-                    // The code of a STOP_SENDING can also announce where the peer's own direction breaks off.
+                    // The code of a STOP_SENDING can also announce where the peer's own direction breaks off. A tail
+                    // then keeps the bytes up to there, because the peer's reset would drop the unread ones.
                     let window = state.stream_window_bytes;
                     if let Some(tail) = Tail::announced(&mut state.source(id), error_code, window) {
                         state.tails.insert(id, tail);
                         state.wake_reader(id);
                     }
 
+                    // The peer reads no more, so the stream's lanes end too. `reason` removes the announcement from the
+                    // code.
                     if let Some(lanes) = &mut state.lanes {
                         lanes
                             .outgoing
@@ -262,6 +272,7 @@ impl ConnectionInner {
             }
         }
 
+        // A path with recent traffic is probed sooner when it becomes quiet.
         if has_traffic {
             state.silence.used(state.last_received);
         }

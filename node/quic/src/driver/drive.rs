@@ -80,7 +80,7 @@ pub(super) struct Driver {
     deadlines: BTreeMap<(Instant, usize), Arc<ConnectionInner>>,
     /// The only timer of the endpoint, and the time to which it is set.
     timer: Option<(Instant, Pin<Box<dyn AsyncTimer>>)>,
-    /// How late that timer has fired recently. The pacers compensate for it.
+    /// How late that timer has fired recently. The [pacers](super::pacer) allow longer bursts if it is usually late.
     timer_delays: TimerDelays,
     /// Connections that were taken from the queue and not yet served. The last one is next.
     turn: Vec<Arc<ConnectionInner>>,
@@ -110,6 +110,7 @@ impl Driver {
         self.shared.queue.register(cx.waker());
         self.unblock(cx)?;
 
+        // Connections that the last turn left over go first. New ones are reversed, because `pop` takes from the end.
         if self.turn.is_empty() {
             self.shared.queue.take(&mut self.turn);
             self.turn.reverse();
@@ -163,6 +164,7 @@ impl Driver {
             .connections
             .get(handle)
             .is_some_and(|known| Arc::ptr_eq(known, connection));
+        // quinn-proto can no longer drain this connection, so the driver reports that to the endpoint in its place.
         if is_known {
             tracing::error!(
                 target: LOG_TARGET,
@@ -179,9 +181,11 @@ impl Driver {
     fn serve(&mut self, connection: &Arc<ConnectionInner>, packets: &mut Vec<u8>) {
         let now = self.shared.runtime.now();
         let mut state = connection.lock();
+        // On a path that reorders packets, received ones can wait for earlier ones. Handle those whose wait is over.
         if state.release(now) {
             after_packets(connection, &mut state);
         }
+        // quinn-proto has panicked earlier, for example on a received packet, and must not be used again.
         if state.is_broken {
             drop(state);
             return self.discard_broken(connection);
@@ -192,7 +196,8 @@ impl Driver {
             congestion::lift_window(state.proto.congestion_state(), true);
         }
         let timer_delay = self.timer_delays.usual();
-        // Connections must wait behind those that are already blocked.
+        // While others wait for the kernel's send buffer, this connection waits behind them. It could otherwise take
+        // the space that becomes free.
         let sent = if self.blocked.is_empty() {
             send(&mut state, &*self.shared.socket, now, timer_delay, packets)
         } else {
@@ -201,6 +206,7 @@ impl Driver {
         match sent {
             Sent::All => {}
             Sent::More => connection.wake_driver(),
+            // The connection is already in `blocked`.
             Sent::Blocked if state.is_blocked => {}
             Sent::Blocked => {
                 state.is_blocked = true;
@@ -209,7 +215,8 @@ impl Driver {
         }
 
         // Timers are handled after sending. On a busy host, the timer that removes a closed connection may already be
-        // due, and the peer must still be notified of the end.
+        // due, and the peer must still be notified of the end. A timer can cause new packets, so the connection is
+        // queued again.
         if state.proto.poll_timeout().is_some_and(|due| due <= now) {
             state.proto.handle_timeout(now);
             connection.wake_driver();
@@ -274,10 +281,13 @@ impl Driver {
     fn schedule(&mut self, connection: &Arc<ConnectionInner>, state: &mut State) {
         let rtt = state.proto.rtt();
         let silence_due = state.silence.due(rtt);
-        // Sending resumes when the connection has collected its short writes and the pacer allows a packet. A blocked
-        // connection needs no timer for that, because it continues when the socket has space.
+        // Two things can delay sending: the connection may collect short writes so that they share a packet, and the
+        // pacer may hold back the next packet. Sending resumes at the later of these times (`None` is the least). A
+        // blocked connection needs no timer for that, because it continues when the socket has space.
         let send_due = state.schedule.collects_until.max(state.pacer.due());
         let send_due = send_due.filter(|_| !state.is_blocked);
+        // The deadline is the earliest of QUIC's own timers, the next check of the path, the next sending, and the end
+        // of a received packet's wait for earlier ones.
         let due = state.proto.poll_timeout().into_iter();
         let due = due
             .chain(silence_due)
@@ -340,9 +350,10 @@ impl Driver {
     }
 }
 
-/// Returns the result of `work`, or `None` if it panics.
+/// Returns the result of `work`, or `None` if it panics. The caller must then mark the connection that `work` used as
+/// broken, so that it is discarded.
 pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
-    // The connection that `work` used is discarded after a panic.
+    // Unwinding is safe, because the state that a panic leaves inconsistent is discarded with its connection.
     catch_unwind(AssertUnwindSafe(work)).ok()
 }
 
@@ -373,6 +384,8 @@ impl Future for Driver {
         let driver = self.get_mut();
         let turned = BUFFERS.with_borrow_mut(|buffers| driver.turn(cx, buffers));
         if let Err(error) = turned {
+            // A WebSocket that has ended for good is no fault of this node, so it is not logged. After any other error,
+            // `drop` ends the connections.
             if error.kind() == PATH_ENDED {
                 driver.shared.fail_all(&ConnectionError::Reset);
                 return Poll::Ready(());

@@ -112,8 +112,8 @@ impl EndpointInner {
         }
     }
 
-    /// Sends a packet on each connection. Its acknowledgement reveals lost packets sooner than the probe timer, which
-    /// has backed off during an outage.
+    /// Sends a packet on each connection, after the socket has reported a new path. The packet's acknowledgement
+    /// reveals lost packets sooner than QUIC's probe timer, which has backed off during the outage.
     pub(super) fn ping_all(&self) {
         for connection in self.lock().connections.all() {
             connection.lock().proto.ping();
@@ -143,6 +143,9 @@ impl EndpointInner {
 
     /// Adds a new connection of quinn-proto to the endpoint, and returns its handle for the application. If the
     /// endpoint is already closed, the connection is closed at once.
+    ///
+    /// `numbers` reveals the numbers of the connection's received packets, so that reordered ones can be put back in
+    /// order. It comes from the TLS session that quinn-proto has started for `proto`.
     fn adopt(
         &self,
         state: &mut State,
@@ -174,7 +177,7 @@ impl fmt::Debug for EndpointInner {
     }
 }
 
-/// Wakes the endpoint's task when the last handle is dropped.
+/// Wakes the endpoint's task when the last handle is dropped, so that the task can end if no connection is left.
 #[derive(Debug)]
 pub(super) struct EndpointGuard(pub(super) Arc<EndpointInner>);
 
@@ -231,6 +234,7 @@ impl Endpoint {
         // An unusable socket must fail here, and not later with each connection.
         socket.local_addr()?;
 
+        // MTU discovery works only if packets that are too large are dropped, and not fragmented.
         let finds_mtu = !socket.may_fragment();
         let (elsewhere, loopback) = ServerConfigs::split(server);
         let proto = quinn_proto::Endpoint::new(Arc::new(config), elsewhere, finds_mtu, None);
@@ -273,6 +277,8 @@ impl Endpoint {
                 if state.is_lost {
                     return None;
                 }
+                // Attempts that arrived before a close are still returned. If the caller accepts one, it is closed at
+                // once.
                 if let Some(proto) = state.incoming.pop_front() {
                     return Some(Incoming {
                         proto: Some(Box::new(proto)),
@@ -384,8 +390,9 @@ impl Incoming {
         self.accept_with(None)
     }
 
-    /// Like [`Self::accept`]. A client that [requests](crate::timers::Timers::request) slower timers than those of the
-    /// endpoint's `limits` gets them, up to `idle_timeout_max`.
+    /// Like [`Self::accept`], but lets the client choose a longer keepalive interval and idle timeout than those of the
+    /// endpoint's `limits`. A client that [requests](crate::timers::Timers::request) them gets them, up to
+    /// `idle_timeout_max`.
     ///
     /// # Errors
     /// As [`Self::accept`].
@@ -394,11 +401,14 @@ impl Incoming {
         limits: &Limits,
         idle_timeout_max: Duration,
     ) -> Result<Connecting, ConnectionError> {
+        // The client encodes its request in the connection id of its first packet, so it is known before the handshake.
         let granted = self.proto.as_ref().and_then(|proto| {
             limits
                 .timers()
                 .grant(&proto.orig_dst_cid()[..], idle_timeout_max)
         });
+        // These limits replace the endpoint's transport settings, so they must also bound the packet size for this
+        // client's address. The MTU of the first hop is unknown here.
         let limits = granted.map(|timers| Limits {
             keepalive: timers.keepalive,
             idle_timeout: timers.idle_timeout,
@@ -407,6 +417,7 @@ impl Incoming {
         });
 
         let connecting = self.accept_with(limits)?;
+        // The detection of a silent path must later use the same timers as QUIC.
         connecting.0.shared().lock().silence.granted = granted;
         Ok(connecting)
     }
@@ -425,8 +436,9 @@ impl Incoming {
 
         let mut response = Vec::new();
         let now = shared.runtime.now();
-        // With `None`, quinn-proto uses the configuration for other hosts. The one for loopback also serves as the
-        // template for a connection with its own limits.
+        // If `config` is `None`, quinn-proto uses its own configuration, the one for other hosts. It does not give that
+        // one back, so a connection with its own limits starts from a copy of the one for loopback, whatever its
+        // address, and replaces the transport settings.
         let is_loopback = proto.remote_address().ip().to_canonical().is_loopback();
         let mut config = state
             .loopback
@@ -455,7 +467,8 @@ impl Incoming {
         }
     }
 
-    /// Requires the client to prove that it receives packets at its address.
+    /// Sends a Retry packet, which requires the client to prove that it receives packets at its address. The client
+    /// then arrives as a new [`Incoming`]. A client that cannot be asked again is refused.
     pub fn retry(mut self) {
         let Some(proto) = self.proto.take() else {
             return;

@@ -4,8 +4,9 @@
 //! does. Its packets travel in QUIC datagrams if the peer permits that and they fit, and on the stream otherwise.
 //!
 //! quinn-proto sends all datagrams before any stream, from one queue, so one busy flow could starve the streams and all
-//! other flows. Packets therefore wait here, in a queue for each flow. Flows take turns, and while the path is full,
-//! streams get as many bytes as datagrams.
+//! other flows. Packets therefore wait here, in a queue for each flow. Datagrams and streams take *turns*: the flows
+//! pass a limited amount to quinn-proto, one packet each in rotation, and the streams may then send as many bytes. If
+//! the streams have nothing to send, their turn ends early.
 
 use std::collections::{HashMap, VecDeque};
 use std::task::{Context, Poll, Waker};
@@ -55,7 +56,7 @@ pub(super) struct Flows {
     has_datagrams: bool,
     /// The numbers of the flows with packets to send, each once, the next one first.
     ready: VecDeque<u32>,
-    /// The bytes that the connection may send before the next turn of datagrams.
+    /// The bytes that the connection must still send before the datagrams have their next turn.
     credit_bytes: usize,
     /// The [`cost_bytes`] of the received packets in all flows.
     incoming_bytes: usize,
@@ -95,7 +96,10 @@ fn cost_bytes(payload: &[u8]) -> usize {
 }
 
 impl Flows {
-    /// Adds the flow of a stream, or changes its use of datagrams. Returns `false` if a much older flow has its number.
+    /// Adds the flow of a stream, or changes its use of datagrams.
+    ///
+    /// Returns `false` and changes nothing if a much older flow has the same [`number`]. That can happen once the ids
+    /// of streams exceed 32 bits.
     pub(super) fn set(&mut self, id: StreamId, datagrams: Datagrams) -> bool {
         let flow = self.flows.entry(number(id)).or_insert_with(|| {
             self.counts[id.initiator() as usize] += 1;
@@ -117,7 +121,8 @@ impl Flows {
         has_number
     }
 
-    /// Returns the number of flows of the side that has opened stream `id`.
+    /// Returns the number of flows of the side that has opened stream `id`. The limit for the peer's flows applies to
+    /// this count, so this side's own flows do not use it up.
     pub(super) fn count(&self, id: StreamId) -> usize {
         self.counts[id.initiator() as usize]
     }
@@ -144,7 +149,8 @@ impl Flows {
         self.assert_invariants();
     }
 
-    /// Queues a packet as a datagram if it can be one, and otherwise in `for_stream`.
+    /// Queues a packet as a datagram if the flow may send datagrams and the packet fits into `datagram_bytes_max`.
+    /// Otherwise, it queues the packet in `for_stream`, which the caller writes to the flow's stream.
     pub(super) fn send(
         &mut self,
         id: StreamId,
@@ -176,6 +182,7 @@ impl Flows {
             };
         }
 
+        // On the stream, a packet has a length prefix. One that is too large for it counts as one dropped packet.
         let dropped = sized_packet(payload)
             .map_or(1, |sized| for_stream.push(sized.into(), &self.bursts, now));
         QueuedPacket {
@@ -184,7 +191,8 @@ impl Flows {
         }
     }
 
-    /// Takes a received packet, and adds the number of dropped ones to `dropped`.
+    /// Takes a received packet, and adds the number of dropped ones to `dropped`. If stream `id` has no flow, this
+    /// stays pending and stores no waker.
     pub(super) fn poll_recv(
         &mut self,
         id: StreamId,
@@ -269,7 +277,8 @@ impl Flows {
         self.credit_bytes = self.credit_bytes.saturating_sub(bytes);
     }
 
-    /// Ends the turn of the streams, which have nothing to send.
+    /// Ends the turn of the streams early. The endpoint's task calls this when quinn-proto has nothing to send, because
+    /// the datagrams would otherwise wait for stream data that may never come.
     pub(super) const fn end_turn(&mut self) {
         self.credit_bytes = 0;
     }

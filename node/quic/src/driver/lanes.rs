@@ -37,8 +37,9 @@ use super::connection::PerStream;
 /// The most lanes that a stream may have beyond the window that its reader is in.
 const LANES_MAX: u64 = 7;
 
-/// Unidirectional streams that a peer may open once the connection uses lanes, besides the lanes themselves: permits,
-/// and replacements for streams whose end it does not know yet.
+/// The number of unidirectional streams that a peer may open once the connection uses lanes, besides the lanes
+/// themselves. They serve for permits, and replace streams that have ended here but still count against the peer's
+/// limit.
 const SPARE_STREAMS: u64 = 16;
 
 /// The code for a unidirectional stream that is no longer needed.
@@ -94,6 +95,7 @@ impl Lanes {
                     wakes.extend(self.read_header(proto, id, Vec::new(), now));
                 }
             }
+            // The data either continues an incomplete header, or belongs to a lane, whose stream has a reader.
             StreamEvent::Readable { id } => wakes.extend(match self.headers.remove(&id) {
                 Some(first) => self.read_header(proto, id, first, now),
                 None => self.incoming.stream_of(id).map(Wake::Reader),
@@ -103,11 +105,13 @@ impl Lanes {
             }
             StreamEvent::Finished { id } => self.outgoing.acknowledged(proto, id),
             StreamEvent::Stopped { id, .. } => self.outgoing.refused(proto, id),
+            // No task waits for the peer to allow more streams: a permit or a lane that cannot be opened is skipped.
             StreamEvent::Available { .. } => {}
         }
     }
 
     /// Continues to read the header of the peer's stream `id` after the bytes `first`, and acts on a complete one.
+    /// Returns the task that can continue as a result.
     fn read_header(
         &mut self,
         proto: &mut Connection,
@@ -140,9 +144,11 @@ impl Lanes {
             Some(Header::Permit { stream, lanes })
                 if self.outgoing.permitted(proto, stream, lanes, now) =>
             {
+                // Until now, the peer may have had only one stream for its permits. More permits will follow.
                 self.allow_streams(proto);
                 Some(Wake::Writer(stream))
             }
+            // This side no longer sends on the permit's stream, or the header is unknown or invalid.
             Some(Header::Permit { .. }) | None => None,
         };
 
@@ -154,8 +160,9 @@ impl Lanes {
     /// Lets the peer open enough unidirectional streams for all permitted lanes. The limit grows only on demand,
     /// because each allowed stream uses memory.
     pub(super) fn allow_streams(&mut self, proto: &mut Connection) {
-        // Each stream needs its waiting lanes, the one that is being read, and one more, because quinn-proto announces
-        // freed streams only once they make up an eighth of the limit.
+        // Each stream to which this side has permitted lanes needs its waiting lanes and two more. One is the lane that
+        // is being read. The other is spare, because quinn-proto announces freed streams only once they make up an
+        // eighth of the limit.
         let needed = SPARE_STREAMS + self.incoming.streams() as u64 * (LANES_MAX + 2);
         if needed > self.streams_allowed {
             self.streams_allowed = needed;

@@ -22,7 +22,6 @@ const MARGIN: Duration = Duration::from_millis(1);
 
 /// A late packet raises the patience by at most this step plus an eighth ([`GROWTH_DIVISOR`]), and every packet lowers
 /// it by a 256th ([`DECAY_DIVISOR`]). The patience thus grows while more than one packet in 32 needs more of it.
-/// The most gaps that are remembered. Further gaps are ignored, so that the remembered ones serve as a sample.
 const STEP: Duration = Duration::from_micros(250);
 const GROWTH_DIVISOR: u32 = 8;
 const DECAY_DIVISOR: u32 = 256;
@@ -31,7 +30,7 @@ const DECAY_DIVISOR: u32 = 256;
 const WAITING_BYTES_MAX: usize = 4 << 20;
 const PACKET_BYTES_MIN: usize = 1200;
 
-/// The most gaps that are remembered. They are a sample if there are more.
+/// The most gaps that are remembered. Further gaps are ignored, so that the remembered ones serve as a sample.
 const GAPS_MAX: usize = 128;
 
 /// The patience returns to zero after this time without a late packet, because a quiet connection has too few packets
@@ -66,7 +65,8 @@ pub(super) struct Sequencer<T> {
 struct Waiting<T> {
     number: u64,
     arrival: Arrival,
-    /// When the first packet with this number or a higher one arrived.
+    /// When the first packet with this number or a higher one arrived. The gap before this packet has existed since
+    /// then, so its patience runs from that time.
     since: Instant,
     bytes: usize,
     packet: T,
@@ -105,7 +105,8 @@ impl<T> Sequencer<T> {
         }
     }
 
-    /// Returns the number that comes next, if packets must go through [`Self::insert`].
+    /// Returns the number that comes next, if packets must go through [`Self::insert`]. Returns `None` while the
+    /// patience is too short to matter and no packet waits, as on most paths.
     pub(super) fn expected(&self) -> Option<u64> {
         (self.patience >= PATIENCE_MIN || !self.waiting.is_empty()).then_some(self.next)
     }
@@ -116,8 +117,11 @@ impl<T> Sequencer<T> {
         let before = index
             .checked_sub(1)
             .and_then(|index| self.waiting.get(index));
+        // A packet that is a duplicate, or whose successors have already passed, does not count as overtaken below.
         let is_new = number >= self.next && before.is_none_or(|other| other.number < number);
 
+        // A waiting packet with a higher number has overtaken this one. That is only noted here, because neither of
+        // them has proved authentic yet.
         let mut since = now;
         if let Some(later) = self.waiting.get_mut(index) {
             since = later.since;
@@ -161,6 +165,8 @@ impl<T> Sequencer<T> {
     pub(super) fn passed(&mut self, number: u64, arrival: Arrival) {
         let now = arrival.at;
         self.lower_patience(now);
+        // Only a packet out of order uses `gaps`. Old gaps are forgotten first, because no patience would be long
+        // enough for their packets.
         if number != self.next {
             let is_old = |gap: &mut (_, Instant)| gap.1 + PATIENCE_MAX < now;
             while self.gaps.pop_front_if(is_old).is_some() {}
@@ -172,6 +178,8 @@ impl<T> Sequencer<T> {
             if let Some((gap, since)) = self.gaps.get_mut(index)
                 && gap.contains(&number)
             {
+                // Shrink the gap, so that a duplicate of this packet is not late again. Its lower numbers are forgotten
+                // too.
                 gap.start = number + 1;
                 let delay = now.saturating_duration_since(*since);
                 self.raise_patience(now, delay);
@@ -204,6 +212,7 @@ impl<T> Sequencer<T> {
         self.late_at = Some(now);
     }
 
+    /// Lowers the patience for one packet, and resets it to zero once it is negligible or outdated.
     fn lower_patience(&mut self, now: Instant) {
         let Some(late_at) = self.late_at else {
             return;

@@ -7,7 +7,6 @@
 //!
 //! Timers on Windows fire up to 15.6 ms late, which would delay even a short reply that the pacer holds back.
 //! [`TimerDelays`] detects such timers. The pacer then allows bursts that are larger by the data of that delay.
-//! A connection that is served late makes up for at most this much lost time.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -19,11 +18,11 @@ use crate::congestion::PACING_WAIT_MAX;
 /// After a pause, the data of this time may leave at once. Timers have a resolution of a millisecond.
 const BURST_TIME: Duration = Duration::from_millis(1);
 
-/// A late turn makes up for at most this time.
+/// A connection that is served late makes up for at most this much lost time.
 const CATCH_UP_MAX: Duration = Duration::from_millis(25);
 
-/// The delays that indicate a coarse system timer. Shorter ones are normal, because tokio and the kernel each round a
-/// timer up to a millisecond. Longer ones come from a busy CPU.
+/// The delays that indicate a coarse system timer, as on Windows. Shorter ones are normal, because tokio and the kernel
+/// each round a timer up to a millisecond. Longer ones come from a busy CPU.
 const COARSE: Range<Duration> = Duration::from_millis(3)..Duration::from_millis(20);
 
 /// While the controller reports no rate, this many congestion windows leave in a round trip (RFC 9002, section 7.7).
@@ -38,7 +37,7 @@ const PACED_BYTES_MIN: usize = 400;
 /// How late the last timers of an endpoint have fired.
 #[derive(Debug, Default)]
 pub(super) struct TimerDelays {
-    /// The delays, the newest first.
+    /// The delays, the newest first. Their number is odd, so that one of them is the median.
     last: [Duration; 9],
     /// Their median if it is in [`COARSE`], and otherwise zero.
     usual: Duration,
@@ -94,7 +93,7 @@ impl Pace {
 
     fn new(bytes_per_second: f64, mtu: f64, timer_delay: Duration) -> Self {
         Self {
-            // At least one packet leaves in `PACING_WAIT_MAX`.
+            // However low the controller's rate is, at least one packet leaves in `PACING_WAIT_MAX`.
             bytes_per_second: bytes_per_second.max(mtu / PACING_WAIT_MAX.as_secs_f64()),
             burst_bytes: bytes_per_second * (BURST_TIME + timer_delay).as_secs_f64(),
             mtu,
@@ -122,6 +121,7 @@ pub(super) struct Pacer {
 impl Pacer {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
+            // The first call of `packets` lowers this to one burst.
             credit: f64::INFINITY,
             counted_at: now,
             has_backlog: false,
@@ -138,12 +138,16 @@ impl Pacer {
             pace.burst_bytes
         };
         let earned = bytes_in(now.saturating_duration_since(self.counted_at));
+        // The debt is limited to one packet, so the connection never waits longer than one packet takes at this pace.
         self.credit = (self.credit + earned).min(credit_max).max(-pace.mtu);
         self.counted_at = now;
 
-        // The credit is rounded to whole bytes, so that no floating-point error holds back the packet when it is due.
+        // One packet may leave at a credit of zero, and one more for each MTU of credit. With any debt, the result is
+        // 0. The credit is rounded to whole bytes, so that no floating-point error holds back the packet when it is
+        // due.
         let packets = (1.0 + self.credit.round() / pace.mtu) as usize;
         self.due = (packets == 0).then(|| {
+            // The time in which the debt is repaid.
             let nanos = (-1e9 * self.credit / pace.bytes_per_second).ceil();
             now + Duration::from_nanos(nanos as u64)
         });

@@ -43,7 +43,8 @@ impl PeerLoad {
         }
     }
 
-    /// Ends the current period if it is over, and returns whether the peer sent bulk data in it.
+    /// Ends the current period if it is over, and returns whether the peer sent bulk data in it. `totals` is called
+    /// only at the end of a period.
     ///
     /// Returns `None` if there is nothing to report: the period continues, or the peer sent bulk data neither in this
     /// period nor in the previous one.

@@ -35,7 +35,8 @@ struct Waiting {
 pub(super) struct Queued(AtomicBool);
 
 impl Queue {
-    /// Queues `connection` and wakes the endpoint's task.
+    /// Queues `connection` and wakes the endpoint's task. Does nothing if it is already queued, or if the task has
+    /// ended.
     pub(super) fn push(&self, connection: &Arc<ConnectionInner>) {
         if connection.queued().0.swap(true, Ordering::AcqRel) {
             return;
@@ -73,7 +74,8 @@ impl Queue {
         self.driver.register(driver);
     }
 
-    /// Wakes the endpoint's task without queuing a connection.
+    /// Wakes the endpoint's task without queuing a connection, so that it notices that the endpoint's last handle was
+    /// dropped.
     pub(super) fn wake(&self) {
         self.driver.wake();
     }

@@ -139,8 +139,10 @@ impl RecvStream {
         Arc::as_ptr(self.connection.shared()).addr()
     }
 
-    /// Returns whether data waits to be read.
+    /// Returns whether data waits to be read. [`crate::stall`] uses this and [`Self::windows`] to estimate the memory
+    /// that unread streams hold.
     pub(crate) fn has_data(&mut self) -> bool {
+        // A read of 0 bytes consumes nothing, but succeeds only if there is data. The amount 1 stands for that success.
         let polled = self.poll_chunks(None, |next| match next(0) {
             Ok(_) => (1, None),
             Err(end) => (0, Some(end)),
@@ -154,12 +156,14 @@ impl RecvStream {
         let state = self.connection.shared().lock();
         let lanes = state.lanes.as_ref();
         let waiting = lanes.map_or(0, |lanes| lanes.incoming.waiting(self.id));
+        // A tail has taken over the bytes of the lanes, so its own count applies.
         1 + state.tails.get(&self.id).map_or(waiting, Tail::lanes)
     }
 
-    /// Permits the sender to open lanes if the stream's window limits the reader, and the node's `budget` allows more.
-    /// Call it after each read.
+    /// Permits the sender to open lanes if the stream's window limits the reader, and the node's memory `budget` allows
+    /// more. Call it after each read.
     pub(crate) fn tune_window(&mut self, budget: &Arc<LaneBudget>) {
+        // The first bytes only fill the socket buffers behind the reader, so they do not show its real rate.
         if self.offset < budget.ignored_bytes
             || !self.tuner.is_due(self.offset, budget.window_bytes)
         {
@@ -169,8 +173,8 @@ impl RecvStream {
         let mut locked = shared.lock();
         let state = &mut *locked;
 
-        // The lowest round-trip time never expires, but the route can become longer. Half of the current round-trip
-        // time is therefore a lower bound.
+        // The tuner needs the round-trip time without queues. The lowest one never expires, so it is too low once the
+        // route has become longer. Half of the current round-trip time therefore serves as a lower bound.
         let rtt = state.proto.min_rtt().max(state.proto.rtt() / 2);
         let now = shared.now();
         let wanted = self.tuner.lanes(now, self.offset, budget.window_bytes, rtt);
@@ -179,7 +183,7 @@ impl RecvStream {
             return;
         }
 
-        // The permit is a write, and must not wait behind this side's own bulk data.
+        // The permit is a message on a stream of its own, and must not wait behind this side's bulk data.
         state.make_room_for_small_write();
         let lanes = state.lanes.get_or_insert_default();
         let proto = &mut state.proto;
@@ -187,6 +191,7 @@ impl RecvStream {
             .incoming
             .permit(proto, (self.id, self.offset), wanted, now, budget)
         {
+            // Each lane is a unidirectional stream, so the peer's limit for those must cover the permit.
             lanes.allow_streams(proto);
             drop(locked);
             shared.wake_driver();
@@ -223,7 +228,9 @@ impl RecvStream {
             return Poll::Pending;
         }
 
-        // Reading frees flow-control credit, which the endpoint's task may have to send to the peer.
+        // Reading frees flow-control credit, which the endpoint's task may have to send to the peer. Only a direct read
+        // from quinn-proto reports whether it must, so after a read from a tail or from lanes, the task is always
+        // woken.
         let offset = &mut self.offset;
         let (taken, end, may_transmit) = if let Some(tail) = state.tails.get_mut(&self.id) {
             let mut source = Source::new(&mut state.proto, &mut state.lanes, self.id);
@@ -267,6 +274,7 @@ impl RecvStream {
                 if let Some(lanes) = &mut state.lanes {
                     lanes.incoming.stop(&mut state.proto, self.id, code);
                 }
+                // Bytes that precede the reset are returned first. The next read then returns `self.reset`.
                 match taken {
                     0 => Poll::Ready(Err(ReadError::Reset(code))),
                     _ => Poll::Ready(Ok(taken)),
@@ -274,6 +282,8 @@ impl RecvStream {
             }
             Some(End::Blocked) => {
                 self.tuner.reader_waits();
+                // After the end of the connection, nothing would remove the waker, and the check above would leave all
+                // further reads pending.
                 if let Some(waker) = waker.filter(|_| state.ended.is_none()) {
                     state.readers.insert(self.id, waker.clone());
                 }
@@ -341,6 +351,8 @@ impl Drop for RecvStream {
         state.tails.remove(&self.id);
         let lanes = state.lanes.as_ref();
         let has_lanes = lanes.is_some_and(|lanes| lanes.incoming.has(self.id));
+        // A stream that has ended needs no STOP_SENDING. One with lanes is stopped even then, because only that frees
+        // the state of its lanes and their share of the node's budget.
         if !has_lanes && (self.is_over || state.ended.is_some()) {
             return;
         }

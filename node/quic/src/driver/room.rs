@@ -61,7 +61,7 @@ pub(super) struct SendRoom {
     bulk_max: u64,
     /// Additional space for small writes, in bytes.
     reserve: u64,
-    /// Whether the peer has permitted lanes.
+    /// Whether the peer has permitted lanes, which raises the maximum for bulk data by [`LANES_FACTOR`].
     has_lanes: bool,
 }
 
@@ -100,6 +100,8 @@ impl SendRoom {
     /// Sets the limit for the next write.
     pub(super) fn before_write(self, connection: &mut Connection, is_small: bool) {
         let room = if is_small {
+            // This exceeds the limit for bulk data at any congestion window, so bulk data always leaves the reserve
+            // free.
             self.bulk_max().saturating_add(self.reserve)
         } else {
             self.bulk(connection.congestion_state().window())
@@ -132,7 +134,8 @@ pub(super) struct RecentWrites {
     short_writes: u32,
     /// The stream had bulk data in the previous period.
     was_bulk: bool,
-    /// Number of the last write, as counted by the connection.
+    /// The number of the stream's last write. The connection numbers the writes of all its streams, so a lower number
+    /// means that the stream has waited longer.
     pub(super) last: u64,
 }
 
@@ -151,6 +154,8 @@ impl RecentWrites {
     pub(super) fn is_small_with(&mut self, now: Instant, bytes: usize) -> bool {
         let elapsed = now.saturating_duration_since(self.since);
         if elapsed >= SMALL_TIME {
+            // Only a write ends a period, so a period can last much longer than `SMALL_TIME`. After five times as long,
+            // the transfer counts as over, and this write as the start of something new.
             self.was_bulk = self.bytes > SMALL_BYTES && elapsed < 5 * SMALL_TIME;
             self.since = now;
             self.bytes = 0;
@@ -172,8 +177,10 @@ impl RecentWrites {
         self.last = number;
     }
 
-    /// Returns whether the stream has so many short writes that they must share packets.
+    /// Returns whether the stream has so many short writes that they must share packets. The caller then delays the
+    /// connection's packets briefly.
     pub(super) fn is_chatty(&self, min_rtt: Duration) -> bool {
+        // The writes in a round trip are `short_writes * min_rtt / SMALL_TIME`. This compares them without dividing.
         min_rtt.saturating_mul(self.short_writes) > SMALL_TIME * SHORT_WRITES_PER_RTT_MAX
     }
 }

@@ -59,6 +59,8 @@ pub(super) struct SendSchedule {
     period_since: Instant,
     /// The bytes that were sent in this period.
     period_bytes: u64,
+    /// Whether the previous period had [`FAST_BYTES`] on a short path. Only then does `position` advance, and only then
+    /// can bulk data yield.
     is_fast: bool,
     /// The bytes that were written while the connection was fast. The higher it is, the lower the priority of a new
     /// run.
@@ -70,11 +72,11 @@ pub(super) struct SendSchedule {
     bulk_at: Instant,
     /// The end of [`YIELD_FOR`] after the last small write.
     yields_until: Instant,
-    /// The small writes of the current period and of the previous one.
+    /// The number of small writes in the current period (index 0) and in the previous one (index 1).
     small_writes: [u8; 2],
     /// The number of small writes in a period to which bulk data yields, or 0 if it does not yield.
     yields_to: u8,
-    /// The connection sends nothing before this time.
+    /// While the connection collects short writes, it sends nothing before this time.
     pub(super) collects_until: Option<Instant>,
 }
 
@@ -103,7 +105,8 @@ impl SendSchedule {
         }
     }
 
-    /// Returns the priority for a write at `offset` of a stream, if it changes, and updates the stream's `run`.
+    /// Returns the priority for a write at `offset` of a stream, or `None` if the stream keeps its priority, and
+    /// updates the stream's `run`. Higher priorities are sent first.
     /// quinn-proto applies a new priority to the stream's earlier data too, after one more packet.
     pub(super) fn priority(&self, run: &mut Run, offset: u64, is_small: bool) -> Option<i32> {
         let priority_at =
@@ -117,6 +120,7 @@ impl SendSchedule {
             return None;
         }
 
+        // A small run gets the priority of an earlier position, so it overtakes the bulk data written since then.
         let lead = if is_small && self.lead_bytes_left > 0 {
             LEAD_BYTES
         } else {
@@ -137,6 +141,7 @@ impl SendSchedule {
             self.position += bytes;
             self.lead_bytes_left = LEAD_BYTES;
         } else if now.saturating_duration_since(self.bulk_at) >= RESET_AFTER {
+            // Bulk data has paused for so long that no old run should still wait, so the priorities can start anew.
             self.position = 0;
         }
 
@@ -165,15 +170,17 @@ impl SendSchedule {
     }
 
     /// Returns how many of `packets` may leave in one send call. A small write waits until both ends have handled the
-    /// batch before it, so each small write of a period makes batches a packet shorter.
+    /// batch before it. So while bulk data yields, each small write of a period makes batches a packet shorter.
     pub(super) fn batch(&self, packets: usize) -> usize {
         packets.saturating_sub(self.yields_to.into()).max(1)
     }
 
-    /// Begins a turn of sending. Returns the number of small writes to which bulk data yields, if that changes.
+    /// Begins a turn of sending, and a new period if one is due. If the number of small writes to which bulk data
+    /// yields has changed, this returns the new number, which the caller must pass to the congestion controller.
     pub(super) fn begin_turn(&mut self, now: Instant, min_rtt: Duration) -> Option<u8> {
         let elapsed = now.saturating_duration_since(self.period_since);
         if elapsed >= PERIOD {
+            // A period ends only in a turn. After a pause it is much too long, and its bytes show no current rate.
             self.is_fast =
                 self.period_bytes >= FAST_BYTES && elapsed < 2 * PERIOD && min_rtt <= FAST_RTT_MAX;
             self.period_since = now;
@@ -181,6 +188,8 @@ impl SendSchedule {
             self.small_writes = [0, self.small_writes[0]];
         }
 
+        // The current period is incomplete, so the previous one counts too. The number would otherwise fall to 0
+        // whenever a period begins.
         let yields_to = if self.is_fast && now < self.yields_until {
             self.small_writes[0].max(self.small_writes[1])
         } else {

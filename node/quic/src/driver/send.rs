@@ -41,7 +41,8 @@ pub struct SendStream {
     recent: RecentWrites,
     /// The stream's current priority, and how long it keeps it.
     run: Run,
-    /// The last write was bulk data and did not fit, so the next one is its remainder.
+    /// Whether the last write was bulk data and did not fit. The next one is then its remainder, and does not get the
+    /// priority of a small write, however short it is.
     has_remainder: bool,
     /// Number of bytes written.
     offset: u64,
@@ -70,7 +71,8 @@ impl SendStream {
         self.offset
     }
 
-    /// Returns the code with which either side has closed the connection.
+    /// Returns the code with which either side has closed the connection. Returns `None` while it is open, and if it
+    /// has ended without a code of the application, as after a timeout.
     pub(crate) fn close_code(&self) -> Option<VarInt> {
         let state = self.connection.shared().lock();
         match &state.ended {
@@ -89,10 +91,11 @@ impl SendStream {
             .then(|| flows::number(self.id))
     }
 
-    /// Marks a stream of the peer as a UDP flow without datagrams. Fails with the limit of flows if the peer has
-    /// reached it.
+    /// Marks a stream of the peer as a UDP flow without datagrams. Unlike [`Self::set_flow`], this applies the limit
+    /// for the peer's flows, and returns that limit as the error if the peer has reached it.
     pub(crate) fn admit_flow(&self) -> Result<(), usize> {
         let mut state = self.connection.shared().lock();
+        // Flows may use only a share of the peer's streams. One flow is allowed even if that share rounds down to 0.
         let flows_max = flows_max(state.streams_max).max(1);
         let flows = state.flows.get_or_insert_default();
         if flows.count(self.id) >= flows_max {
@@ -102,7 +105,8 @@ impl SendStream {
         Ok(())
     }
 
-    /// Queues a packet of the flow as a datagram if it can be one, and otherwise in `for_stream`.
+    /// Queues a packet of the flow as a datagram if the flow may send datagrams and the packet fits. Otherwise, it
+    /// queues the packet in `for_stream`, which the caller must write to this stream.
     pub(crate) fn queue_packet(
         &self,
         payload: &[u8],
@@ -210,6 +214,7 @@ impl SendStream {
         match written {
             Ok((bytes, written)) => {
                 state.schedule.written(now, bytes as u64, is_small);
+                // The peer must acknowledge this data soon, or the path is probed.
                 state.silence.written(now, self.id);
                 if let Some(lanes) = &mut state.lanes {
                     // A pending request for a lane names an offset that is now out of date.
@@ -217,6 +222,7 @@ impl SendStream {
                 }
 
                 state.writes += 1;
+                // Complete `Connection::sent_traffic`, unless this is the control stream, which idle nodes use too.
                 if super::silence::carries_traffic(self.id) {
                     state.has_sent_traffic = true;
                     if let Some(watcher) = state.traffic_watcher.take() {
@@ -224,6 +230,7 @@ impl SendStream {
                     }
                 }
                 self.recent.add(bytes, state.writes);
+                // If the stream makes very many short writes, delay the next packet briefly so that they share it.
                 if self.recent.is_chatty(state.proto.min_rtt()) {
                     state.schedule.collect(now);
                 }
@@ -239,6 +246,7 @@ impl SendStream {
                     last: self.recent.last,
                 };
                 state.writers.insert(self.id, writer);
+                // The endpoint's task opens a requested lane, and then wakes this writer.
                 if carrier.is_ok_and(|carrier| self.request_lane(&mut state, carrier, now)) {
                     drop(state);
                     shared.wake_driver();
@@ -246,6 +254,7 @@ impl SendStream {
                 Poll::Pending
             }
             Err(quinn_proto::WriteError::Stopped(code)) => {
+                // The code can also announce the length of the peer's own direction. The caller gets only the reason.
                 Poll::Ready(Err(WriteError::Stopped(reason(code))))
             }
             Err(quinn_proto::WriteError::ClosedStream) => {
@@ -316,6 +325,7 @@ impl SendStream {
                 let changed = {
                     let mut state = connection.shared().lock();
                     match state.proto.send_stream(id).stopped() {
+                        // quinn-proto forgets a stream once the peer has acknowledged its end.
                         Err(_) => return Ok(None),
                         Ok(Some(code)) => return Ok(Some(reason(code))),
                         Ok(None) => {}
@@ -377,6 +387,7 @@ impl Drop for SendStream {
 
         let changed = match state.finish(self.id) {
             Ok(()) => true,
+            // A stream that the peer has stopped cannot be finished. Only a reset frees it.
             Err(FinishError::Stopped(code)) => state.reset(self.id, reason(code)).is_ok(),
             Err(FinishError::ClosedStream) => false,
         };

@@ -8,7 +8,7 @@
 //! | *answer* | the acknowledgement of a new packet, unless that is small and an earlier full-size one is missing |
 //! | *silent* | several probes in a row have had no answer. The connection stays open, and an answer ends the silence |
 //! | *narrow* | the path delivers small packets, but drops those of full size, so it cannot carry a stream |
-//! | *traffic* | the data of UDP flows and of all streams but the control stream |
+//! | *traffic* | the data of UDP flows and of all streams but the control stream, which is the connection's first |
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,8 @@ use crate::timers::Timers;
 /// connection, at the latest at [`Self::due`]. If that requests a probe, the task sends one between
 /// [`Self::begin_probe`] and [`Self::probed`]. The argument `changed` wakes the tasks that wait for the path.
 pub(super) struct Silence {
-    /// The instant from which the times of `watch` are counted.
+    /// The instant from which the times of `watch` are counted. The watch is a state machine without a clock of its
+    /// own.
     start: Instant,
     /// `None` until [`Connection::watch_silence`] is called for an authenticated peer, and after the connection's end.
     watch: Option<SilenceWatch>,
@@ -38,7 +39,7 @@ pub(super) struct Silence {
     /// When the last answer arrived.
     pub(super) answered_at: Instant,
     is_silent: bool,
-    /// Whether small packets were acknowledged since the last answer.
+    /// Whether small packets were acknowledged since the last answer, while one of full size is still missing.
     seems_narrow: bool,
     /// Whether a task waits for the next answer.
     awaits_answer: bool,
@@ -76,9 +77,11 @@ impl Silence {
         if acknowledged != Acknowledged::Nothing {
             self.seems_narrow = acknowledged == Acknowledged::OnlySmall;
         }
+        // The packets hold no answer, so they show only that the direction from the peer works.
         if acknowledged != Acknowledged::Answer && !is_closed {
             if let Some((watch, now)) = self.watch_at(now) {
                 watch.received_one_way(now);
+                // A full-size packet is missing. Start the wait for an answer, so that probes follow if none arrives.
                 if acknowledged == Acknowledged::OnlySmall {
                     watch.asked(now);
                 }
@@ -105,6 +108,8 @@ impl Silence {
     pub(super) fn begin_probe(&mut self, controller: &dyn Controller) -> bool {
         self.acks = AckWatch::of(controller);
         let is_requested = std::mem::take(&mut self.must_probe);
+        // Over a WebSocket, the size does not matter. While a full-size packet is missing, a small probe could get no
+        // answer.
         self.acks.depends_on_size()
             && (is_requested || self.is_silent || self.acks.awaits_full_size())
     }
@@ -122,14 +127,14 @@ impl Silence {
         self.is_silent && self.seems_narrow
     }
 
-    /// Records traffic that has arrived.
+    /// Records traffic that has arrived. For some seconds after traffic, the watch probes a quiet path sooner.
     pub(super) fn used(&mut self, now: Instant) {
         if let Some((watch, now)) = self.watch_at(now) {
             watch.used(now);
         }
     }
 
-    /// Records data that a stream sends.
+    /// Records data that a stream sends. If it is traffic, the peer must answer soon, or probes follow.
     pub(super) fn written(&mut self, now: Instant, id: StreamId) {
         if carries_traffic(id)
             && let Some((watch, now)) = self.watch_at(now)
@@ -159,8 +164,10 @@ impl Silence {
     ) -> Option<SilenceAction> {
         let requested = self.must_probe.then_some(SilenceAction::Probe);
         let Some((watch, now)) = self.watch_at(now) else {
+            // Without a watch, as during the handshake, only requested probes are sent.
             return requested;
         };
+        // A requested probe starts the wait for an answer, so that the watch sends further ones if none arrives.
         if requested.is_some() {
             watch.asked(now);
         }
@@ -193,14 +200,16 @@ impl Connection {
         let watch = SilenceWatch::new(Time::ZERO, timers.keepalive, idle_timeout);
 
         state.silence.start = self.shared().now();
-        // The handshake had full-size datagrams, but they were acknowledged as several small packets.
+        // The handshake had full-size datagrams, but they were acknowledged as several small packets. They would still
+        // seem to be missing, and no acknowledgement of a small packet would count as an answer.
         state.silence.acks.forget_full_size();
         state.silence.watch = state.ended.is_none().then_some(watch);
         drop(state);
         self.shared().wake_driver();
     }
 
-    /// Returns the timers of [`super::Incoming::accept_within`], if they differ from those of the endpoint.
+    /// Returns the keepalive and idle timeout that [`super::Incoming::accept_within`] has granted to the client, or
+    /// `None` if those of the endpoint apply.
     #[must_use]
     pub fn granted_timers(&self) -> Option<Timers> {
         self.shared().lock().silence.granted
@@ -223,8 +232,8 @@ impl Connection {
         }
     }
 
-    /// Sends a full-size packet even if the congestion window is full. Without an answer, the path soon counts as
-    /// silent.
+    /// Sends a probe even if the congestion window is full. Over UDP, it has full size. Without an answer, the path
+    /// soon counts as silent.
     pub fn probe(&self) {
         self.shared().lock().silence.must_probe = true;
         self.shared().wake_driver();
@@ -240,6 +249,8 @@ impl Connection {
             if !is_asked {
                 self.probe();
             }
+            // This completes with an answer, with silence, or with the end of the connection. The check below tells
+            // which.
             changed.await;
         }
         may_answer()

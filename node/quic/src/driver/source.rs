@@ -40,10 +40,12 @@ impl<'a> Source<'a> {
 
     /// Returns `false` if the direction has ended or was stopped.
     pub(super) fn is_open(&mut self) -> bool {
+        // This only begins a read, and consumes nothing. The argument `true` selects ordered reads, here and below.
         self.proto.recv_stream(self.id).read(true).is_ok()
     }
 
-    /// Charges the node's budget for each lane that the sender can have filled, until the returned guards are dropped.
+    /// Charges the node's memory budget for each lane that the sender can have filled, until the returned guards are
+    /// dropped. Call it before moving the stream's bytes into a buffer, which frees the lanes but not the memory.
     pub(super) fn reserve_lanes(&self) -> Vec<LaneGuard> {
         let lanes = self.lanes.as_ref();
         lanes.map_or_else(Vec::new, |lanes| lanes.incoming.reserve(self.id))
@@ -60,13 +62,16 @@ impl<'a> Source<'a> {
     /// Asks the peer to stop sending, and drops the received bytes.
     pub(super) fn stop(&mut self, code: VarInt) -> Result<(), ClosedStream> {
         if let Some(lanes) = &mut self.lanes {
+            // `code` may also announce the length of the opposite direction. That concerns only the stream itself, so
+            // the lanes get the bare reason.
             lanes.incoming.stop(self.proto, self.id, reason(code));
         }
         self.proto.recv_stream(self.id).stop(code)
     }
 }
 
-/// Returns the next bytes of the QUIC stream `id`, at most `max`. A stream that was stopped has none.
+/// Returns the next bytes of the QUIC stream `id`, at most `max`, and ignores lanes. For a stream that was stopped or
+/// whose end was already read, this returns [`End::Blocked`].
 pub(super) fn next_chunk(proto: &mut Connection, id: StreamId, max: usize) -> Result<Chunk, End> {
     let mut stream = proto.recv_stream(id);
     let mut chunks = stream.read(true).map_err(|_| End::Blocked)?;

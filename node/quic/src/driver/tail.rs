@@ -40,8 +40,11 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Returns the rest of `source`, if a STOP_SENDING with `code` announces where it breaks off. Returns `None`
-    /// without an announcement, or if the stream is no longer read.
+    /// Returns the rest of `source`, if a STOP_SENDING with `code` announces where it breaks off. The tail is still
+    /// empty, so call [`Self::take_arrived`] next.
+    ///
+    /// `window_bytes` is the flow-control window of a stream, or 0 while the peer is not authenticated and gets no
+    /// buffer. Returns `None` in that case, without an announcement, or if the stream is no longer read.
     pub(super) fn announced(
         source: &mut Source<'_>,
         code: VarInt,
@@ -58,6 +61,7 @@ impl Tail {
             breaks_at,
             reason: reason(code),
             end: End::Blocked,
+            // The sender can have filled the stream's own window, and that of each lane.
             bytes_max: window_bytes.saturating_mul(1 + lanes.len()),
             lanes,
         })
@@ -85,7 +89,8 @@ impl Tail {
         debug_assert!(self.bytes.len() <= self.bytes_max);
 
         if !self.is_blocked() {
-            // Fails if the direction has already ended.
+            // No more bytes are expected, so tell the sender that it can reset the stream (step 3). This fails if the
+            // direction has already ended.
             let _ = source.stop(self.reason);
         }
     }
@@ -97,6 +102,7 @@ impl Tail {
         offset: u64,
         max: usize,
     ) -> Result<Bytes, End> {
+        // If the buffer was full, data may have stayed in quinn-proto, which does not report it again.
         if self.bytes.is_empty() && self.is_blocked() {
             self.take_arrived(source);
         }

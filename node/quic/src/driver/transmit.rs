@@ -21,11 +21,14 @@ use crate::session::poll_padded;
 /// Maximum bytes in one send call: the size of a UDP datagram, less some space for IP options.
 const DATAGRAM_BYTES_MAX: usize = 65_000;
 
-/// Maximum packets in one send call. A receiver reads three such batches in a turn. A stream's buffer for waiting
-/// packets grows by doubling, and would double once more at 128 packets.
+/// Maximum packets in one send call.
+///
+/// A receiver reads up to three such batches at once, so 126 packets can wait in one of its streams. The stream's
+/// buffer for them grows by doubling, and would double once more at 128 packets.
 const PACKETS_MAX: usize = 42;
 
-/// Bytes that a connection may send in one turn before others have theirs: three full calls.
+/// Bytes that a connection may send in one turn (one poll of the endpoint's task) before others have theirs: three full
+/// calls.
 const BYTES_PER_TURN: usize = 192 << 10;
 
 /// Packets that did not fit into the kernel's send buffer.
@@ -54,11 +57,12 @@ pub(super) fn send(
     timer_delay: Duration,
     packets: &mut Vec<u8>,
 ) -> Sent {
-    // The connection waits briefly, so that many short writes share a packet.
+    // The connection waits briefly, so that many short writes share a packet. A close does not wait.
     if state.schedule.is_collecting(now) && !state.proto.is_closed() {
         return Sent::All;
     }
 
+    // A batch that the kernel could not take earlier leaves before any new one.
     if let Some(unsent) = state.unsent.take()
         && !try_send(socket, &unsent.transmit, &unsent.packets)
     {
@@ -66,7 +70,8 @@ pub(super) fn send(
         return Sent::Blocked;
     }
 
-    // Pass what the driver knows about the traffic to the congestion controller.
+    // Pass two facts to the congestion controller: how many recent small writes there are, for which it keeps its
+    // window smaller, and whether the peer sends bulk data too, which delays the peer's acknowledgements.
     if let Some(small_writes) = state.schedule.begin_turn(now, state.proto.min_rtt()) {
         congestion::set_yielding(state.proto.congestion_state(), small_writes);
     }
@@ -81,20 +86,21 @@ pub(super) fn send(
         congestion::set_peer_sending(state.proto.congestion_state(), is_sending);
     }
 
-    // Streams that request a lane (a further window) and queued datagrams both wait for quinn-proto to run out of data.
-    // See `use_idle_path`.
+    // Two kinds of work wait until quinn-proto has nothing to send: streams that request a lane (a further flow-control
+    // window), and the queued datagrams of tunnelled UDP flows. `use_idle_path` then starts them.
     let lanes = state.lanes.as_ref();
     let has_requests = lanes.is_some_and(|lanes| lanes.outgoing.has_requests());
     let wants_idle_path = has_requests || state.flows.is_some();
     let pace = Pace::of(&state.proto, timer_delay);
     let mtu = state.proto.current_mtu();
-    // On a path that delivers only small packets, all packets are padded, so that the peer notices the failure too. The
-    // close stays small, so that it still arrives.
+    // On a path that delivers only small packets, all packets are padded to full size. The peer then gets no
+    // acknowledgements, and notices the failure too. The close stays small, so that it still arrives.
     let is_padded = state.silence.pads_all_packets() && !state.proto.is_closed();
 
     let mut sent = 0;
     while sent < BYTES_PER_TURN {
         let paced = state.pacer.packets(now, pace);
+        // The pacer's deadline queues the connection again. A close leaves without waiting for it.
         if paced == 0 && !state.proto.is_closed() {
             return Sent::All;
         }
@@ -104,6 +110,7 @@ pub(super) fn send(
             .min(paced);
         packets.clear();
         if let Some(flows) = &mut state.flows {
+            // Pass queued datagrams to quinn-proto, unless the streams have not had their share of the path yet.
             flows.feed(&mut state.proto);
         }
 
@@ -116,6 +123,7 @@ pub(super) fn send(
             window.poll_transmit(proto, now, segments.max(1), packets)
         };
         let Some(transmit) = transmit else {
+            // No packets wait for the pacer, so it must not treat the pause that follows as time to make up for.
             state.pacer.sent(0);
             // quinn-proto asks for the congestion window only if it has data, so this tells an idle connection from one
             // whose window is full.
@@ -145,7 +153,7 @@ pub(super) fn send(
             return Sent::Blocked;
         }
         sent += transmit.size;
-        // While bulk data yields to small writes, a turn has only one batch.
+        // While bulk data yields to small writes, a turn has only one batch, so that their tasks can run sooner.
         if state.schedule.is_yielding() {
             break;
         }
@@ -166,6 +174,9 @@ fn use_idle_path(state: &mut State, now: Instant) -> bool {
 }
 
 /// Sends one packet that the peer must acknowledge, even if lost packets fill the congestion window.
+///
+/// The endpoint's task calls this when [`super::silence`] wants to know whether the path still works. That module also
+/// decides whether the packet is padded, to test that packets of full size arrive.
 pub(super) fn send_probe(
     state: &mut State,
     socket: &dyn AsyncUdpSocket,
@@ -191,7 +202,8 @@ pub(super) fn send_probe(
     congestion::lift_window(proto.congestion_state(), false);
 }
 
-/// Returns `false` if the kernel's send buffer is full. After any other error, the packets count as lost.
+/// Passes a batch to the socket. Returns `false` if the kernel's send buffer is full, so that the caller can repeat it.
+/// After any other error, this returns `true`, and QUIC treats the packets as lost.
 fn try_send(socket: &dyn AsyncUdpSocket, transmit: &Transmit, packets: &[u8]) -> bool {
     let transmit = udp::Transmit {
         destination: transmit.destination,

@@ -37,8 +37,12 @@ impl Connecting {
         Ok(self.0)
     }
 
-    /// Like [`Self::established`], and sends a probe when `trigger` completes. The acknowledgement of the probe makes
-    /// QUIC repeat the lost packets of the handshake, without waiting for the probe timer.
+    /// Like [`Self::established`], and sends a *probe*, a packet that the peer must acknowledge, when `trigger`
+    /// completes.
+    ///
+    /// QUIC repeats lost packets of the handshake at intervals that double. The acknowledgement of a probe makes it
+    /// repeat them at once. So `trigger` should complete when the caller has a reason to try again early, for example
+    /// because the peer has just answered over TCP.
     ///
     /// # Errors
     /// As [`Self::established`].
@@ -49,7 +53,8 @@ impl Connecting {
         self.established_with_probes(stream::once(trigger)).await
     }
 
-    /// Like [`Self::established_with_probe`], with a packet for each of the `triggers`.
+    /// Like [`Self::established_with_probe`], but sends a probe each time that `triggers` yields an item, until the
+    /// handshake has succeeded or failed.
     ///
     /// # Errors
     /// As [`Self::established`].

@@ -41,7 +41,8 @@ impl Drop for ConnectionGuard {
 #[derive(Debug, Clone)]
 pub struct Connection(Arc<ConnectionGuard>);
 
-/// A handle that does not keep its connection open.
+/// A handle that does not keep its connection open. The socket of a WebSocket connection has one, to decide whether a
+/// failed WebSocket is worth replacing.
 #[derive(Debug)]
 pub(crate) struct WeakConnection(Weak<ConnectionInner>);
 
@@ -127,7 +128,8 @@ impl Connection {
         (send, RecvStream::new(self.clone(), id))
     }
 
-    /// Returns the next datagram.
+    /// Returns the next datagram. Once a tunnelled UDP flow uses datagrams on this connection, all datagrams go to the
+    /// flows instead.
     ///
     /// # Errors
     /// Returns an error if the connection has ended.
@@ -231,8 +233,8 @@ impl Connection {
         congestion::link_quality(self.state().proto.congestion_state(), now)
     }
 
-    /// Completes when a stream other than the control stream has written since the last completion. Only one task may
-    /// wait. Cancel-safe.
+    /// Completes when a stream has written since the last completion. The control stream, the first of the connection,
+    /// does not count. Only one task may wait. Cancel-safe.
     #[doc(hidden)]
     pub async fn sent_traffic(&self) {
         std::future::poll_fn(|cx| {
@@ -272,8 +274,12 @@ impl Connection {
         now.saturating_duration_since(self.state().silence.answered_at)
     }
 
-    /// Returns a number that changes when the peer acknowledges new packets. Over UDP, other packets of the peer do not
-    /// count, because they also arrive if only the path towards it is broken.
+    /// Returns a number that changes when the peer acknowledges new packets. Compare it before and after [`Self::ping`]
+    /// to learn whether the peer is reachable.
+    ///
+    /// Over UDP, other packets of the peer do not count, because they also arrive if only the path towards it is
+    /// broken. Over a WebSocket, acknowledgements are not counted separately, and each received packet changes the
+    /// number.
     #[must_use]
     pub fn responses(&self) -> u64 {
         let state = self.state();
@@ -281,7 +287,8 @@ impl Connection {
             .unwrap_or_else(|| state.proto.stats().udp_rx.datagrams)
     }
 
-    /// Sends a packet that the peer acknowledges.
+    /// Sends a packet that the peer acknowledges. Unlike that of [`Self::probe`], it may be small, waits for the
+    /// congestion window, and does not start the detection of a silent path.
     pub fn ping(&self) {
         self.state().proto.ping();
         self.shared().wake_driver();
@@ -320,6 +327,7 @@ impl Connection {
     /// sends. A permit arrives on a unidirectional stream, so this allows the peer to open one.
     pub(crate) fn accept_permits(&self) {
         let mut state = self.state();
+        // A connection that already uses lanes manages this limit itself, and may need a higher one.
         if state.lanes.is_none() {
             state
                 .proto

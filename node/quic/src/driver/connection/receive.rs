@@ -19,12 +19,16 @@ impl State {
     /// `head` holds the first bytes of the packet, from which its number is read before it is decrypted.
     pub(in crate::driver) fn receive(&mut self, now: Instant, head: Head, packet: ConnectionEvent) {
         self.last_received = now;
+        // A header has only the last bytes of the packet's number, so `peek` completes it from the expected one.
         let expected = self.order.expected();
         match expected.and_then(|expected| self.numbers.peek(head, expected)) {
             Some(number) => {
                 self.order.insert(now, number, head.packet_bytes, packet);
                 self.release(now);
             }
+            // The packet does not wait. Either the path keeps packets in order, so that `expected` is `None`, or `peek`
+            // cannot read the number: the packet is too short or belongs to the handshake, or it is the first one after
+            // the handshake.
             None => self.handle_packet(packet, Arrival::at(now)),
         }
     }
@@ -48,10 +52,13 @@ impl State {
 
         self.is_broken = catch_panic(|| self.proto.handle_event(packet)).is_none();
 
-        // There is a number only if the packet was authentic.
+        // The sequencer learns from the numbers which packets are late. There is a number only if the packet was
+        // authentic and not part of the handshake, so forged packets cannot mislead it.
         if let Some(number) = self.numbers.take_decrypted() {
             self.order.passed(number, arrival);
         }
+        // Move the packet's datagrams to the queues of their tunnelled UDP flows. This cannot wait until all packets
+        // are handled, because quinn-proto's buffer for datagrams is small and would overflow.
         if let Some(flows) = &mut self.flows {
             flows.receive(&mut self.proto);
         }

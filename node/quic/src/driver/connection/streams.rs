@@ -48,7 +48,8 @@ impl State {
     }
 
     /// Raises the connection's limit for unacknowledged data to that for [small writes](crate::driver::room), so that
-    /// waiting bulk data does not block the next write.
+    /// waiting bulk data does not block the next write. The limit need not be restored, because each write of a stream
+    /// sets its own.
     pub(in crate::driver) fn make_room_for_small_write(&mut self) {
         if let Some(room) = self.room {
             room.before_write(&mut self.proto, true);
@@ -57,7 +58,7 @@ impl State {
 
     /// Opens a lane for a stream that waits for one, and wakes its writer. Returns whether it did.
     pub(in crate::driver) fn open_lane(&mut self, now: Instant) -> bool {
-        // The lane's header is a write too.
+        // Opening a lane writes its header, which must not be blocked by the limit for bulk data.
         self.make_room_for_small_write();
         let Some(lanes) = &mut self.lanes else {
             return false;
@@ -71,8 +72,8 @@ impl State {
         true
     }
 
-    /// Wakes the reader of stream `id`. If the stream is about to break off, its new data first moves into its
-    /// [tail](crate::driver::tail), where a reset cannot drop it.
+    /// Wakes the reader of stream `id`. If the sender has failed and announced a reset, the new data first moves into
+    /// the stream's [tail](crate::driver::tail), a buffer from which the reset cannot drop it.
     pub(super) fn wake_reader(&mut self, id: StreamId) {
         if let Some(tail) = self.tails.get_mut(&id) {
             tail.take_arrived(&mut Source::new(&mut self.proto, &mut self.lanes, id));
@@ -89,8 +90,8 @@ impl State {
         now: Instant,
         writers: &mut Vec<BlockedWriter>,
     ) {
-        // This event occurs on all connections whose peer accepts a permit. Most of them never use lanes, so it must
-        // not allocate their state.
+        // This event means that the peer allows a unidirectional stream, on which this side could permit lanes. Most
+        // peers do, but few connections ever use lanes, so the event must not allocate their state.
         if matches!(event, StreamEvent::Available { .. }) {
             return;
         }
@@ -103,7 +104,8 @@ impl State {
             match wake {
                 Wake::Reader(id) => self.wake_reader(id),
                 Wake::Writer(id) => {
-                    // The peer has permitted lanes, so more bulk data may be unacknowledged.
+                    // A writer is woken only by a permit or by one of its lanes. Either way, this side may use lanes,
+                    // so more bulk data may be unacknowledged.
                     self.room = self.room.map(SendRoom::with_lanes);
                     writers.extend(self.writers.remove(&id));
                 }

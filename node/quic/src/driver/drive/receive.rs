@@ -83,8 +83,9 @@ impl Driver {
         let received = match socket.poll_recv(cx, &mut slices, &mut metas) {
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Ok(received)) => received,
-            // Caused by an ICMP message, which anyone can forge.
+            // An ICMP message causes this error. Anyone can forge one, so it must not end the endpoint.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset => 0,
+            // The socket has a new path, such as a new WebSocket. Pings reveal which packets were lost on the old one.
             Poll::Ready(Err(error)) if error.kind() == PATH_REPLACED => {
                 self.shared.ping_all();
                 0
@@ -106,6 +107,8 @@ impl Driver {
             while !piece.is_empty() {
                 // `stride` is the size of each packet in the message; only the last one may be shorter.
                 let packet = piece.split_to(meta.stride.clamp(1, piece.len()));
+                // quinn-proto consumes the packet, so its first bytes are copied. The connection reads the packet's
+                // number from them, to put reordered packets back in order.
                 let head = Head::of(&packet);
                 let ecn = meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8));
                 let event =
@@ -114,6 +117,7 @@ impl Driver {
                         .handle(now, meta.addr, meta.dst_ip, ecn, packet, &mut answer);
 
                 match event {
+                    // quinn-proto has dropped the packet, or keeps it for a connection that is not accepted yet.
                     None => {}
                     Some(DatagramEvent::ConnectionEvent(handle, event)) => {
                         if current
@@ -122,6 +126,7 @@ impl Driver {
                         {
                             finish_events(current.take());
                             current = endpoint.connections.get(handle).map(|connection| {
+                                // The next turn sends the acknowledgements.
                                 connection.wake_driver();
                                 (handle.0, &**connection, connection.lock())
                             });
@@ -152,7 +157,7 @@ impl Driver {
     }
 }
 
-/// Splits a message into pieces of whole packets. Returns no pieces if the message cannot be answered.
+/// Splits a message into pieces of whole packets. A message that cannot be answered has no pieces, so it is dropped.
 fn pieces<'a>(
     meta: &'a RecvMeta,
     message: &'a [u8],

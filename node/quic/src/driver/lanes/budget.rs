@@ -1,8 +1,12 @@
 //! Limits the memory that lanes use on a node.
 //!
-//! A [lane](super) is an extra QUIC stream that continues a fast stream. It *waits* from its arrival until the reader
-//! reaches it, and meanwhile holds up to a window of data. Readers check the budget before they permit more lanes.
-//! [`crate::stall`], which limits the memory of unread streams, owns the budget and watches its count.
+//! A stream can receive only one flow-control window in a round trip, which is too little on a fast and long path. It
+//! then continues on [lanes](super), extra QUIC streams that each have a window of their own. The sender may open only
+//! as many as the receiver has *permitted* in a message.
+//!
+//! A lane *waits* from its arrival until the reader reaches it, and meanwhile holds up to a window of data. So readers
+//! check the budget before they permit more lanes. [`crate::stall`], which limits the memory of unread streams, owns
+//! the budget and watches its count.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +20,8 @@ use tokio::sync::Notify;
 pub(crate) struct LaneBudget {
     /// The flow-control window of one lane, in bytes.
     pub(in crate::driver) window_bytes: u64,
-    /// A stream gets no lanes during this many first bytes, and they do not count for the rate of its reader.
+    /// The number of bytes that must be read from a stream before its reader's speed is measured and it can get lanes.
+    /// Socket buffers take the first bytes at once, so even a client that never reads would seem fast.
     pub(in crate::driver) ignored_bytes: u64,
     waiting: AtomicUsize,
     /// From this number on, no further lanes are permitted. Those that were permitted before still arrive.
@@ -43,7 +48,7 @@ impl LaneBudget {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    /// Completes when [`Self::waiting`] has grown since the last call.
+    /// Completes when [`Self::waiting`] has grown since the last call. Only one task may wait.
     pub(crate) async fn grew(&self) {
         self.grew.notified().await;
     }
@@ -53,7 +58,8 @@ impl LaneBudget {
         self.waiting() < self.waiting_max
     }
 
-    /// Counts one more waiting lane, even beyond the limit.
+    /// Counts one more waiting lane. The count may exceed the limit, because a lane that was permitted must be
+    /// accepted.
     pub(super) fn add(self: &Arc<Self>) -> LaneGuard {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         self.grew.notify_one();

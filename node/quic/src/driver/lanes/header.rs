@@ -68,6 +68,7 @@ impl Header {
         if stream.write(&self.encode()) == Ok(HEADER_BYTES) {
             return Some(id);
         }
+        // Nothing would write the rest of the header later, so the stream is abandoned.
         let _ = stream.reset(UNUSED);
         None
     }

@@ -41,14 +41,14 @@ struct LaneReader {
     current: Option<StreamId>,
     /// The lanes that the reader has not reached, by their offsets. Each counts against the node's budget.
     waiting: BTreeMap<u64, (StreamId, LaneGuard)>,
-    /// The number of lanes that have been `current`.
+    /// The number of lanes that the reader has reached so far, including `current`.
     entered: u64,
     /// The highest total of lanes that a permit has allowed. `entered` and `waiting` together never exceed it.
     permitted: u64,
     /// When the last permit was sent.
     permitted_at: Instant,
     budget: Arc<LaneBudget>,
-    /// A lane was refused, so bytes may be missing.
+    /// Whether a lane was refused, so that bytes may be missing. All further reads then fail.
     is_broken: bool,
 }
 
@@ -70,6 +70,7 @@ impl IncomingLanes {
         self.readers.contains_key(&stream)
     }
 
+    /// Returns the stream that `lane` continues, or `None` if the lane is not being read and does not wait.
     pub(super) fn stream_of(&self, lane: StreamId) -> Option<StreamId> {
         self.streams.get(&lane).copied()
     }
@@ -91,8 +92,10 @@ impl IncomingLanes {
         lanes.map(|_| reader.budget.add()).collect()
     }
 
-    /// Lets the sender of `stream` be `lanes` ahead of its reader, which is at `offset`. Returns whether that sent a
-    /// permit.
+    /// Lets the sender of `stream` be `lanes` ahead of its reader, which is at `offset`.
+    ///
+    /// Returns whether that sent a permit. None is sent if a recent one already allows as much, or if the peer has no
+    /// room for the unidirectional stream that carries it.
     pub(in crate::driver) fn permit(
         &mut self,
         proto: &mut Connection,
@@ -140,6 +143,7 @@ impl IncomingLanes {
         let Some(reader) = self.readers.get_mut(&stream) else {
             return false;
         };
+        // The lane exceeds the permit, begins in data that was already read, or begins where another one does.
         if reader.entered + reader.waiting.len() as u64 >= reader.permitted
             || offset < reader.offset
             || reader.waiting.contains_key(&offset)
@@ -170,6 +174,7 @@ impl IncomingLanes {
         }
 
         loop {
+            // Enter the lane that begins exactly where the bytes so far end, if it has arrived.
             if reader.current.is_none()
                 && let Some((lane, _)) = reader.waiting.remove(&reader.offset)
             {
@@ -177,7 +182,8 @@ impl IncomingLanes {
                 reader.entered += 1;
                 reader.assert_invariants();
             }
-            // While the next lane is missing, the stream itself has nothing to read: its FIN follows all lanes.
+            // Without a current lane, read the stream itself, which has the bytes before the first lane. Between two
+            // lanes it is merely blocked, because its FIN follows all lanes.
             match next_chunk(proto, reader.current.unwrap_or(stream), max) {
                 Ok(mut chunk) => {
                     chunk.offset = reader.offset;
@@ -185,6 +191,7 @@ impl IncomingLanes {
                     return Ok(chunk);
                 }
                 Err(End::Finished) => match reader.current.take() {
+                    // Only this lane has ended. The loop continues with the next one.
                     Some(lane) => drop(self.streams.remove(&lane)),
                     None if reader.waiting.is_empty() => return Err(End::Finished),
                     // Bytes are missing before a lane, so the stream must not look complete.

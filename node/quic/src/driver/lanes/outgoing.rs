@@ -59,10 +59,12 @@ struct LaneWriter {
 }
 
 impl LaneWriter {
+    /// Returns whether the last permit is still valid, even if all its lanes are used up.
     fn has_permit(&self, now: Instant) -> bool {
         now < self.permitted_at + PERMIT_LIFETIME
     }
 
+    /// Returns whether a valid permit allows one more lane, and the stream can still take data.
     fn may_open(&self, now: Instant) -> bool {
         self.opened < self.permitted
             && self.has_permit(now)
@@ -80,6 +82,7 @@ impl LaneWriter {
 }
 
 impl OutgoingLanes {
+    /// Returns the stream that `lane` continues, or `None` once the lane was acknowledged, stopped or reset.
     pub(super) fn stream_of(&self, lane: StreamId) -> Option<StreamId> {
         self.streams.get(&lane).copied()
     }
@@ -97,8 +100,10 @@ impl OutgoingLanes {
             writer.permitted_at = now;
             writer.assert_invariants();
         } else if proto.send_stream(stream).stopped() == Ok(None) {
-            // Drop expired permits that were never used. Nothing else removes one that arrived after this side had
-            // ended its stream.
+            // This is the first permit for a stream that still exists and that the peer has not stopped.
+            //
+            // Drop the expired permits of other streams that were never used. Nothing else removes one that arrived
+            // after this side had ended its stream.
             self.writers
                 .retain(|_, writer| writer.opened > 0 || writer.has_permit(now));
             let writer = LaneWriter {
@@ -120,6 +125,7 @@ impl OutgoingLanes {
     pub(in crate::driver) fn carrier(&self, stream: StreamId) -> Result<StreamId, WriteError> {
         match self.writers.get(&stream) {
             Some(writer) if writer.is_finished => Err(WriteError::ClosedStream),
+            // The writer waits for the STOP_SENDING of the stream itself, which wakes it and has the reason.
             Some(writer) if writer.is_refused => Err(WriteError::Blocked),
             Some(writer) => Ok(writer.unacknowledged.last().copied().unwrap_or(stream)),
             None => Ok(stream),
@@ -133,7 +139,7 @@ impl OutgoingLanes {
             && self.full.iter().all(|(full, _)| *full != stream)
     }
 
-    /// Lets `stream`, whose window is full at `offset`, wait for [`Self::open`].
+    /// Lets `stream`, whose window is full at `offset`, wait for [`Self::open`]. Check [`Self::may_request`] first.
     pub(in crate::driver) fn request(&mut self, stream: StreamId, offset: u64) {
         self.full.push_back((stream, offset));
     }
@@ -152,13 +158,15 @@ impl OutgoingLanes {
     /// Serving requests in their order would be unfair. A stream that has only its own window writes whenever that
     /// window advances, and each write sends its request to the back, while a stream with lanes keeps its place.
     fn take_request(&mut self) -> Option<(StreamId, u64)> {
+        // `None` is the least value, so a stream that has never had a lane goes first.
         let opened_at = |stream| self.writers.get(stream)?.opened_at;
         let requests = self.full.iter().enumerate();
         let (index, _) = requests.min_by_key(|(_, (stream, _))| opened_at(stream))?;
         self.full.remove(index)
     }
 
-    /// Opens a lane for the stream whose turn it is, and returns that stream.
+    /// Opens a lane for the stream whose turn it is, and returns that stream, whose writer the caller must wake.
+    /// Requests that can no longer be served are dropped.
     pub(in crate::driver) fn open(
         &mut self,
         proto: &mut Connection,
@@ -177,6 +185,7 @@ impl OutgoingLanes {
 
             // If no lane can be opened, the stream keeps waiting for its current window.
             let lane = Header::Lane { stream, offset }.open(proto)?;
+            // The previous lane ends where the new one begins. Its FIN makes the reader move on.
             if let Some(previous) = writer.unacknowledged.last() {
                 let _ = proto.send_stream(*previous).finish();
             }
@@ -201,6 +210,7 @@ impl OutgoingLanes {
     ) -> Result<(), FinishError> {
         self.withdraw(stream);
         let writer = self.writers.get_mut(&stream);
+        // A stream that has opened no lane gets its FIN at once.
         let Some(writer) = writer.filter(|writer| writer.opened > 0) else {
             self.writers.remove(&stream);
             return proto.send_stream(stream).finish();
@@ -224,13 +234,16 @@ impl OutgoingLanes {
         if writer.is_finished && writer.unacknowledged.is_empty() && !writer.is_refused {
             self.writers.remove(&stream);
             let mut stream = proto.send_stream(stream);
+            // A stream that the peer has stopped meanwhile needs a reset instead. Its code is the peer's reason,
+            // without the length that a STOP_SENDING can also announce.
             if let Err(FinishError::Stopped(code)) = stream.finish() {
                 let _ = stream.reset(reason(code));
             }
         }
     }
 
-    /// Records that the peer has stopped a unidirectional stream.
+    /// Resets a unidirectional stream that the peer has stopped. If it is a lane, its stream takes no more data. If it
+    /// is a permit, the peer has merely read it.
     pub(super) fn refused(&mut self, proto: &mut Connection, lane: StreamId) {
         let _ = proto.send_stream(lane).reset(UNUSED);
         if let Some((_, writer)) = self.remove_lane(lane) {

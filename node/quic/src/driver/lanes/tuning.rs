@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use super::LANES_MAX;
 use crate::driver::schedule::FAST_RTT_MAX;
 
-/// A stream gets windows for this many round trips at its current rate: one for the data in flight, up to two for the
-/// data behind a lost packet, and one to become faster.
+/// A stream gets enough windows to hold the data of this many round trips at its current rate: one round trip for the
+/// data in flight, up to two for the data behind a lost packet, and one so that the rate can rise.
 const ROUND_TRIPS: u128 = 4;
 
-/// The number of decisions for each window that is read.
+/// How often the number of lanes is decided while the reader reads one window of data.
 const DECISIONS_PER_WINDOW: u64 = 8;
 
 /// Measures the rate at which one stream is read, over at least a round trip at a time.
@@ -44,7 +44,8 @@ impl WindowTuner {
         offset - self.decided_at_offset >= window_bytes / DECISIONS_PER_WINDOW
     }
 
-    /// Returns the number of lanes for a stream whose reader has reached `offset`.
+    /// Returns how many lanes a stream needs beyond the window that its reader is in. The reader has reached `offset`.
+    /// Until a measurement has lasted a round trip, the result of the previous one applies.
     pub(in crate::driver) fn lanes(
         &mut self,
         now: Instant,
@@ -53,6 +54,7 @@ impl WindowTuner {
         min_rtt: Duration,
     ) -> u64 {
         self.decided_at_offset = offset;
+        // On a path this short, the processors limit the rate, and not the window.
         if min_rtt <= FAST_RTT_MAX {
             return 0;
         }
@@ -60,6 +62,8 @@ impl WindowTuner {
         let (since, from) = *self.measurement.get_or_insert((now, offset));
         let elapsed = now.saturating_duration_since(since);
         if elapsed >= min_rtt {
+            // `windows` is the rate times `ROUND_TRIPS` round trips, in windows. It is rounded down, because the window
+            // that the reader is in holds the rest.
             let bytes = u128::from(offset - from) * ROUND_TRIPS * min_rtt.as_micros();
             let windows = bytes / elapsed.as_micros() / u128::from(window_bytes.max(1));
             let lanes = u64::try_from(windows).map_or(LANES_MAX, |lanes| lanes.min(LANES_MAX));
